@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# `make e2e-undo`: metastore-history with S3, against three versions of etcd, and under a real control plane.
+# `make e2e-undo`: tests metastore-history with S3, against three versions of etcd, and under a real control plane.
 #
-#   LATE_SECONDS=420 HOLD_SECONDS=300 tests/history.sh     uses human reaction times: see kubernetes/undo.sh
+#   LATE_SECONDS=420 HOLD_SECONDS=300 tests/history.sh     simulates human reaction times: see kubernetes/undo.sh
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 say() { echo "history: $*" >&2; }
 
-# older_etcd VERSION: builds it once, and prints its path.
+# older_etcd VERSION: builds that etcd version unless it is cached, and prints the binary's path.
 older_etcd() {
     local directory=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/etcd-$1 go
     if [ ! -x "$directory/etcd" ]; then

@@ -2,7 +2,7 @@
 # `make e2e-packages`: tests the files that `make dist` has written.
 #
 # The packages and the tarball are installed on two Debian machines, which systemd-nspawn boots. The commands come from
-# docs/user-guide.md. The image runs in a chroot, with the command lines that others pass to etcd's image.
+# docs/user-guide.md. The image runs in a chroot, with the command lines that third-party tools pass to etcd's image.
 #
 #   KUBEADM=PATH   a kubeadm binary; its static Pod for etcd is tested, too
 set -euo pipefail
@@ -103,7 +103,7 @@ on a metastorectl put key newer
 say "a: an upgrade restarts the member"
 before=$(on a systemctl show --property MainPID metastore)
 on a sh -c 'dpkg --install metastore_*.deb' >/dev/null
-[ "$(on a systemctl show --property MainPID metastore)" != "$before" ] || die "it was not restarted"
+[ "$(on a systemctl show --property MainPID metastore)" != "$before" ] || die "the upgrade did not restart the member"
 expect newer on a metastorectl get key --print-value-only
 
 guide b "Install the tarball"
@@ -120,7 +120,7 @@ expect newer on a metastorectl get key --print-value-only
 
 say "a: a restore that fails changes nothing"
 on a mv backup.db moved.db
-! (guide a "Restore the service") 2>/dev/null || die "it restored a missing file"
+! (guide a "Restore the service") 2>/dev/null || die "the restore succeeded without a backup file"
 expect newer on a metastorectl get key --print-value-only
 on a mv moved.db backup.db
 guide a "Restore the service"
@@ -129,7 +129,7 @@ expect backed-up on a metastorectl get key --print-value-only
 on a apt-get purge --yes metastore | grep "was kept"
 on a test -d /var/lib/metastore/member
 
-# The distribution's own etcd.
+# Migrate from Debian's etcd package.
 on b rm -r /var/lib/metastore /etc/default/metastore
 (cd "$work/b/srv" && apt-get download -qq etcd-server 2>/dev/null)
 on b sh -c 'dpkg --force-depends --install etcd-server_*.deb' >/dev/null 2>&1
@@ -144,12 +144,12 @@ tar --extract --file "$work/images/metastore.tar" --directory "$work/image"
 grep -q ^Version: "$work/image/var/lib/dpkg/status.d/libc6"
 config() { jq --raw-output ".config.$1" "$work/images/metastore.json"; }
 expect null config Entrypoint
-# in_image COMMAND…: as a container engine would run it, on the network of machine a.
+# in_image COMMAND…: runs COMMAND in the image like a container engine, in the network namespace of machine a.
 in_image() {
     exec ip netns exec "$netns-a" env -i "$(config 'Env[]')" "$(command -v unshare)" --mount --pid --kill-child --mount-proc \
         --root "$work/image" --wd "$(config WorkingDir)" --setuid "$(config User)" "$@"
 }
-# serve COMMAND…: starts a server from the image, and waits for the health check of a Compose file.
+# serve COMMAND…: starts a server from the image, and waits until a typical Docker Compose health check passes.
 serve() {
     say "image: $*"
     in_image "$@" >"$work/image.log" 2>&1 &
@@ -162,17 +162,17 @@ serve() {
 mkdir "$work/image/proc"
 serve "$(config 'Cmd[]')"
 test -d "$work/image/var/lib/etcd/default.etcd"
-# Testcontainers.
+# The command line that Testcontainers uses.
 serve etcd --name=default --data-dir=/data.etcd --listen-client-urls=http://0.0.0.0:2379 --advertise-client-urls=http://default:2379
 (in_image etcdutl version)
 
 if [ -n "${KUBEADM:-}" ]; then
     rm -r "$work/image/var/lib/etcd/default.etcd"
     cp "$KUBEADM" "$work/a/usr/bin/kubeadm"
-    # Its default route tells kubeadm which address to advertise.
+    # The default route tells kubeadm which address to advertise.
     ip -n "$netns-a" route add default via 10.0.0.2
     for phase in "certs etcd-ca" "certs etcd-server" "certs etcd-peer" "certs etcd-healthcheck-client" "etcd local"; do
-        # shellcheck disable=SC2086 # Two words.
+        # shellcheck disable=SC2086 # Word splitting is intended.
         "${container[@]}" --directory "$work/a" --network-namespace-path "/run/netns/$netns-a" kubeadm init phase $phase >"$work/output" 2>&1 ||
             die "$(cat "$work/output")"
     done

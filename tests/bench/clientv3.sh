@@ -15,6 +15,6 @@ data=${METASTORE_BENCH_DATA:-${XDG_CACHE_HOME:-$HOME/.cache}/metastore/bench-dat
 mkdir -p "$data"
 [ -n "${METASTORE_BENCH_SERVER:-}" ] || make -C "$root" build >&2
 tools=$("$root/tests/tools/install.sh" | tail -n 1)
-# The flags of tests/tools/install.sh, to share its build cache.
+# Use the same flags as tests/tools/install.sh, to share its build cache.
 CGO_ENABLED=0 GOWORK=off "$("$root/tests/tools/go.sh")" build -C "$root/tests/bench/clientv3" -buildvcs=false -trimpath -o "$target/clientv3-bench"
 exec "$target/clientv3-bench" --etcd "$tools/etcd" --metastore "${METASTORE_BENCH_SERVER:-$target/release/metastore}" --data "$data" "$@"

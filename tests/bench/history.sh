@@ -69,13 +69,13 @@ start_cluster() {
 }
 put() { load put --endpoints "$ETCDCTL_ENDPOINTS" --warm-up 0 "$@"; }
 # An archiver reads all keys into its cache at startup.
-has_read_keys() { put --rate 100 --seconds 1 && grep 'previous values' "$work/archiver.log"; }
+is_cache_loaded() { put --rate 100 --seconds 1 && grep 'previous values' "$work/archiver.log"; }
 # Prints the CPU time of each member so far.
 ticks() { for member in "${members[@]}"; do awk '{ print $14 + $15 }' "/proc/$member/stat"; done | jq --slurp --compact-output .; }
 
 # cost OTHER-WATCHES CACHE-BYTES LOAD-OPTION…: prints a row. The other watches mimic API servers, one per member.
-# The archiver watches one follower, and its cost is that follower's extra CPU time compared with the other's. Separate
-# runs with and without an archiver would be too noisy.
+# The archiver watches one follower, and its cost is that follower's extra CPU time compared with the other
+# follower. Separate runs with and without an archiver would be too noisy.
 cost() {
     local other=$1 cache=$2 number round watched before
     shift 2
@@ -86,11 +86,11 @@ cost() {
     for round in $(seq "${ROUNDS:-6}"); do
         watched=$((1 + round % 2))
         ETCDCTL_ENDPOINTS=127.0.0.1:2389$((watched + 1)) start_archiver --interval=1s --cache-bytes="$cache"
-        eventually has_read_keys
+        eventually is_cache_loaded
         before=$(ticks)
         put --seconds 10 "$@" >/dev/null
         echo "[$before, $(ticks)]" | jq --argjson watched "$watched" 'transpose | map(.[1] - .[0]) |
-            (.[$watched] - .[3 - $watched]) as $more | $more / (add - $more) * 1000 | round / 10'
+            (.[$watched] - .[3 - $watched]) as $extra | $extra / (add - $extra) * 1000 | round / 10'
         eventually is_archived
         stop "$archiver"
     done >"$work/costs"
@@ -111,13 +111,13 @@ puts() {
 }
 
 outage() {
-    local bucket=s3://bucket/history versitygw store minute lost archived
+    local bucket=s3://bucket/history versitygw s3_pid minute last_revision archived
     export AWS_ACCESS_KEY_ID=access AWS_SECRET_ACCESS_KEY=secret-secret AWS_REGION=us-east-1 AWS_ENDPOINT=http://127.0.0.1:23890
     versitygw=$(tests/kubernetes/install-stores.sh versitygw | tail -n 1)/versitygw
-    start_store() {
+    start_s3() {
         mkdir -p "$work/s3/bucket"
         "$versitygw" --quiet --access=access --secret=secret-secret --port=127.0.0.1:23890 posix "$work/s3" >>"$work/s3.log" 2>&1 &
-        store=$!
+        s3_pid=$!
     }
     # minutes COUNT TEXT: runs COUNT minutes of puts, and compacts after each minute.
     minutes() {
@@ -127,22 +127,22 @@ outage() {
         done
     }
     start_cluster
-    start_store
+    start_s3
     ETCDCTL_ENDPOINTS=127.0.0.1:23892 start_archiver
     minutes 2 "with S3"
-    stop "$store"
+    stop "$s3_pid"
     minutes 10 "without S3"
-    start_store
+    start_s3
     eventually is_archived
     metastore-history status --from="$bucket" --verify
 
     put --rate 500 --seconds 60 >/dev/null 2>&1 &
     sleep $((10 + RANDOM % 5))
-    lost=$(revision)
+    last_revision=$(revision)
     kill -KILL "$archiver" "${members[@]}"
     archived=$(metastore-history status --from="$bucket" -w json | jq '.timelines[-1].revision')
     metastore-history export --from="$bucket" --scratch-dir="$work" "$work/exported.db"
-    echo "all members and the archiver were killed: the last $(((lost - archived) * 2)) ms of puts are missing"
+    echo "all members and the archiver were killed: the last $(((last_revision - archived) * 2)) ms of puts are missing"
     clean
 }
 

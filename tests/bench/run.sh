@@ -5,15 +5,15 @@
 #
 #   tests/bench/run.sh                      everything
 #   tests/bench/run.sh --short              everything in less than 25 minutes
-#   tests/bench/run.sh --quick              a subset in about ten minutes; does not touch the page
-#   tests/bench/run.sh --only put-256,get   these rows and families of rows; does not touch the page
-#   tests/bench/run.sh --groups huge        30 GB of Pods on MetaStore: a quarter of an hour, 20 GB of disk, root
+#   tests/bench/run.sh --quick              a subset in about ten minutes; does not update the docs
+#   tests/bench/run.sh --only put-256,get   rows with these names or prefixes; does not update the docs
+#   tests/bench/run.sh --groups huge        30 GB of Pods on MetaStore: needs 15 minutes, 20 GB of disk and root
 #   tests/bench/run.sh --help               all options
 #
 #   METASTORE_BENCH_DATA    directory for the servers' data, on the disk to be measured
 #                           (default: in the cache directory)
-#   METASTORE_BENCH_SERVER  the server to measure (default: built from this tree). A second etcd
-#                           shows the noise between identical servers.
+#   METASTORE_BENCH_SERVER  the server to measure (default: built from this tree). Pass etcd
+#                           to see the noise between identical servers.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestEveryDifferenceFromTheListIsAProblem(t *testing.T) {
+func TestCheckReportsUnexpectedOutcomes(t *testing.T) {
 	expected := must(parseExpectations("fail: why\n  s/Fails\n  s/Partly/a\nskip: why\n  s/Skips\nexclude: why\n  s/Racy/a\n"))
 	type outcomes = map[string]outcome
 	for _, c := range []struct {
@@ -35,7 +35,7 @@ func TestEveryDifferenceFromTheListIsAProblem(t *testing.T) {
 	}
 }
 
-func TestInvalidListsAreRejected(t *testing.T) {
+func TestInvalidExpectationsAreRejected(t *testing.T) {
 	for _, list := range []string{"  s/NoReason", "fail: \n  s/T", "fail: why\n  s/T\n  s/T", "skip: why\n  s/T/subtest"} {
 		if _, err := parseExpectations(list); err == nil {
 			t.Errorf("%q is accepted", list)

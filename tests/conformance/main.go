@@ -92,7 +92,8 @@ func main() {
 	}
 }
 
-// selectTests builds the selected suites. It returns their selected tests, and the listed tests that do not exist.
+// selectTests builds the selected suites. It returns their selected tests, and a problem for each test in
+// expectations.txt that does not exist.
 func selectTests(runner *runner, expected expectations) (tests []*test, problems []string) {
 	suiteFilter, testFilter := must(regexp.Compile(*suitePattern)), must(regexp.Compile(*testPattern))
 	existing, unselected := map[string]bool{}, map[string]bool{}
@@ -142,7 +143,7 @@ func runAll(ctx context.Context, runner *runner, expected expectations, tests []
 	running.Wait()
 }
 
-// printTable counts cases: tests and subtests that have no subtests themselves.
+// printTable prints a summary per suite. A case is a test or subtest that has no subtests.
 func printTable(tests []*test, expected expectations) {
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
 	defer table.Flush()

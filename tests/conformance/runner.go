@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// etcd's root module has the sample configuration file that an e2e test starts with.
+// etcd's root module has the sample configuration file that one e2e test needs.
 const sampleModule = "go.etcd.io/etcd/v3@v3.7.3"
 
 // A test is a top-level test of a suite, and its result.
@@ -37,7 +37,7 @@ func (t *test) id() string { return t.suite.name + "/" + t.name }
 
 type runner struct {
 	bin, results, test2json, fixtures, sample string
-	// The prefix of a command that runs it in a new network namespace; empty if that is not permitted.
+	// The command prefix that runs a test in a new network namespace; empty if that is not permitted.
 	isolate []string
 }
 
@@ -96,7 +96,7 @@ func (r *runner) build(s suite) (tests []*test) {
 
 // run runs a test once, in a process of its own.
 func (r *runner) run(ctx context.Context, t *test) {
-	// The test binary dumps its stacks at its own timeout. This is the backstop if it cannot.
+	// The test binary dumps its stacks at its own timeout. This later deadline kills it if that fails.
 	ctx, cancel := context.WithTimeout(ctx, *timeout+10*time.Second)
 	defer cancel()
 	scratch := filepath.Join(r.results, t.id())
@@ -129,13 +129,13 @@ func (r *runner) run(ctx context.Context, t *test) {
 	start := time.Now()
 	check(command.Start())
 	err := command.Wait()
-	// Leftover servers of etcd's tests are not in this group, but get SIGHUP from their terminal.
+	// Leftover servers of etcd's tests are not in this process group, but get SIGHUP from their terminal.
 	_ = syscall.Kill(-command.Process.Pid, syscall.SIGKILL)
 
 	t.elapsed = time.Since(start)
 	t.aborted = err != nil && command.ProcessState.ExitCode() != 1
 	t.outcomes = r.readOutcomes(t.suite, logFile.Name())
-	// Exit status 1 alone does not count. etcd's suites return it if a goroutine outlives the last test, and some tests do not
+	// Exit status 1 alone is not a failure. etcd's suites return it if a goroutine outlives the last test, and some tests do not
 	// wait for their server to exit.
 	if t.aborted || t.outcomes[t.id()] == "" {
 		t.outcomes[t.id()] = fail
@@ -152,7 +152,7 @@ func (r *runner) readOutcomes(s suite, logPath string) map[string]outcome {
 		switch id, action := s.name+"/"+event.Test, outcome(event.Action); {
 		case event.Test == "":
 		case action == "run":
-			// Until it finishes.
+			// A test counts as failed until it reports a result.
 			outcomes[id] = fail
 		case action == pass, action == fail, action == skip:
 			outcomes[id] = action

@@ -2,7 +2,7 @@
 
 package main
 
-// `go mod tidy` keeps what the tests of these packages need.
+// These imports make `go mod tidy` keep the test dependencies of these packages.
 import (
 	_ "go.etcd.io/etcd/tests/v3/common"
 	_ "go.etcd.io/etcd/tests/v3/e2e"

@@ -23,9 +23,9 @@ func authentication(ctx context.Context, c *check) {
 	_, err := c.client.AuthEnable(ctx)
 	c.fails("enable without root", err, rpctypes.ErrRootUserNotExist)
 	// A client with a password works while auth is disabled.
-	early, err := c.login("root", "rootpw")
+	preAuthClient, err := c.login("root", "rootpw")
 	c.ok("login while authentication is off", err)
-	_, err = early.Put(ctx, c.prefix+"early", "1")
+	_, err = preAuthClient.Put(ctx, c.prefix+"early", "1")
 	c.ok("put while authentication is off", err)
 
 	_, err = c.client.UserAdd(ctx, "root", "rootpw")
@@ -43,10 +43,10 @@ func authentication(ctx context.Context, c *check) {
 	_, err = c.client.AuthEnable(ctx)
 	c.ok("enable", err)
 
-	// It keeps working once auth is enabled.
-	_, err = early.Put(ctx, c.prefix+"early", "2")
+	// The client that was created before keeps working once auth is enabled.
+	_, err = preAuthClient.Put(ctx, c.prefix+"early", "2")
 	c.ok("put after auth was enabled", err)
-	c.ok("close", early.Close())
+	c.ok("close", preAuthClient.Close())
 	_, err = c.client.Put(ctx, c.prefix+"r1", "1")
 	c.fails("put without user", err, rpctypes.ErrUserEmpty)
 	_, err = c.login("alice", "wrong")
@@ -66,7 +66,7 @@ func authentication(ctx context.Context, c *check) {
 	_, err = alice.Put(ctx, c.prefix+"r1", "2")
 	c.fails("put as alice", err, rpctypes.ErrPermissionDenied)
 	_, err = alice.Get(ctx, c.prefix, clientv3.WithPrefix())
-	c.fails("get more as alice", err, rpctypes.ErrPermissionDenied)
+	c.fails("get outside alice's range", err, rpctypes.ErrPermissionDenied)
 	_, err = alice.UserList(ctx)
 	c.fails("list users as alice", err, rpctypes.ErrPermissionDenied)
 
@@ -96,7 +96,6 @@ func authentication(ctx context.Context, c *check) {
 		c.ok("put after its own token expired", err)
 	}
 
-	// Leases.
 	granted, err := alice.Grant(ctx, 60)
 	c.ok("grant as alice", err)
 	_, err = root.Put(ctx, c.prefix+"x", "1", clientv3.WithLease(granted.ID))
@@ -122,7 +121,7 @@ func authentication(ctx context.Context, c *check) {
 	_, err = root.UserDelete(ctx, "alice")
 	c.ok("delete alice", err)
 	_, err = alice.Get(ctx, c.prefix+"r1")
-	c.fails("get of a deleted user", err, rpctypes.ErrAuthFailed)
+	c.fails("get as a deleted user", err, rpctypes.ErrAuthFailed)
 }
 
 // relogin writes as root while the caller restarts members, which lose their tokens.
@@ -152,8 +151,8 @@ func relogin(ctx context.Context, c *check) {
 	c.ok("put after the restarts", err)
 }
 
-// expiry needs a store without users, and a token TTL of a second or two. It outlives several tokens, with calls, a
-// watch and a lease keep-alive.
+// expiry needs a store without users, and a token TTL of a second or two. It checks that requests, a watch and a
+// lease keep-alive survive several token expirations.
 func expiry(ctx context.Context, c *check) {
 	_, err := c.client.UserAdd(ctx, "root", "rootpw")
 	c.ok("add root", err)
@@ -196,7 +195,7 @@ func expiry(ctx context.Context, c *check) {
 	time.Sleep(4 * time.Second)
 	_, err = root.UserList(ctx)
 	c.ok("list users after the token expired", err)
-	// Only a client without a password to log in with again sees the error.
+	// A client with only a token cannot reauthenticate, so it sees the error.
 	token := c.config
 	token.Token = "abcdefghijklmnop.1"
 	other, err := clientv3.New(token)

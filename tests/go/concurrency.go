@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
-// workers contend for one lock, one election and one counter.
+// workers is the number of concurrent clients in each contention test.
 const workers = 4
 
 func newSession(c *check, ttl int) *concurrency.Session {
@@ -60,10 +60,10 @@ func mutex(ctx context.Context, c *check) {
 				holders++
 				acquisitions++
 				if holders != 1 {
-					fail("%d hold the lock", holders)
+					fail("%d workers hold the lock", holders)
 				}
 				lock.Unlock()
-				// Without an operation, etcd would serve this from local state, which may be stale.
+				// The OpGet makes the transaction linearizable. Without it, etcd would use local state, which may be stale.
 				owned, err := c.client.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpGet(mutex.Key())).Commit()
 				if err != nil || !owned.Succeeded {
 					fail("the holder is not the owner: %v", err)
@@ -80,14 +80,14 @@ func mutex(ctx context.Context, c *check) {
 	group.Wait()
 	c.equal("rounds", acquisitions, workers*rounds)
 
-	one, other := newSession(c, 10), newSession(c, 10)
-	first, second := concurrency.NewMutex(one, c.prefix+"try"), concurrency.NewMutex(other, c.prefix+"try")
+	holder, waiter := newSession(c, 10), newSession(c, 10)
+	first, second := concurrency.NewMutex(holder, c.prefix+"try"), concurrency.NewMutex(waiter, c.prefix+"try")
 	c.ok("try a free lock", first.TryLock(ctx))
 	c.fails("try a held lock", second.TryLock(ctx), concurrency.ErrLocked)
 	// Closing a session releases its locks.
-	c.ok("close", one.Close())
-	c.ok("lock after the holder left", second.Lock(ctx))
-	c.ok("close", other.Close())
+	c.ok("close", holder.Close())
+	c.ok("lock after the holder's session closed", second.Lock(ctx))
+	c.ok("close", waiter.Close())
 }
 
 func election(ctx context.Context, c *check) {
@@ -168,7 +168,7 @@ func softwareTransactions(ctx context.Context, c *check) {
 						_, err = concurrency.NewSTM(c.client, transfer,
 							concurrency.WithIsolation(isolation), concurrency.WithAbortContext(ctx))
 						// The second key is read serializably at the first one's revision, and
-						// the serving member may not have it yet. etcd behaves the same.
+						// the serving member may not have applied that revision yet. etcd behaves the same.
 						if err == nil || err.Error() != rpctypes.ErrFutureRev.Error() {
 							break
 						}

@@ -18,22 +18,22 @@ import (
 )
 
 const (
-	// historyWorkers share the clients, two per client, so that a hanging client is observed next to working ones.
+	// Two workers share each client. If one client hangs, the others keep recording operations.
 	historyWorkers = 6
 	historyClients = 3
-	// historyKeys are in use at a time. They change every historyEpoch, to keep the linearizability search short.
+	// historyKeys is the number of keys in use. New keys are chosen every historyEpoch, to keep the linearizability search short.
 	historyKeys  = 4
 	historyEpoch = 10 * time.Second
-	// historyInterval between a worker's operations, for about two hundred operations per second.
+	// historyInterval is the delay between a worker's operations, for about two hundred operations per second.
 	historyInterval = 25 * time.Millisecond
 	// historyCallTimeout cancels a call, whose outcome is then unknown.
 	historyCallTimeout = 3 * time.Second
 	// historyEndTimeout applies to the final write and its event.
 	historyEndTimeout = 45 * time.Second
-	// keepAliveTime is the shortest that etcd allows.
-	keepAliveTime  = 5 * time.Second
-	keepAliveLimit = 3 * time.Second
-	flushInterval  = 200 * time.Millisecond
+	// keepAliveTime is the shortest ping interval that etcd allows by default.
+	keepAliveTime    = 5 * time.Second
+	keepAliveTimeout = 3 * time.Second
+	flushInterval    = 200 * time.Millisecond
 	// lastWriter is the ID of the client that performs only the final write.
 	lastWriter = 1_000_000
 )
@@ -56,8 +56,8 @@ type operation struct {
 	Error        string `json:"error,omitempty"`
 }
 
-// change is an event of the store.
-type change struct {
+// watchEvent is a recorded watch event.
+type watchEvent struct {
 	Type     string `json:"type"`
 	Revision int64  `json:"revision"`
 	Key      string `json:"key"`
@@ -92,7 +92,7 @@ func (r *recorder) flush() {
 	}
 }
 
-// clock returns a monotonic wall-clock time.
+// clock returns Unix timestamps that never go backwards.
 type clock struct{ start time.Time }
 
 func (c clock) now() int64 { return c.start.UnixNano() + int64(time.Since(c.start)) }
@@ -103,14 +103,14 @@ func history(ctx context.Context, c *check) {
 	file, err := os.Create(c.output)
 	c.ok("-output", err)
 	record := &recorder{writer: bufio.NewWriter(file)}
-	times := clock{time.Now()}
-	stopping, stop := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT)
+	clk := clock{time.Now()}
+	runCtx, stop := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
-	stopping, cancel := context.WithTimeout(stopping, c.duration)
+	runCtx, cancel := context.WithTimeout(runCtx, c.duration)
 	defer cancel()
 
 	// Like kube-apiserver. Without keepalive pings, a client whose node is gone would hang for minutes.
-	c.config.DialKeepAliveTime, c.config.DialKeepAliveTimeout = keepAliveTime, keepAliveLimit
+	c.config.DialKeepAliveTime, c.config.DialKeepAliveTimeout = keepAliveTime, keepAliveTimeout
 	clients := make([]*clientv3.Client, historyClients)
 	for i := range clients {
 		clients[i], err = clientv3.New(c.config)
@@ -123,10 +123,10 @@ func history(ctx context.Context, c *check) {
 	// The revision after the last recorded event.
 	var next atomic.Int64
 	next.Store(first)
-	watching, stopWatching := context.WithCancel(ctx)
+	watchCtx, stopWatching := context.WithCancel(ctx)
 	defer stopWatching()
 	watched := make(chan int, 1)
-	go func() { watched <- recordEvents(watching, c, record, &next) }()
+	go func() { watched <- recordEvents(watchCtx, c, record, &next) }()
 	go func() {
 		for {
 			record.flush()
@@ -140,19 +140,19 @@ func history(ctx context.Context, c *check) {
 		workers.Add(1)
 		go func() {
 			defer workers.Done()
-			w := worker{id: i, client: clients[i%historyClients], prefix: c.prefix, values: &values, clock: times, known: map[string]int64{}}
-			for stopping.Err() == nil {
-				record.line(w.once(ctx))
+			w := worker{id: i, client: clients[i%historyClients], prefix: c.prefix, values: &values, clock: clk, known: map[string]int64{}}
+			for runCtx.Err() == nil {
+				record.line(w.runRandomOperation(ctx))
 				time.Sleep(historyInterval)
 			}
 		}()
 	}
 	workers.Wait()
-	ending, cancelEnd := context.WithTimeout(ctx, historyEndTimeout)
+	endCtx, cancelEnd := context.WithTimeout(ctx, historyEndTimeout)
 	defer cancelEnd()
-	last := lastWrite(ending, c, record, times, &values)
+	last := lastWrite(endCtx, c, record, clk, &values)
 	for next.Load() <= last {
-		if ending.Err() != nil {
+		if endCtx.Err() != nil {
 			fail("the watch did not reach the last write, revision %d", last)
 		}
 		time.Sleep(historyInterval)
@@ -164,7 +164,7 @@ func history(ctx context.Context, c *check) {
 	c.ok("close", file.Close())
 }
 
-// firstRevision retries until the store responds.
+// firstRevision returns the revision to start watching from. It retries until the cluster responds.
 func firstRevision(ctx context.Context, c *check) int64 {
 	for {
 		callCtx, cancel := context.WithTimeout(ctx, historyCallTimeout)
@@ -190,7 +190,7 @@ func recordEvents(ctx context.Context, c *check, record *recorder, next *atomic.
 			}
 			for _, event := range response.Events {
 				value, _ := strconv.ParseUint(string(event.Kv.Value), 10, 64)
-				record.line(change{
+				record.line(watchEvent{
 					Type: "event", Revision: event.Kv.ModRevision, Key: string(event.Kv.Key), Value: value,
 					Created: event.IsCreate(), Deleted: event.Type == clientv3.EventTypeDelete,
 				})
@@ -207,16 +207,16 @@ func recordEvents(ctx context.Context, c *check, record *recorder, next *atomic.
 }
 
 // lastWrite makes a write whose event marks the watch as complete, and returns its revision.
-func lastWrite(ctx context.Context, c *check, record *recorder, times clock, values *atomic.Uint64) int64 {
+func lastWrite(ctx context.Context, c *check, record *recorder, clk clock, values *atomic.Uint64) int64 {
 	for {
 		// Use a new key for each attempt, so that a lost response does not look like a duplicate write.
 		o := operation{Type: "operation", Client: lastWriter, Action: "put", Value: values.Add(1)}
 		o.Key = fmt.Sprintf("%s~%d", c.prefix, o.Value)
-		o.Call = times.now()
+		o.Call = clk.now()
 		callCtx, cancel := context.WithTimeout(ctx, historyCallTimeout)
 		resp, err := c.client.Put(callCtx, o.Key, strconv.FormatUint(o.Value, 10))
 		cancel()
-		o.End = times.now()
+		o.End = clk.now()
 		if err == nil {
 			o.Revision = resp.Header.Revision
 			record.line(o)
@@ -237,11 +237,11 @@ type worker struct {
 	prefix string
 	values *atomic.Uint64
 	clock  clock
-	// known mod revisions of keys, from gets.
+	// known holds the mod revision that the last get of each key returned.
 	known map[string]int64
 }
 
-func (w *worker) once(ctx context.Context) operation {
+func (w *worker) runRandomOperation(ctx context.Context) operation {
 	epoch := time.Now().UnixNano() / int64(historyEpoch)
 	key := fmt.Sprintf("%s%d/%d", w.prefix, epoch, rand.Intn(historyKeys))
 	o := operation{Type: "operation", Client: w.id, Key: key}

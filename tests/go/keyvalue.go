@@ -85,7 +85,7 @@ func transactions(ctx context.Context, c *check) {
 		Else(clientv3.OpGet(key)).Commit()
 	c.ok("create again", err)
 	c.equal("created again", again.Succeeded, false)
-	c.equal("winner", string(again.Responses[0].GetResponseRange().Kvs[0].Value), "1")
+	c.equal("existing value", string(again.Responses[0].GetResponseRange().Kvs[0].Value), "1")
 
 	swapped, err := c.client.Txn(ctx).
 		If(clientv3.Compare(clientv3.ModRevision(key), "=", created.Header.Revision)).
@@ -97,8 +97,8 @@ func transactions(ctx context.Context, c *check) {
 	c.equal("swapped", swapped.Succeeded, true)
 	nested, err := c.client.Get(ctx, key+"/nested")
 	c.ok("get", err)
-	c.equal("nested compares see the state before", string(nested.Kvs[0].Value), "yes")
-	c.equal("one revision for all", nested.Kvs[0].ModRevision, swapped.Header.Revision)
+	c.equal("nested compares see the state before the transaction", string(nested.Kvs[0].Value), "yes")
+	c.equal("nested put has the transaction's revision", nested.Kvs[0].ModRevision, swapped.Header.Revision)
 
 	_, err = c.client.Txn(ctx).Then(clientv3.OpPut(key, "1"), clientv3.OpPut(key, "2")).Commit()
 	c.fails("duplicate key", err, rpctypes.ErrDuplicateKey)

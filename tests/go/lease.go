@@ -16,9 +16,9 @@ func leases(ctx context.Context, c *check) {
 	key := c.prefix + "a"
 	_, err = c.client.Put(ctx, key, "1", clientv3.WithLease(granted.ID))
 	c.ok("put", err)
-	left, err := c.client.TimeToLive(ctx, granted.ID, clientv3.WithAttachedKeys())
+	remaining, err := c.client.TimeToLive(ctx, granted.ID, clientv3.WithAttachedKeys())
 	c.ok("time to live", err)
-	c.equal("attached keys", len(left.Keys), 1)
+	c.equal("attached keys", len(remaining.Keys), 1)
 	once, err := c.client.KeepAliveOnce(ctx, granted.ID)
 	c.ok("keep alive once", err)
 	c.equal("TTL after keep-alive", once.TTL, 60)
@@ -35,9 +35,9 @@ func leases(ctx context.Context, c *check) {
 	c.fails("revoke twice", err, rpctypes.ErrLeaseNotFound)
 	_, err = c.client.KeepAliveOnce(ctx, granted.ID)
 	c.fails("keep a revoked lease alive", err, rpctypes.ErrLeaseNotFound)
-	left, err = c.client.TimeToLive(ctx, granted.ID)
+	remaining, err = c.client.TimeToLive(ctx, granted.ID)
 	c.ok("time to live of a revoked lease", err)
-	c.equal("TTL of a revoked lease", left.TTL, -1)
+	c.equal("TTL of a revoked lease", remaining.TTL, -1)
 
 	// A lease that is not renewed expires, and its keys are deleted in one revision.
 	short, err := c.client.Grant(ctx, 5)
@@ -77,7 +77,7 @@ func keepAlive(ctx context.Context, c *check) {
 			select {
 			case resp, open := <-channel:
 				if !open {
-					fail("lease %d ended", ids[i])
+					fail("the keep-alive channel of lease %d closed", ids[i])
 				}
 				c.equal("TTL", resp.TTL, 10)
 				renewals++

@@ -26,7 +26,7 @@ import (
 // commandTimeout aborts a command that hangs. It is added to -duration.
 const commandTimeout = 60 * time.Second
 
-// check carries what every command needs.
+// check holds a command's client and settings, and counts its assertions.
 type check struct {
 	client   *clientv3.Client
 	config   clientv3.Config
@@ -52,7 +52,7 @@ func (c *check) ok(what string, err error) {
 	}
 }
 
-// fails fails the command unless err is the expected error.
+// fails asserts that err is the expected error.
 func (c *check) fails(what string, err, wanted error) {
 	c.count++
 	if err == nil || err.Error() != wanted.Error() {
@@ -79,11 +79,11 @@ func loadTLS(caFile, certificate, key string) *tls.Config {
 		fail("no certificate in %s", caFile)
 	}
 	if certificate != "" {
-		own, err := tls.LoadX509KeyPair(certificate, key)
+		keyPair, err := tls.LoadX509KeyPair(certificate, key)
 		if err != nil {
 			fail("cannot read -cert and -key: %v", err)
 		}
-		config.Certificates = []tls.Certificate{own}
+		config.Certificates = []tls.Certificate{keyPair}
 	}
 	return config
 }
@@ -115,7 +115,7 @@ func main() {
 	key := flag.String("key", "", "key of the client certificate")
 	user := flag.String("user", "", "name to log in with")
 	password := flag.String("password", "", "file with the password of -user")
-	duration := flag.Duration("duration", 5*time.Second, "how long watch, keepalive and history run")
+	duration := flag.Duration("duration", 5*time.Second, "how long watch, keepalive, relogin and history run")
 	output := flag.String("output", "", "output file of the history command")
 	flag.Parse()
 	name := flag.Arg(0)

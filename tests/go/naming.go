@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// service serves gRPC health checks on a new address.
-func service(c *check) (address string, stop func()) {
+// startService serves gRPC health checks on a new address.
+func startService(c *check) (address string, stop func()) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	c.ok("listen", err)
 	server := grpc.NewServer()
@@ -27,9 +27,9 @@ func service(c *check) (address string, stop func()) {
 
 // naming discovers services through etcd's gRPC resolver as they register and deregister.
 func naming(ctx context.Context, c *check) {
-	first, stopFirst := service(c)
+	first, stopFirst := startService(c)
 	defer stopFirst()
-	second, stopSecond := service(c)
+	second, stopSecond := startService(c)
 	defer stopSecond()
 	name := c.prefix + "service"
 	manager, err := endpoints.NewManager(c.client, name)
@@ -57,7 +57,7 @@ func naming(ctx context.Context, c *check) {
 	lease, err := c.client.Grant(ctx, 60)
 	c.ok("grant", err)
 	c.ok("add", manager.AddEndpoint(ctx, name+"/second", endpoints.Endpoint{Addr: second}, clientv3.WithLease(lease.ID)))
-	until(ctx, c, "the second service responds too", func() bool { return responder() == second })
+	waitUntil(ctx, c, "the second service responds too", func() bool { return responder() == second })
 	listed, err := manager.List(ctx)
 	c.ok("list", err)
 	c.equal("listed", len(listed), 2)
@@ -65,7 +65,7 @@ func naming(ctx context.Context, c *check) {
 	c.equal("metadata", listed[name+"/first"].Metadata, "one")
 
 	c.ok("delete", manager.DeleteEndpoint(ctx, name+"/first"))
-	until(ctx, c, "only the second service is left", func() bool {
+	waitUntil(ctx, c, "only the second service is left", func() bool {
 		return responder() == second && responder() == second && responder() == second
 	})
 	// In one transaction, add the first service back and remove the second.
@@ -73,7 +73,7 @@ func naming(ctx context.Context, c *check) {
 		endpoints.NewAddUpdateOpts(name+"/first", endpoints.Endpoint{Addr: first}),
 		endpoints.NewDeleteUpdateOpts(name + "/second"),
 	}))
-	until(ctx, c, "only the first service is left", func() bool {
+	waitUntil(ctx, c, "only the first service is left", func() bool {
 		return responder() == first && responder() == first && responder() == first
 	})
 	_, err = c.client.Revoke(ctx, lease.ID)
@@ -81,10 +81,9 @@ func naming(ctx context.Context, c *check) {
 	c.ok("delete", manager.DeleteEndpoint(ctx, name+"/first"))
 }
 
-// until polls for a condition.
-func until(ctx context.Context, c *check, what string, holds func() bool) {
+func waitUntil(ctx context.Context, c *check, what string, condition func() bool) {
 	c.count++
-	for !holds() {
+	for !condition() {
 		select {
 		case <-ctx.Done():
 			fail("timed out waiting until %s", what)

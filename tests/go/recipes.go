@@ -33,7 +33,7 @@ func runWorkers(c *check, work func(number int, session *concurrency.Session)) {
 
 func readersAndWriters(c *check) {
 	const rounds = 8
-	var readers, writers, shared atomic.Int32
+	var readers, writers, overlappingReads atomic.Int32
 	runWorkers(c, func(number int, session *concurrency.Session) {
 		for round := range rounds {
 			mutex := recipe.NewRWMutex(session, c.prefix+"rwmutex")
@@ -48,7 +48,7 @@ func readersAndWriters(c *check) {
 			}
 			must("lock for reading", mutex.RLock())
 			if readers.Add(1) > 1 {
-				shared.Add(1)
+				overlappingReads.Add(1)
 			}
 			if writers.Load() != 0 {
 				fail("a reader and a writer hold the lock")
@@ -58,7 +58,7 @@ func readersAndWriters(c *check) {
 			must("unlock after reading", mutex.RUnlock())
 		}
 	})
-	c.equal("some readers read at the same time", shared.Load() > 0, true)
+	c.equal("some readers read at the same time", overlappingReads.Load() > 0, true)
 }
 
 func queues(c *check) {
@@ -73,7 +73,7 @@ func queues(c *check) {
 	}
 	// A client that dequeues from an empty queue waits, and no item is dequeued twice.
 	var lock sync.Mutex
-	taken := map[string]int{}
+	dequeued := map[string]int{}
 	var group sync.WaitGroup
 	for range workers {
 		group.Go(func() {
@@ -81,7 +81,7 @@ func queues(c *check) {
 				value, err := queue.Dequeue()
 				must("dequeue", err)
 				lock.Lock()
-				taken[value]++
+				dequeued[value]++
 				lock.Unlock()
 			}
 		})
@@ -90,7 +90,7 @@ func queues(c *check) {
 		c.ok("enqueue", queue.Enqueue(fmt.Sprint("item", number)))
 	}
 	group.Wait()
-	c.equal("different items taken", len(taken), workers*5)
+	c.equal("distinct items dequeued", len(dequeued), workers*5)
 
 	priorities := recipe.NewPriorityQueue(c.client, c.prefix+"priorities")
 	for _, priority := range []uint16{3, 1, 2, 1} {
@@ -141,7 +141,7 @@ func barriers(c *check) {
 	c.count += 2
 }
 
-// must is like ok, for other goroutines, which must not update the check counter.
+// must is like check.ok, but is safe for concurrent use because it does not count the assertion.
 func must(what string, err error) {
 	if err != nil {
 		fail("%s: %v", what, err)

@@ -14,9 +14,9 @@ import (
 func watchWithResume(ctx context.Context, c *check) {
 	first, err := c.client.Put(ctx, c.prefix+"start", "")
 	c.ok("put", err)
-	watching, stop := context.WithCancel(ctx)
+	watchCtx, stop := context.WithCancel(ctx)
 	defer stop()
-	channel := c.client.Watch(clientv3.WithRequireLeader(watching), c.prefix, clientv3.WithPrefix(),
+	channel := c.client.Watch(clientv3.WithRequireLeader(watchCtx), c.prefix, clientv3.WithPrefix(),
 		clientv3.WithRev(first.Header.Revision), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
 	created := <-channel
 	c.equal("created", created.Created, true)
@@ -35,7 +35,7 @@ func watchWithResume(ctx context.Context, c *check) {
 				events = append(events, response.Events...)
 				lock.Unlock()
 			}
-			if watching.Err() != nil {
+			if watchCtx.Err() != nil {
 				return
 			}
 			// With WithRequireLeader, the channel closes when there is no leader. Resume after the last event.
@@ -45,15 +45,15 @@ func watchWithResume(ctx context.Context, c *check) {
 				next = events[len(events)-1].Kv.ModRevision + 1
 			}
 			lock.Unlock()
-			channel = c.client.Watch(clientv3.WithRequireLeader(watching), c.prefix,
+			channel = c.client.Watch(clientv3.WithRequireLeader(watchCtx), c.prefix,
 				clientv3.WithPrefix(), clientv3.WithRev(next), clientv3.WithPrevKV())
 		}
 	}()
 
 	fmt.Println("READY")
 	acknowledged := map[int64]string{}
-	until := time.Now().Add(c.duration)
-	for i := 0; time.Now().Before(until); i++ {
+	deadline := time.Now().Add(c.duration)
+	for i := 0; time.Now().Before(deadline); i++ {
 		value := fmt.Sprint(i)
 		callCtx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		put, err := c.client.Put(callCtx, fmt.Sprintf("%s%d", c.prefix, i%10), value)
@@ -70,7 +70,7 @@ func watchWithResume(ctx context.Context, c *check) {
 			break
 		}
 		if ctx.Err() != nil {
-			fail("the store did not come back: %v", err)
+			fail("the cluster did not recover: %v", err)
 		}
 	}
 	for {

@@ -12,15 +12,14 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 )
 
-// foreign is an encoding that etcd does not support.
-const foreign = "foreign"
+const unsupportedEncoding = "foreign"
 
-type foreignCompressor struct{ encoding.Compressor }
+type unsupportedCompressor struct{ encoding.Compressor }
 
-func (foreignCompressor) Name() string { return foreign }
+func (unsupportedCompressor) Name() string { return unsupportedEncoding }
 
 func init() {
-	encoding.RegisterCompressor(foreignCompressor{encoding.GetCompressor(gzip.Name)})
+	encoding.RegisterCompressor(unsupportedCompressor{encoding.GetCompressor(gzip.Name)})
 }
 
 // wire checks the transport below the services: message encodings, unknown methods and the health service.
@@ -28,7 +27,7 @@ func wire(ctx context.Context, c *check) {
 	connection := c.client.ActiveConnection()
 	compression(ctx, c, pb.NewKVClient(connection), pb.NewWatchClient(connection))
 
-	none := &pb.RangeRequest{}
+	emptyRequest := &pb.RangeRequest{}
 	for path, text := range map[string]string{
 		"/etcdserverpb.KV/Nope":          "unknown method Nope for service etcdserverpb.KV",
 		"/etcdserverpb.Watch/Nope":       "unknown method Nope for service etcdserverpb.Watch",
@@ -36,7 +35,7 @@ func wire(ctx context.Context, c *check) {
 		"/v3lockpb.Lock/Nope":            "unknown method Nope for service v3lockpb.Lock",
 		"/nope.KV/Range":                 "unknown service nope.KV",
 	} {
-		err := connection.Invoke(ctx, path, none, &pb.RangeResponse{})
+		err := connection.Invoke(ctx, path, emptyRequest, &pb.RangeResponse{})
 		c.equal(path, err, "rpc error: code = Unimplemented desc = "+text)
 	}
 
@@ -56,7 +55,7 @@ func wire(ctx context.Context, c *check) {
 	} {
 		watching, cancel := context.WithCancel(ctx)
 		stream, err := health.Watch(watching, &healthpb.HealthCheckRequest{Service: service})
-		c.ok("watch of health", err)
+		c.ok("health watch", err)
 		resp, err := stream.Recv()
 		c.ok("watched health", err)
 		c.equal("watched health of "+service, resp.Status, status)
@@ -67,7 +66,7 @@ func wire(ctx context.Context, c *check) {
 		}()
 		select {
 		case <-ended:
-			fail("the watch of the health of %q ended", service)
+			fail("the health watch for %q ended", service)
 		case <-time.After(100 * time.Millisecond):
 		}
 		cancel()
@@ -105,6 +104,6 @@ func compression(ctx context.Context, c *check, kv pb.KVClient, watch pb.WatchCl
 	bomb := []byte(strings.Repeat("x", 3<<20))
 	_, err = kv.Put(ctx, &pb.PutRequest{Key: key, Value: bomb}, useGzip)
 	c.equal("decompression bomb", err, "rpc error: code = ResourceExhausted desc = grpc: received message after decompression larger than max 2097152")
-	_, err = kv.Put(ctx, &pb.PutRequest{Key: key}, grpc.UseCompressor(foreign))
-	c.equal("foreign encoding", err, `rpc error: code = Unimplemented desc = grpc: Decompressor is not installed for grpc-encoding "foreign"`)
+	_, err = kv.Put(ctx, &pb.PutRequest{Key: key}, grpc.UseCompressor(unsupportedEncoding))
+	c.equal("unsupported encoding", err, `rpc error: code = Unimplemented desc = grpc: Decompressor is not installed for grpc-encoding "foreign"`)
 }

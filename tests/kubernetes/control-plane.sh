@@ -42,7 +42,7 @@ finish() {
     for pid in "$work"/*.pid; do
         [ -f "$pid" ] && processes+=("$(cat "$pid")")
     done
-    # Their data is discarded, and a graceful API server shutdown takes a minute.
+    # Use SIGKILL: the data is discarded anyway, and a graceful API server shutdown takes a minute.
     kill -KILL "${processes[@]}" 2>/dev/null || true
     wait 2>/dev/null || true
     if [ "$status" != 0 ]; then tail -n 15 "$work"/*.log | cut -c1-400 >&2; fi
@@ -93,7 +93,7 @@ fi
 client_url() { echo "$scheme://127.0.0.1:$((23790 + $1))"; }
 peer_url() { echo "$scheme://127.0.0.1:$((23800 + $1))"; }
 named_peer() { echo "member-$1=$(peer_url "$1")"; }
-# join_members FUNCTION: its output for each member, comma-separated.
+# join_members FUNCTION: calls FUNCTION for each member, and joins the outputs with commas.
 join_members() { for member in $(seq "$members"); do "$1" "$member"; done | paste --serial --delimiters=,; }
 clients=$(join_members client_url)
 peers=$(join_members named_peer)
@@ -156,7 +156,7 @@ contexts: [{name: x, context: {cluster: c, user: u}}]
 current-context: x
 CONFIG
 kubectl() { "$bin/kubectl" --kubeconfig="$work/kubeconfig" --request-timeout=30s "$@"; }
-# apply OBJECT: retries as a controller would, because requests fail during an election.
+# apply FILE: retries as a controller would, because requests fail during an election.
 apply() { eventually "$1 is applied" kubectl apply -f "$1"; }
 is() {
     local actual
@@ -178,7 +178,7 @@ KUBE_WATCHCACHE_CONSISTENCY_CHECKER=true start apiserver "$bin/kube-apiserver" -
     --authorization-mode=RBAC --token-auth-file="$work/tokens.csv" --etcd-compaction-interval="$compaction_interval"
 eventually "the API server is ready" kubectl get --raw /readyz
 say "the API server is ready"
-# Both components exit when they cannot renew their lease. Restart them, as a kubelet or systemd would.
+# The controller manager and scheduler exit when they cannot renew their lease. Restart them, as a kubelet or systemd would.
 keep_running() {
     local name=$1
     shift
@@ -197,10 +197,10 @@ kind: Node
 metadata: {name: fake-node}
 NODE
 apply "$work/node.yaml"
-# A kubelet would report this and remove the taint.
+# The node status that a kubelet would report.
 ready='{"status":{"allocatable":{"cpu":"8","memory":"8Gi","pods":"100"},"capacity":{"cpu":"8","memory":"8Gi","pods":"100"},"conditions":[{"type":"Ready","status":"True","reason":"FakeNode","message":"","lastHeartbeatTime":"2026-01-01T00:00:00Z","lastTransitionTime":"2026-01-01T00:00:00Z"}]}}'
-node_is_ready() { kubectl patch node fake-node --subresource=status --type=merge -p "$ready"; }
-eventually "the node is ready" node_is_ready
+mark_node_ready() { kubectl patch node fake-node --subresource=status --type=merge -p "$ready"; }
+eventually "the node is ready" mark_node_ready
 cat >"$work/crd.yaml" <<'CRD'
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -290,9 +290,9 @@ server_errors() { metric '^apiserver_request_total.*code="5'; }
 # An informer that cannot resume its watch has to relist.
 cache_initializations() { metric '^apiserver_watch_cache_initializations_total'; }
 
-counts() { echo "5xx responses: $(server_errors), watch cache initializations: $(cache_initializations)"; }
+error_counts() { echo "5xx responses: $(server_errors), watch cache initializations: $(cache_initializations)"; }
 
-# The workload keeps running while MetaStore mirrors etcd, receives its clients, and cuts over.
+# The workload keeps running while MetaStore mirrors etcd, starts serving etcd's clients, and cuts over.
 cut_over() {
     local before member
     round "before"
@@ -317,7 +317,7 @@ cut_over() {
         eventually "member $member serves" etcdctl "$(client_url "$member")" endpoint health
     done
     eventually "the mirror has caught up" ctl cutover --dry-run --accept-direct-writers
-    say "the mirror has caught up; $(counts)"
+    say "the mirror has caught up; $(error_counts)"
     touch "$work/rounds"
     eventually "a round has finished while mirroring" has_finished_rounds 1
     # Each etcd member releases its client address, and MetaStore binds it. This is as disruptive as any etcd restart.
@@ -327,21 +327,21 @@ cut_over() {
         start_etcd "$member"
         eventually "etcd member $member is back" etcdctl "$(etcd_mirror_url "$member")" endpoint health
     done
-    say "the API server talks to MetaStore only; $(counts)"
+    say "the API server talks to MetaStore only; $(error_counts)"
     eventually "a round has finished with all connections moved" has_finished_rounds $(($(wc -l <"$work/rounds") + 2))
     # Simulate a lost machine: its connections stay open, but go silent.
     kill -STOP "$(cat "$work/etcd-1.pid")"
     eventually "a round has finished with one etcd machine down" has_finished_rounds $(($(wc -l <"$work/rounds") + 2))
-    before=$(counts)
+    before=$(error_counts)
     say "before the cutover: $before"
-    # The API server was a direct writer until recently.
+    # The flag is needed because the API server wrote directly to etcd until recently.
     try_cutover() { ctl cutover --accept-direct-writers >"$work/cutover"; }
     eventually "the cutover succeeds" try_cutover
     say "$(cat "$work/cutover")"
     for member in 1 2 3; do kill -KILL "$(cat "$work/etcd-$member.pid")"; done
     eventually "a round has finished without etcd" has_finished_rounds $(($(wc -l <"$work/rounds") + 2))
-    say "at the end: $(counts)"
-    [ "$(counts)" = "$before" ]
+    say "at the end: $(error_counts)"
+    [ "$(error_counts)" = "$before" ]
     # Stop the background rounds, because the next round uses the same files.
     touch "$work/rounds-end"
     wait "$rounds_pid"
@@ -374,8 +374,8 @@ revision() {
     "$etcd_bin/etcdctl" --endpoints "$clients" ${client_tls[@]+"${client_tls[@]}"} get / -w json |
         grep -o '"revision":[0-9]*' | head -n 1 | cut -d: -f2
 }
-now=""
-has_revision() { now=$(revision) && [ -n "$now" ]; }
-members_agree() { has_revision && same_hash "$now"; }
+current_revision=""
+has_revision() { current_revision=$(revision) && [ -n "$current_revision" ]; }
+members_agree() { has_revision && same_hash "$current_revision"; }
 eventually "all members have the same history" members_agree
 say "$rounds rounds, $(cat "$work/kills" 2>/dev/null | wc -l) kills; all members have the same history"

@@ -1,10 +1,10 @@
-# Sourced by control-plane.sh after undo.sh. It replays five public incidents, and then random ones. Each volume is
+# Sourced by control-plane.sh after undo.sh. Replays publicly reported incidents, then random ones. Each volume is
 # a directory with a file, which kube-controller-manager really deletes if the policy is Delete. Secrets are encrypted.
 #
 #   INCIDENTS   the public incidents to replay [default: all]
 #   ROUNDS      the number of random incidents [default: 12]
-#   SEED        selects them [default: 1]
-# shellcheck shell=bash disable=SC2154,SC2034 # It shares variables with control-plane.sh.
+#   SEED        the seed for the random incidents [default: 1]
+# shellcheck shell=bash disable=SC2154,SC2034 # Shares variables with control-plane.sh.
 
 # The controller deletes only directories below /tmp.
 disks=$work/disks
@@ -25,7 +25,7 @@ volume() {
     mkdir "$disks/$1" && echo data >"$disks/$1/file"
     object v1/PersistentVolume "" "$1" "spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], persistentVolumeReclaimPolicy: $2, hostPath: {path: $disks/$1}}"
 }
-# claim NAMESPACE NAME: it claims the volume NAMESPACE-NAME.
+# claim NAMESPACE NAME: a PVC for the volume NAMESPACE-NAME.
 claim() { object v1/PersistentVolumeClaim "$1" "$2" "spec: {volumeName: $1-$2, accessModes: [ReadWriteOnce], storageClassName: \"\", resources: {requests: {storage: 1Gi}}}"; }
 # application NAMESPACE STAGE
 application() {
@@ -35,7 +35,7 @@ application() {
     object v1/Service "$1" front "spec: {type: NodePort, selector: {app: front, stage: $2}, ports: [{port: 80}]}"
     object apps/v1/Deployment "$1" front "spec: {minReadySeconds: ${#2}, $(pods front)}"
 }
-# crd KIND VERSIONS…: the last version is stored.
+# crd KIND VERSIONS…: the last one is the storage version.
 crd() {
     local version versions=
     for version in "${@:2}"; do
@@ -44,7 +44,7 @@ crd() {
     object apiextensions.k8s.io/v1/CustomResourceDefinition "" "${1,}s.shop.example" \
         "spec: {group: shop.example, scope: Namespaced, names: {kind: $1, plural: ${1,}s}, versions: [$versions]}"
 }
-# chart NAME: installs the manifests on stdin.
+# chart NAME: installs the manifests on stdin as a Helm chart.
 chart() {
     mkdir -p "$work/$1/templates"
     echo "{apiVersion: v2, name: $1, version: 1.0.0}" >"$work/$1/Chart.yaml"
@@ -52,7 +52,7 @@ chart() {
     helm install "$1" "$work/$1" >/dev/null
 }
 
-# state: the identity and the content of the objects that users own.
+# Prints the UID and the main fields of all user-created objects.
 state() {
     kubectl get -A namespaces,crds,pv,pvc,configmaps,secrets,services,deployments"$(kubectl get crds -o jsonpath='{range .items[*]},{.metadata.name}{end}')" \
         -o jsonpath='{range .items[*]}{.kind} {.metadata.namespace}/{.metadata.name} {.metadata.uid} {.metadata.deletionTimestamp} {.data} {.spec.selector} {.spec.ports} {.spec.clusterIP} {.spec.minReadySeconds} {.spec.claimRef.uid}{"\n"}{end}' |
@@ -72,10 +72,10 @@ record_state() {
     files >"$work/files"
 }
 has_files() { ! files | comm -13 - "$work/files" | grep . >&2; }
-# newest_incident [FLAG…]: prints its id.
+# newest_incident [FLAG…]: prints the ID of the newest incident.
 newest_incident() { "$history" incidents "$@" | tee "$work/incidents" | awk 'NR == 2 { print $1 }'; }
 
-# recover NAMESPACE PATTERN [CHECK]: the first line of `incidents` must match, and one undo must restore the recorded state.
+# recover NAMESPACE PATTERN [CHECK]: the first line of `incidents` must match PATTERN, and one undo must restore the recorded state.
 recover() {
     local id
     sleep 3
@@ -137,7 +137,7 @@ incident_wipe() {
     recover fifth "deleted [0-9]{3} objects.* a direct write"
 }
 
-# An operator's object owns a StatefulSet, which owns its claim.
+# A custom resource owns a StatefulSet, which in turn owns a PVC.
 incident_operator() {
     local owner
     { object v1/Namespace "" seventh && object shop.example/v1/Parcel seventh db && volume seventh-data-db-0 Retain && claim seventh data-db-0; } | put
@@ -175,7 +175,7 @@ incident_apply() {
 # pick WORD…: sets `picked`. A subshell would not advance RANDOM.
 pick() { picked=${*:RANDOM % $# + 1:1}; }
 
-# random_incident NUMBER: an accident, later changes, one of several kinds of undo, and its revert.
+# random_incident NUMBER: causes an incident, makes further changes, runs an undo, then reverts the undo.
 random_incident() {
     local namespace=random-$1 kind=Widget$1 before port name scenario status=0
     crd "$kind" v1 | put
@@ -194,7 +194,7 @@ random_incident() {
     pick namespace objects wipe wipe apply
     scenario=$picked
     case $picked in
-        namespace) kubectl delete namespace "$namespace" --wait=false && eventually "it is gone" is_deleted "$namespace" ;;
+        namespace) kubectl delete namespace "$namespace" --wait=false && eventually "the namespace is gone" is_deleted "$namespace" ;;
         objects) kubectl -n "$namespace" delete "services,secrets,pvc,${kind,}s" --all ;;
         apply) application "$namespace" staging | put ;;
         wipe) { echo && etcdctl get --prefix --keys-only /registry/ | grep -E "/$namespace([/-]|$)" | sed 's/^/del /' && echo && echo; } | etcdctl txn ;;
@@ -202,9 +202,9 @@ random_incident() {
     for name in claim port version policy; do
         ((RANDOM % 2)) || continue
         scenario+=", $name"
-        # Some of these are impossible after some accidents.
+        # Ignore failures: the incident may have made the change impossible.
         case $name in
-            claim) { object v1/Namespace "" "$namespace" && volume "$namespace-new" Delete && claim "$namespace" new; } | put && eventually "it is bound" is Bound kubectl get pv "$namespace-new" -o jsonpath='{.status.phase}' ;;
+            claim) { object v1/Namespace "" "$namespace" && volume "$namespace-new" Delete && claim "$namespace" new; } | put && eventually "the volume is bound" is Bound kubectl get pv "$namespace-new" -o jsonpath='{.status.phase}' ;;
             port) object v1/Service default "$namespace" "spec: {type: NodePort, ports: [{port: 80, nodePort: $port}]}" | put ;;
             version) is_missing -n "$namespace" "${kind,}" one && crd "$kind" v1 v2 | put &&
                 kubectl patch crd "${kind,}s.shop.example" --subresource=status --type=merge -p '{"status":{"storedVersions":["v2"]}}' && crd "$kind" v2 | put ;;
@@ -222,7 +222,7 @@ random_incident() {
         "namespace/$namespace --at=$before --exact --allow-delete=claims,namespaces,finalizers" "prefix=/registry/persistentvolumes/$namespace- --at=$before --overwrite"
     picked=${*:($1 - 1) % ($# - 1) + 2:1}
     say "random incident $1 of seed ${SEED:-1}: $scenario; undo $picked"
-    # shellcheck disable=SC2086 # Several words.
+    # shellcheck disable=SC2086 # Word splitting is intended.
     "$history" undo $picked --yes --recheck-after=0s >"$work/undone" || status=$?
     cat "$work/undone"
     # The exit status is 3 if and only if the plan omits something.
@@ -239,7 +239,7 @@ random_incident() {
 check_invariants() {
     sleep 4
     has_files
-    # Nor will one be lost later: each volume with the policy Delete has its claim.
+    # Each volume with the reclaim policy Delete must still have its claim, or its files would be deleted later.
     kubectl get -A pvc -o jsonpath='{range .items[*]}{.metadata.uid}{"\n"}{end}' | sort >"$work/claims"
     kubectl get pv -o jsonpath='{range .items[?(@.spec.persistentVolumeReclaimPolicy=="Delete")]}{.spec.claimRef.uid}{"\n"}{end}' | sed '/^$/d' | sort >"$work/claimed"
     is "" comm -13 "$work/claims" "$work/claimed"

@@ -86,7 +86,7 @@ PYTHON
 }
 
 # k8s.io/kubernetes requires its staging modules at v0.0.0 and relies on replace directives, which dependent modules
-# do not inherit. They are derived from its go.mod.
+# do not inherit. We generate our own replace directives from its go.mod.
 install_kubernetes() {
     local missing=() binary
     for binary in ${BINARIES[@]+"${BINARIES[@]}"}; do

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `make e2e-kind`: installs the operator on kind as docs/operator-guide.md describes, writes to a cluster, kills its
-# leader and reads back. Needs Docker and the archive of `make images`. After a failure, the logs are in target/kind.
+# leader and reads the data back. Needs Docker and the output of `make images`. On failure, saves logs to target/kind.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."

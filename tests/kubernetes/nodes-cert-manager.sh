@@ -17,7 +17,7 @@ cert_manager=$!
 secret_serial() { field secret "$1" '{.data.tls\.crt}' | base64 -d | openssl x509 -noout -serial; }
 presents_current_certificate() { local serial; serial=$(secret_serial issued-server-tls) && is "$serial" certificate_serial "$1"; }
 issued_incarnations() { for member in $(members issued); do incarnation "$member-0"; done; }
-# The members have loaded the current Secrets without a restart, and admit the operator and a new client.
+# Checks that the members reloaded the Secrets without restarting, and authenticate the operator and a new client.
 uses_current_certificates() {
     local member
     for member in $(members issued); do
@@ -48,7 +48,7 @@ YAML
     uses_current_certificates
 }
 step "cert-manager issues the certificates of a cluster" issue_certificates
-step "clients write and read with them" start_clients issued-clients https://issued:2379 \
+step "clients write and read with the issued certificates" start_clients issued-clients https://issued:2379 \
     -cacert=/tls/ca.crt -cert=/tls/tls.crt -key=/tls/tls.key
 
 # The first renewal may be overdue when the spec changes. The second is triggered by cert-manager's timer.

@@ -5,7 +5,6 @@
 RANDOM=${SEED:=$RANDOM}
 say "${MINUTES:=60} minutes of chaos with SEED=$SEED"
 
-# Applies the cluster's desired spec.
 apply_spec() {
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1
@@ -20,9 +19,9 @@ spec:
 YAML
 }
 all_ready() { settled busy "$(field msc busy '{.spec.replicas}')"; }
-# one_of NUMBER LINE…: one of the lines.
+# one_of NUMBER CHOICE…: prints the choice at index NUMBER, modulo the number of choices.
 one_of() { echo "${@:2 + $1 % ($# - 1):1}"; }
-# The last event may have deleted the objects that the next one needs.
+# Waits for a Pod to exist, because the previous event may have deleted them all.
 random_pod() {
     local pods
     has_pods() { mapfile -t pods < <(kubectl get pods -l metastore.io/cluster=busy,metastore.io/member -o name) && [ "${#pods[@]}" -gt 0 ]; }
@@ -30,9 +29,9 @@ random_pod() {
     one_of "$1" "${pods[@]#pod/}"
 }
 
-# --- events. Each takes a random number and the duration of its fault in seconds.
+# --- events, discovered by the prefix the_, a_ or no_. Each takes a random number and the duration of its fault in seconds.
 the_user_scales() { kubectl scale msc busy --replicas="$(one_of "$1" 3 5)"; }
-the_user_writes_a_wrong_spec() {
+the_user_writes_an_invalid_spec() {
     local spec
     spec=$(one_of "$1" '{"image": {"repository": "nowhere"}}' '{"config": {"extraConfig": {"max-txn-ops": "many"}}}' \
         '{"resources": {"limits": {"memory": "32Mi"}}}' '{"resources": {"limits": {"memory": "30Gi"}}}' \

@@ -1,28 +1,27 @@
-# Sourced by nodes.sh: the other charts, and a new member that is scheduled onto a lost node.
+# Sourced by nodes.sh: tests the Helm charts, and a new member that is scheduled onto a lost node.
 # shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 
-# --- the other charts, as a user installs, tests and upgrades them
 team_chart() {
     helm upgrade --install team "$root/charts/metastore-cluster" \
         --set spec.storage.size=1Gi,spec.recovery.memberReplacement.unhealthyAfter=60s \
         --set-json "spec.resources=$resources" "$@"
 }
-cluster_by_chart() {
-    # Its first member must not be on the node that fails below.
+install_cluster_chart() {
+    # The first member must not be on the node that fails below.
     kubectl cordon node-2
     team_chart --set spec.replicas=1
     kubectl wait --for=condition=Available msc/team --timeout="${timeout_seconds}s"
     helm test team
 }
-step "helm creates a cluster" cluster_by_chart
+step "helm creates a cluster" install_cluster_chart
 # The new member is scheduled onto a node that is already down, which takes Kubernetes 50 s to detect.
 new_member_on_lost_node() {
     local new_member
     kubectl cordon node-1 && kubectl cordon node-3 && kubectl uncordon node-2
     set_node_2_link down
     team_chart --set spec.replicas=3
-    eventually "a member is sent to the lost node" on_node_2 team
-    new_member=$(on_node_2 team)
+    eventually "a member is scheduled onto the lost node" member_on_node_2 team
+    new_member=$(member_on_node_2 team)
     kubectl uncordon node-1 && kubectl uncordon node-3
     eventually "the member is removed" gone team "$new_member"
     eventually "three members serve without the node" settled team 3
@@ -31,7 +30,7 @@ new_member_on_lost_node() {
     eventually "no Pod is left over" is 3 eval 'kubectl get pods -l metastore.io/cluster=team,metastore.io/member -o name | wc -l'
     helm test team
 }
-on_node_2() {
+member_on_node_2() {
     kubectl get pods -l "metastore.io/cluster=$1,metastore.io/member" --field-selector spec.nodeName=node-2 \
         -o jsonpath='{.items[0].metadata.labels.metastore\.io/member}'
 }
@@ -40,16 +39,16 @@ standalone_chart() { helm upgrade --install standalone "$root/charts/metastore" 
 cluster_without_operator() {
     standalone_chart --wait --timeout 3m
     helm test standalone
-    in_pod standalone put key value
+    ctl_in_pod standalone put key value
     standalone_chart --set logLevel=warn --wait --timeout 3m
     kubectl rollout status statefulset/standalone --timeout="${timeout_seconds}s"
     helm test standalone
-    in_pod standalone get key | grep -x value
+    ctl_in_pod standalone get key | grep -x value
     # Scaling this chart down would lose the quorum of the initial members.
     if standalone_chart --set replicaCount=1; then return 1; fi
     helm uninstall standalone
 }
-in_pod() { kubectl exec "$1-0" -- metastorectl "${@:2}"; }
+ctl_in_pod() { kubectl exec "$1-0" -- metastorectl "${@:2}"; }
 step "a cluster without the operator, and its upgrade" cluster_without_operator
 upgrade_operator() {
     helm upgrade metastore-operator "$root/charts/metastore-operator" --namespace metastore-system --reuse-values \
@@ -60,18 +59,18 @@ upgrade_operator() {
 }
 step "helm upgrades the operator" upgrade_operator
 
-# --- other values, and the CRDs of other operators
-# accepted CHART VALUES: the API server accepts what the chart renders.
+# --- non-default values, and the CRDs of other operators
+# accepted CHART VALUES: checks the rendered chart with a server-side dry run.
 accepted() { helm template try "$root/charts/$1" --skip-tests --set "$2" | kubectl apply --server-side --force-conflicts --dry-run=server -f -; }
-other_values() {
+non_default_values() {
     accepted metastore-operator 'watch.namespaces={default,kube-system}'
     accepted metastore-operator networkPolicy.enabled=true,monitoring.dashboard=true,rbac.aggregateClusterRoles=false
     accepted metastore-cluster 'spec.replicas=5,backups.nightly.schedule=0 3 * * *,backups.nightly.store.pvc.claimName=backups'
     accepted metastore networkPolicy.enabled=true,persistence.enabled=false,pdb.create=false,service.type=NodePort
     accepted metastore auth.client.secureTransport=true,auth.client.existingSecret=a,auth.client.enableAuthentication=true
 }
-step "the API server accepts the charts with other values" other_values
-other_kinds() {
+step "the API server accepts the charts with non-default values" non_default_values
+third_party_resources() {
     kubectl apply --server-side -f "$("$here/install-definitions.sh" | tail -n 1)"
     accepted metastore-operator monitoring.podMonitor=true,monitoring.prometheusRule=true
     accepted metastore metrics.podMonitor.enabled=true,metrics.prometheusRule.enabled=true
@@ -88,7 +87,7 @@ YAML
     eventually "the operator requests certificates" is 2 eval 'kubectl get certificates.cert-manager.io -o name | wc -l'
     eventually "the PodMonitor exists" kubectl get podmonitor managed
     # The API server prunes unknown fields, which would make the operator rewrite them forever.
-    eventually "only cert-manager is missing" eval 'kubectl metastore plan managed | grep "the certificates have not been issued yet"'
+    eventually "the operator is only waiting for cert-manager" eval 'kubectl metastore plan managed | grep "the certificates have not been issued yet"'
     kubectl delete msc managed --timeout="${timeout_seconds}s"
 }
-step "objects match the cert-manager and Prometheus Operator CRDs" other_kinds
+step "objects match the cert-manager and Prometheus Operator CRDs" third_party_resources

@@ -46,11 +46,11 @@ undo_did_not_run() {
     eventually "the task is a duplicate" is AlreadyStarted field mst git-undo '{.status.conditions[?(@.type=="Ready")].reason}'
     is new value git orders/1
 }
-# Mimics Velero: same order, and no status, UID or owners. The claims are kept to stand in for restored volumes.
+# Recreates objects in Velero's order, without status, UID or owner references. Retained claims stand in for restored volumes.
 restore_namespace() {
     local kinds=serviceaccount,secret,configmap,mst,netpol,pdb,service,statefulset
     kubectl patch msc git --type=merge -p '{"spec": {"deletion": {"policy": "Retain"}}}' --field-manager=helm
-    eventually "its finalizer is gone" is "" field msc git '{.metadata.finalizers}'
+    eventually "the cluster's finalizer is gone" is "" field msc git '{.metadata.finalizers}'
     { kubectl get "$kinds" -l metastore.io/cluster=git -o json | jq '.items[]'; kubectl get msc git -o json; } |
         jq 'del(.status) | .metadata |= {name, labels, annotations}' >"$work/namespace.json"
     kubectl delete msc git --cascade=foreground --timeout="${timeout_seconds}s"
@@ -64,7 +64,7 @@ step "a restored namespace becomes ready, and its undo does not run again" resto
 apply_again() { kubectl delete mst git-undo && undo_task && undo_did_not_run; }
 step "an undo that is reapplied from Git does not run again" apply_again
 
-lose_everything() {
+recover_from_total_loss() {
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreBackup
@@ -80,4 +80,4 @@ YAML
     bootstrap_event "restored revision"
     helm uninstall git --wait --timeout "${timeout_seconds}s"
 }
-step "after a total loss, the same manifest restores the newest backup" lose_everything
+step "after a total loss, the same manifest restores the newest backup" recover_from_total_loss

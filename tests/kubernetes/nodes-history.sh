@@ -6,13 +6,13 @@ archivers=metastore.io/cluster=ledger,app.kubernetes.io/component=history
 backup_health() { field msc ledger '{.status.conditions[?(@.type=="BackupHealthy")]}' | jq -r '"\(.status) \(.reason): \(.message)"'; }
 health_is() { local health; health=$(backup_health) && echo "$health" && grep -q "$1" <<<"$health"; }
 ledger() { in_shell ledger metastorectl "$@"; }
-# mark KEY: writes it, and prints its revision.
-mark() { ledger put "$1" 1 -w json | jq -e .header.revision; }
+# put_marker KEY: writes KEY and prints the revision.
+put_marker() { ledger put "$1" 1 -w json | jq -e .header.revision; }
 has_revision() { [ "$(field msc ledger '{.status.history.revision}')" -ge "$1" ]; }
-# archiving_continues NAME: a new key reaches the bucket, with no gap before it.
+# archiving_continues KEY: writes KEY, and checks that it is archived and that the archive has no gaps.
 archiving_continues() {
     local revision
-    revision=$(mark "$1")
+    revision=$(put_marker "$1")
     eventually "the history has revision $revision" has_revision "$revision"
     eventually "the history is healthy" health_is '^True'
     is 0 field msc ledger '{.status.history.gaps}'
@@ -38,16 +38,16 @@ YAML
 }
 step "a cluster archives its history" enable_archiving
 is_verified() {
-    eventually "it is verified" is_not "" field msc ledger '{.status.history.lastVerified}'
+    eventually "the archive is verified" is_not "" field msc ledger '{.status.history.lastVerified}'
     kubectl logs job/ledger-history-test | grep "matches the live data"
 }
-step "a Job test-restores it" is_verified
+step "a Job test-restores the archive" is_verified
 secure_ledger() {
     change ledger 3 '{"spec":{"tls":{"issuer":{"operatorCA":{}},"client":{"mode":"Permissive"}},"auth":{"enabled":true}}}'
     change ledger 3 '{"spec":{"tls":{"client":{"mode":"Required"}}}}'
     archiving_continues secured
 }
-step "archiving continues while the cluster gets TLS and users" secure_ledger
+step "archiving continues while the cluster enables TLS and authentication" secure_ledger
 
 lose_orders() {
     local number
@@ -56,7 +56,7 @@ lose_orders() {
     date -u +%FT%TZ >"$work/restore-point"
     sleep 2
     ledger del --prefix orders/
-    ledger compact "$(mark later)"
+    ledger compact "$(put_marker later)"
     sleep 3
 }
 step "keys are deleted, and compacted away" lose_orders
@@ -69,7 +69,7 @@ undo_orders() {
     echo yes | kubectl metastore undo ledger prefix=orders/
     is "order 2" value ledger orders/2
 }
-step "log shows them, and undo brings them back" undo_orders
+step "log shows the deleted keys, and undo restores them" undo_orders
 cat "$work/out" >&2
 
 restore_to_new_cluster() {
@@ -83,21 +83,21 @@ spec:
   resources: $resources
   bootstrap: {restore: {source: {store: $history_store, history: default/ledger, at: "$(cat "$work/restore-point")"}}}
 YAML
-    eventually "it serves" settled earlier 1
+    eventually "the restored cluster serves" settled earlier 1
     is "order 1" value earlier orders/1
     is "" value earlier later
-    # This cluster has no history.
+    # This cluster has no history archive.
     in_shell earlier metastorectl del orders/1
     kubectl metastore log earlier key=orders/1 | grep orders/1
     kubectl metastore undo earlier key=orders/1 --yes
     is "order 1" value earlier orders/1
     kubectl delete msc earlier --timeout="${timeout_seconds}s"
 }
-step "a new cluster is restored to a point in time, and undoes without an archive" restore_to_new_cluster
+step "a new cluster is restored to a point in time, and undo works without an archive" restore_to_new_cluster
 
 kill "$object_store"
 object_store=
-bucket_is_unavailable() { ledger compact "$(mark away)" && eventually "the condition reports it" health_is '^False HistoryBehind'; }
+bucket_is_unavailable() { ledger compact "$(put_marker away)" && eventually "BackupHealthy reports the lag" health_is '^False HistoryBehind'; }
 step "the bucket is unavailable" bucket_is_unavailable
 backup_health >&2
 start_object_store
@@ -115,7 +115,7 @@ lose_archiver_node() {
     eventually "a standby runs on another node" is 2 eval 'archiver_nodes | sort -u | wc -l'
     archiving_continues moved
 }
-step "its Pod leaves a lost node, and gets a standby" lose_archiver_node
+step "the archiver is rescheduled after a node loss, and a standby is added" lose_archiver_node
 
 # restore_in_place_at TASK TIME PHASE
 restore_in_place_at() {
@@ -134,13 +134,13 @@ YAML
     eventually "three members serve" settled ledger 3
 }
 too_early() { restore_in_place_at too-early 2001-01-01T00:00:00Z Failed && is 1 value ledger later; }
-step "a restore to before the archive changes nothing" too_early
+step "a restore to a time before the archive begins changes nothing" too_early
 field mst too-early '{.status.result}{"\n"}' >&2
 restore_to_point_in_time() {
     restore_in_place_at point-in-time "$(cat "$work/restore-point")" Succeeded
     is "order 3" value ledger orders/3
     is "" value ledger later
-    eventually "the history has the new cluster" has_revision "$(mark restored)"
+    eventually "writes to the restored cluster are archived" has_revision "$(put_marker restored)"
     eventually "the restore is reported as a gap" health_is '^False HistoryGap'
     kubectl delete job ledger-history-test --ignore-not-found
     kubectl patch msc ledger --subresource=status --type=merge -p '{"status":{"history":{"lastVerified":null}}}'
@@ -150,7 +150,7 @@ step "the cluster is restored to a point in time, and archiving continues" resto
 
 disable_archiving() {
     kubectl patch msc ledger --type=merge -p '{"spec":{"history":null}}'
-    eventually "its Pods are gone" is "" kubectl get pods,deployments,networkpolicies -l "$archivers" -o name
+    eventually "the archiver's Pods are gone" is "" kubectl get pods,deployments,networkpolicies -l "$archivers" -o name
     kubectl delete msc ledger --timeout="${timeout_seconds}s"
     [ -n "$(find "$work/objects/backups/archive/default/ledger/history" -name timeline.json)" ]
 }

@@ -1,4 +1,4 @@
-# Sourced by nodes.sh: the lifecycle of a cluster under client load, and the history that the clients record.
+# Sourced by nodes.sh: the lifecycle of a cluster under client load. The clients' history is checked for linearizability.
 # shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 
 step "clients write and read" start_clients plain-clients http://example:2379
@@ -68,7 +68,7 @@ wipe_member() {
     member=$(leader example)
     directory=$(volume_directory "$member-data")
     [ -n "$(ls "$directory")" ] || { echo "$directory is empty already"; return 1; }
-    # Stop it first, so that it cannot notice and restart before the wipe is complete.
+    # Pause the process first, so that it cannot notice and restart before the wipe is complete.
     signal SIGSTOP "$member-0"
     rm -rf "${directory:?}"/*
     signal SIGKILL "$member-0"
@@ -95,14 +95,14 @@ during plain-clients "the node comes back" reconnect_node
 expand_volumes() {
     kubectl patch msc example --type=merge -p '{"spec":{"storage":{"size":"2Gi"}}}'
     eventually "the rejection is reported" eval "field msc example '{.status.conditions[?(@.type==\"Accepted\")].message}' | grep 'the API server denied the request'"
-    is "1Gi 1Gi 1Gi" sizes
+    is "1Gi 1Gi 1Gi" volume_sizes
     eventually "all members serve" settled example 3
     kubectl patch storageclass standard -p '{"allowVolumeExpansion":true}'
-    eventually "all volumes are larger" is "2Gi 2Gi 2Gi" sizes
+    eventually "all volumes are larger" is "2Gi 2Gi 2Gi" volume_sizes
     eventually "all members serve" settled example 3
     kubectl patch storageclass standard -p '{"allowVolumeExpansion":false}'
 }
-sizes() { kubectl get pvc -l metastore.io/cluster=example -o jsonpath='{.items[*].status.capacity.storage}'; }
+volume_sizes() { kubectl get pvc -l metastore.io/cluster=example -o jsonpath='{.items[*].status.capacity.storage}'; }
 during plain-clients "expanding the volumes" expand_volumes
 
 # --- backup by a Job, restore by an init container, while clients write
@@ -115,11 +115,10 @@ YAML
 back_up() { kubectl metastore backup example --claim backups --wait; }
 during plain-clients "a verified backup" back_up
 backup=$(kubectl get msb -o jsonpath='{.items[0].metadata.name}')
-step "a cluster is restored from it" timeout "$timeout_seconds" kubectl metastore restore "$backup" --to again --wait
+step "a cluster is restored from the backup" timeout "$timeout_seconds" kubectl metastore restore "$backup" --to again --wait
 is hello value again greeting || die "the restored cluster has no data"
 kubectl delete msc again --timeout="${timeout_seconds}s" >/dev/null
 
-# The same with S3.
 start_object_store
 back_up_to_s3() {
     kubectl create secret generic s3 --from-literal=AWS_ACCESS_KEY_ID=access --from-literal=AWS_SECRET_ACCESS_KEY=secret-secret
@@ -164,7 +163,7 @@ step "plaintext is rejected" change example 1 '{"spec":{"tls":{"client":{"mode":
 if accepts_plaintext >"$work/out"; then die "plaintext is still accepted"; fi
 is hello value example greeting || die "the key is gone"
 
-# --- a full store
+# --- exceeding the storage quota
 full_store() {
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1
@@ -173,21 +172,21 @@ metadata: {name: full}
 spec: {replicas: 3, storage: {size: 1Gi}, config: {quota: 32Mi}, resources: $resources}
 YAML
     eventually "three members serve" settled full 3
-    # Fill it with old revisions, so that compaction frees most of the space.
+    # Fill the store with old revisions, so that compaction frees most of the space.
     in_shell full sh -c 'value=$(head -c 600000 /dev/urandom | base64 -w0); for number in $(seq 200); do echo "$value" | metastorectl put history >/dev/null 2>&1 || exit 0; done; exit 1'
-    eventually "the operator has reclaimed space" disarmed full
+    eventually "the operator has reclaimed space" has_disarm_event full
     eventually "the store accepts writes again" in_shell full metastorectl put small one
     eventually "three members serve" settled full 3
 }
-disarmed() { kubectl get events.events.k8s.io -o json | jq -e --arg name "$1" 'any(.items[]; .reason == "Disarm" and .regarding.name == $name)'; }
-step "a full store is reclaimed" full_store
+has_disarm_event() { kubectl get events.events.k8s.io -o json | jq -e --arg name "$1" 'any(.items[]; .reason == "Disarm" and .regarding.name == $name)'; }
+step "space is reclaimed after a NOSPACE alarm" full_store
 tasks() {
     local task
     for task in defrag compact move-leader verify; do kubectl metastore "$task" full --wait; done
     kubectl metastore replace full "$(follower full)" --wait
     eventually "three members serve" settled full 3
 }
-step "tasks of the plugin" tasks
+step "the kubectl plugin runs maintenance tasks" tasks
 # Two of three volumes are permanently lost, which needs manual recovery.
 lose_quorum() {
     local survivor others id
@@ -221,20 +220,20 @@ on_peer_port() {
     "$here/cluster/node-exec.sh" "$(node_of "$(leader secure)-0")" \
         curl --silent --show-error --fail --max-time 10 --insecure --cert "$work/tls.crt" --key "$work/tls.key" "https://$address:2380/version"
 }
-only_members() { on_peer_port secure-peer-tls && ! on_peer_port secure-client-tls; }
-step "the peer port rejects a client certificate" only_members
+requires_peer_certificate() { on_peer_port secure-peer-tls && ! on_peer_port secure-client-tls; }
+step "the peer port rejects a client certificate" requires_peer_certificate
 step "clients write and read with TLS" start_clients secure-clients https://secure:2379 \
     -cacert=/tls/ca.crt -cert=/tls/tls.crt -key=/tls/tls.key -user=root -password=/root-user/password
 during secure-clients "scaling from one to three with TLS" scale secure 3
 rotate_certificates() {
     local pods pod
-    local -A serials starts
+    local -A serials incarnations
     pods=$(kubectl get pods -l metastore.io/cluster=secure,metastore.io/member -o jsonpath='{.items[*].metadata.name}')
-    for pod in $pods; do serials[$pod]=$(certificate_serial "$pod") starts[$pod]=$(incarnation "$pod"); done
+    for pod in $pods; do serials[$pod]=$(certificate_serial "$pod") incarnations[$pod]=$(incarnation "$pod"); done
     kubectl delete secret secure-server-tls secure-peer-tls secure-client-tls
     for pod in $pods; do eventually "$pod presents its new certificate" is_not "${serials[$pod]}" certificate_serial "$pod"; done
     eventually "three members serve" settled secure 3
-    for pod in $pods; do is "${starts[$pod]}" incarnation "$pod" || { echo "$pod has restarted"; return 1; }; done
+    for pod in $pods; do is "${incarnations[$pod]}" incarnation "$pod" || { echo "$pod has restarted"; return 1; }; done
 }
 during secure-clients "new certificates" rotate_certificates
 is word value secure secret || die "root cannot read"

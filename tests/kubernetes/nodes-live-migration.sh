@@ -8,7 +8,7 @@ on_node() { "$here/cluster/node-exec.sh" "$@"; }
 address() { echo "${NODE_NET:-10.97.0}.1$1"; }
 # urls PORT [NAMES]: the nodes' URLs, comma-separated, optionally prefixed with `node-1=` and so on.
 urls() { for node in 1 2 3; do echo "${2:+node-$node=}https://$(address "$node"):$1"; done | paste --serial --delimiters=,; }
-# guide_commands TEXT: the commands in the guide that contain TEXT.
+# guide_commands TEXT: prints the first code block in the guide that contains TEXT.
 guide_commands() {
     awk -v text="$1" '/^```/ { if (found) { printf "%s", block; exit } block = ""; next }
         { block = block $0 "\n"; found = found || index($0, text) }' "$root/docs/live-migration.md"
@@ -43,7 +43,7 @@ YAML
     done
     all_serve
 }
-# Connects like that node's kube-apiserver.
+# serves NODE: writes a key, using the same endpoint and certificate as the node's kube-apiserver.
 serves() {
     local pki=/etc/kubernetes/pki
     on_node "$1" "$tools/etcdctl" --endpoints https://127.0.0.1:2379 --cacert $pki/etcd/ca.crt \
@@ -64,14 +64,14 @@ start_mirror() {
     write_manifest 1 new "$members"
     for node in 2 3; do
         eventually "member $((node - 1)) is ready" ready "metastore-node-$((node - 1))"
-        # As with etcd, the last member must have been connected for some seconds.
+        # As with etcd, adding a member fails until the previous one has been connected for a few seconds.
         eventually "member $node is added" ctl member add "node-$node" --peer-urls="https://$(address "$node"):12380"
         members+=,node-$node=https://$(address "$node"):12380
         write_manifest "$node" existing "$members"
     done
     eventually "member 3 is ready" ready metastore-node-3
 }
-step "three static Pods mirror it" start_mirror
+step "three static Pods mirror etcd" start_mirror
 
 move_client_address() {
     local node
@@ -82,9 +82,9 @@ move_client_address() {
     done
     all_serve
 }
-# is_listening NODE BINARY: it is listening on the address that kube-apiserver uses for its store.
+# is_listening NODE BINARY: checks that BINARY is listening on the address that kube-apiserver uses for its store.
 is_listening() { on_node "$1" ss -Hltnp 'src 127.0.0.1:2379' | grep "\"$2\""; }
-step "they take over etcd's client address" move_client_address
+step "MetaStore binds etcd's client address" move_client_address
 
 cut_over() {
     local node
@@ -96,5 +96,5 @@ cut_over() {
     all_serve
     ctl endpoint status --cluster -w table
 }
-step "they cut over" cut_over
+step "MetaStore cuts over" cut_over
 for node in 1 2 3; do on_node "$node" rm /etc/kubernetes/manifests/metastore.yaml; done

@@ -37,7 +37,7 @@ YAML
 last_backup() { kubectl get msbs nightly -n "$1" -o jsonpath='{.status.lastSuccessful}'; }
 create_shop() {
     manifests default | kubectl apply -f -
-    eventually "the shop serves" settled shop 3
+    eventually "the cluster serves" settled shop 3
     in_shell shop metastorectl put canary kept
     kubectl annotate msbs nightly "metastore.io/run-now=after-the-put"
     eventually "the put is backed up" is 2 eval 'kubectl get msb -l metastore.io/schedule=nightly -o json | jq "[.items[] | select(.status.phase == \"Succeeded\")] | length"'
@@ -52,7 +52,7 @@ kill_operators() {
         grep --line-buffered -vE '"resource":"(leases|events)"|dryRun=' |
         while read -r line; do
             kill_operator
-            # Skips the operator's other writes up to now: this kill covers them, too.
+            # Discard the remaining audit entries of the process that was just killed.
             while read -r -t 0.01 _; do :; done
             echo "killed after $(sed 's/.*"requestURI":"\([^?"]*\).*"verb":"\([a-z]*\)".*/\2 \1/' <<<"$line")" >>"$work/kills"
         done
@@ -75,18 +75,18 @@ step "a wrong option is rolled back" expect_rollback '{"spec":{"config":{"extraC
 step "too little memory is rolled back" expect_rollback '{"spec":{"resources":{"limits":{"memory":"32Mi"}}}}' '{"spec":{"resources":{"limits":{"memory":"1Gi"}}}}'
 step "a Pod that the quota rejects is rolled back" expect_rollback '{"spec":{"resources":{"limits":{"memory":"30Gi"}}}}' '{"spec":{"resources":{"limits":{"memory":"1Gi"}}}}'
 
-wrong_class() {
+unknown_storage_class() {
     kubectl patch msc shop --type=merge -p '{"spec":{"storage":{"storageClassName":"nowhere"}}}'
-    classes() { kubectl get pvc -l metastore.io/cluster=shop -o jsonpath='{.items[*].spec.storageClassName}' | grep -c nowhere || true; }
-    eventually "a new member waits for its volume" is 1 classes
+    count_invalid_claims() { kubectl get pvc -l metastore.io/cluster=shop -o jsonpath='{.items[*].spec.storageClassName}' | grep -c nowhere || true; }
+    eventually "a new member waits for its volume" is 1 count_invalid_claims
     kubectl patch msc shop --type=merge -p '{"spec":{"storage":{"storageClassName":null}}}'
-    eventually "its claim is gone" is 0 classes
+    eventually "the invalid claim is gone" is 0 count_invalid_claims
     eventually "the operator has nothing to do" is False condition shop Progressing
 }
-step "a wrong storage class is reverted" wrong_class
+step "a wrong storage class is reverted" unknown_storage_class
 
 # A GitOps tool prunes ownerless objects that carry its application label, and the members restart.
-pruned() {
+prune_ownerless_objects() {
     local kind
     for kind in pvc secret configmap; do
         kubectl get "$kind" -l app.kubernetes.io/instance=shop -o json |
@@ -96,26 +96,26 @@ pruned() {
     change shop 3 '{"spec":{"config":{"logLevel":"warn"}}}'
     is kept value shop canary
 }
-step "a tool that prunes deletes no data" pruned
+step "GitOps pruning deletes no data" prune_ownerless_objects
 
 # The runbook "Only the volumes are left".
-only_volumes() {
-    # A dozen actions, each by a new operator process.
+recover_from_volumes() {
+    # Triple the timeout: recovery takes a dozen actions, and the operator is killed after each.
     local before timeout_seconds=$((3 * timeout_seconds))
     before=$(claims shop)
     kubectl delete msc shop --timeout=60s
     kubectl delete configmap,secret -l metastore.io/cluster=shop
     manifests default | kubectl apply -f -
-    eventually "the shop serves again" settled shop 3
+    eventually "the cluster serves again" settled shop 3
     [ "$before" = "$(claims shop)" ] || { echo "a volume was replaced"; return 1; }
     is kept value shop canary
 }
-step "a cluster is recovered from its volumes" only_volumes
+step "a cluster is recovered from its volumes" recover_from_volumes
 
 # The commands from the runbooks "Keys were deleted" and "All volumes are lost".
 restore_last_backup() {
     timeout $((3 * timeout_seconds)) kubectl metastore restore "$(last_backup default)" --in-place --accept-data-loss "$(field msc shop '{.status.clusterID}')"
-    eventually "three members serve the backup" settled shop 3
+    eventually "three members serve the restored data" settled shop 3
     is kept value shop canary
 }
 deleted_keys() { in_shell shop metastorectl del canary && restore_last_backup; }
@@ -130,14 +130,14 @@ lost_volumes() {
 }
 step "the data is restored after all volumes are lost" lost_volumes
 
-whole_namespace() {
+delete_namespace() {
     kubectl create namespace team
     strict_namespace team
     manifests team | kubectl apply -f -
     eventually "a backup exists" is_not "" last_backup team
     kubectl delete namespace team --timeout=60s
 }
-step "a namespace with a cluster and its backups is deleted within a minute" whole_namespace
+step "a namespace with a cluster and its backups is deleted within a minute" delete_namespace
 pkill -P "$operator_killer" || true
 operator_killer=
 say "the operator was killed $(wc -l <"$work/kills") times"

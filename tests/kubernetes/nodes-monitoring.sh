@@ -6,7 +6,7 @@ monitoring=$("$here/install-monitoring.sh" | tail -n 1)
 prometheus_address=127.0.0.1:19090
 job=metastore-etcd/default/etcd
 
-# Like kube-prometheus-stack, it only selects objects with its release label.
+# Like kube-prometheus-stack, selects only objects that have the release label.
 configure_prometheus() {
     kubectl get prometheusrules -A -l release=stack -o json | jq '{groups: [.items[].spec.groups[]]}' >"$work/rules.json"
     kubectl get podmonitors -A -l release=stack -o json | jq --arg etcd "$monitoring/etcd-rules.json" '{
@@ -35,8 +35,8 @@ configure_prometheus() {
 reload_prometheus() { configure_prometheus && curl -fsS -X POST "http://$prometheus_address/-/reload"; }
 query() { curl -fsS "http://$prometheus_address/api/v1/query" --data-urlencode "query=$1" | jq -c .data.result; }
 has_data() { query "$1" | jq -e 'length > 0' >/dev/null || { echo "no data: $1" && return 1; }; }
-# Pending alerts count, too, so that nothing waits for a `for`: the rule tests cover those. Latency and growth depend on the
-# machine, and count only once they fire.
+# Also fails on pending alerts, to avoid waiting out their `for` durations. Latency and growth alerts depend on the
+# machine, so they count only when firing.
 no_alerts() {
     has_data 'metastore_operator_leader == 1' || return
     query 'ALERTS unless ALERTS{alertstate="pending", alertname=~".*(Slow|Stalls|Durations|Late|FillsUp|Growth)"}' | jq -e 'debug == []'

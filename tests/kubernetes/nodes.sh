@@ -11,11 +11,11 @@
 #   tests/kubernetes/nodes.sh          BIN_DIR=target/release: where the binaries are (default: target/debug)
 #   KEEP=1 tests/kubernetes/nodes.sh   leave everything running for inspection; cluster/down.sh --purge stops it
 #   REPORT=FILE                        write a table of the write downtime during each operation
-#   PARTS=lifecycle                    only some parts; default: all nodes-*.sh except chaos
+#   PARTS=lifecycle                    run only these parts; default: all nodes-*.sh except chaos
 #   PARTS=chaos MINUTES=60             random user, cloud and node faults; not run by default. SEED=N replays them
 #   TIMEOUT_FACTOR=2                   multiplies all timeouts, for a busy machine
 #
-# Needs root and its own namespaces and cgroups, and reports anything missing. Run it with `make e2e-nodes`.
+# Needs root, and permission to create Linux namespaces and cgroups. Run it with `make e2e-nodes`.
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -28,7 +28,7 @@ stores=$("$here/install-stores.sh" versitygw | tail -n 1)
 export CLUSTER_DIR=${CLUSTER_DIR:-$(dirname "$bin")/nodes-test}
 export KUBECONFIG=$CLUSTER_DIR/admin.kubeconfig
 work=$(mktemp -d)
-# kubectl finds its plugin there.
+# kubectl finds the kubectl-metastore plugin in $work.
 export PATH=$work:$bin:$PATH
 audit=$work/audit.log
 # Timeout for one operation.
@@ -58,7 +58,7 @@ finish() {
 }
 trap finish EXIT
 
-# step NAME COMMAND…: prints how long it took.
+# step NAME COMMAND…: runs COMMAND and prints its duration. Exits if it fails.
 step() {
     local name=$1 start=$SECONDS status
     shift
@@ -167,14 +167,13 @@ leader() { field msc "$1" '{.status.leader}'; }
 volume_directory() { echo "$CLUSTER_DIR/volumes/$(field pvc "$1" '{.spec.volumeName}')"; }
 operator_leader() { kubectl get lease -n metastore-system metastore-operator -o jsonpath='{.spec.holderIdentity}'; }
 kill_operator() { { kubectl delete pod -n metastore-system --grace-period=0 --force "$(operator_leader)" || true; } >/dev/null 2>&1; }
-# Takes a node's network down or up.
 set_node_2_link() { ip link set "${BRIDGE:-mst0}-n2" "$1"; }
 follower() { field msc "$1" '{.status.members[?(@.role=="Follower")].name}' | cut -d' ' -f1; }
 # The serial number of the certificate that a member presents.
 certificate_serial() {
     local address
     address=$(field pod "$1" '{.status.podIP}')
-    # It presents its own certificate before it rejects a client without one.
+    # The handshake may fail without a client certificate, but the server has sent its own by then.
     { openssl s_client -connect "$address:2379" </dev/null 2>/dev/null || true; } | openssl x509 -noout -serial
 }
 # A local S3 server with the bucket `backups`.
@@ -211,7 +210,7 @@ step "control plane on MetaStore" env STORE_BIN="$work/metastore" \
 for node in 1 2 3; do step "node $node" "$here/cluster/node-up.sh" $node; done
 step "images" env BIN_DIR="$work" "$root/.ci/scripts/images.sh" "$work/images.tar"
 step "the nodes load the images" "$here/cluster/load.sh" "$work/images.tar"
-step "image of the clients" "$here/cluster/image.sh" localhost/clients:0.1.0-test "$tools/clientv3-check"
+step "client image" "$here/cluster/image.sh" localhost/clients:0.1.0-test "$tools/clientv3-check"
 
 # --- quick start
 install_operator() {
@@ -237,7 +236,7 @@ step "helm test" helm test metastore-operator --namespace metastore-system
 kubectl metastore plan example >"$work/plan" || die "no plan"
 grep -q "nothing to do" "$work/plan" || { cat "$work/plan" >&2; die "the plan is not empty"; }
 
-# From a Pod and by Service name, like an application.
+# Reads a key from a Pod through the Service name, like an application.
 from_pod() {
     pod client 'image: "metastore:0.1.0", command: [metastorectl, "--endpoints=http://example:2379", get, --print-value-only, greeting]' >&2
     kubectl wait --for=jsonpath='{.status.phase}'=Succeeded pod/client --timeout=60s >&2
@@ -247,7 +246,7 @@ from_pod() {
 is hello from_pod || die "a Pod does not reach the Service"
 say "a Pod reaches the Service"
 # The namespace denies all ingress, and the operator's policy opens every port except the peer port.
-reaches_one_port() {
+reaches_only_client_port() {
     local address
     address=$(field pod "$(leader example)-0" '{.status.podIP}')
     pod port-probe "image: \"localhost/clients:0.1.0-test\",
@@ -255,7 +254,7 @@ reaches_one_port() {
     kubectl wait --for=jsonpath='{.status.phase}'=Succeeded pod/port-probe --timeout=60s
     kubectl delete pod port-probe --wait=false
 }
-step "it does not reach the peer port" reaches_one_port
+step "a Pod cannot reach the peer port" reaches_only_client_port
 
 # --- continuous client load
 # start_clients RECORD CLUSTER-URL [FLAG…]: mounts a secure cluster's Secrets, if any. Node 3 is never drained or partitioned.
@@ -279,11 +278,11 @@ start_clients() {
     ln "$CLUSTER_DIR/node-3/kubelet/pods/$(field pod "$record" '{.metadata.uid}')/volumes/kubernetes.io~empty-dir/record/history.jsonl" "$CLUSTER_DIR/$record.jsonl"
 }
 clients_are_ready() { kubectl logs "$1" | grep READY; }
-# stop_clients RECORD: the clients do a final write and wait for its event, then the record is checked.
+# stop_clients RECORD: the clients do a final write and wait for its watch event, then their history is checked.
 stop_clients() {
     local record=$1
     kubectl delete pod "$record" --wait=false
-    # Only the Pod's last output explains why a record is incomplete.
+    # Save the Pod's log, which is needed to diagnose an incomplete history.
     kubectl logs "$record" --follow >"$work/$record.log" 2>&1 || true
     kubectl wait --for=delete "pod/$record" --timeout="${timeout_seconds}s"
     check-history "$CLUSTER_DIR/$record.jsonl" "$work/$record.phases" >"$work/$record.verdict" 2>&1 || {
@@ -300,7 +299,7 @@ done
 
 # --- teardown
 step "clusters are deleted" kubectl delete msc --all --timeout=120s
-# Its finalizer needs the operator when the other kinds are gone.
+# During the uninstall, the operator must remove this cluster's finalizer even if the other CRDs are already gone.
 last_cluster() {
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1
@@ -308,11 +307,11 @@ kind: MetaStoreCluster
 metadata: {name: last}
 spec: {replicas: 1, storage: {size: 1Gi}, resources: $resources, deletion: {policy: Delete}}
 YAML
-    eventually "it serves" settled last 1
+    eventually "the cluster serves" settled last 1
 }
 step "a last cluster, with the deletion policy Delete" last_cluster
 [ "$(wc -l <"$audit")" -gt 100 ] || die "the audit log has too few calls by the operator"
-# Admission also forbids requests, such as expanding a volume whose class does not allow it.
+# Match authorization decisions, not status 403: admission also returns 403, such as for a denied volume expansion.
 if grep '"authorization.k8s.io/decision":"forbid"' "$audit" >&2; then die "the chart's role lacks a permission"; fi
 say "$(wc -l <"$audit") API calls by the operator, none forbidden"
 mkdir -p "$work/objects"

@@ -3,7 +3,7 @@
 #
 #   LATE_SECONDS   minimum time between the deletion and the first undo; the store is compacted meanwhile [default: 0]
 #   HOLD_SECONDS   how long the restored objects must survive after each undo [default: 20]
-# shellcheck shell=bash disable=SC2154,SC2034 # It shares variables with control-plane.sh.
+# shellcheck shell=bash disable=SC2154,SC2034 # Shares variables with control-plane.sh.
 
 history=${METASTORE_HISTORY_BIN:-${CARGO_TARGET_DIR:-$here/../../target}/debug/metastore-history}
 cat >"$work/encryption.yaml" <<YAML
@@ -19,7 +19,7 @@ YAML
 apiserver_options=(--encryption-provider-config="$work/encryption.yaml" --audit-policy-file="$work/audit.yaml" --audit-log-path="$work/audit.json")
 
 shop() { kubectl --namespace shop "$@"; }
-# owned_by KIND NAME: the owner references of an object.
+# owned_by KIND NAME: prints ownerReferences that name this object as the owner.
 owned_by() { shop get "$1" "$2" -o jsonpath='[{"{"}apiVersion: {.apiVersion}, kind: {.kind}, name: {.metadata.name}, uid: {.metadata.uid}{"}"}]'; }
 # create KIND NAME OWNERS FIELDS
 create() {
@@ -47,7 +47,7 @@ fill_namespace() {
         echo "---"$'\n'"{apiVersion: v1, kind: ConfigMap, metadata: {name: map-$number, namespace: shop}, data: {number: \"$number\"}}"
     done >"$work/maps.yaml"
     apply "$work/maps.yaml"
-    eventually "the namespace works" works
+    eventually "the namespace is healthy" is_healthy
 }
 
 uids() {
@@ -55,7 +55,7 @@ uids() {
     shop get configmaps,secrets,serviceaccounts,services,deployments,replicasets,statefulsets,controllerrevisions,pvc,parcels \
         -o jsonpath='{range .items[*]}{.kind}/{.metadata.name} {.metadata.uid} {.spec.clusterIP} {.metadata.deletionTimestamp}{"\n"}{end}'
 }
-works() {
+is_healthy() {
     # There is no kubelet to terminate the Pods.
     shop get pods -o jsonpath='{range .items[?(@.metadata.deletionTimestamp)]}{.metadata.name}{"\n"}{end}' |
         xargs --no-run-if-empty "$bin/kubectl" --kubeconfig="$work/kubeconfig" --namespace shop delete pod --grace-period=0 --force
@@ -66,11 +66,11 @@ works() {
 has_original_uids() { uids | diff "$work/uids" - >&2; }
 # check WHEN
 check() {
-    eventually "the namespace works again" works
+    eventually "the namespace is healthy again" is_healthy
     eventually "all objects have their old UIDs" has_original_uids
     sleep "${HOLD_SECONDS:-20}"
     has_original_uids
-    say "$1: $(wc -l <"$work/uids") objects are back with their UIDs, and have stayed for ${HOLD_SECONDS:-20} s"
+    say "$1: $(wc -l <"$work/uids") objects were restored with their UIDs, and still exist after ${HOLD_SECONDS:-20} s"
 }
 
 undo_deletions() {
@@ -99,7 +99,7 @@ undo_deletions() {
 
     start watch "$etcd_bin/etcdctl" watch --prefix /registry/configmaps/shop/
     kubectl delete namespace shop --wait=false
-    # The controller deletes the other objects when the Pods have gone. The undo begins in that pass.
+    # The controller deletes the other objects once the Pods are gone. Start the undo while it is deleting them.
     shop delete pods --all --grace-period=0 --force --wait=false >/dev/null 2>&1
     timeout 120 bash -c "until grep -q DELETE '$work/watch.log'; do sleep 0.01; done"
     "$history" undo namespace/shop "$from" --yes --recheck-after=10s | tee "$work/middle"
@@ -119,7 +119,7 @@ undo_deletions() {
     "$history" undo crd/parcels.shop.example "$from" --yes --recheck-after=10s
     check "after deleting the CRD"
 
-    [ "$(server_errors)" = "$errors" ] || { say "the API server has had errors: $(counts)"; return 1; }
+    [ "$(server_errors)" = "$errors" ] || { say "the API server has had errors: $(error_counts)"; return 1; }
     kubectl delete namespace shop --wait=false
     eventually "the namespace can be deleted like any other" is_gone
     is "" "$etcd_bin/etcdctl" get --prefix --keys-only /registry/configmaps/shop/

@@ -3,7 +3,7 @@
 # simulation fails. Exits with 1 if a bug survives.
 #
 #   BUGS="forget-the-vote …"   default: all
-#   SEEDS=30                   the maximum number of seeds per bug; CI runs as many
+#   SEEDS=30                   the maximum number of seeds per bug; the default matches CI
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -37,7 +37,7 @@ for bug in ${BUGS:-$(basename -s .patch "$patches"/*.patch)}; do
     patch --quiet --no-backup-if-mismatch -p1 --reverse <"$patches/$bug.patch"
 done
 
-# The control: these seeds must pass without a bug.
+# Control run: the failing seeds must pass on the unpatched tree.
 for seed in $(printf '%s\n' "${failing_seeds[@]}" | sort -u); do
     simulate "$seed" 1 control || { echo "seed $seed fails without a planted bug; see $work/control.log" >&2; exit 1; }
 done

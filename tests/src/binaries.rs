@@ -25,7 +25,7 @@ impl Binary {
         }
     }
 
-    /// Its name in failure messages.
+    /// Returns the name used in failure messages.
     pub fn name(self) -> &'static str {
         match self {
             Self::Etcd => "etcd",
@@ -58,12 +58,12 @@ pub fn client_runner(name: &str) -> PathBuf {
     DIRECTORY.get_or_init(|| run_installer("tools/install-clients.sh")).join(name)
 }
 
-/// promtool, which `tests/tools/install-promtool.sh` finds or installs on first use.
+/// Returns the path of promtool, which `tests/tools/install-promtool.sh` finds or installs on first use.
 pub fn promtool() -> PathBuf {
     run_installer("tools/install-promtool.sh").join("promtool")
 }
 
-/// nginx, which `tests/tools/install-nginx.sh` finds or installs on first use.
+/// Returns the path of nginx, which `tests/tools/install-nginx.sh` finds or installs on first use.
 pub fn nginx() -> PathBuf {
     run_installer("tools/install-nginx.sh").join("nginx")
 }
@@ -74,7 +74,7 @@ pub fn accessibility_checker() -> String {
     std::fs::read_to_string(file).expect("the script has installed the file")
 }
 
-/// strace, which `tests/tools/install-strace.sh` finds or installs on first use.
+/// Returns the path of strace, which `tests/tools/install-strace.sh` finds or installs on first use.
 ///
 /// # Panics
 ///

@@ -40,7 +40,7 @@ pub struct CertPair {
     pub key: PathBuf,
 }
 
-/// Describes a server and client certificate with this common name, valid for 127.0.0.1 and localhost.
+/// Returns the parameters of a certificate for both server and client authentication, valid for 127.0.0.1 and localhost.
 pub fn request(common_name: &str) -> Request {
     Request {
         common_name: common_name.to_owned(),

@@ -18,21 +18,20 @@ use tonic::{Code, Status};
 
 use crate::wait::eventually;
 
-/// Timeout for a TCP connection to localhost.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// All services of one member, on one connection.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// Range, Put, DeleteRange, Txn, Compact.
+    /// The KV service.
     pub kv: KvClient<Channel>,
-    /// Watch.
+    /// The Watch service.
     pub watch: WatchClient<Channel>,
-    /// Leases.
+    /// The Lease service.
     pub lease: LeaseClient<Channel>,
-    /// Members.
+    /// The Cluster service.
     pub cluster: ClusterClient<Channel>,
-    /// Status, hashes, leadership.
+    /// The Maintenance service.
     pub maintenance: MaintenanceClient<Channel>,
     /// The underlying channel, for other services.
     pub channel: Channel,
@@ -131,7 +130,7 @@ impl Client {
     pub async fn wait_for_key(&self, key: &'static str, timeout: Duration) {
         eventually("the member has the key", timeout, || async {
             let (pair, _) = self.get_serializable(key).await.map_err(|error| error.to_string())?;
-            pair.map(drop).ok_or_else(|| "not yet".to_owned())
+            pair.map(drop).ok_or_else(|| "key not found".to_owned())
         })
         .await;
     }
@@ -154,7 +153,7 @@ impl Client {
     }
 }
 
-/// The revision of a header; 0 without one.
+/// Returns the header's revision, or 0 if the header is missing.
 pub fn revision(header: Option<pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }

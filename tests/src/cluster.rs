@@ -32,7 +32,7 @@ pub const STABLE_LEADER: [&str; 2] = ["--heartbeat-interval=500", "--election-ti
 pub struct Cluster {
     /// The members in start order, including killed ones.
     pub members: Vec<Member>,
-    /// The relay in front of each member's peer port. Empty if the members connect directly.
+    /// The fault-injecting TCP proxy in front of each member's peer port. Empty if the members connect directly.
     pub relays: Vec<Relay>,
     options: ClusterOptions,
 }
@@ -46,7 +46,7 @@ pub struct ClusterOptions {
     pub executable: Option<PathBuf>,
     /// Extra flags for each member.
     pub flags: Vec<String>,
-    /// The link between the members. `None`: they connect directly.
+    /// The simulated network link between members. If `None`, they connect directly.
     pub link: Option<Link>,
     /// Latency added to each fsync.
     pub sync_delay: Option<Duration>,

@@ -12,7 +12,7 @@ pub struct Family {
     pub kind: String,
     /// The text of the `# HELP` line.
     pub help: String,
-    /// Samples by name (a histogram has three) and labels.
+    /// Sample values by name and labels. A histogram's names end in `_bucket`, `_sum` and `_count`.
     pub samples: BTreeMap<(String, Labels), f64>,
 }
 
@@ -25,7 +25,7 @@ impl Family {
             .collect()
     }
 
-    /// The upper bounds of buckets. Empty unless it is a histogram.
+    /// Returns the buckets' upper bounds. Empty unless this family is a histogram.
     pub fn bounds(&self) -> Vec<f64> {
         let mut bounds: Vec<f64> = self
             .samples
@@ -60,7 +60,7 @@ pub fn parse(text: &str) -> BTreeMap<String, Family> {
             current = name.to_owned();
             families.entry(current.clone()).or_default().kind = kind.to_owned();
         } else if !line.is_empty() {
-            let (name, labels, value) = sample(line);
+            let (name, labels, value) = parse_sample(line);
             assert!(name.starts_with(&current), "{name} appears in the family {current}");
             let family = families.get_mut(&current).expect("a family has a header");
             let before = family.samples.insert((name, labels), value);
@@ -70,7 +70,7 @@ pub fn parse(text: &str) -> BTreeMap<String, Family> {
     families
 }
 
-fn sample(line: &str) -> (String, Labels, f64) {
+fn parse_sample(line: &str) -> (String, Labels, f64) {
     let (series, value) = line.rsplit_once(' ').expect("a sample has a value");
     let value = value.parse().expect("a value is a number");
     let Some((name, labels)) = series.split_once('{') else {

@@ -5,7 +5,7 @@
 //!
 //! * [`History::check_operations`]: no lost, phantom or duplicated write; revisions respect real time; each key is
 //!   linearizable (porcupine).
-//! * [`History::check_watches`]: the nine watch guarantees.
+//! * [`History::check_watches`]: etcd's watch guarantees (ordered, unique, reliable, atomic and so on).
 //!
 //! The checks need neither network nor clock, so the simulations use them too.
 
@@ -36,7 +36,7 @@ pub struct History {
 pub struct RecordedOp {
     /// The client.
     pub client: u32,
-    /// When it was sent.
+    /// When the request was sent.
     pub call: i64,
     /// When the response arrived.
     pub end: i64,
@@ -58,11 +58,11 @@ pub enum Action {
     },
     /// Compare-and-swap on the key's mod revision.
     Swap {
-        /// The expected mod revision; 0: the key does not exist.
+        /// The expected mod revision, or 0 if the key must not exist.
         expected: i64,
         /// The value to write.
         value: Value,
-        /// The response: succeeded, and the revision.
+        /// The response: whether the compare succeeded, and the revision.
         response: Option<(bool, i64)>,
     },
     /// DeleteRange.
@@ -82,9 +82,9 @@ pub enum Action {
 /// One change of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Its revision.
+    /// The revision of the change.
     pub revision: i64,
-    /// Its key.
+    /// The changed key.
     pub key: String,
     /// The new value; `None` for a delete.
     pub value: Option<Value>,
@@ -105,7 +105,7 @@ pub struct WatchRecord {
     pub start_revision: i64,
     /// Whether the watch requested `prev_kv`.
     pub with_previous: bool,
-    /// Its responses, in order. Progress notifications have no changes.
+    /// The responses, in order. Progress notifications have no changes.
     pub responses: Vec<WatchBatch>,
 }
 
@@ -177,7 +177,7 @@ impl History {
             .map(|change| ((change.revision, change.key.as_str()), ()))
             .collect();
         for operation in &self.operations {
-            let lost = match operation.action {
+            let contradicts_events = match operation.action {
                 Action::Put { value, revision: Some(revision) }
                 | Action::Swap { value, response: Some((true, revision)), .. } => {
                     applied.get(&value).is_none_or(|change| change.revision != revision)
@@ -190,14 +190,14 @@ impl History {
                 }
                 _ => false,
             };
-            if lost {
+            if contradicts_events {
                 return Err(format!("a response contradicts the events: {operation:?}"));
             }
         }
         Ok(())
     }
 
-    /// A key must not be deleted more often than clients may have deleted it.
+    /// A key must not be deleted more often than there were successful or indeterminate delete requests for it.
     fn check_deletions(&self) -> Result<(), String> {
         let mut requests: HashMap<&str, usize> = HashMap::new();
         for operation in &self.operations {
@@ -230,7 +230,7 @@ impl History {
             if let Some((before, highest, _)) = highest
                 && (revision < highest || (is_write && revision == highest))
             {
-                return Err(format!("{operation:?} started after {before:?} had completed"));
+                return Err(format!("{operation:?} is stale: {before:?} had completed"));
             }
         }
         Ok(())
@@ -373,10 +373,10 @@ impl History {
                     return Err(format!("{name}: {received:?} instead of {change:?}"));
                 }
                 if watch.with_previous && received.previous != before {
-                    return Err(format!("previous value: {received:?}, but it was {before:?}"));
+                    return Err(format!("wrong prev_kv: {received:?}, expected {before:?}"));
                 }
                 if received.value.is_some() && received.created != before.is_none() {
-                    return Err(format!("is create: {received:?}, but before it was {before:?}"));
+                    return Err(format!("wrong IsCreate: {received:?}, previous value {before:?}"));
                 }
                 last = received.revision;
             }
@@ -387,7 +387,7 @@ impl History {
                 return Err(format!("not atomic: {rest:?} is missing from its response"));
             }
             if response.revision < last {
-                return Err(format!("the header {} is below its event {last}", response.revision));
+                return Err(format!("header revision {} < event's {last}", response.revision));
             }
         }
         Ok(())
@@ -513,7 +513,7 @@ mod tests {
 
     #[test]
     fn an_impossible_order_is_detected_by_the_search() {
-        // The swap cannot have seen revision 2 after the write of revision 3 had been read.
+        // The swap cannot have seen revision 2 after the write of revision 3 had completed.
         let swap = Action::Swap { expected: 2, value: 3, response: Some((true, 4)) };
         let operations = vec![
             put(0, 1, 1, Some(2)),
@@ -537,7 +537,7 @@ mod tests {
         let responses = responses
             .into_iter()
             .map(|(revision, changes)| {
-                // Fill in the previous values, which the table omits.
+                // Fill in the previous values, which the test cases omit.
                 let changes = changes
                     .into_iter()
                     .map(|mut received: Change| {

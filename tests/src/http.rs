@@ -4,7 +4,6 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// Socket read timeout.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A response.
@@ -75,10 +74,14 @@ fn parse(response: &[u8]) -> HttpResponse {
     let body = &response[head_end + 4..];
     let chunked =
         headers.iter().any(|(name, value)| name == "transfer-encoding" && value == "chunked");
-    HttpResponse { status, headers, body: if chunked { join_chunks(body) } else { body.to_vec() } }
+    HttpResponse {
+        status,
+        headers,
+        body: if chunked { decode_chunks(body) } else { body.to_vec() },
+    }
 }
 
-fn join_chunks(mut rest: &[u8]) -> Vec<u8> {
+fn decode_chunks(mut rest: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     while let Some(line_end) = rest.windows(2).position(|window| window == b"\r\n") {
         let size = String::from_utf8_lossy(&rest[..line_end]);

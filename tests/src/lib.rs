@@ -7,7 +7,7 @@
 //! * [`member`], [`cluster`]: processes under test.
 //! * [`relay`]: a TCP proxy that injects latency, bandwidth limits and partitions.
 //! * [`client`]: gRPC clients; [`certificates`]: test CAs.
-//! * [`script`]: the language of the differential tests; [`script_runner`] runs it on a store;
+//! * [`script`]: the language of the differential tests; [`script_runner`] runs a script against a server;
 //!   [`script_generator`] generates random scripts.
 //! * [`history`]: linearizability and watch checks.
 //! * [`load`]: a workload that records a history while faults are injected.

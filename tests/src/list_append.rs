@@ -27,7 +27,7 @@ use crate::client::{Client, decode, is_definite_failure, revision};
 use crate::{Cluster, deadline, eventually};
 
 const CLIENTS_PER_ENDPOINT: usize = 3;
-/// Longer than the server's request timeout. A shorter one would cancel the resend under test.
+/// Longer than the server's request timeout. Otherwise clients would cancel before the server resends a write.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between a client's transactions, except under [full load](Workload::at_full_load).
@@ -73,11 +73,11 @@ struct Shared {
 /// The number of writes with each outcome.
 #[derive(Debug, Default)]
 pub struct Summary {
-    /// The client got a success.
+    /// The transaction succeeded.
     pub acknowledged: usize,
     /// The client got a failed compare, or an error that rules out any effect.
     pub failed: usize,
-    /// The client got another error.
+    /// The client got any other error, so the write may or may not have been applied.
     pub indeterminate: usize,
 }
 
@@ -134,7 +134,7 @@ impl Workload {
     }
 
     /// Injects a fault into the leader while writes are in flight. Waits until the other members have elected a leader and
-    /// acknowledged writes, and brings the old leader back. The members must be the first endpoints of the workload.
+    /// acknowledged writes, and brings the old leader back. The workload's endpoint list must start with the members.
     pub async fn fail_leader(&self, cluster: &mut Cluster, fault: Fault) {
         let leader = cluster.leader().await;
         self.progress().await;
@@ -171,7 +171,7 @@ impl Workload {
             client.kv.clone().range(request).await.map_err(|status| status.to_string())
         })
         .await;
-        let history = History { transactions, lists: lists_of(all.get_ref()) };
+        let history = History { transactions, lists: parse_lists(all.get_ref()) };
         if let Err((anomaly, details)) = history.check() {
             panic!("SEED={}: {anomaly:?}: {details}", self.seed);
         }
@@ -214,7 +214,7 @@ async fn run_client(
             end: Duration::MAX,
             outcome: Outcome::Indeterminate,
         };
-        match client.kv.clone().txn(request_of(&transaction)).await {
+        match client.kv.clone().txn(txn_request(&transaction)).await {
             Ok(response) => {
                 transaction.end = shared.start.elapsed();
                 last_revision = revision(response.get_ref().header);
@@ -249,7 +249,7 @@ fn is_rejected(status: &Status) -> bool {
         || status.message().contains("Error while dialing")
 }
 
-fn request_of(transaction: &Transaction) -> pb::TxnRequest {
+fn txn_request(transaction: &Transaction) -> pb::TxnRequest {
     let mut request = pb::TxnRequest::default();
     for operation in &transaction.operations {
         let list = operation.list();
@@ -283,14 +283,14 @@ fn record_reads(transaction: &mut Transaction, response: &pb::TxnResponse) {
         if let (Operation::Read(list, elements), Some(Response::ResponseRange(range))) =
             (operation, &response.response)
         {
-            let entries = lists_of(range).remove(list).unwrap_or_default();
+            let entries = parse_lists(range).remove(list).unwrap_or_default();
             *elements = entries.into_iter().map(|(_, element)| element).collect();
         }
     }
 }
 
 /// Returns the lists in a response. An element occurs once for each time that its key was written.
-fn lists_of(response: &pb::RangeResponse) -> Lists {
+fn parse_lists(response: &pb::RangeResponse) -> Lists {
     let mut lists: Lists = BTreeMap::new();
     for pair in response.kvs.iter().map(decode) {
         let key = String::from_utf8_lossy(&pair.key).into_owned();

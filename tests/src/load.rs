@@ -102,10 +102,10 @@ impl Load {
             acknowledged: AtomicU64::new(0),
         });
         let clients = (0..options.clients)
-            .map(|id| tokio::spawn(client(shared.clone(), id, options)))
+            .map(|id| tokio::spawn(run_client(shared.clone(), id, options)))
             .collect();
         let watchers = (0..shared.watch_endpoints.len())
-            .map(|i| tokio::spawn(watcher(shared.clone(), i)))
+            .map(|i| tokio::spawn(run_watcher(shared.clone(), i)))
             .collect();
         Self { shared, clients, watchers, options }
     }
@@ -186,7 +186,7 @@ impl Load {
     }
 }
 
-async fn client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<RecordedOp> {
+async fn run_client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<RecordedOp> {
     let mut random = StdRng::seed_from_u64(options.seed.wrapping_add(u64::from(id)));
     let clients: Vec<_> = shared
         .endpoints
@@ -199,15 +199,15 @@ async fn client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<Recor
     let mut ticker = tokio::time::interval(options.pause);
     while !shared.stopped() {
         ticker.tick().await;
-        let number = random.random_range(0..mod_revisions.len());
-        let key = format!("{PREFIX}{number}");
+        let key_index = random.random_range(0..mod_revisions.len());
+        let key = format!("{PREFIX}{key_index}");
         let value = shared.next_value.fetch_add(1, Ordering::Relaxed);
         let client = &clients[index % clients.len()];
         let call = shared.now();
         let response = match random.random_range(0..20) {
             0..8 => put(client, &key, value).await,
             8..14 => get(client, &key).await,
-            14..19 => swap(client, &key, mod_revisions[number], value).await,
+            14..19 => swap(client, &key, mod_revisions[key_index], value).await,
             _ => delete(client, &key).await,
         };
         let end = shared.now();
@@ -230,11 +230,11 @@ async fn client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<Recor
         };
         match action {
             Action::Get { observed, .. } => {
-                mod_revisions[number] = observed.map_or(0, |(_, revision)| revision)
+                mod_revisions[key_index] = observed.map_or(0, |(_, revision)| revision)
             }
             Action::Put { revision: Some(revision), .. }
             | Action::Swap { response: Some((true, revision)), .. } => {
-                mod_revisions[number] = revision
+                mod_revisions[key_index] = revision
             }
             _ => {}
         }
@@ -243,7 +243,7 @@ async fn client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<Recor
     recorded
 }
 
-/// The completed operation, or an error together with the operation if it may still have been applied.
+/// The error of a write includes the attempted action, which may still have been applied.
 type Outcome = Result<Action, (Status, Option<Action>)>;
 
 async fn put(client: &Client, key: &str, value: Value) -> Outcome {
@@ -305,11 +305,11 @@ async fn delete(client: &Client, key: &str) -> Outcome {
 }
 
 fn parse_value(value: &[u8]) -> Value {
-    std::str::from_utf8(value).ok().and_then(|text| text.parse().ok()).expect("our own values")
+    std::str::from_utf8(value).ok().and_then(|text| text.parse().ok()).expect("a numeric value")
 }
 
 /// Watches one member up to the final revision, resuming whenever the stream breaks.
-async fn watcher(shared: Arc<Shared>, index: usize) -> Vec<WatchRecord> {
+async fn run_watcher(shared: Arc<Shared>, index: usize) -> Vec<WatchRecord> {
     let mut records: Vec<WatchRecord> = Vec::new();
     let mut next = 1;
     loop {
@@ -328,10 +328,7 @@ async fn watcher(shared: Arc<Shared>, index: usize) -> Vec<WatchRecord> {
 }
 
 /// Runs one watch from `start_revision` to the final revision of the workload.
-///
-/// # Errors
-///
-/// Returns the partial record if the stream breaks.
+/// Returns the partial record as the error if the stream breaks.
 async fn watch_until(
     shared: &Shared,
     endpoint: &str,
@@ -381,7 +378,7 @@ async fn watch_until(
         if response.created {
             continue;
         }
-        let changes: Vec<_> = response.events.iter().map(change).collect();
+        let changes: Vec<_> = response.events.iter().map(to_change).collect();
         // A progress notification means that all events up to its revision have been delivered.
         let header = revision(response.header);
         let delivered = changes.last().map_or(header, |change| change.revision);
@@ -392,7 +389,7 @@ async fn watch_until(
     }
 }
 
-fn change(event: &mvccpb::Event) -> Change {
+fn to_change(event: &mvccpb::Event) -> Change {
     let pair = event.kv.as_ref().map(decode).unwrap_or_default();
     Change {
         revision: pair.mod_revision,

@@ -73,7 +73,7 @@ pub struct MemberBuilder {
     relay: Option<String>,
     /// Latency added to each fsync.
     sync_delay: Option<Duration>,
-    /// `name=url` of all initial members; empty for a single-member cluster.
+    /// The names and peer URLs of all initial members; empty for a single-member cluster.
     initial_cluster: Vec<(String, String)>,
     existing: bool,
     uses_discovery: bool,
@@ -137,17 +137,17 @@ impl MemberBuilder {
         self
     }
 
-    /// `host:port` of its client URL.
+    /// `host:port` of the member's client URL.
     pub fn client_address(&self) -> String {
         format!("127.0.0.1:{}", self.client_port)
     }
 
-    /// `host:port` of its peer URL.
+    /// `host:port` of the member's peer URL.
     pub fn peer_address(&self) -> String {
         format!("127.0.0.1:{}", self.peer_port)
     }
 
-    /// Advertises the relay at this `host:port` to peers. It must forward to [`peer_address`](Self::peer_address).
+    /// Advertises a relay's `host:port` to peers. The relay must forward to [`peer_address`](Self::peer_address).
     pub fn behind(mut self, relay: String) -> Self {
         self.relay = Some(relay);
         self
@@ -188,7 +188,7 @@ impl MemberBuilder {
         self.binary
     }
 
-    /// Starts a different server with the same flags.
+    /// Selects the server to start, keeping the other options.
     pub fn binary(mut self, binary: Binary) -> Self {
         self.binary = binary;
         self
@@ -318,23 +318,23 @@ impl Member {
         MemberBuilder::new(binary).start().await
     }
 
-    /// Returns the configuration that it was started with.
+    /// Returns the configuration that the member was started with.
     pub fn builder(&self) -> &MemberBuilder {
         &self.builder
     }
 
-    /// Its client URL.
+    /// The member's client URL.
     pub fn endpoint(&self) -> String {
         let builder = &self.builder;
         format!("{}://{}", builder.client_scheme, builder.client_address())
     }
 
-    /// `host:port` of its client URL.
+    /// `host:port` of the member's client URL.
     pub fn address(&self) -> String {
         self.builder.client_address()
     }
 
-    /// Its data directory.
+    /// The member's data directory.
     pub fn data_dir(&self) -> &Path {
         &self.builder.data_dir
     }
@@ -492,11 +492,11 @@ impl Member {
     /// Asserts that the log contains no panic and no entry at level `error` or above.
     pub fn assert_log_is_clean(&self) {
         for line in self.log().lines() {
-            let bad = line.contains("panicked at")
+            let is_error = line.contains("panicked at")
                 || ["\"level\":\"error\"", "\"level\":\"fatal\"", "\"level\":\"panic\""]
                     .iter()
                     .any(|level| line.contains(level));
-            assert!(!bad, "{} logged: {line}", self.builder.name);
+            assert!(!is_error, "{} logged: {line}", self.builder.name);
         }
     }
 }

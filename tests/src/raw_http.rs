@@ -39,7 +39,7 @@ impl HttpRequest {
         self
     }
 
-    fn has(&self, name: &str) -> bool {
+    fn has_header(&self, name: &str) -> bool {
         self.headers.iter().any(|(other, _)| other.eq_ignore_ascii_case(name))
     }
 
@@ -50,7 +50,7 @@ impl HttpRequest {
             ("Content-Length", self.body.len().to_string()),
             ("Connection", "close".to_owned()),
         ] {
-            if !self.has(name) {
+            if !self.has_header(name) {
                 head.push_str(&format!("{name}: {value}\r\n"));
             }
         }
@@ -93,7 +93,7 @@ impl HttpRequest {
     /// Sends the request and reads the whole response.
     pub async fn send(&self, address: &str) -> HttpResponse {
         let mut stream = self.open(address).await;
-        let body = stream.rest(self.method == "HEAD").await;
+        let body = stream.read_body(self.method == "HEAD").await;
         HttpResponse { status: stream.status, headers: stream.headers, body }
     }
 }
@@ -102,7 +102,7 @@ async fn read_line(reader: &mut BufReader<TcpStream>) -> String {
     let mut line = Vec::new();
     tokio::time::timeout(crate::deadline(RESPONSE_TIMEOUT), reader.read_until(b'\n', &mut line))
         .await
-        .expect("a line in time")
+        .expect("timed out reading a line")
         .expect("an open connection");
     String::from_utf8_lossy(&line).into_owned()
 }
@@ -121,7 +121,7 @@ pub struct HttpResponse {
 impl HttpResponse {
     /// Returns the first header with this name.
     pub fn header(&self, name: &str) -> Option<&str> {
-        find(&self.headers, name)
+        find_header(&self.headers, name)
     }
 
     /// The body as text.
@@ -139,7 +139,7 @@ impl HttpResponse {
     }
 }
 
-fn find<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
+fn find_header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
     headers.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
 }
 
@@ -158,7 +158,7 @@ pub struct HttpStream {
 impl HttpStream {
     /// Returns the first header with this name.
     pub fn header(&self, name: &str) -> Option<&str> {
-        find(&self.headers, name)
+        find_header(&self.headers, name)
     }
 
     /// Returns the next chunk of the body, or `None` at its end.
@@ -189,7 +189,7 @@ impl HttpStream {
             }
             let chunk = tokio::time::timeout(crate::deadline(RESPONSE_TIMEOUT), self.chunk())
                 .await
-                .expect("a line in time");
+                .expect("timed out reading a line");
             match chunk {
                 Some(chunk) => self.pending.extend(chunk),
                 None if self.pending.is_empty() => return None,
@@ -201,7 +201,7 @@ impl HttpStream {
         }
     }
 
-    async fn rest(&mut self, no_body: bool) -> Vec<u8> {
+    async fn read_body(&mut self, no_body: bool) -> Vec<u8> {
         let mut body = Vec::new();
         let length = self.header("content-length").and_then(|length| length.parse::<usize>().ok());
         if no_body || length == Some(0) {
@@ -217,7 +217,7 @@ impl HttpStream {
         };
         tokio::time::timeout(crate::deadline(RESPONSE_TIMEOUT), reading)
             .await
-            .expect("a complete response in time");
+            .expect("timed out reading the body");
         body
     }
 }

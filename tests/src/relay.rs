@@ -79,18 +79,18 @@ impl Link {
 pub struct Relay {
     address: SocketAddr,
     link: watch::Sender<Link>,
-    accepting: JoinHandle<()>,
+    accept_task: JoinHandle<()>,
 }
 
 impl Relay {
-    /// Starts a relay to `address:port`.
+    /// Starts a relay that forwards to `target`, given as `ip:port`.
     pub fn start(target: &str, link: Link) -> Self {
         let target = target.parse().expect("fixtures make valid addresses");
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
         let listener = listen(address).expect("the port is free");
         let link = watch::Sender::new(link);
-        let accepting = tokio::spawn(accept(listener, address, target, link.subscribe()));
-        Self { address, link, accepting }
+        let accept_task = tokio::spawn(accept(listener, address, target, link.subscribe()));
+        Self { address, link, accept_task }
     }
 
     /// `host:port` of the relay.
@@ -106,7 +106,7 @@ impl Relay {
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        self.accepting.abort();
+        self.accept_task.abort();
     }
 }
 
@@ -186,7 +186,7 @@ async fn forward(
     let (sender, mut in_flight) = mpsc::channel::<(Instant, BytesMut)>(CHUNKS_MAX);
     let mut delivery_link = link.clone();
     let receive = async move {
-        let mut free_at = Instant::now();
+        let mut busy_until = Instant::now();
         loop {
             let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
             if !matches!(from.read_buf(&mut chunk).await, Ok(1..)) {
@@ -198,15 +198,15 @@ async fn forward(
             }
             let Direction { latency, bytes_per_second, .. } = direction(&link.borrow());
             let now = Instant::now();
-            free_at = match bytes_per_second {
+            busy_until = match bytes_per_second {
                 None => now,
                 Some(rate) => {
                     let time = Duration::from_secs_f64(chunk.len() as f64 / f64::from(rate));
-                    free_at.max(now - TIMER_SLACK) + time
+                    busy_until.max(now - TIMER_SLACK) + time
                 }
             };
-            sleep_until(free_at).await;
-            if sender.send((free_at + latency, chunk)).await.is_err() {
+            sleep_until(busy_until).await;
+            if sender.send((busy_until + latency, chunk)).await.is_err() {
                 return;
             }
         }
@@ -232,7 +232,6 @@ mod tests {
     const BYTES_PER_SECOND: u32 = 1_000_000;
     const SENT_BYTES: usize = 300_000;
 
-    /// Starts a relay to an echo server.
     async fn relay_to_echo() -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = listener.local_addr().unwrap().to_string();
@@ -272,12 +271,12 @@ mod tests {
             response = echo(&mut stream, 1) => panic!("{response:?}"),
             () = tokio::time::sleep(ROUND_TRIP) => relay.set(Link::default()),
         }
-        let mut late = [0];
-        stream.read_exact(&mut late).await.unwrap();
-        assert_eq!(late, [7]);
+        let mut delayed = [0];
+        stream.read_exact(&mut delayed).await.unwrap();
+        assert_eq!(delayed, [7]);
 
         relay.set(Link { refuses: true, ..Link::default() });
-        let reset = stream.read_exact(&mut late).await.unwrap_err();
+        let reset = stream.read_exact(&mut delayed).await.unwrap_err();
         assert_eq!(reset.kind(), io::ErrorKind::ConnectionReset);
         crate::eventually("new connections are refused", Duration::from_secs(10), || async {
             match TcpStream::connect(relay.address()).await {
@@ -287,7 +286,7 @@ mod tests {
         })
         .await;
         relay.set(Link::default());
-        crate::eventually("it listens again", Duration::from_secs(10), || async {
+        crate::eventually("the relay listens again", Duration::from_secs(10), || async {
             let connected = TcpStream::connect(relay.address()).await;
             connected.map(drop).map_err(|error| error.to_string())
         })

@@ -15,17 +15,17 @@
 //! hashkv R · status
 //! watch STREAM RANGE [start=R] [prev] [noput] [nodelete] [fragment] [notify] [id=N]
 //! cancel STREAM ID · progress STREAM · close STREAM
-//! settle                    waits until the watch streams are equal and quiet, and compares them
+//! settle                    waits until both servers' watch streams match and are idle, and compares them
 //! members [serializable] · add URL[,URL] [learner] · remove ID · promote ID · update ID URL
 //! move_leader ID
 //! alarm get|raise|disarm [none|nospace|corrupt|N] [ID] · downgrade validate|enable|cancel [VERSION]
 //! defragment
-//! raw PATH HEX              a unary call with any bytes as its message; only the code is compared
+//! raw PATH HEX              a unary call with any bytes as its message; only the status code is compared
 //! ```
 //!
 //! * OPERATION: put, get, del, txn, or `nothing` (an operation without a request).
-//! * COMPARE: `ver|create|mod|val|lease RANGE =|!=|<|> OPERAND`; `tN` and `rN` are unknown targets
-//!   and results; the operand `nothing` omits the operand.
+//! * COMPARE: `ver|create|mod|val|lease RANGE =|!=|<|> OPERAND`; `tN` and `rN` give the target and result
+//!   as raw enum values; the operand `nothing` omits the operand.
 //! * RANGE: `a` one key, `a..b` the range `[a, b)`, `a..` all keys from a, `a*` a prefix, `*` everything.
 //! * KEY, VALUE: text; `''` is empty, `\xHH` one byte, `a~N` N times the letter a.
 //! * R: a revision; `@+2` is two after the revision at which the script began. ID: a number, or
@@ -35,12 +35,12 @@ use bytes::Bytes;
 use metastore_proto::etcdserverpb as pb;
 use pb::request_op::Request;
 
-/// The values of a script's symbols on one store.
+/// The values of `@` and `self` for one server.
 #[derive(Clone, Copy, Debug)]
 pub struct Symbols {
     /// Revision at which the script began: `@`.
     pub base: i64,
-    /// Id of the responding member: `self`.
+    /// ID of the responding member: `self`.
     pub member: u64,
 }
 
@@ -276,7 +276,7 @@ impl<'a> Parser<'a> {
             "defragment" => Step::Defragment,
             "raw" => {
                 let path = self.word().to_owned();
-                let message = self.peek().map_or_else(Bytes::new, unhex);
+                let message = self.peek().map_or_else(Bytes::new, decode_hex);
                 self.next += usize::from(self.peek().is_some());
                 Step::Raw { path, message }
             }
@@ -536,7 +536,7 @@ fn literal(text: &str) -> Bytes {
     bytes.into()
 }
 
-fn unhex(text: &str) -> Bytes {
+fn decode_hex(text: &str) -> Bytes {
     (0..text.len() / 2)
         .map(|index| u8::from_str_radix(&text[2 * index..2 * index + 2], 16).expect("hex digits"))
         .collect()

@@ -1,4 +1,4 @@
-//! Generates random scripts. Few keys, few leases and a short history make the requests interact.
+//! Generates random scripts. They use only a few keys, leases and revisions, so that requests affect each other.
 
 use std::fmt::Write as _;
 

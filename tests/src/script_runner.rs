@@ -24,7 +24,7 @@ use crate::script::{Step, Symbols, parse, split};
 use crate::wait::deadline;
 
 /// A watch stream is quiet after this long without a response. etcd syncs lagging watchers every 100 ms.
-const QUIET: Duration = Duration::from_millis(150);
+const QUIET_PERIOD: Duration = Duration::from_millis(150);
 /// How long the stores' watch streams may take to converge.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for any response.
@@ -37,7 +37,7 @@ const REMAINING_TOLERANCE_SECONDS: i64 = 3;
 /// One store that runs scripts.
 #[derive(Debug)]
 pub struct Store {
-    /// Its name in failure messages.
+    /// The store's name in failure messages.
     pub name: String,
     client: Client,
     member: u64,
@@ -49,7 +49,7 @@ pub struct Store {
 pub struct Difference {
     /// The steps up to and including the one that differed.
     pub script: String,
-    /// The step.
+    /// The step whose responses differed.
     pub step: String,
     /// The first store's name and response.
     pub expected: (String, String),
@@ -130,7 +130,7 @@ fn check(
     }
 }
 
-/// Waits until a downgrade has lowered the cluster version. This happens on a timer, so earlier responses are racy.
+/// Waits until a downgrade has lowered the cluster version. A timer does that, so the next step would race with it.
 async fn wait_for_lower_version(client: &Client, version: String) {
     let validate = pb::DowngradeRequest { action: DowngradeAction::Validate.into(), version };
     crate::eventually("the cluster version is lowered", RESPONSE_TIMEOUT, || async {
@@ -153,7 +153,7 @@ async fn settle(stores: &[Store], script: &str) -> Result<(), Box<Difference>> {
         let received: Vec<_> = stores.iter().map(Store::describe_watches).collect();
         let result = check(stores, script, "(watch streams)", &received);
         let timed_out = start.elapsed() > deadline(SETTLE_TIMEOUT);
-        if timed_out || (quiet && result.is_ok() && start.elapsed() > QUIET) {
+        if timed_out || (quiet && result.is_ok() && start.elapsed() > QUIET_PERIOD) {
             return result;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -363,12 +363,11 @@ impl Store {
         let stream = &self.streams[stream];
         let before = stream.count(<[_]>::len);
         stream.send(request);
-        stream.wait(|log| log.len() > before, QUIET).await;
+        stream.wait(|log| log.len() > before, QUIET_PERIOD).await;
         // The response is compared later, as part of the stream.
         String::new()
     }
 
-    /// Describes everything received on the watch streams.
     fn describe_watches(&self) -> String {
         let mut text = String::new();
         for (name, stream) in &self.streams {
@@ -436,7 +435,7 @@ impl WatchStream {
     }
 
     fn is_quiet(&self) -> bool {
-        self.received.lock().last.elapsed() > QUIET
+        self.received.lock().last.elapsed() > QUIET_PERIOD
     }
 
     async fn wait(&self, ready: impl Fn(&[pb::WatchResponse]) -> bool, timeout: Duration) -> bool {
@@ -511,7 +510,7 @@ impl Drop for WatchStream {
 async fn wait_for_compaction(client: &Client, revision: i64) {
     crate::eventually("a compaction is done", RESPONSE_TIMEOUT, || async {
         match client.hash_kv(revision).await {
-            Ok(response) if response.compact_revision == revision => Err("not yet".to_owned()),
+            Ok(response) if response.compact_revision == revision => Err("pending".to_owned()),
             _ => Ok(()),
         }
     })
@@ -533,8 +532,8 @@ fn watch_control(response: &pb::WatchResponse) -> String {
 fn event_text(event: &mvccpb::Event, pair: &KeyValue) -> String {
     let kind = if event.r#type == 0 { "PUT" } else { "DELETE" };
     match &event.prev_kv {
-        Some(previous) => format!("{kind} {} before {}", fields(pair), key_value(previous)),
-        None => format!("{kind} {}", fields(pair)),
+        Some(previous) => format!("{kind} {} prev_kv {}", kv_text(pair), key_value(previous)),
+        None => format!("{kind} {}", kv_text(pair)),
     }
 }
 
@@ -572,15 +571,15 @@ fn header(header: Option<pb::ResponseHeader>) -> String {
 
 fn bytes_text(bytes: &[u8]) -> String {
     if bytes.len() > SHOWN_VALUE_BYTES {
-        let sum = bytes
+        let checksum = bytes
             .iter()
             .fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(*byte)));
-        return format!("<{} bytes, sum {sum}>", bytes.len());
+        return format!("<{} bytes, sum {checksum}>", bytes.len());
     }
     bytes.escape_ascii().to_string()
 }
 
-fn fields(pair: &KeyValue) -> String {
+fn kv_text(pair: &KeyValue) -> String {
     format!(
         "{}={} (c{} m{} v{} l{})",
         bytes_text(&pair.key),
@@ -593,7 +592,7 @@ fn fields(pair: &KeyValue) -> String {
 }
 
 fn key_value(pair: &EncodedKeyValue) -> String {
-    fields(&decode(pair))
+    kv_text(&decode(pair))
 }
 
 fn key_values(pairs: &[EncodedKeyValue]) -> String {
@@ -610,8 +609,8 @@ fn range_response(response: pb::RangeResponse) -> String {
     )
 }
 
-/// Describes the merged stream. Message boundaries are unspecified, but only the last message may carry header, count
-/// and more.
+/// Describes the merged RangeStream response. Message boundaries are unspecified, but only the last message may set
+/// `header`, `count` and `more`.
 async fn range_stream(mut client: Client, request: pb::RangeRequest) -> String {
     let mut messages = match client.kv.range_stream(request).await {
         Err(status) => return error(&status),
@@ -625,7 +624,7 @@ async fn range_stream(mut client: Client, request: pb::RangeRequest) -> String {
             Ok(message) => message.range_response.unwrap_or_default(),
         };
         if merged.header.is_some() {
-            text.push_str("a message follows the last; ");
+            text.push_str("extra message after the final one; ");
         }
         merged.header = part.header;
         merged.count = part.count;
@@ -730,7 +729,7 @@ fn status_response(response: pb::StatusResponse) -> String {
     let member_id = response.header.map_or(0, |header| header.member_id);
     format!(
         "{} version={} leader_is_self={} learner={} errors={:?} storage={} quota={} \
-         size>0={} used<=size={} index>=applied={} applied>0={} term_is_headers={} downgrade={:?}",
+         size>0={} used<=size={} index>=applied={} applied>0={} term==header_term={} downgrade={:?}",
         header(response.header),
         response.version,
         response.leader == member_id,

@@ -3,10 +3,9 @@
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// Interval between polls of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Tests run unoptimized binaries, in parallel with other tests.
+/// Generous, because tests run unoptimized binaries in parallel.
 const DEFAULT_TIMEOUT_FACTOR: f64 = 3.0;
 
 /// Returns `duration` times `METASTORE_TEST_TIMEOUT_FACTOR` (default 3).
@@ -34,16 +33,16 @@ where
 {
     let timeout = deadline(timeout);
     let start = Instant::now();
-    let mut last = String::from("never tried");
+    let mut last_error = String::from("never tried");
     while start.elapsed() < timeout {
         match tokio::time::timeout(timeout.saturating_sub(start.elapsed()), attempt()).await {
             Ok(Ok(value)) => return value,
-            Ok(Err(failure)) => last = failure,
-            Err(_) => last = format!("{last}; the last attempt hung"),
+            Ok(Err(failure)) => last_error = failure,
+            Err(_) => last_error = format!("{last_error}; the last attempt hung"),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    panic!("timed out after {timeout:?} waiting until {reason}: {last}");
+    panic!("timed out after {timeout:?} waiting until {reason}: {last_error}");
 }
 
 /// Runs a test with a timeout, scaled by [`deadline`]. The test's state is dropped during unwinding, so that members

@@ -18,7 +18,6 @@ use metastore_options as config;
 use metastore_options::{OPTIONS, Status};
 use metastore_proto::error_text::EtcdError;
 
-/// The root of the repository.
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
@@ -140,7 +139,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
 ];
 
 /// The test crate may depend on anything.
-const TESTS: &str = "metastore-tests";
+const TEST_CRATE: &str = "metastore-tests";
 
 /// Crates with no clock, threads, sockets or randomness of their own, so that a simulation can drive them.
 const PURE_CRATES: &[&str] = &[
@@ -186,7 +185,7 @@ fn crate_dependencies_follow_the_layers() {
     let allowed: BTreeMap<_, _> = ALLOWED_DEPENDENCIES.iter().copied().collect();
     let mut problems = Vec::new();
     for (name, uses) in dependencies() {
-        if name == TESTS {
+        if name == TEST_CRATE {
             continue;
         }
         let Some(allowed) = allowed.get(name.trim_start_matches("metastore-")) else {
@@ -222,7 +221,7 @@ fn modules_of_a_crate_form_no_cycle() {
             let sources: Vec<_> = files
                 .iter()
                 .filter(|path| !is_test(path))
-                .map(|path| (path.strip_prefix(dir).expect("below it"), read(path)))
+                .map(|path| (path.strip_prefix(dir).expect("inside src"), read(path)))
                 .collect();
             let cycle = cycles::find_cycle(&sources)?;
             Some(format!("{}: {}", dir.display(), cycle.join(" → ")))
@@ -235,13 +234,13 @@ fn modules_of_a_crate_form_no_cycle() {
 fn only_consensus_depends_on_openraft() {
     let problems: Vec<_> = dependencies()
         .into_iter()
-        .filter(|(name, _)| name != "metastore-consensus" && name != TESTS)
+        .filter(|(name, _)| name != "metastore-consensus" && name != TEST_CRATE)
         .filter(|(_, uses)| uses.iter().any(|used| used.starts_with("openraft")))
         .map(|(name, _)| name)
         .collect();
     assert_none(
         &problems,
-        "openraft is pinned to an alpha and may be replaced, so only consensus may depend on it, not:",
+        "openraft is pinned to an alpha and may be replaced, so only consensus may depend on it; found in:",
     );
 }
 
@@ -314,11 +313,11 @@ fn keyspace_has_no_socket_file_or_process() {
     );
 }
 
-/// `authority.rs` routes every request, so that a new source of truth changes one file instead of every handler.
+/// `authority.rs` routes each request to the authoritative cluster, so that handlers need not know about mirroring.
 #[test]
-fn few_files_check_which_cluster_is_authoritative() {
+fn only_allowlisted_files_call_is_mirroring() {
     const FILES: &[&str] = &[
-        // Reports the state.
+        // Reports the live migration state.
         "server/crates/api/src/mirror.rs",
         // Sets the root password at startup.
         "server/crates/keyspace/src/auth/requests.rs",
@@ -326,13 +325,13 @@ fn few_files_check_which_cluster_is_authoritative() {
         "server/crates/keyspace/src/mirror.rs",
         // Applies the log, where a change of the authoritative cluster may precede a request.
         "server/crates/keyspace/src/state.rs",
-        // Report the state.
+        // These two report the live migration state.
         "server/crates/member/src/recent.rs",
         "server/crates/member/src/status.rs",
-        // Mirror the source, or switch the authoritative cluster.
+        // These two mirror the source cluster or switch the authoritative cluster.
         "server/crates/mirror/src/ingest.rs",
         "server/crates/mirror/src/rollback.rs",
-        // Takes over an address of the source.
+        // Takes over a listen address of the source cluster.
         "server/metastore/src/mirror.rs",
     ];
     let mut found = files_with_extension("server", "rs");
@@ -349,7 +348,7 @@ fn few_files_check_which_cluster_is_authoritative() {
 
 /// All decisions about a cluster live in one crate, where they are easy to find and to simulate.
 #[test]
-fn the_operator_decides_in_its_core() {
+fn operator_decision_logic_stays_in_the_core_crate() {
     const FORBIDDEN: &[&str] = &[
         "classify(",
         "Class::",
@@ -586,7 +585,7 @@ fn documents_mentioned_in_sources_exist() {
                 .take_while(|c| c.is_ascii_alphanumeric() || "/-_.".contains(*c))
                 .collect();
             if name.ends_with(".md") && !root().join(&name).exists() {
-                problems.insert(format!("{} names {name}", path.display()));
+                problems.insert(format!("{} mentions {name}", path.display()));
             }
         }
     }

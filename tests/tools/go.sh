@@ -11,7 +11,6 @@ venv=$cache/$PACKAGE
 
 say() { echo "tests/tools/go.sh: $*" >&2; }
 
-# Compares major.minor only.
 is_usable() {
   local version
   version=$(GOTOOLCHAIN=local "$1" env GOVERSION 2>/dev/null) || return 1

@@ -3,7 +3,7 @@
 # timeout.
 set -euo pipefail
 
-# A tool is optional for developers, but CI must not pass with its tests skipped.
+# Warns that a missing tool causes tests to be skipped. In CI, this is an error.
 untested() {
     echo "install-all: $1" >&2
     [ -z "${CI:-}" ]

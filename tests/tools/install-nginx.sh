@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Finds nginx, a common reverse proxy for the HTTP gateway. Uses the system's, or unpacks the Debian package `nginx`
+# Finds nginx, a common reverse proxy for the HTTP gateway. Uses the one in PATH, or unpacks the Debian package `nginx`
 # into the cache directory. Prints its directory on the last line.
 set -euo pipefail
 
@@ -15,7 +15,7 @@ mkdir -p "$cache"
 exec 9>"$cache/lock"
 flock 9
 if [[ ! -x $cache/usr/sbin/nginx ]]; then
-  say "getting Debian's package nginx"
+  say "downloading the Debian package nginx"
   as_root=()
   [[ $(id -u) == 0 ]] || as_root=(sudo -n)
   "${as_root[@]}" apt-get update -qq >&2

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Finds promtool, which validates Prometheus rules. Uses the system's, or unpacks the Debian package `prometheus` into
+# Finds promtool, which validates Prometheus rules. Searches PATH, or unpacks the Debian package `prometheus` into
 # the cache directory. Prints its directory on the last line.
 set -euo pipefail
 
@@ -15,7 +15,7 @@ mkdir -p "$cache"
 exec 9>"$cache/lock"
 flock 9
 if [[ ! -x $cache/usr/bin/promtool ]]; then
-  say "getting Debian's package prometheus for its promtool"
+  say "downloading the Debian package prometheus, which contains promtool"
   as_root=()
   [[ $(id -u) == 0 ]] || as_root=(sudo -n)
   "${as_root[@]}" apt-get update -qq >&2

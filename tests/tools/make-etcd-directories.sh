@@ -2,11 +2,11 @@
 # Runs real etcd 3.4, 3.5 and 3.6 to create the data directories that tests/tests/members/snapshot/older_etcd.rs
 # imports, and packs them into tests/tests/members/snapshot/older-etcd/.
 #
-# The archives are checked in, because building the binaries takes minutes. Run this script by hand when a state is
-# missing: `tests/tools/make-etcd-directories.sh [STATE]...`
+# The archives are checked in, because building the binaries takes minutes. Run this script by hand when a fixture is
+# missing: `tests/tools/make-etcd-directories.sh [FIXTURE]...`
 #
-# A state is a cluster that was killed. Next to its directories, expected/ has the responses of the same etcd version,
-# restarted on a copy of them.
+# A fixture holds the data directories of a killed cluster. Its expected/ directory has the responses of the same etcd
+# version after a restart on a copy of that data.
 set -euo pipefail
 
 # 3.5.1 to 3.5.19 do not record membership changes in their database.
@@ -40,7 +40,7 @@ build_binaries() {
     [[ -x $dir/etcd && -x $dir/restore ]] && continue
     say "building etcd $version"
     if [[ $minor == 3.4 ]]; then
-      # Its pinned versions of these modules do not build with current Go.
+      # The dependency versions that etcd 3.4 pins do not build with current Go.
       module "$dir" "require go.etcd.io/etcd $MODULE_3_4" 'require go.etcd.io/bbolt v1.3.10' \
         'require golang.org/x/sys v0.18.0' 'require golang.org/x/net v0.23.0' \
         'replace google.golang.org/grpc => google.golang.org/grpc v1.26.0'
@@ -52,7 +52,7 @@ build_binaries() {
   done
 }
 
-# Members. Number N has the client port base+2N and the peer port base+2N+1.
+# Members. Member N has the client port base+2N and the peer port base+2N+1.
 
 client() { echo "http://127.0.0.1:$((base + 2 * $1))"; }
 peer() { echo "http://127.0.0.1:$((base + 2 * $1 + 1))"; }
@@ -140,7 +140,7 @@ join() {
   healthy "$2"
 }
 
-# States. Each leaves killed members in $data, and their numbers in `numbers`.
+# Fixtures. Each function leaves the killed members' directories in $data, and the member numbers in `numbers`.
 
 # Three members that were killed as soon as they were ready. Their databases are still empty.
 first_start() {
@@ -239,7 +239,7 @@ record_responses() {
   rm -rf "$data"
   cp -r "$original" "$data"
   for number in "${numbers[@]}"; do
-    if [[ $state == lifecycle-* && $number == 3 ]]; then
+    if [[ $fixture == lifecycle-* && $number == 3 ]]; then
       peer_url=$(peer 0) start "$1" 3 "$(cluster 3)" existing
     else
       start "$1" "$number" "$(cluster "$number")" existing
@@ -258,11 +258,11 @@ record_responses() {
   data=$original
 }
 
-# make STATE FUNCTION MINOR BASE-PORT [MINOR-AT-THE-END]
+# make FIXTURE FUNCTION MINOR BASE-PORT [FINAL-MINOR]
 make() {
   [[ ${#wanted[@]} == 0 || " ${wanted[*]} " == *" $1 "* ]] || return 0
   say "creating $1"
-  state=$1 base=$4 data=$work/$1 target=0 numbers=()
+  fixture=$1 base=$4 data=$work/$1 target=0 numbers=()
   mkdir "$data"
   "$2" "$3"
   record_responses "${5:-$3}"

@@ -37,7 +37,7 @@ impl Applier<'_> {
     pub(crate) async fn create_member(&self, name: &str, start: &StartMode) -> anyhow::Result<()> {
         let client = &self.context.client;
         let (phase, restore) = match start {
-            StartMode::Bootstrap => (MemberPhase::Forming, self.observed.restore.as_ref()),
+            StartMode::Bootstrap => (MemberPhase::Bootstrapping, self.observed.restore.as_ref()),
             StartMode::Join(_) => (MemberPhase::Joining, None),
             StartMode::Run => (MemberPhase::Running, None),
         };
@@ -63,7 +63,7 @@ impl Applier<'_> {
         apply(&self.context.client, &config_map(self.cluster, name, &self.member_start(start)?))
             .await?;
         let phase = match start {
-            StartMode::Bootstrap => MemberPhase::Forming,
+            StartMode::Bootstrap => MemberPhase::Bootstrapping,
             StartMode::Join(_) => MemberPhase::Joining,
             StartMode::Run => MemberPhase::Running,
         };
@@ -82,7 +82,7 @@ impl Applier<'_> {
     pub(crate) async fn roll(&self, name: &str) -> anyhow::Result<()> {
         let member = self.member(name).ok_or_else(|| anyhow!("{name} no longer exists"))?;
         let (start, restore) = match member.phase {
-            MemberPhase::Forming => {
+            MemberPhase::Bootstrapping => {
                 (self.member_start(&StartMode::Bootstrap)?, self.observed.restore.as_ref())
             }
             MemberPhase::Joining => {

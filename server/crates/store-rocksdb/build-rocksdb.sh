@@ -13,13 +13,13 @@
 #
 # What makes it faster:
 #   - A unity build: with 343 files, most of the time went into parsing the same headers.
-#   - clang is a quarter faster than g++ here. bindgen needs its library anyway.
+#   - clang is a quarter faster than g++ here. bindgen needs libclang anyway.
 #   - `rarely_run` matches code off the read and write paths. It gets its own translation unit.
 #   - `never_called` matches code that is only reachable from C API functions that MetaStore does not use.
 #     The linker drops those functions, so their callees are not needed. If an update of the rocksdb crate
 #     causes an "undefined reference", remove the missing file from the list.
 #
-# The sources, their list and the flags are those of the librocksdb-sys version in Cargo.lock, plus
+# The source files and compiler flags come from the librocksdb-sys version in Cargo.lock, plus
 # SSE4.2 and PCLMUL on x86_64, without which the checksum of every block is computed in software.
 #
 # ROCKSDB_BUILD_JOBS limits how many units are compiled at once (default: cores, and not more than
@@ -33,8 +33,8 @@ readonly rarely_run='^(options|utilities|trace_replay|test_util|port/stack_trace
 readonly unit_memory_kib=$((3 * 1024 * 1024))
 
 case ${1:-} in
-dev) readonly level=-O0 build_minutes=2 recipe="" ;;
-release) readonly level=-O2 build_minutes=8 recipe=2 ;;
+dev) readonly opt_level=-O0 build_minutes=2 cache_version="" ;;
+release) readonly opt_level=-O2 build_minutes=8 cache_version=2 ;;
 *) echo "usage: build-rocksdb.sh dev|release" >&2; exit 1 ;;
 esac
 
@@ -42,8 +42,8 @@ here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../../.." && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore
 
-say() { echo "build-rocksdb: $*" >&2; }
-die() { say "$*"; exit 1; }
+log() { echo "build-rocksdb: $*" >&2; }
+die() { log "$*"; exit 1; }
 
 # The version of a package in Cargo.lock.
 locked_version() {
@@ -56,29 +56,29 @@ find_clang() {
     compgen -c clang++ | grep -xE 'clang\+\+(-[0-9]+)?' | sort -Vu | tail -1 || true
 }
 
-# clang compiles RocksDB; bindgen reads RocksDB's C header with clang's library. g++ provides the C++ headers.
+# clang compiles RocksDB; bindgen reads RocksDB's C header with libclang. g++ provides the C++ headers.
 install_tools() {
     local packages=() newest
     command -v g++ >/dev/null || packages+=(g++)
     if [ -z "$(find_clang)" ]; then
         command -v apt-cache >/dev/null \
             || die "clang++ is missing, and this is not Debian: install clang and libclang"
-        say "clang is missing: installing it with apt, to compile RocksDB"
+        log "clang is missing: installing it with apt, to compile RocksDB"
         [ -n "$(apt-cache search --names-only '^clang-[0-9]+$')" ] || as_root apt-get update -qq >&2
         newest=$(apt-cache search --names-only '^clang-[0-9]+$' | sed 's/^clang-\([0-9]*\).*/\1/' | sort -n | tail -1)
-        [ -n "$newest" ] || die "apt offers no clang-<version>: install clang and its library by hand"
+        [ -n "$newest" ] || die "apt offers no clang-<version>: install clang and libclang manually"
         packages+=("clang-$newest")
     fi
     [ ${#packages[@]} -eq 0 ] && return
     command -v apt-get >/dev/null || die "missing packages: ${packages[*]}"
-    say "installing ${packages[*]}"
+    log "installing ${packages[*]}"
     as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
         "${packages[@]}" >&2
 }
 
 as_root() {
     [ "$(id -u)" != 0 ] || { "$@"; return; }
-    say "running: sudo $*"
+    log "running: sudo $*"
     sudo "$@"
 }
 
@@ -89,15 +89,15 @@ source_dir() {
     for path in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"$1-$(locked_version "$1")"; do
         [ -d "$path" ] && { echo "$path"; return; }
     done
-    say "asking cargo for the sources of $1"
+    log "asking cargo for the sources of $1"
     path=$(cargo metadata --locked --format-version 1 --manifest-path "$root/Cargo.toml" \
         | grep -o "\"manifest_path\":\"[^\"]*/$1[^/\"]*/Cargo.toml\"" | head -1 || true)
     path=${path#'"manifest_path":"'}
-    [ -n "$path" ] || die "cargo metadata --locked did not name the sources of $1 (is Cargo.lock stale?)"
+    [ -n "$path" ] || die "cargo metadata --locked did not list the sources of $1 (is Cargo.lock stale?)"
     dirname "${path%\"}"
 }
 
-jobs_that_fit() {
+default_jobs() {
     local cores free_kib fit
     cores=$(nproc)
     free_kib=$(awk '/^MemAvailable:/ { print $2 }' /proc/meminfo)
@@ -108,7 +108,7 @@ jobs_that_fit() {
 
 architecture=$(uname -m)
 version=$(locked_version librocksdb-sys)
-[ -n "$version" ] || die "$root/Cargo.lock does not name librocksdb-sys"
+[ -n "$version" ] || die "$root/Cargo.lock does not list librocksdb-sys"
 
 install_tools
 compiler=$(find_clang)
@@ -122,14 +122,14 @@ x86_64) flags+=(-msse4.2 -mpclmul) ;;
 aarch64) flags+=(-march=armv8-a+crc+crypto) ;;
 esac
 
-# The cache key covers all inputs of the library: sources, flags and compiler. Raise `recipe` after any other change
-# that alters it.
-key=$(printf '%s\n' "$level$recipe" "$version" "$(locked_version lz4-sys)" \
+# The cache key covers the sources, flags and compiler. Increment `cache_version` after any other change
+# that affects the library.
+key=$(printf '%s\n' "$opt_level$cache_version" "$version" "$(locked_version lz4-sys)" \
     "$architecture" "$compiler" "$units" "$never_called" "$rarely_run" "${flags[@]}" | sha256sum | cut -c1-12)
 target=$cache/rocksdb-${version%%+*}-$key
 
 # Splits the files on standard input, relative to directory $1, into $3 units of about equal size, named $2-N.cc.
-# Neighbours share headers, and a unit keeps the order in which RocksDB lists its files.
+# Keeps RocksDB's file order, because adjacent files tend to share headers.
 write_units() {
     (cd "$1" && xargs wc -c) | awk -v units="$3" -v unit="$2" '
         $2 == "total" { next }
@@ -150,7 +150,7 @@ build() {
     work=$target/build
     mkdir -p "$work" "$target/lib"
 
-    # build_version.cc comes generated with the crate.
+    # The crate ships a pre-generated build_version.cc.
     sed -e 's/[[:space:]]*$//' -e '/^$/d' -e '/^util\/build_version\.cc$/d' "$rocksdb/rocksdb_lib_sources.txt" \
         | grep -Ev "$never_called" >"$work/sources"
     rm -f "$work"/*.cc
@@ -158,8 +158,8 @@ build() {
     grep -E "$rarely_run" "$work/sources" | write_units "$rocksdb/rocksdb" "$work/rare" 1
     echo '#include "build_version.cc"' >>"$work/rare-0.cc"
 
-    jobs=${ROCKSDB_BUILD_JOBS:-$(jobs_that_fit)}
-    say "compiling $(wc -l <"$work/sources") files in $target, $jobs at once: about $((build_minutes / jobs + 1)) minutes"
+    jobs=${ROCKSDB_BUILD_JOBS:-$(default_jobs)}
+    log "compiling $(wc -l <"$work/sources") files in $target, $jobs at once: about $((build_minutes / jobs + 1)) minutes"
     # Objects are renamed into place when complete, so an interrupted build can resume.
     export CXX_COMMAND
     # Strip this machine's path from the source file names in log lines.
@@ -172,7 +172,7 @@ build() {
         eval "nice $CXX_COMMAND $2 -c \"\$1\" -o \"\$object.part\""
         mv "$object.part" "$object"
         echo "build-rocksdb: $(basename "$object") done" >&2
-    ' _ {} "$level" || die "a unit did not compile; its messages are above"
+    ' _ {} "$opt_level" || die "a unit did not compile; its messages are above"
 
     # Link into one object. If several units define a function, the first one wins.
     ld -r "$work"/often-*.o "$work"/rare-*.o -o "$work/rocksdb.o"
@@ -180,7 +180,7 @@ build() {
     ar crs "$work/librocksdb.a" "$work/rocksdb.o"
     mv "$work/librocksdb.a" "$target/lib/librocksdb.a"
     rm -r "$work"
-    say "built $(du -h "$target/lib/librocksdb.a" | cut -f1) in $target/lib"
+    log "built $(du -h "$target/lib/librocksdb.a" | cut -f1) in $target/lib"
 }
 
 mkdir -p "$cache"

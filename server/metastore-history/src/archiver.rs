@@ -54,7 +54,8 @@ pub struct Flags {
     /// Allow a --retention that is shorter than the stored retention. Older files are deleted at once
     #[arg(long, requires = "retention")]
     shorten_retention: bool,
-    /// Time between uploads, at least 100ms. Losing all members loses the changes of the last interval and of an upload in flight
+    /// Time between uploads, at least 100ms. If all members are lost, so are the last interval's changes and any upload
+    /// in flight
     #[arg(long, default_value = "5s", value_parser = interval, value_name = "DURATION")]
     interval: Duration,
     /// How often small files are merged. A snapshot is taken every 24 merge intervals, or up to once per interval under heavy
@@ -72,7 +73,7 @@ pub struct Flags {
     /// disables the cache
     #[arg(long, default_value_t = 128 << 20, value_name = "BYTES")]
     cache_bytes: usize,
-    /// Serve /metrics, /status and /healthz at this address, without TLS. They show no keys [default: off]
+    /// Serve /metrics, /status and /healthz at this address, without TLS. These endpoints expose no keys [default: off]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
     /// The --etcd-prefix of kube-apiserver, for the plans that the web UI shows
@@ -87,7 +88,7 @@ fn interval(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(100)..=Duration::from_secs(24 * 3600);
     Some(text::duration(text)?)
         .filter(|duration| allowed.contains(duration))
-        .ok_or("use 100ms to 24h".to_owned())
+        .ok_or("must be between 100ms and 24h".to_owned())
 }
 
 impl Flags {
@@ -158,7 +159,7 @@ pub async fn run(
         tokio::time::sleep(BUCKET_TIMEOUT).await;
         tracing::warn!(bytes = archiver.spool.bytes(), "stopping with changes still in the spool");
     };
-    // These run as separate tasks, because they block while reading whole files.
+    // Maintenance and request serving run as separate tasks, because they block while reading whole files.
     let (runtime, maintainer, server) = (Handle::current(), archiver.clone(), archiver.clone());
     let maintenance = tokio::spawn(async move { maintain::run(&maintainer).await });
     let service = tokio::task::spawn_blocking(move || {

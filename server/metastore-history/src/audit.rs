@@ -16,18 +16,17 @@ pub const AUDIT_TOLERANCE_MS: i64 = 5 * SECOND_MS;
 /// Write requests by resource, namespace and name: whether each is a deletion, its time, and its user.
 type Requests = HashMap<[String; 3], Vec<(bool, i64, String)>>;
 
-/// An audit log.
 #[derive(Default)]
 pub struct Audit(Requests);
 
 impl Audit {
-    /// Reads a file. Without one, the log is empty.
+    /// Reads the audit log at `path`. Returns an empty log for `None`.
     pub fn read(path: Option<&Path>) -> anyhow::Result<Self> {
         let Some(path) = path else { return Ok(Self::default()) };
         requests(path).map(Self).with_context(|| format!("cannot read {}", path.display()))
     }
 
-    /// Returns the user of the request for an object, or for its whole collection, that is nearest to a time.
+    /// Finds the write request for this object (or its collection) closest to `time_ms`, and returns its user.
     pub fn user(&self, name: Name, deletes: bool, time_ms: i64) -> Option<&str> {
         let requests = |object: &str| {
             self.0.get(
@@ -94,7 +93,7 @@ fn requests(path: &Path) -> anyhow::Result<Requests> {
             && (200..300).contains(&event.response_status.code)
         {
             let AuditObject { resource, namespace, name } = event.object_ref;
-            // The request for a Namespace names it as its own namespace.
+            // For a Namespace, `objectRef.namespace` repeats the object's name.
             let namespace = if resource == "namespaces" { String::new() } else { namespace };
             let client = event.user_agent.split('/').next().unwrap_or_default();
             let user = format!(

@@ -65,7 +65,7 @@ pub struct ChangeFile {
 pub struct SnapshotFile {
     pub revision: i64,
     pub time_ms: i64,
-    /// Changes with the cluster's users and the archiver's keys.
+    /// Identifies the cluster's auth state and the age keys at the time of the snapshot.
     pub access_version: String,
     pub name: String,
     pub bytes: u64,
@@ -83,7 +83,7 @@ pub struct Unreadable {
 #[derive(Clone)]
 pub struct Bucket {
     pub store: Arc<dyn ObjectStore>,
-    /// The content of the file with age keys. With it, new files are encrypted.
+    /// The contents of `--age-key-file`. If set, new files are encrypted.
     pub key: Option<String>,
 }
 
@@ -186,7 +186,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Returns the stored retention. `None` if there is none yet. A damaged one counts as unlimited, so that nothing is deleted.
+    /// Returns the stored retention, if any. A corrupt file means unlimited retention, so that nothing is deleted.
     pub async fn retention_ms(&self) -> anyhow::Result<Option<i64>> {
         let parse = |content: Bytes| {
             serde_json::from_slice(&content)
@@ -201,7 +201,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Whether the store supports conditional creates. Running two archivers depends on that.
+    /// Whether the object store supports conditional creates, which are required to run two archivers.
     pub async fn has_conditional_create(&self) -> anyhow::Result<bool> {
         let content = Bytes::from_static(b"metastore-history archive writes here\n");
         let create = || self.create("README", content.clone());
@@ -233,7 +233,7 @@ impl Bucket {
     }
 }
 
-/// Returns the file name extension for these age keys.
+/// Returns the file name extension, which depends on whether files are encrypted.
 pub fn extension(key: Option<&str>) -> String {
     format!("{COMPRESSED}{}", if key.is_some() { ENCRYPTED } else { "" })
 }
@@ -249,7 +249,7 @@ pub fn encode(history: &History, key: Option<&str>) -> anyhow::Result<Bytes> {
 /// Decrypts and decompresses a file.
 ///
 /// # Errors
-/// [`Unreadable`] if the file is damaged or has another key; callers may skip it. Any other error means that no key was given.
+/// [`Unreadable`] if the file is damaged or the key is wrong; callers may skip it. Any other error means that no key was given.
 pub fn decode(name: &str, stored: &[u8], key: Option<&str>) -> anyhow::Result<History> {
     if name.ends_with(ENCRYPTED) && key.is_none() {
         bail!("the archive is encrypted; use --age-key-file");
@@ -267,8 +267,7 @@ pub fn decode(name: &str, stored: &[u8], key: Option<&str>) -> anyhow::Result<Hi
     })?)
 }
 
-/// Returns the directory of a file in its timeline, and its name without extensions.
-fn parts(object: &ObjectMeta) -> Option<(&str, &str)> {
+fn directory_and_stem(object: &ObjectMeta) -> Option<(&str, &str)> {
     let (_, name) = object.location.as_ref().split_once('/')?;
     let (directory, name) = name.split_once('/')?;
     let name = name.strip_suffix(ENCRYPTED).unwrap_or(name).strip_suffix(COMPRESSED)?;
@@ -276,8 +275,8 @@ fn parts(object: &ObjectMeta) -> Option<(&str, &str)> {
 }
 
 fn change_file(object: &ObjectMeta) -> Option<ChangeFile> {
-    let (directory, name) =
-        parts(object).filter(|(directory, _)| ["changes", "hours"].contains(directory))?;
+    let (directory, name) = directory_and_stem(object)
+        .filter(|(directory, _)| ["changes", "hours"].contains(directory))?;
     Some(ChangeFile {
         first_revision: name.parse().ok()?,
         is_merged: directory == "hours",
@@ -288,7 +287,8 @@ fn change_file(object: &ObjectMeta) -> Option<ChangeFile> {
 }
 
 fn snapshot_file(object: &ObjectMeta) -> Option<SnapshotFile> {
-    let (_, name) = parts(object).filter(|(directory, _)| *directory == "snapshots")?;
+    let (_, name) =
+        directory_and_stem(object).filter(|(directory, _)| *directory == "snapshots")?;
     let mut fields = name.strip_suffix(".db")?.split('_');
     let revision = fields.next()?.parse().ok()?;
     let time = jiff::civil::DateTime::strptime(TIME_FORMAT, fields.next()?).ok()?;

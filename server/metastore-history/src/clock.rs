@@ -1,4 +1,4 @@
-//! Assigns times to revisions. The store records none, so without an archive they are estimated from Kubernetes timestamps.
+//! Maps revisions to times. etcd records no commit times, so without an archive they are estimated from objects.
 
 use crate::format::Event;
 use crate::kubernetes::Registry;
@@ -19,7 +19,7 @@ impl When {
     }
 }
 
-/// The newest timestamp so far. A control plane renews a Lease every few seconds, which keeps it current.
+/// Tracks the latest timestamp in Kubernetes objects. Lease renewals advance it every few seconds.
 pub struct Clock {
     registry: Registry,
     time_ms: Option<i64>,

@@ -39,11 +39,11 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 /// Page sizes of scans without and with values. A member counts all keys of the range for each page.
 const KEYS_PAGE: i64 = 20_000;
 const VALUES_PAGE: i64 = 1000;
-/// More keys than this are read by scanning their range.
+/// Above this many keys, a range scan replaces point reads.
 const POINT_READS_MAX: usize = 2000;
 /// Attempts to update the bitmap of node ports.
 const RESERVATION_ATTEMPTS_MAX: usize = 10;
-/// Maximum number of concurrent small calls.
+/// Maximum number of concurrent point reads or lease lookups.
 pub const MAX_CONCURRENT_CALLS: usize = 16;
 
 /// An error status from the cluster, or from the connection to it.
@@ -55,7 +55,7 @@ impl std::fmt::Display for RpcError {
         let advice = match EtcdError::from_text(self.0.message()) {
             Some(EtcdError::UserEmpty) => "; use --user",
             Some(EtcdError::PermissionDenied) => {
-                "; `log` must read the keys, `undo` also write them, and `archive` needs the root role"
+                "; `log` needs read permission, `undo` needs readwrite, and `archive` needs the root role"
             }
             _ if metastore_client::is_unsent(&self.0) => "; check --endpoints, --cacert and --cert",
             _ => "",
@@ -81,7 +81,6 @@ pub fn is_revision_unavailable(error: &anyhow::Error) -> bool {
 #[error("the cluster is compacted up to revision {0}")]
 pub struct Compacted(pub i64);
 
-/// The running cluster.
 #[derive(Clone)]
 pub struct Cluster(pub metastore_client::Cluster);
 
@@ -183,7 +182,7 @@ impl Cluster {
         self.pages(request, visit).await
     }
 
-    /// Repeats a request for each page, until `visit` returns false.
+    /// Paginates a Range request until `visit` returns false.
     pub async fn pages(
         &self,
         mut request: RangeRequest,
@@ -212,7 +211,7 @@ impl Cluster {
         if let Some(Subject::Range(range)) = subject {
             ranges.push(range.clone());
         }
-        // A namespace is a small part of the registry.
+        // Scan keys only, because the selected objects are usually a small fraction of all objects.
         if !selection.containers.is_empty() || matches!(subject, Some(Subject::Objects { .. })) {
             let collect = |pair: KeyValue| {
                 keys.extend(selection.contains(&pair.key).then(|| detached(&pair).key));
@@ -241,7 +240,7 @@ impl Cluster {
     }
 
     /// Reads the current values of the selected keys. Retries once if a compaction interrupts the read.
-    pub async fn present(&self, selection: &Selection) -> anyhow::Result<State> {
+    pub async fn current_state(&self, selection: &Selection) -> anyhow::Result<State> {
         let read =
             async || self.state(selection, self.header(&selection.probe()).await?.revision).await;
         match read().await {
@@ -257,7 +256,7 @@ impl Cluster {
         Ok((lease.ttl >= 0 && lease.granted_ttl > 0).then_some(lease.granted_ttl))
     }
 
-    /// Allocates node ports in the API server's bitmap. Otherwise it could give them to another Service until its next repair.
+    /// Marks node ports as allocated, or the API server could reassign them before its repair loop next runs.
     pub async fn reserve_node_ports(
         &self,
         registry: &Registry,
@@ -322,7 +321,7 @@ impl Cluster {
     pub async fn diverges_from(&self, archived: &History) -> anyhow::Result<bool> {
         let (all, last) = (KeyRange::all(), archived.last_revision());
         let mut next = archived.base.revision + 1;
-        // One revision earlier, because a compaction can remove some events of its own revision.
+        // Start one revision early, because events at the compact revision may be incomplete.
         let mut watch = self.watch_with(&all, archived.base.revision, false).await?;
         while next <= last {
             match timeout(IDLE_TIMEOUT, watch.next()).await.context("the watch timed out")? {
@@ -357,7 +356,7 @@ impl Cluster {
         start_revision: i64,
         has_previous: bool,
     ) -> anyhow::Result<Watch> {
-        // This call renews an expired token, which a watch cannot do.
+        // Refresh an expired auth token with a unary call; a watch stream cannot do that.
         self.header(range).await?;
         let create = WatchRequest::create(WatchCreateRequest {
             key: range.start.clone(),
@@ -385,8 +384,8 @@ impl Cluster {
         })
     }
 
-    /// Visits the revisions of a range from `first_revision` up to now. Returns the first revision that it could read, which is a
-    /// later one if the cluster is compacted.
+    /// Replays the changes in `range` from `first_revision`, or from the compact revision if that is later. Returns the
+    /// actual start revision.
     pub async fn replay(
         &self,
         range: &KeyRange,
@@ -422,7 +421,6 @@ impl Cluster {
         Ok(first_revision)
     }
 
-    /// Writes a snapshot.
     pub async fn save_snapshot(&self, mut file: &std::fs::File) -> anyhow::Result<()> {
         let mut client =
             MaintenanceClient::new(self.0.clone()).max_decoding_message_size(usize::MAX);
@@ -453,7 +451,7 @@ impl Watch {
         self.received.elapsed() > IDLE_TIMEOUT
     }
 
-    /// Waits for the next events, which are whole revisions. Cancel safe.
+    /// Waits for the next events. Never splits a revision. Cancel safe.
     ///
     /// # Errors
     /// [`Compacted`] if the watch has fallen behind a compaction, and [`RpcError`] if the stream fails. Open a new watch after either.

@@ -25,7 +25,7 @@ fn is_secret(registry: &Registry, pair: &KeyValue) -> bool {
     registry.name(&pair.key).is_some_and(|name| name.resource == "secrets")
 }
 
-/// Prints values: objects as JSON, and others as they are. Several plain values are preceded by their keys.
+/// Prints Kubernetes objects as JSON and other values verbatim. If there are several, raw values get a key header.
 pub fn show(registry: &Registry, pairs: &[&KeyValue], show_secrets: bool) -> anyhow::Result<()> {
     let mut output = std::io::stdout().lock();
     let mut unreadable = Vec::new();
@@ -93,10 +93,10 @@ fn add_leaves(value: &Value, path: String, leaves: &mut BTreeMap<String, String>
 /// Returns one line for each field that a write removes (`-`) or adds (`+`).
 pub fn lines(
     registry: &Registry,
-    present: Option<&KeyValue>,
-    written: Option<&KeyValue>,
+    current: Option<&KeyValue>,
+    proposed: Option<&KeyValue>,
 ) -> Vec<String> {
-    let Some(subject) = written.or(present) else { return Vec::new() };
+    let Some(subject) = proposed.or(current) else { return Vec::new() };
     let leaves = |pair: Option<&KeyValue>| {
         let mut leaves = BTreeMap::new();
         let Some(pair) = pair else { return leaves };
@@ -113,7 +113,7 @@ pub fn lines(
         });
         leaves
     };
-    let (old, new) = (leaves(present), leaves(written));
+    let (old, new) = (leaves(current), leaves(proposed));
     let mut lines = Vec::new();
     for path in BTreeSet::from_iter(old.keys().chain(new.keys())) {
         if old.get(path) == new.get(path) {

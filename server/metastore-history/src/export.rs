@@ -26,7 +26,7 @@ use crate::timeline::{Timeline, locate};
 const BUFFER_BYTES: usize = 1 << 20;
 /// The TTL of a lease that the archiver could not look up.
 const UNKNOWN_TTL_SECONDS: i64 = 3600;
-/// The TTL of a lease that had already expired at the lookup. A member raises it to its minimum.
+/// The TTL of a lease that had already expired when it was looked up. The server rounds it up to the minimum TTL.
 const EXPIRED_TTL_SECONDS: i64 = 1;
 
 /// The flags of `export`.
@@ -56,7 +56,6 @@ pub struct Flags {
     without: Vec<std::ffi::OsString>,
 }
 
-/// The result of an export.
 #[derive(Serialize)]
 pub struct Exported {
     revision: i64,
@@ -83,7 +82,7 @@ pub async fn run(flags: Flags, bucket: &Bucket, scratch_dir: &Path) -> anyhow::R
         move || step.lock().clone()
     });
     let mut timelines = Timeline::chosen(bucket, flags.timeline).await?;
-    // After a gap, the cluster can be lost before the archiver has its next snapshot.
+    // The cluster may have been lost before the archiver took the first snapshot of a new timeline.
     while flags.at.is_none()
         && timelines.len() > 1
         && let Some(last) = timelines.pop_if(|last| last.snapshots.is_empty())
@@ -183,13 +182,13 @@ fn write_rows(history: &History, output: &mut impl Write) -> std::io::Result<()>
 /// A snapshot and the changes after it.
 struct Store {
     snapshot: Snapshot,
-    /// Rows of [`write_rows`].
+    /// A temporary file written by [`write_rows`].
     changes: File,
     compact_revision: i64,
     without: Vec<Vec<u8>>,
     /// The last change of each key up to the compact revision.
     last: HashMap<Vec<u8>, Revision>,
-    /// The rows of the bucket `lease`.
+    /// The rows of the bbolt bucket `lease`.
     leases: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
@@ -213,7 +212,7 @@ impl Store {
         Ok(())
     }
 
-    /// Finds the rows that a compaction leaves, and the leases. `ttls` has the leases that the changes name.
+    /// Determines which rows survive compaction and which leases to export. `ttls` comes from the change files.
     fn compact(&mut self, ttls: &HashMap<i64, i64>) -> anyhow::Result<()> {
         let (mut last, mut leased) = (HashMap::new(), HashMap::new());
         self.rows(&mut |row| {

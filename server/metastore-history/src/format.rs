@@ -54,7 +54,7 @@ pub struct Lease {
     pub ttl: i64,
 }
 
-/// A revision of one history.
+/// A revision with a digest of its events, which distinguishes histories that have diverged.
 #[derive(Clone, Copy, PartialEq, Message, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Position {
@@ -89,8 +89,8 @@ impl Event {
     }
 }
 
-/// Limits the previous values of each revision. The request size limits the new values, but one small request can delete the whole
-/// store. No data is lost: the deleted values are in a snapshot or in earlier changes.
+/// Caps the size of the previous values per revision, since one small DeleteRange can delete every key. No data is
+/// lost: the deleted values are in a snapshot or in earlier changes.
 #[derive(Default)]
 pub struct PreviousBudget {
     revision: i64,
@@ -149,7 +149,6 @@ impl History {
         });
     }
 
-    /// Adds the file that follows this one.
     pub fn append(&mut self, next: Self) {
         self.changes.extend(next.changes);
         self.leases.extend(next.leases);
@@ -166,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_proto_describes_a_file() {
+    fn encoding_matches_history_proto() {
         let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
         let files =
             protox::compile(["history.proto"], [directory, &directory.join("../../proto/etcd")])

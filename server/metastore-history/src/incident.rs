@@ -15,9 +15,9 @@ use crate::text::{HOUR_MS, MINUTE_MS, SECOND_MS, count, printable};
 const CASCADE_MS: i64 = 24 * HOUR_MS;
 const SERIES_MS: i64 = 30 * SECOND_MS;
 const BURST_MS: i64 = 5 * SECOND_MS;
-/// Without times, this many revisions count as a second.
+/// The assumed write rate when revisions have no timestamps.
 const REVISIONS_PER_SECOND: i64 = 4;
-/// Fewer edits are not listed as an incident.
+/// The minimum number of edited keys for an incident to be listed.
 const BULK_EDITS: usize = 3;
 /// After this many edits less than `ROUTINE_MS` apart, updates of a key count as routine.
 const ROUTINE_EDITS: u32 = 4;
@@ -26,7 +26,7 @@ const SHOWN_KINDS: usize = 4;
 
 const HELM_RELEASE: &str = "sh.helm.release.v1.";
 /// Labels and annotations by which deployment tools recognise the objects of one application.
-const APPLICATION: [&str; 4] = [
+const APPLICATION_MARKERS: [&str; 4] = [
     "meta.helm.sh/release-name",
     "app.kubernetes.io/instance",
     "argocd.argoproj.io/tracking-id",
@@ -39,7 +39,7 @@ pub struct Change {
     pub when: When,
     /// The Kubernetes kind; empty for other keys.
     pub kind: String,
-    /// Such changes also happen in normal operation. They belong to an incident, but neither start nor prolong one.
+    /// Whether this is normal churn. A routine change can join an incident, but cannot start or extend one.
     pub is_routine: bool,
     /// The key whose deletion has caused this one: an owner, a Namespace, a CRD or a claim.
     pub cause: Option<Bytes>,
@@ -62,9 +62,9 @@ pub struct Incident {
     pub last: When,
     pub is_edit: bool,
     pub changes: BTreeMap<Bytes, Change>,
-    /// The clients, if the store records them.
+    /// The clients that made the changes, where known.
     pub by: BTreeSet<String>,
-    /// It was undone or repeated, so later changes are another incident.
+    /// Set once a change is undone or repeated. Later changes then start a new incident.
     is_closed: bool,
 }
 
@@ -78,7 +78,7 @@ impl Incident {
         self.changes.iter().filter(|(_, change)| !change.is_routine)
     }
 
-    /// Returns these keys, and those whose deletion they have caused.
+    /// Extends `keys` with all keys that were deleted in cascade.
     pub fn with_cascade(&self, mut keys: BTreeSet<Bytes>) -> BTreeSet<Bytes> {
         let mut changes: Vec<_> = self.changes.iter().collect();
         changes.sort_by_key(|(_, change)| change.when.revision);
@@ -97,7 +97,7 @@ impl Incident {
         for (key, change) in self.notable().filter(|(key, _)| is_counted(key)) {
             match registry.name(key).filter(|_| !change.kind.is_empty()) {
                 Some(name) => {
-                    // Without its value, an object has its resource as the kind. The real kind is capitalised, so it sorts first.
+                    // If the value is unavailable, `kind` is the resource name. `min` prefers the capitalised kind.
                     let (_, number, kind) = kinds.entry(name.resource).or_insert((
                         !name.is_container(),
                         0,
@@ -118,11 +118,11 @@ impl Incident {
                 (_, number) => format!(" in {number} namespaces"),
             };
             let mut kinds: Vec<_> = kinds.into_values().collect();
-            kinds.sort_by_key(|(is_later, number, kind)| {
-                (*is_later, std::cmp::Reverse(*number), *kind)
+            kinds.sort_by_key(|(is_not_container, number, kind)| {
+                (*is_not_container, std::cmp::Reverse(*number), *kind)
             });
             let mut kinds: Vec<_> =
-                kinds.into_iter().map(|(_, number, kind)| counted(kind, number)).collect();
+                kinds.into_iter().map(|(_, number, kind)| pluralize(kind, number)).collect();
             if kinds.len() > SHOWN_KINDS {
                 kinds.splice(SHOWN_KINDS.., ["…".to_owned()]);
             }
@@ -141,7 +141,7 @@ impl Incident {
 }
 
 /// Returns "Secret" or "2 Secrets".
-fn counted(kind: &str, number: usize) -> String {
+fn pluralize(kind: &str, number: usize) -> String {
     let kind = if kind == "CustomResourceDefinition" { "CRD" } else { kind };
     match kind.strip_suffix('y').filter(|stem| !stem.ends_with('a')) {
         _ if number == 1 => kind.to_owned(),
@@ -176,11 +176,11 @@ enum Link {
     ClusterScoped,
     AnyObject,
     Directory(Vec<u8>),
-    /// The first path segment of plain keys, and whether the revision has several of them.
+    /// The first path segment of a non-Kubernetes key, and whether its revision changed several keys.
     Tree(Vec<u8>, bool),
 }
 
-/// The last change with a link. Later changes with that link join its incident.
+/// The most recent change that has a given [`Link`]. Later changes with the same link join its incident.
 struct Anchor {
     incident: usize,
     when: When,
@@ -201,7 +201,7 @@ pub fn are_adjacent(earlier: When, later: When) -> bool {
 /// Finds the incidents in a stream of revisions.
 pub struct Detector {
     registry: Registry,
-    /// `Err`: merged into the incident with this index.
+    /// A union-find forest: `Err(index)` means that the incident was merged into the one at `index`.
     incidents: Vec<Result<Incident, usize>>,
     /// The last change with each link. Edits (`true`) and deletions are tracked separately.
     anchors: HashMap<(bool, Link), Anchor>,
@@ -265,8 +265,8 @@ impl Detector {
                 })
         };
         let is_batch = events.len() > 1 && !events.iter().all(is_cascade);
-        // Keys with leases come and go: locks, registrations, Events. Routine changes are added last, because they cannot start
-        // an incident.
+        // Leased keys (locks, registrations, Events) are ephemeral, so their changes are routine. Routine changes are
+        // added last, because they cannot start an incident.
         for routine in [false, true] {
             for event in events {
                 let name = self.registry.name(&event.pair.key);
@@ -387,7 +387,8 @@ impl Detector {
                 return false;
             }
             let writer = object.writer(before);
-            // A second write within a second, or the removal of a field, changes no entry. The newest one is then the best guess.
+            // `managedFields` may not show a field removal or a second write within a second. Assume the latest
+            // manager.
             let managers =
                 object.managers().iter().filter(|manager| manager.subresource.is_empty());
             let likely =
@@ -405,7 +406,7 @@ impl Detector {
         let (last, edits) = self.edits.entry(key.clone()).or_insert((when, 0));
         *edits = if is_within(*last, when, ROUTINE_MS) { *edits + 1 } else { 1 };
         *last = when;
-        // A person at a terminal may well edit an object several times.
+        // Repeated edits with kubectl or helm are not routine.
         let is_interactive =
             candidate.by.as_ref().is_some_and(|by| by.starts_with("kubectl") || by == "helm");
         if *edits > ROUTINE_EDITS && !is_interactive {
@@ -425,8 +426,7 @@ impl Detector {
         incident.and_then(|incident| incident.changes.get(key)).map_or(0, |change| change.deleted)
     }
 
-    /// Finds the cause of an object's deletion. Returns whether the time of the deletion must be ignored: it is part of a
-    /// cascade, or of a controller's normal work.
+    /// Finds the cause of a deletion. Returns true for cascades and controller churn, which are not grouped by time.
     fn classify_deletion(
         &mut self,
         candidate: &mut Candidate,
@@ -516,7 +516,7 @@ impl Detector {
         (!incident.is_closed && is_within(earlier.when, when, gap_ms)).then_some(earlier)
     }
 
-    /// Adds a change to the incidents that it is linked with, and merges them. Without one, it starts a new incident.
+    /// Merges the incidents linked to a change and adds the change. Starts a new incident if none is linked.
     fn assign(&mut self, candidate: Candidate, is_edit: bool) {
         let Candidate { key, change, by, lookup_links, published_links } = candidate;
         let when = change.when;
@@ -603,7 +603,7 @@ fn link_object(candidate: &mut Candidate, name: Name, object: Option<&Object>, g
     }
     let json = object.map(Object::json).unwrap_or_default();
     let (labels, annotations) = (&json["metadata"]["labels"], &json["metadata"]["annotations"]);
-    for marker in APPLICATION {
+    for marker in APPLICATION_MARKERS {
         if let Some(value) = labels[marker].as_str().or(annotations[marker].as_str()) {
             let application = value.split(':').next().unwrap_or(value);
             candidate.link(Link::Application(application.to_owned()), gap_ms);

@@ -143,9 +143,10 @@ fn print_table(lines: &[Line]) {
         .into_iter()
         .chain(lines.iter().map(row))
         .collect();
-    let [a, b, c] = [0, 1, 2]
+    let [id_width, when_width, what_width] = [0, 1, 2]
         .map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
     for [id, when, what, by] in rows {
-        text::print(format!("{id:a$}  {when:b$}  {what:c$}  {by}").trim_end());
+        let row = format!("{id:id_width$}  {when:when_width$}  {what:what_width$}  {by}");
+        text::print(row.trim_end());
     }
 }

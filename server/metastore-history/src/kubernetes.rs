@@ -90,7 +90,7 @@ impl Registry {
         Self(format!("{}/", prefix.trim_end_matches('/')))
     }
 
-    /// Fails for an API server's value outside this prefix, which would otherwise be treated as a plain key and not checked.
+    /// Rejects a Kubernetes object outside this prefix. It would be treated as a plain key and skip the safety checks.
     pub fn check_covers(&self, pair: &KeyValue) -> anyhow::Result<()> {
         anyhow::ensure!(
             pair.key.starts_with(self.0.as_bytes()) || !has_magic(&pair.value),
@@ -116,7 +116,7 @@ impl Registry {
         Some(Name { resource, namespace, name })
     }
 
-    /// Returns the keys of the Namespace and of the CRD without which an object cannot exist.
+    /// Returns the keys of an object's *containers*: its Namespace and its CRD. Deleting either deletes the object.
     pub fn containers(&self, key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
         let name = self.name(key);
         let namespace = name.and_then(|name| Some(self.key(NAMESPACES, name.namespace?)));
@@ -129,13 +129,14 @@ impl Registry {
         let name = self.name(&pair.key)?;
         let plain = inflate(&pair.value)?;
         let (api_version, kind, metadata) = if let Some(envelope) = plain.strip_prefix(PROTOBUF) {
-            let types = field(envelope, 1)?;
+            let type_meta = field(envelope, 1)?;
             let metadata = Metadata::decode(field(field(envelope, 2)?, 1)?).ok()?;
-            (printable(field(types, 1)?), printable(field(types, 2)?), Some(metadata))
+            (printable(field(type_meta, 1)?), printable(field(type_meta, 2)?), Some(metadata))
         } else if plain.starts_with(ENCRYPTED) || plain.starts_with(CBOR) {
             (String::new(), name.kind(), None)
         } else {
-            let Custom { api_version, kind, metadata } = serde_json::from_slice(&plain).ok()?;
+            let CustomResource { api_version, kind, metadata } =
+                serde_json::from_slice(&plain).ok()?;
             (api_version, printable(kind.as_bytes()), Some(metadata))
         };
         Some(Object { name, api_version, kind, metadata, plain })
@@ -218,7 +219,7 @@ impl<'a> Name<'a> {
         }
     }
 
-    /// Returns a substitute for the kind of an unreadable object.
+    /// Returns a fallback kind, for objects that cannot be decoded.
     pub fn kind(&self) -> String {
         if self.resource == "secrets" {
             "Secret".into()
@@ -252,7 +253,7 @@ impl<'a> Name<'a> {
         (!is_built_in.contains(&group)).then(|| format!("{plural}.{group}"))
     }
 
-    /// Whether the resource only describes running workloads, so that its old objects are stale.
+    /// Whether the resource holds runtime state, which would be stale if restored.
     pub fn is_transient(&self) -> bool {
         let workloads = ["pods", "events", "leases", "endpointslices", "services/endpoints"];
         workloads.contains(&self.resource)
@@ -289,7 +290,6 @@ impl<'a> Name<'a> {
     }
 }
 
-/// A stored object.
 #[derive(Debug)]
 pub struct Object<'a> {
     pub name: Name<'a>,
@@ -297,12 +297,12 @@ pub struct Object<'a> {
     pub kind: String,
     /// `None` if the value is encrypted, or CBOR.
     metadata: Option<Metadata>,
-    /// The value, inflated.
+    /// The decompressed value.
     plain: Cow<'a, [u8]>,
 }
 
 impl Object<'_> {
-    /// Whether a word is the object's resource or kind.
+    /// Whether `word` names the object's resource or kind.
     pub fn matches_resource(&self, word: &str) -> bool {
         self.name.matches_resource(word) || word.eq_ignore_ascii_case(&self.kind)
     }
@@ -322,7 +322,7 @@ impl Object<'_> {
     /// Returns the value without its owner references, uncompressed. `None` if it is unreadable.
     pub fn without_owners(&self) -> Option<Vec<u8>> {
         if let Some(envelope) = self.plain.strip_prefix(PROTOBUF) {
-            // `Unknown.raw`, its `metadata`, and the `ownerReferences` in that.
+            // The field path of `Unknown.raw.metadata.ownerReferences`.
             return Some([PROTOBUF, &protobuf::without_field(envelope, &[2, 1, 13])?].concat());
         }
         let mut json = self.json();
@@ -367,12 +367,11 @@ impl Object<'_> {
         Some(self.metadata.as_ref()?.deletion_timestamp?.milliseconds())
     }
 
-    /// Returns the entries of `managedFields`.
     pub fn managers(&self) -> &[Manager] {
         self.metadata.as_ref().map_or(&[], |metadata| &metadata.managed_fields)
     }
 
-    /// Returns the entry of `managedFields` that the API server has updated for the client that wrote this version.
+    /// Returns the field manager that wrote this version: the latest entry that differs from `before`.
     pub fn writer(&self, before: Option<&Object>) -> Option<&Manager> {
         let is_new =
             |manager: &&Manager| before.is_none_or(|before| !before.managers().contains(manager));
@@ -419,12 +418,12 @@ pub enum Encoding {
     Plain,
     Compressed,
     Cbor,
-    /// With the provider and the name of the key: `k8s:enc:aescbc:v1:key1`. KMS v2 adds the id of the remote key.
+    /// Holds the provider and key name, such as `k8s:enc:aescbc:v1:key1`. For KMS v2, the key id is appended.
     Encrypted(String),
 }
 
 impl Encoding {
-    /// Whether the key can be rotated without a change of the encoding. KMS v1 stores only the provider's name.
+    /// Whether the prefix does not identify the encryption key. KMS v1 stores only the provider name.
     pub fn hides_key(&self) -> bool {
         matches!(self, Self::Encrypted(name) if name.starts_with(KMS_V1))
     }
@@ -474,10 +473,9 @@ fn inflate(value: &[u8]) -> Option<Cow<'_, [u8]>> {
     }
 }
 
-/// A custom resource.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Custom {
+struct CustomResource {
     #[serde(default)]
     api_version: String,
     kind: String,

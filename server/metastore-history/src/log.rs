@@ -69,7 +69,7 @@ pub async fn run(
     let mut printer = Printer { selection, audit, json_output, lines: 0, clock, since_ms, deleted };
     if since_ms > 0 && !selection.has_objects() && !matches!(source, Source::Archive(_)) {
         eprintln!(
-            "--since is ignored: without Kubernetes objects, a time needs an archive; use --from, or a revision"
+            "--since is ignored: non-Kubernetes keys have timestamps only in an archive; use --from, or a revision"
         );
     }
     let range = search_range(selection);

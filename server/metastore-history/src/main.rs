@@ -172,7 +172,7 @@ impl Keys {
         )
     }
 
-    /// Returns the selection of a command that takes neither an incident nor an earlier undo.
+    /// Like `selection`, but rejects `incident/ID` and `revert=`.
     fn plain_selection(&self) -> anyhow::Result<Selection> {
         let selection = self.selection()?;
         let is_plain = !matches!(selection.subject, Subject::Incident(_) | Subject::Revert(_));
@@ -250,7 +250,6 @@ impl Connection {
     }
 }
 
-/// Prints the result of a command.
 fn print(json_output: bool, result: &impl serde::Serialize, text: &str) -> anyhow::Result<()> {
     text::print(&if json_output { serde_json::to_string(result)? } else { text.to_owned() });
     Ok(())
@@ -276,7 +275,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     let files = files
         .into_iter()
         .filter_map(|(flag, file)| Some(format!("--{flag}={}", file.as_ref()?.display())));
-    // The printed command must not show the password. A user from ETCDCTL_USER needs no flag.
+    // Collect flags for the revert command that `undo` prints. Omit the password, and a user set by ETCDCTL_USER.
     let user = user.as_ref().filter(|user| std::env::var("ETCDCTL_USER").as_ref() != Ok(user));
     let user = user.and_then(|user| user.split(':').next()).map(|name| format!("--user={name}"));
     let repeated = [format!("--endpoints={}", endpoints.join(","))]

@@ -21,7 +21,7 @@ use crate::text::{HOUR_MS, RestorePoint, SECOND_MS, now_ms, printable};
 
 /// A search begins this many revisions before an incident, so that it sees the incident's start.
 pub const MARGIN_REVISIONS: i64 = 10_000;
-/// Incidents that are this much older than the last one do not make the choice ambiguous.
+/// Another incident within this window before the latest one makes the target of an undo ambiguous.
 const AMBIGUITY_WINDOW_MS: i64 = HOUR_MS;
 /// An incident with a change this recent may still be in progress.
 const RECENT_MS: i64 = 5 * SECOND_MS;
@@ -29,7 +29,7 @@ const MAX_CANDIDATES_SHOWN: usize = 10;
 
 /// The target of an undo.
 pub struct PastState {
-    /// The user's selection, narrowed to an incident, and with the volumes of its claims.
+    /// The user's selection, narrowed to an incident and extended with the volumes bound to selected claims.
     pub selection: Selection,
     pub revision: i64,
     pub timeline: Option<u32>,
@@ -48,7 +48,7 @@ pub struct PastState {
     pub reclaimed: HashSet<String>,
     /// The UIDs of volumes whose deletion is in the history, so that their last state is known.
     pub observed_deletions: HashSet<String>,
-    /// Whether no volume can have been reclaimed unnoticed since the restore point.
+    /// Whether `reclaimed` is known to be complete.
     pub has_volume_history: bool,
     /// Whether the values may come from another cluster.
     pub is_foreign: bool,
@@ -95,19 +95,18 @@ impl PastState {
 #[error("{0}")]
 pub struct NoDeletion(String);
 
-/// A search of the history.
 pub struct Search<'a> {
     pub reader: &'a Reader<'a>,
     pub selection: &'a Selection,
     /// Whether the undo also reverts edits, instead of only deletions.
     pub reverts_edits: bool,
-    /// Later incidents are ignored: the user has confirmed a plan of this revision.
+    /// The revision at which the confirmed plan was made. Later incidents are ignored.
     pub planned_at: Option<i64>,
-    /// The age keys for the file of a revert.
+    /// The age keys that decrypt `revert=FILE`.
     pub key: Option<&'a str>,
 }
 
-/// Returns the range whose changes are grouped for a selection. Objects are related across the whole registry.
+/// Returns the key range to search for incidents. For Kubernetes objects, that is the whole registry prefix.
 pub fn search_range(selection: &Selection) -> KeyRange {
     let (bounds, registry) = (selection.bounds(), selection.registry.0.as_bytes());
     if bounds.start.starts_with(registry) { prefixed(registry) } else { bounds }
@@ -129,7 +128,7 @@ impl Search<'_> {
         };
         past.is_foreign = reader.is_foreign() && !past.is_revert();
         if past.is_foreign {
-            let text = "this cluster does not continue the history in --from: it is another one, was restored, or the user may not compare them";
+            let text = "this cluster does not continue the history in --from: it is a different cluster, it was restored, or you lack permission to check";
             past.warnings.insert(0, text.to_owned());
         }
         self.trace_volumes(&mut past).await?;
@@ -164,8 +163,8 @@ impl Search<'_> {
         Ok(past)
     }
 
-    /// Reads the newest revision of a snapshot. If the whole selection was deleted by then, it goes back to before the deletion.
-    /// If the snapshot has another incident, it fails: only the user knows whether that is the accident.
+    /// Reads a snapshot at its latest revision or, if the selection was already deleted, just before that deletion.
+    /// Fails if any other incident affected the selection, because the user must decide whether to undo it.
     async fn in_snapshot(&self, newest: i64) -> anyhow::Result<PastState> {
         let past = self.at(self.selection.clone(), RestorePoint::Revision(newest)).await?;
         let is_deleted = match self.selection.root() {
@@ -174,7 +173,7 @@ impl Search<'_> {
             }
             None => past.state.is_empty(),
         };
-        // Any single key has earlier edits, so they are no sign of an accident.
+        // Earlier edits of a single key are normal, and do not indicate an incident.
         let is_single = self.selection.is_single_key()
             || matches!(self.selection.subject, Subject::Objects { name: Some(_), .. });
         let reverts_edits = self.reverts_edits && !is_deleted && !is_single;
@@ -212,7 +211,7 @@ impl Search<'_> {
         let oldest = coverage.oldest;
         ensure!(
             id >= oldest,
-            "incident/{id} began before revision {oldest}, the oldest one here; {}",
+            "incident/{id} began before revision {oldest}, the oldest available; {}",
             self.advice()
         );
         // Later changes can merge two incidents. Both ids stay valid.
@@ -248,7 +247,7 @@ impl Search<'_> {
             .into()
     }
 
-    /// Returns the last deletion of a single key, with only the key's previous value as the state.
+    /// Finds a key's last deletion (or any write, with `reverts_edits`). The state holds only its previous value.
     pub async fn last_change_of_key(&self) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
         let mut revisions = MARGIN_REVISIONS;
@@ -277,13 +276,13 @@ impl Search<'_> {
             };
             let state =
                 event.previous.iter().map(|pair| (pair.key.clone(), detached(pair))).collect();
-            // One key alone gives no useful estimate.
+            // A time estimated from a single key is unreliable.
             let when = When { time_ms: when.time_ms.filter(|_| !when.is_estimate), ..when };
             return Ok(PastState {
                 cause: Some(format!(
                     "{} was {verb} at {}",
                     printable(&event.pair.key),
-                    point(when)
+                    format_when(when)
                 )),
                 time_ms: when.time_ms,
                 warnings: coverage.gaps,
@@ -292,7 +291,7 @@ impl Search<'_> {
         }
     }
 
-    /// Goes back to before the last deletion of one key or object, even if that was routine.
+    /// Reads the state just before the last deletion of one key or object, even if that was routine.
     async fn before_last_change_of_key(&self) -> anyhow::Result<PastState> {
         let selection = self.selection;
         let last_change = self.last_change_of_key().await?;
@@ -311,7 +310,7 @@ impl Search<'_> {
         }
     }
 
-    /// Goes back to before the incident that affected the selection.
+    /// Reads the state just before the incident that affected the selection.
     ///
     /// # Errors
     /// [`NoDeletion`] if there is no such incident. If there are several, it lists them and fails: the user must choose.
@@ -368,7 +367,8 @@ impl Search<'_> {
         };
         let alternatives: Vec<_> =
             candidates.iter().map(|(other, _)| other).rev().filter(is_alternative).collect();
-        // The deletion of a namespace outweighs smaller ones in it. A larger one may have emptied it first.
+        // Prefer the deletion of the Namespace or CRD itself, unless an earlier incident affected at least as many
+        // keys.
         let is_unambiguous = selection.root().is_some_and(|root| last.changes.contains_key(root))
             && alternatives.iter().all(|other| hits(other).len() < hits(&last).len());
         if !alternatives.is_empty() && !is_unambiguous {
@@ -399,7 +399,7 @@ impl Search<'_> {
         let Self { selection, .. } = *self;
         let is_hit = incident.notable().any(|(key, _)| selection.contains(key));
         let what = incident.describe(&selection.registry, |key| !is_hit || selection.contains(key));
-        format!("incident/{} {what}, at {}", incident.id(), point(incident.first))
+        format!("incident/{} {what}, at {}", incident.id(), format_when(incident.first))
     }
 
     /// Reads the selected keys as they were just before an incident changed each of them.
@@ -540,9 +540,9 @@ impl Search<'_> {
         let is_volume = |key: &&Bytes| registry.name(key).is_some_and(|name| name.is_volume());
         let keys: Vec<_> = past.state.keys().filter(is_volume).cloned().collect();
         let reads = stream::iter(keys).map(|key| cluster.get(key, 0));
-        let present: Vec<_> = reads.buffer_unordered(MAX_CONCURRENT_CALLS).try_collect().await?;
+        let current: Vec<_> = reads.buffer_unordered(MAX_CONCURRENT_CALLS).try_collect().await?;
         if past.is_foreign
-            || present
+            || current
                 .iter()
                 .all(|pair| pair.as_ref().is_some_and(|pair| !registry.is_terminating(pair)))
         {
@@ -577,12 +577,12 @@ impl Search<'_> {
                     }
                 }
             };
-        past.has_volume_history = self.since(&range, first, collect).await?;
+        past.has_volume_history = self.replay_since(&range, first, collect).await?;
         Ok(())
     }
 
-    /// Finds out whether an API server has started since the restore point, if a wipe has deleted the Leases that would show it. They are
-    /// missing until the API server has recreated `kube-system`.
+    /// Checks the history for API server starts since the restore point. Only needed if their identity Leases were
+    /// deleted, since those cannot be recreated until `kube-system` exists again.
     async fn trace_api_servers(&self, past: &mut PastState) -> anyhow::Result<()> {
         let registry = &self.selection.registry;
         let known: HashSet<_> =
@@ -605,13 +605,13 @@ impl Search<'_> {
                 });
             };
             past.has_same_api_servers =
-                self.since(&range, past.revision + 1, collect).await? && are_known;
+                self.replay_since(&range, past.revision + 1, collect).await? && are_known;
         }
         Ok(())
     }
 
     /// Visits the revisions from `first` up to now. Returns whether none was missing.
-    async fn since(
+    async fn replay_since(
         &self,
         range: &KeyRange,
         first: i64,
@@ -628,6 +628,6 @@ impl Search<'_> {
 }
 
 /// Returns "TIME, revision 8".
-fn point(when: When) -> String {
+fn format_when(when: When) -> String {
     format!("{}revision {}", when.time().map(|time| time + ", ").unwrap_or_default(), when.revision)
 }

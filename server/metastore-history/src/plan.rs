@@ -38,7 +38,7 @@ pub struct Options {
     #[arg(long, value_delimiter = ',', value_name = "RESOURCES")]
     pub only: Vec<String>,
     /// Only the Kubernetes objects with these labels: app=front, app!=front, app or !app
-    #[arg(long, short = 'l', value_delimiter = ',', value_name = "LABELS", value_parser = label)]
+    #[arg(long, short = 'l', value_delimiter = ',', value_name = "LABELS", value_parser = parse_selector)]
     pub selector: Vec<String>,
     /// Also restore these Kubernetes resources: pods, events, leases, endpoints, endpointslices
     #[arg(long, value_delimiter = ',', value_name = "RESOURCES")]
@@ -58,13 +58,13 @@ pub struct Options {
     pub trust_encryption_keys: bool,
 }
 
-fn label(text: &str) -> Result<String, &'static str> {
+fn parse_selector(text: &str) -> Result<String, &'static str> {
     let is_valid =
         !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./=!".contains(c));
     is_valid.then(|| text.to_owned()).ok_or("use app=front, app!=front, app or !app")
 }
 
-/// A class of objects whose deletion can destroy data or leave things behind.
+/// A class of objects whose deletion can destroy data or orphan resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Protection {
     Claims,
@@ -102,7 +102,6 @@ impl Protection {
     }
 }
 
-/// A kind of write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Creates a missing key, or restores an object that is being deleted.
@@ -119,7 +118,7 @@ pub struct Item {
     /// The Kubernetes kind; empty for other keys.
     pub kind: String,
     pub name: String,
-    /// Such items are never hidden in a long list.
+    /// Whether the object has a [`Protection`]. Such items are shown even when a list is truncated.
     pub is_protected: bool,
 }
 
@@ -142,14 +141,14 @@ pub struct Write {
     pub item: Item,
     pub action: Action,
     /// The key's state when the plan was made.
-    pub present: Option<KeyValue>,
+    pub current: Option<KeyValue>,
     /// The new state. `None` deletes the key.
     pub pair: Option<KeyValue>,
     /// Writes are grouped in waves. A pause between two waves lets the garbage collector process the earlier one.
     pub wave: usize,
-    /// The key of the topmost owner. Writes with the same one form a family, which goes into one transaction if it fits.
+    /// The key of the root owner. Writes that share it form a *family*, which is written in one transaction if it fits.
     pub family: Bytes,
-    /// Whether this write is atomic with the one before it: a volume and its claim.
+    /// Whether this write must share a transaction with the previous one, as a volume does with its claim.
     pub is_in_previous_unit: bool,
     /// Other keys that must still have these mod revisions, such as the claim of a volume.
     pub guards: Vec<(Bytes, i64)>,
@@ -163,30 +162,30 @@ pub struct Write {
 
 impl Write {
     /// Returns the key's mod revision when the plan was made, or 0 if the key was missing.
-    pub fn present_revision(&self) -> i64 {
-        self.present.as_ref().map_or(0, |pair| pair.mod_revision)
+    pub fn current_revision(&self) -> i64 {
+        self.current.as_ref().map_or(0, |pair| pair.mod_revision)
     }
 
     /// Returns the keys and the mod revisions that the write is conditional on.
     pub fn conditions(&self) -> impl Iterator<Item = (Bytes, i64)> {
-        self.guards.iter().cloned().chain([(self.key.clone(), self.present_revision())])
+        self.guards.iter().cloned().chain([(self.key.clone(), self.current_revision())])
     }
 
-    /// Returns the write that turns `present` into `pair`. At least one of them must exist.
+    /// Returns the write that turns `current` into `pair`. At least one of them must exist.
     pub fn new(
         past: &PastState,
         action: Action,
-        present: Option<&KeyValue>,
+        current: Option<&KeyValue>,
         pair: Option<&KeyValue>,
     ) -> Self {
-        let subject = pair.or(present).cloned().unwrap_or_default();
+        let subject = pair.or(current).cloned().unwrap_or_default();
         let object = pair.and_then(|pair| past.selection.registry.object(pair));
         let mut item = item(past, &subject);
-        item.is_protected |= present.is_some_and(|present| self::item(past, present).is_protected);
+        item.is_protected |= current.is_some_and(|current| self::item(past, current).is_protected);
         Self {
             item,
             action,
-            present: present.cloned(),
+            current: current.cloned(),
             pair: pair.cloned(),
             wave: 0,
             family: subject.key.clone(),
@@ -216,7 +215,7 @@ fn item(past: &PastState, pair: &KeyValue) -> Item {
     Item { kind: object.kind, name: printable(name.as_bytes()), is_protected }
 }
 
-/// The plan of an undo.
+/// The writes that an undo will perform, and the keys that it skips.
 #[derive(Default)]
 pub struct Plan {
     /// In the order in which they are written.
@@ -226,7 +225,6 @@ pub struct Plan {
     pub warnings: Vec<String>,
 }
 
-/// The writes that are still in a plan.
 type Writes = BTreeMap<Bytes, Write>;
 
 struct Planner<'a> {
@@ -234,7 +232,7 @@ struct Planner<'a> {
     registry: &'a Registry,
     options: &'a Options,
     past: &'a PastState,
-    present: &'a State,
+    current: &'a State,
     /// Keys outside the selection. This and the following fields cache reads of the cluster.
     outside: HashMap<Bytes, Option<KeyValue>>,
     resources: HashMap<String, State>,
@@ -250,7 +248,7 @@ pub async fn plan(
     cluster: &Cluster,
     options: &Options,
     past: &PastState,
-    present: &State,
+    current: &State,
 ) -> anyhow::Result<Plan> {
     let (outside, resources, by_name, inventory, evidence) = Default::default();
     let (registry, leases) = (&past.selection.registry, HashMap::from([(0, true)]));
@@ -259,7 +257,7 @@ pub async fn plan(
         registry,
         options,
         past,
-        present,
+        current,
         outside,
         resources,
         by_name,
@@ -267,17 +265,17 @@ pub async fn plan(
         evidence,
         leases,
     };
-    past.state.values().chain(present.values()).try_for_each(|pair| registry.check_covers(pair))?;
+    past.state.values().chain(current.values()).try_for_each(|pair| registry.check_covers(pair))?;
     planner.check_root()?;
     let (mut plan, mut writes) = (Plan::default(), Writes::new());
     let deletes = options.exact || past.is_revert();
-    let newer = present.values().filter(|pair| deletes && !past.state.contains_key(&pair.key));
+    let newer = current.values().filter(|pair| deletes && !past.state.contains_key(&pair.key));
     for pair in past.state.values().chain(newer) {
-        let (then, now) = (past.state.get(&pair.key), present.get(&pair.key));
-        match planner.action(then, now).await? {
+        let (target, live) = (past.state.get(&pair.key), current.get(&pair.key));
+        match planner.action(target, live).await? {
             None => {}
             Some(Ok(action)) => {
-                drop(writes.insert(pair.key.clone(), Write::new(past, action, now, then)))
+                drop(writes.insert(pair.key.clone(), Write::new(past, action, live, target)))
             }
             Some(Err(reason)) => plan.skipped.entry(reason).or_default().push(item(past, pair)),
         }
@@ -303,7 +301,7 @@ pub async fn plan(
     plan.writes = planner.in_order(writes).await?;
     for word in options.with.iter().chain(&options.without).chain(&options.only) {
         let mut objects =
-            past.state.values().chain(present.values()).filter_map(|pair| registry.object(pair));
+            past.state.values().chain(current.values()).filter_map(|pair| registry.object(pair));
         if !objects.any(|object| object.matches_resource(word)) {
             plan.warnings
                 .push(format!("no object belongs to the resource {word}; check its spelling"));
@@ -313,10 +311,9 @@ pub async fn plan(
 }
 
 impl Planner<'_> {
-    /// Reads a key's current state.
-    async fn current(&mut self, key: &Bytes) -> anyhow::Result<Option<KeyValue>> {
+    async fn read_current(&mut self, key: &Bytes) -> anyhow::Result<Option<KeyValue>> {
         if self.past.selection.contains(key) {
-            return Ok(self.present.get(key).cloned());
+            return Ok(self.current.get(key).cloned());
         }
         if !self.outside.contains_key(key) {
             self.outside.insert(key.clone(), self.cluster.get(key.clone(), 0).await?);
@@ -328,7 +325,7 @@ impl Planner<'_> {
     async fn after(&mut self, key: &Bytes, writes: &Writes) -> anyhow::Result<Option<KeyValue>> {
         match writes.get(key) {
             Some(write) => Ok(write.pair.clone()),
-            None => self.current(key).await,
+            None => self.read_current(key).await,
         }
     }
 
@@ -347,9 +344,9 @@ impl Planner<'_> {
         if past.deletion_ms().is_some() {
             bail!("{what} was being deleted at the restore point; choose an earlier one");
         }
-        let present = self.present.get(root).and_then(|pair| self.registry.object(pair));
-        if present
-            .is_some_and(|present| present.deletion_ms().is_some() && present.uid() != past.uid())
+        let current = self.current.get(root).and_then(|pair| self.registry.object(pair));
+        if current
+            .is_some_and(|current| current.deletion_ms().is_some() && current.uid() != past.uid())
         {
             bail!("a newer {what} is being deleted; wait until it is gone");
         }
@@ -416,30 +413,33 @@ impl Planner<'_> {
     /// Returns the action for one key, or as `Err` the reason why it is skipped. `None` if there is nothing to do or report.
     async fn action(
         &mut self,
-        then: Option<&KeyValue>,
-        now: Option<&KeyValue>,
+        target: Option<&KeyValue>,
+        live: Option<&KeyValue>,
     ) -> anyhow::Result<Option<Result<Action, Reason>>> {
         let Self { registry, options, past, .. } = *self;
-        let Some(subject) = then.or(now) else { return Ok(None) };
-        if then.map(|pair| (&pair.value, pair.lease)) == now.map(|pair| (&pair.value, pair.lease)) {
+        let Some(subject) = target.or(live) else { return Ok(None) };
+        if target.map(|pair| (&pair.value, pair.lease))
+            == live.map(|pair| (&pair.value, pair.lease))
+        {
             return Ok(None);
         }
-        let [old, new] = [then, now].map(|pair| registry.object(pair?));
+        let [restored, existing] = [target, live].map(|pair| registry.object(pair?));
         let is_terminating = |object: &Option<Object>| {
             object.as_ref().is_some_and(|object| object.deletion_ms().is_some())
         };
-        let uids = old.as_ref().and_then(Object::uid).zip(new.as_ref().and_then(Object::uid));
-        let action = match (then, now) {
+        let uids =
+            restored.as_ref().and_then(Object::uid).zip(existing.as_ref().and_then(Object::uid));
+        let action = match (target, live) {
             (None, _) => Action::Delete,
             (_, None) => Action::Create,
-            _ if uids.is_some_and(|(old, new)| old != new) => Action::Replace,
-            _ if is_terminating(&new) && !is_terminating(&old) => Action::Create,
+            _ if uids.is_some_and(|(restored, existing)| restored != existing) => Action::Replace,
+            _ if is_terminating(&existing) && !is_terminating(&restored) => Action::Create,
             _ => Action::Change,
         };
         let reject = |reason| Ok(Some(Err(reason)));
-        let object = old.as_ref().or(new.as_ref());
+        let object = restored.as_ref().or(existing.as_ref());
         let is_filtered = !options.only.is_empty() || !options.selector.is_empty();
-        let state = if then.is_some() { &past.state } else { self.present };
+        let state = if target.is_some() { &past.state } else { self.current };
         if let Some(reason) = object
             .map_or(is_filtered.then_some(FILTERED_OUT), |object| self.excluded(object, state))
         {
@@ -452,25 +452,26 @@ impl Planner<'_> {
             })));
         }
         // The API server repairs its bitmaps. An old one would free addresses that are in use.
-        if now.is_some() && object.is_some_and(|object| object.name.resource == RANGES) {
+        if live.is_some() && object.is_some_and(|object| object.name.resource == RANGES) {
             return Ok(None);
         }
-        if is_terminating(&old) {
-            return Ok((!is_terminating(&new)).then_some(Err(
-                if now.is_some() && past.is_revert() { WOULD_TERMINATE } else { WAS_TERMINATING },
+        if is_terminating(&restored) {
+            return Ok((!is_terminating(&existing)).then_some(Err(
+                if live.is_some() && past.is_revert() { WOULD_TERMINATE } else { WAS_TERMINATING },
             )));
         }
         // Releasing a volume changes only its status, which the comparisons below ignore.
-        let [old_volume, new_volume] = [&old, &new].map(|object| registry.volume(object.as_ref()?));
+        let [restored_volume, existing_volume] =
+            [&restored, &existing].map(|object| registry.volume(object.as_ref()?));
         if action == Action::Change
-            && old_volume.is_some_and(|volume| volume.claim.is_some() && !volume.is_released)
-            && new_volume.is_some_and(|volume| volume.deletes_data && volume.is_released)
+            && restored_volume.is_some_and(|volume| volume.claim.is_some() && !volume.is_released)
+            && existing_volume.is_some_and(|volume| volume.deletes_data && volume.is_released)
         {
             return reject(RECLAIMED);
         }
 
         let overwrites = options.overwrite || options.exact;
-        let is_same_content = matches!((&old, &new), (Some(old), Some(new)) if uids.is_some() && old.content() == new.content());
+        let is_same_content = matches!((&restored, &existing), (Some(restored), Some(existing)) if uids.is_some() && restored.content() == existing.content());
         let is_storage =
             object.is_some_and(|object| object.name.is_claim() || object.name.is_volume());
         let is_default = object.is_some_and(|object| object.name.is_namespace_default());
@@ -485,32 +486,32 @@ impl Planner<'_> {
                 if is_same_content
                     // A volume stays bound to the UID of the old claim.
                     && !is_storage
-                    && !is_terminating(&new)
+                    && !is_terminating(&existing)
                     && (is_default || !options.exact && !past.is_revert()) =>
             {
                 return reject(RECREATED);
             }
             _ if !overwrites
                 && edited.is_some_and(|edited| {
-                    *edited != now.map(|pair| registry.fingerprint(pair))
+                    *edited != live.map(|pair| registry.fingerprint(pair))
                 }) =>
             {
                 return reject(CHANGED_AGAIN);
             }
-            Action::Replace if new.as_ref().is_some_and(Object::is_placeholder) => {}
+            Action::Replace if existing.as_ref().is_some_and(Object::is_placeholder) => {}
             Action::Replace if !options.exact && !past.is_revert() => return reject(REPLACED),
             Action::Change if !overwrites && edited.is_none() => {
                 let is_new =
-                    uids.is_none() && now.is_some_and(|pair| pair.create_revision > past.revision);
+                    uids.is_none() && live.is_some_and(|pair| pair.create_revision > past.revision);
                 return reject(if is_new { REWRITTEN } else { DIFFERS });
             }
             _ => {}
         }
-        if let Some(new) =
-            new.as_ref().filter(|_| matches!(action, Action::Delete | Action::Replace))
+        if let Some(existing) =
+            existing.as_ref().filter(|_| matches!(action, Action::Delete | Action::Replace))
         {
-            let is_exempt = past.is_revert() && new.name.is_transient();
-            match Protection::of(new) {
+            let is_exempt = past.is_revert() && existing.name.is_transient();
+            match Protection::of(existing) {
                 Some(class) if !options.allow_delete.contains(&class) && !is_exempt => {
                     return reject(class.reason());
                 }
@@ -518,19 +519,19 @@ impl Planner<'_> {
             }
         }
 
-        let lease = then.map_or(0, |pair| pair.lease);
+        let lease = target.map_or(0, |pair| pair.lease);
         if !self.leases.contains_key(&lease) {
             self.leases.insert(lease, self.cluster.lease_ttl(lease).await?.is_some());
         }
         if !self.leases[&lease] {
             return reject(LEASE_EXPIRED);
         }
-        let is_leased = lease != 0 || now.is_some_and(|pair| pair.lease != 0);
+        let is_leased = lease != 0 || live.is_some_and(|pair| pair.lease != 0);
         if is_leased && object.is_none() && !options.with_leases && !past.is_revert() {
             return reject(LEASED);
         }
-        if let Some(pair) = then
-            && let Some(reason) = self.check_encoding(pair, old.as_ref()).await?
+        if let Some(pair) = target
+            && let Some(reason) = self.check_encoding(pair, restored.as_ref()).await?
         {
             return reject(reason);
         }

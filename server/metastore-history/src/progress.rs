@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-const FIRST_LINE: Duration = Duration::from_secs(2);
+const INITIAL_DELAY: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Prints a line periodically until it is dropped. A fast step prints nothing.
@@ -17,7 +17,7 @@ impl ProgressLines {
     pub fn start(describe: impl Fn() -> String + Send + 'static) -> Self {
         let started = Instant::now();
         Self(tokio::spawn(async move {
-            sleep(FIRST_LINE).await;
+            sleep(INITIAL_DELAY).await;
             loop {
                 let seconds = started.elapsed().as_secs();
                 let _ = writeln!(std::io::stderr(), "{} ({seconds} s)", describe());

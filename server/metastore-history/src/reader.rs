@@ -1,4 +1,4 @@
-//! Reads past revisions and past states from a source. The cluster adds the revisions before and after an archive.
+//! Reads past revisions and states from a source. Revisions outside an archive are read from the live cluster.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -29,11 +29,11 @@ const COMPARED_KEYS: usize = 1000;
 /// How the cluster relates to the end of a source.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Continuity {
-    /// The cluster has the same last revision.
+    /// The cluster's history contains the source's last revision.
     Continues,
-    /// It is the same cluster, but may have compacted that revision.
+    /// The source is from this cluster, which may have compacted the source's last revision.
     Compacted,
-    /// It is another cluster, or was restored, or the user may not compare them.
+    /// The cluster is a different one or was restored, or the user lacks permission to check.
     Foreign,
 }
 
@@ -101,7 +101,6 @@ impl<'a> Reader<'a> {
         self.continuity == Continuity::Foreign
     }
 
-    /// Compares the end of an archive with the cluster.
     async fn continuity(&self, timeline: &Timeline, end: &End, probe: &KeyRange) -> Continuity {
         match self.cluster.position(end.position.revision).await {
             Ok(Some(position))
@@ -111,9 +110,9 @@ impl<'a> Reader<'a> {
                 Continuity::Continues
             }
             Ok(None) => match self.cluster.header(probe).await {
-                Ok(now)
-                    if now.cluster_id == end.position.cluster_id
-                        && now.revision > end.position.revision =>
+                Ok(header)
+                    if header.cluster_id == end.position.cluster_id
+                        && header.revision > end.position.revision =>
                 {
                     Continuity::Compacted
                 }
@@ -123,8 +122,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Whether a snapshot was taken from this cluster. It has no cluster id, so it must contain every key that has not changed
-    /// since. If there is no such key, it must list one of the members.
+    /// Whether a snapshot was taken from this cluster. Snapshots have no cluster id, so this compares a sample of the
+    /// keys that are unchanged since the snapshot's revision or, if there are none, the member ids.
     async fn is_origin_of(&self, snapshot: &Snapshot, range: &KeyRange) -> anyhow::Result<bool> {
         if self.cluster.header(range).await?.revision < snapshot.revision {
             return Ok(false);
@@ -156,7 +155,7 @@ impl<'a> Reader<'a> {
         Ok(older.is_empty())
     }
 
-    /// Returns the revision at which a search of a long archive starts, to cover about the last `revisions`.
+    /// Returns the start revision for searching an archive's last `revisions` revisions, or 1 to search everything.
     pub fn start_of_last(&self, revisions: i64) -> i64 {
         match (self.source, self.end) {
             (Source::Archive(timelines), Some(end)) => {
@@ -171,7 +170,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Returns a revision at or before a time, at which a search starts.
+    /// Returns a start revision for a search that covers everything since `time_ms`.
     pub async fn start_at(&self, time_ms: i64) -> i64 {
         let (Source::Archive(timelines), Some(end)) = (self.source, &self.end) else { return 1 };
         let Some(newest) = timelines.last().filter(|newest| newest.start.time_ms <= time_ms) else {
@@ -238,7 +237,7 @@ impl<'a> Reader<'a> {
                 }
                 gaps.extend(self.damage.clone());
                 let next = first.max(last + 1);
-                // A compaction can remove some events of its own revision.
+                // Events at the compact revision may be incomplete.
                 if self.is_foreign()
                     || self.cluster.replay(range, next, |events| visit(events, None)).await? > next
                 {
@@ -278,7 +277,7 @@ impl<'a> Reader<'a> {
         Ok(View { revision, timeline: None, state })
     }
 
-    /// Returns the last revision whose estimated time is not after this one.
+    /// Returns the last revision whose estimated time is at or before `time_ms`.
     async fn estimate_revision(&self, time_ms: i64) -> anyhow::Result<i64> {
         let (mut last_revision, mut oldest_ms) = (None, None);
         let collect = |_: &[Event], when: When| {

@@ -13,7 +13,7 @@ use crate::format::History;
 /// Replaces the file atomically, with mode 0600, and syncs it.
 pub fn write(path: &Path, writes: &History, key: Option<&str>) -> anyhow::Result<()> {
     let save = || {
-        let directory = path.parent().context("it has no directory")?;
+        let directory = path.parent().context("the path has no parent directory")?;
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
         file.write_all(&encode(writes, key)?)?;

@@ -14,9 +14,8 @@ use crate::text::printable;
 /// The selected keys at one revision.
 pub type State = BTreeMap<Bytes, KeyValue>;
 
-/// Applies an event to a state.
 pub fn apply(state: &mut State, event: &Event) {
-    // A copy: a slice would keep the whole file in memory.
+    // Copy the pair, because a slice would keep the whole file in memory.
     let pair = detached(&event.pair);
     if event.is_deletion {
         state.remove(&pair.key)
@@ -31,7 +30,7 @@ pub fn detached(pair: &KeyValue) -> KeyValue {
     KeyValue { key, value, ..*pair }
 }
 
-/// The form of the user's argument.
+/// The parsed positional argument of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
     /// `key=KEY` or `prefix=PREFIX`.
@@ -53,7 +52,7 @@ pub struct Selection {
     pub text: String,
     pub registry: Registry,
     pub subject: Subject,
-    /// The `--namespace`.
+    /// The value of `--namespace`.
     pub namespace: Option<String>,
     /// Whether the subject's own keys are selected. If not, only the following fields select keys.
     pub has_subject: bool,
@@ -189,12 +188,12 @@ impl Selection {
         }
     }
 
-    /// Returns a selected key, which the user must be allowed to read.
+    /// Returns a key within the selection, so that reading a response header needs no extra permission.
     pub fn probe(&self) -> KeyRange {
         KeyRange::single(self.keys.first().cloned().unwrap_or_else(|| self.bounds().start))
     }
 
-    /// Whether the subject can have Kubernetes objects.
+    /// Whether the subject may include Kubernetes objects.
     pub fn has_objects(&self) -> bool {
         self.bounds().overlaps(&prefixed(self.registry.0.as_bytes()))
     }

@@ -18,7 +18,7 @@ use prost::Message;
 use crate::format::Event;
 use crate::selection::{Selection, State, apply};
 
-/// The rows of the bucket `meta` with the compact revision.
+/// The keys in the bbolt bucket `meta` that hold the compact revision.
 pub const COMPACT_ROWS: [&[u8]; 2] = [b"scheduledCompactRev", b"finishedCompactRev"];
 
 /// Creates an unnamed temporary file, so that a killed process leaves no secrets behind.
@@ -39,11 +39,11 @@ pub fn path_of(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// One stored change.
+/// An entry of the bbolt bucket `key`: one put or deletion.
 pub struct Row<'a> {
     pub revision: Revision,
     pub is_deletion: bool,
-    /// The encoded pair. A tombstone has only the key.
+    /// The protobuf-encoded `KeyValue`. A tombstone has only the key.
     pub pair: &'a [u8],
 }
 
@@ -65,7 +65,7 @@ pub type RowVisitor<'a> = dyn FnMut(Row<'_>) -> anyhow::Result<()> + 'a;
 pub struct Snapshot {
     pub file: BoltFile,
     pub revision: i64,
-    /// 0 if it is not compacted.
+    /// 0 if the store was never compacted.
     pub compact_revision: i64,
 }
 
@@ -91,7 +91,7 @@ impl Snapshot {
         Ok(snapshot)
     }
 
-    /// Fetches a snapshot from a store.
+    /// Downloads and opens a snapshot from an object store. `key` is the age decryption key.
     pub async fn download(
         store: &dyn ObjectStore,
         name: &str,
@@ -104,7 +104,7 @@ impl Snapshot {
             .with_context(|| format!("cannot read {name}"))
     }
 
-    /// Visits all changes in their order.
+    /// Visits all rows in revision order.
     pub fn rows(&self, visit: &mut RowVisitor<'_>) -> anyhow::Result<()> {
         let bucket =
             self.file.bucket("key").context("the file is not a snapshot: it has no keys")?;
@@ -130,7 +130,8 @@ impl Snapshot {
         Ok(state)
     }
 
-    /// Visits the events of a range with their previous values, revision by revision, from `first` or the compact revision on.
+    /// Visits a range's events with their previous values, one revision at a time. Starts at revision `first`, or at
+    /// the compact revision if that is later.
     pub fn revisions(
         &self,
         range: &KeyRange,

@@ -26,7 +26,7 @@ pub struct Flags {
 pub enum Source {
     Cluster,
     Snapshot(Snapshot),
-    /// Oldest first; never empty.
+    /// The archive's timelines, oldest first. Never empty.
     Archive(Vec<Timeline>),
 }
 

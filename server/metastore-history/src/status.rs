@@ -41,7 +41,7 @@ pub struct TimelineStatus {
 }
 
 impl Status {
-    /// Returns the part of the status that a listing provides, without reading files.
+    /// Builds a partial status from the file listings, without reading the files.
     pub fn of(timelines: &[Timeline]) -> Self {
         let describe = |timeline: &Timeline| {
             let first = timeline.snapshots.first();
@@ -75,18 +75,18 @@ impl Status {
         self.lag_seconds = seconds_since(end.complete_ms);
     }
 
-    /// Reads the state from the bucket. With a scratch directory it also verifies all files.
+    /// Reads the status from the bucket. If `scratch_dir` is given, also verifies all files.
     pub async fn read(bucket: &Bucket, scratch_dir: Option<&Path>) -> anyhow::Result<Self> {
         let timelines = Timeline::chosen(bucket, None).await?;
         let mut status = Self::of(&timelines);
-        for (position, timeline) in timelines.iter().enumerate() {
+        for (index, timeline) in timelines.iter().enumerate() {
             let (mut end, damage) = timeline.end().await?;
-            // A new snapshot can be ahead of the changes.
+            // A recent snapshot can be newer than the last change file.
             end.complete_ms =
                 end.complete_ms.max(timeline.snapshots.first().map_or(0, |file| file.time_ms));
             status.set_end(end);
-            let shown = &mut status.timelines[position];
-            (shown.until, shown.revision) = (status.until.clone(), Some(status.revision));
+            let entry = &mut status.timelines[index];
+            (entry.until, entry.revision) = (status.until.clone(), Some(status.revision));
             let mut problem = damage.map(anyhow::Error::from);
             if let (None, Some(directory)) = (&problem, scratch_dir) {
                 problem = timeline.verify(end.position.revision, directory).await.err();
@@ -108,8 +108,8 @@ impl Status {
             Some(format!("{} (revision {})", time.as_ref()?, revision?))
         };
         let mut lines = Vec::new();
-        for (position, timeline) in self.timelines.iter().enumerate() {
-            if position > 0 {
+        for (index, timeline) in self.timelines.iter().enumerate() {
+            if index > 0 {
                 lines.push(format!("gap until {}: {}", timeline.began, timeline.reason));
             }
             lines.push(format!(

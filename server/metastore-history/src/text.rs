@@ -10,7 +10,7 @@ pub const MINUTE_MS: i64 = 60 * SECOND_MS;
 pub const HOUR_MS: i64 = 60 * MINUTE_MS;
 pub const DAY_MS: i64 = 24 * HOUR_MS;
 
-/// Returns the time in milliseconds since 1970.
+/// Returns the current Unix time in milliseconds.
 pub fn now_ms() -> i64 {
     Timestamp::now().as_millisecond()
 }
@@ -29,7 +29,7 @@ pub fn milliseconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// Returns a time as RFC 3339, which `--at` takes.
+/// Formats a Unix time as RFC 3339, the format that `--at` accepts.
 pub fn time(ms: i64) -> String {
     match Timestamp::from_millisecond(ms) {
         Ok(time) if ms % SECOND_MS == 0 => time.to_string(),
@@ -38,7 +38,7 @@ pub fn time(ms: i64) -> String {
     }
 }
 
-/// Returns a duration in its largest whole unit, as [`duration`] reads it.
+/// Formats a duration in the largest unit that divides it evenly. [`duration`] parses this format.
 pub fn span(ms: i64) -> String {
     let units = [(DAY_MS, "d"), (HOUR_MS, "h"), (MINUTE_MS, "m"), (SECOND_MS, "s")];
     match units.into_iter().find(|(unit, _)| ms % unit == 0) {
@@ -48,7 +48,7 @@ pub fn span(ms: i64) -> String {
     }
 }
 
-/// Escapes the control characters in a key or a name, which the terminal would interpret.
+/// Escapes control characters, so that the terminal does not interpret them.
 pub fn printable(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.contains(char::is_control) => text.to_owned(),
@@ -74,7 +74,7 @@ pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Reads a duration such as `90s`, `30d` or `1d12h`.
+/// Parses a duration such as `90s`, `30d` or `1d12h`.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let span = text.parse::<Span>().ok();
     let duration = span.and_then(|span| {
@@ -103,13 +103,13 @@ impl FromStr for RestorePoint {
     }
 }
 
-/// Prints a line, and returns whether that worked. A closed pipe, as after `head`, must not abort an undo halfway.
+/// Prints a line. Returns false instead of panicking, because a broken pipe must not abort an undo halfway.
 pub fn print(line: &str) -> bool {
     use std::io::Write;
     writeln!(std::io::stdout(), "{line}").is_ok()
 }
 
-/// Returns an error with its causes in one line. Some libraries repeat a cause in the text of their error.
+/// Formats an error chain as one line, skipping causes that an outer message already includes.
 pub fn cause(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for part in error.chain().map(ToString::to_string) {
@@ -117,10 +117,9 @@ pub fn cause(error: &anyhow::Error) -> String {
             text = if text.is_empty() { part } else { format!("{text}: {part}") };
         }
     }
-    // An object store's error is an XML document that differs each time. Only its code is kept.
-    if let Some((start, page)) = text.split_once("<?xml")
-        && let Some((code, _)) =
-            page.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'))
+    // An object store's XML error body varies between requests, so keep only its error code.
+    if let Some((start, xml)) = text.split_once("<?xml")
+        && let Some((code, _)) = xml.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'))
     {
         let start = start.split_once("Error performing").map_or(start, |(start, _)| start);
         text = format!(

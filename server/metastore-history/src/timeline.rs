@@ -13,14 +13,13 @@ use crate::format::{Changes, Event, History, Position};
 use crate::snapshot::Snapshot;
 use crate::text::{RestorePoint, SECOND_MS, later, time};
 
-/// Files that are fetched ahead of the reader.
 const MAX_CONCURRENT_FETCHES: usize = 8;
-/// Number of earlier small files that are read in addition, because the files of two archivers can overlap.
+/// How many extra unmerged files to read before the start revision: the files of two archivers can overlap.
 const OVERLAP_FILES: usize = 2;
 /// How many times a reader lists the files. An archiver may merge listed files before they are read.
-const LISTINGS_MAX: usize = 3;
-/// The time of a change is recorded as an interval. A restore point inside an interval up to this long excludes the change. One
-/// inside a longer interval is rejected.
+const LIST_ATTEMPTS_MAX: usize = 3;
+/// The time of a change is only known as an interval. If a restore point falls inside that interval, the change is
+/// excluded; but if the interval is longer than this limit, the restore point is rejected.
 const UNCERTAINTY_MAX_MS: i64 = 2 * SECOND_MS;
 /// How many revisions [`Timeline::has_diverged`] compares, and its timeout.
 const COMPARED_REVISIONS: i64 = 256;
@@ -46,7 +45,7 @@ pub enum Damage {
     Missing { revision: i64, until: i64 },
 }
 
-/// Revisions of a timeline that no readable file has.
+/// A range of revisions that is not covered by any readable file.
 #[derive(Debug, thiserror::Error)]
 #[error("timeline {timeline} is missing revisions {first} to {last}{cause}")]
 pub struct MissingRevisions {
@@ -62,14 +61,14 @@ pub struct Timeline {
     pub bucket: Bucket,
     pub number: u32,
     pub start: TimelineStart,
-    /// `heartbeat.json`. It is read before the files are listed, so they must include its revision.
+    /// `heartbeat.json`. Read before the files are listed, so the listing must cover the heartbeat's revision.
     heartbeat: Option<Heartbeat>,
     pub changes: Vec<ChangeFile>,
     pub snapshots: Vec<SnapshotFile>,
 }
 
 impl Timeline {
-    /// Lists a timeline. `None` if it does not exist.
+    /// Lists a timeline's files. Returns `None` if the timeline does not exist.
     pub async fn open(bucket: &Bucket, number: u32) -> anyhow::Result<Option<Self>> {
         let (start, heartbeat) =
             (bucket.timeline_start(number).await?, bucket.heartbeat(number).await?);
@@ -106,7 +105,7 @@ impl Timeline {
         Ok(timelines)
     }
 
-    /// Lists the timelines that a reader may use: all, or the one that the user has chosen. There is at least one.
+    /// Returns timeline `number`, or all timelines if it is `None`. Fails if the result would be empty.
     pub async fn chosen(bucket: &Bucket, number: Option<u32>) -> anyhow::Result<Vec<Self>> {
         let mut timelines = Self::all(bucket).await?;
         ensure!(!timelines.is_empty(), "--from is not an archive; use the --to of `archive`");
@@ -124,11 +123,11 @@ impl Timeline {
         self.snapshots.first().map_or(before_changes, |file| file.revision.min(before_changes))
     }
 
-    /// Reads the last files. Returns the end of the readable ones, and any damage after it.
+    /// Returns the last readable position of the timeline, and any damage beyond that position.
     pub async fn end(&self) -> anyhow::Result<(End, Option<Damage>)> {
         let mut result = self.end_as_listed().await?;
         // An archiver may have merged the last files during or after the listing.
-        for _ in 1..LISTINGS_MAX {
+        for _ in 1..LIST_ATTEMPTS_MAX {
             if !matches!(result, None | Some((_, Some(Damage::Missing { .. })))) {
                 break;
             }
@@ -142,7 +141,7 @@ impl Timeline {
     async fn end_as_listed(&self) -> anyhow::Result<Option<(End, Option<Damage>)>> {
         let mut end = End { position: self.start.position, complete_ms: self.start.time_ms };
         let mut damage = None;
-        // A small file can repeat a part of the last merged one.
+        // An unmerged file can overlap the last merged one.
         for is_merged in [true, false] {
             for file in self.changes.iter().rev().filter(|file| file.is_merged == is_merged) {
                 let history = match self.bucket.read(&file.name).await {
@@ -192,8 +191,9 @@ impl Timeline {
         Ok(None)
     }
 
-    /// Whether the cluster has diverged from this timeline shortly before a revision. Equal positions do not rule that out:
-    /// after a restore, the release of a lock can get the same revision again. False if they cannot be compared.
+    /// Whether the cluster's history differs from this timeline just before `revision`; false if the comparison fails.
+    /// Matching positions are not proof: after a restore, the same write (e.g. an unlock) can recur at the same
+    /// revision.
     pub async fn has_diverged(&self, cluster: &Cluster, revision: i64) -> bool {
         let compare = async {
             let after = self.oldest_revision().max(revision - COMPARED_REVISIONS);
@@ -214,14 +214,14 @@ impl Timeline {
         matches!(timeout(COMPARE_TIMEOUT, compare).await, Ok(Ok(true)))
     }
 
-    /// Returns the files that can have changes after one revision and up to another.
+    /// Returns the files that may contain revisions in `(after, until]`.
     fn files_between(&self, after: i64, until: i64) -> Vec<ChangeFile> {
         let split = self.changes.partition_point(|file| file.first_revision <= after + 1);
         let (earlier, later) = self.changes.split_at(split);
         let merged = earlier.iter().rfind(|file| file.is_merged);
-        let small = earlier.iter().rev().filter(|file| !file.is_merged).take(1 + OVERLAP_FILES);
+        let unmerged = earlier.iter().rev().filter(|file| !file.is_merged).take(1 + OVERLAP_FILES);
         let later = later.iter().take_while(|file| file.first_revision <= until);
-        let mut files: Vec<_> = merged.into_iter().chain(small).chain(later).cloned().collect();
+        let mut files: Vec<_> = merged.into_iter().chain(unmerged).chain(later).cloned().collect();
         files.sort_by_key(|file| file.first_revision);
         files
     }
@@ -231,11 +231,11 @@ impl Timeline {
         self.files_between(after, until).iter().map(|file| file.bytes).sum()
     }
 
-    /// Visits the changes after one revision and up to another, file by file, each revision once.
+    /// Visits each revision in `(after, until]` exactly once, file by file.
     ///
     /// # Errors
-    /// [`MissingRevisions`] if revisions are missing, after the earlier ones were visited. The caller can resume after [`MissingRevisions::last`]. Errors
-    /// of the bucket and of `visit` are passed on.
+    /// [`MissingRevisions`] at the first gap; all earlier revisions have been visited, and the caller can resume after
+    /// [`MissingRevisions::last`]. Errors from the bucket and from `visit` are propagated.
     pub async fn read(
         &self,
         mut after: i64,
@@ -245,7 +245,7 @@ impl Timeline {
         let mut timeline = self.clone();
         let mut position = None;
         let (mut missing_until, mut cause) = (until, String::new());
-        for _ in 0..LISTINGS_MAX {
+        for _ in 0..LIST_ATTEMPTS_MAX {
             if after >= until {
                 return Ok(());
             }
@@ -301,7 +301,7 @@ impl Timeline {
         Err(anyhow::Error::new(missing).context(text))
     }
 
-    /// Reads all changes up to a revision, and all snapshots.
+    /// Verifies that all snapshots, and all changes up to revision `until`, are readable.
     pub async fn verify(&self, until: i64, scratch_dir: &Path) -> anyhow::Result<()> {
         self.read(self.oldest_revision(), until, |_| Ok(())).await?;
         ensure!(
@@ -315,13 +315,13 @@ impl Timeline {
         Ok(())
     }
 
-    /// Returns the newest revision at a time, which must not be after the end.
+    /// Returns the revision that was current at `time_ms`, which must not be later than `end`.
     pub async fn revision_at(&self, time_ms: i64, end: &End) -> anyhow::Result<i64> {
         // A damaged file before this snapshot does not matter.
         let snapshot = self.snapshots.iter().rfind(|snapshot| snapshot.time_ms <= time_ms);
         let mut low = snapshot.map_or(0, |snapshot| snapshot.revision).max(self.oldest_revision());
         let mut high = end.position.revision;
-        // The target revision is between `low` and `high`.
+        // Binary search: the target revision is between `low` and `high`.
         let mut files =
             &self.changes[self.changes.partition_point(|file| file.first_revision <= low)..];
         while let Some(middle) = files.get(files.len() / 2)
@@ -354,14 +354,14 @@ impl Timeline {
             time(until_ms),
             revision + 1
         );
-        let is_deleted =
+        let is_pruned =
             revision == self.oldest_revision() && revision > self.start.position.revision;
-        ensure!(snapshot.is_some() || !is_deleted, TOO_OLD);
+        ensure!(snapshot.is_some() || !is_pruned, TOO_OLD);
         Ok(revision)
     }
 
-    /// Returns the snapshot from which a revision is rebuilt. Given a time, it prefers a snapshot from before it, which has the
-    /// users of that time.
+    /// Returns the base snapshot for rebuilding `revision`. Prefers one taken by `time_ms`, so that later changes to
+    /// users and roles are not restored.
     pub fn snapshot_for(
         &self,
         revision: i64,
@@ -380,8 +380,7 @@ impl Timeline {
         })
     }
 
-    /// Fetches the snapshot of [`Self::snapshot_for`]. If that fails, it fetches the one before, from which the revision can also
-    /// be rebuilt.
+    /// Downloads the snapshot that [`Self::snapshot_for`] selects, falling back to the preceding one.
     pub async fn download(
         &self,
         revision: i64,

@@ -1,4 +1,5 @@
-//! `undo`: shows a plan, and writes past values into the running cluster.
+//! `undo`: shows a plan, and writes past values into the running cluster. In this module, a *container* is a Namespace
+//! or a CRD: an object whose deletion also deletes its contents.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -38,9 +39,9 @@ use crate::{bucket, diff, saved};
 const BATCH_BYTES: usize = 1 << 20;
 const GROUP_KEYS: usize = 60;
 const BATCH_KEYS: usize = GROUP_KEYS * GROUP_KEYS;
-/// Size of a key's transaction, excluding the key and the value.
+/// Encoding overhead per write, in addition to the key and the value.
 const OVERHEAD_BYTES: usize = 64;
-/// Pause between two waves.
+/// Pause between waves of writes (see [`Write::wave`]), which lets the garbage collector catch up.
 const WAVE_PAUSE: Duration = Duration::from_secs(2);
 /// A controller's deletion pass counts as finished after `QUIET_PERIOD` without a deletion, or at the latest after `PASS_TIMEOUT`.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
@@ -92,8 +93,8 @@ pub struct Flags {
     /// The revision of a dry run that the user has confirmed. Keys that clients have written since are not changed or deleted
     #[arg(long, hide = true)]
     planned_at: Option<i64>,
-    /// The command that the user typed, for the "to revert it" line. That line then names revisions, and no file is saved:
-    /// it would vanish with the Pod
+    /// The command name to print in the "to revert it" hint. If set, the hint lists revisions instead of a saved file,
+    /// because the file would be lost when the Pod exits
     #[arg(long, hide = true)]
     command_name: Option<String>,
     /// The common flags that the "to revert it" line must repeat.
@@ -129,9 +130,8 @@ pub struct Undo<'a> {
     cluster: &'a Cluster,
     past: &'a PastState,
     flags: &'a Flags,
-    /// The age keys for the saved file.
+    /// The age keys that encrypt the file of overwritten values.
     key: Option<&'a str>,
-    /// Shows a line to the user.
     print: fn(&str),
     /// The writes so far, with the values that they overwrite.
     saved: History,
@@ -140,7 +140,7 @@ pub struct Undo<'a> {
     report: Report,
 }
 
-/// Returns the plan of an undo of one key, for the web UI. It is empty if there is no deletion.
+/// Plans the undo of one key's deletion, for the web UI. The result is empty if no deletion is found.
 pub async fn preview(
     cluster: &Cluster,
     selection: &Selection,
@@ -153,7 +153,7 @@ pub async fn preview(
         Err(error) if error.is::<NoDeletion>() => return Ok(ReportRequest::default()),
         past => past?,
     };
-    // The plan for an object needs more than its last value.
+    // Planning for a Kubernetes object needs the full past state, not only the key's last value.
     if past.state.is_empty() || selection.has_objects() {
         past = search.past(None).await?;
     }
@@ -163,7 +163,7 @@ pub async fn preview(
     match undo.plan(&flags.options).await {
         Ok((plan, _)) => {
             undo.show(&plan, false);
-            // The browser writes only this key, and under no other condition.
+            // The web UI can only write the selected key, and cannot check guards on other keys.
             can_undo = matches!(&plan.writes[..], [write] if write.guards.is_empty() && selection.contains(&write.key));
             if !can_undo && !plan.writes.is_empty() {
                 undo.print_line("volumes are restored only with `metastore-history undo`");
@@ -206,7 +206,7 @@ pub async fn run(
         && !past.is_revert();
     anyhow::ensure!(
         !is_end_of_snapshot || create + change + delete + not_written > 0,
-        "the snapshot's newest revision has nothing to restore; if it is from after the accident, find that with `incidents` or `log`, and use --at"
+        "the snapshot's newest revision has nothing to restore; if it was taken after the accident, find the accident's revision with `incidents` or `log`, and use --at"
     );
     Ok(undo.report)
 }
@@ -242,24 +242,24 @@ impl<'a> Undo<'a> {
         self.saved.base =
             Position { cluster_id: header.cluster_id, revision: header.revision, digest: 0 };
         let progress = ProgressLines::of("Planning");
-        let (mut plan, present) = self.plan(&flags.options).await?;
+        let (mut plan, current) = self.plan(&flags.options).await?;
         drop(progress);
-        let terminating = self.terminating_containers(&plan, &present);
-        let mut newer = Vec::new();
+        let terminating = self.terminating_containers(&plan, &current);
+        let mut conflicts = Vec::new();
         for write in &plan.writes {
             if self.is_written_since_dry_run(write).await {
-                newer.push(write.item.clone());
+                conflicts.push(write.item.clone());
             }
         }
         self.show(&plan, !terminating.is_empty());
         self.report.planned_at = header.revision;
-        // The other writes may be safe only together with these.
-        if !newer.is_empty() && plan.writes.iter().any(|write| !write.item.kind.is_empty()) {
-            self.row("failed", &newer, true, WRITTEN_SINCE);
+        // Kubernetes objects depend on each other, so applying only part of the plan may be unsafe.
+        if !conflicts.is_empty() && plan.writes.iter().any(|write| !write.item.kind.is_empty()) {
+            self.row("failed", &conflicts, true, WRITTEN_SINCE);
             bail!("nothing was written; repeat the undo to see a new plan");
         }
-        plan.writes.retain(|write| !newer.contains(&write.item));
-        self.report_failures(Failures::from([(WRITTEN_SINCE.to_owned(), newer)]));
+        plan.writes.retain(|write| !conflicts.contains(&write.item));
+        self.report_failures(Failures::from([(WRITTEN_SINCE.to_owned(), conflicts)]));
         if plan.writes.is_empty() {
             anyhow::ensure!(
                 !past.state.is_empty() || flags.options.exact || past.is_revert(),
@@ -286,7 +286,7 @@ impl<'a> Undo<'a> {
         self.print_revert_command();
         let mut created = written?;
         created.retain(|write| write.action == Action::Create);
-        // A controller may be about to release the volume of a claim that was missing.
+        // A controller may still release a PersistentVolume because it saw that the PVC was missing.
         let is_at_risk = |write: &Write| write.may_have_owner || self.is_claim(write);
         let needs_recheck = !terminating.is_empty() || created.iter().any(is_at_risk);
         if needs_recheck && !flags.recheck_after.is_zero() {
@@ -307,38 +307,38 @@ impl<'a> Undo<'a> {
         self.past.selection.registry.name(&write.key).is_some_and(|name| name.is_volume())
     }
 
-    /// Whether a client has changed a key since the dry run that the user has confirmed. A controller's bookkeeping does not count.
+    /// Whether the key has changed since the confirmed dry run, ignoring controller updates such as the status.
     async fn is_written_since_dry_run(&self, write: &Write) -> bool {
-        let (Some(revision), Some(now)) = (self.flags.planned_at, &write.present) else {
+        let (Some(revision), Some(live)) = (self.flags.planned_at, &write.current) else {
             return false;
         };
-        if now.mod_revision <= revision || write.action == Action::Create {
+        if live.mod_revision <= revision || write.action == Action::Create {
             return false;
         }
         let registry = &self.past.selection.registry;
-        let then = self.cluster.get(write.key.clone(), revision).await.ok().flatten();
-        then.is_none_or(|then| registry.fingerprint(&then) != registry.fingerprint(now))
+        let old = self.cluster.get(write.key.clone(), revision).await.ok().flatten();
+        old.is_none_or(|old| registry.fingerprint(&old) != registry.fingerprint(live))
     }
 
-    /// Returns the Namespaces and CRDs whose deletion is in progress, and which the plan cancels.
-    fn terminating_containers(&self, plan: &Plan, present: &State) -> BTreeSet<Bytes> {
+    /// Returns the terminating Namespaces and CRDs whose deletion the plan cancels.
+    fn terminating_containers(&self, plan: &Plan, current: &State) -> BTreeSet<Bytes> {
         let registry = &self.past.selection.registry;
         let is_terminating = |write: &&Write| {
             write.action == Action::Create
-                && present.contains_key(&write.key)
+                && current.contains_key(&write.key)
                 && registry.name(&write.key).is_some_and(|name| name.is_container())
         };
         plan.writes.iter().filter(is_terminating).map(|write| write.key.clone()).collect()
     }
 
-    /// Plans again, because the user may have confirmed much later, and the condition of a write covers only its own key. Keeps
-    /// the writes that both plans have.
+    /// Replans, and keeps only the writes that are in both plans. The cluster may have changed while the prompt was
+    /// open, and the transaction conditions do not cover everything that the planner checks.
     async fn revalidate(
         &mut self,
         plan: &mut Plan,
         terminating: &BTreeSet<Bytes>,
     ) -> anyhow::Result<()> {
-        let (new, present) = self.plan(&self.flags.options).await?;
+        let (new, current) = self.plan(&self.flags.options).await?;
         let registry = &self.past.selection.registry;
         // A controller's update of the status does not count as a change.
         let content =
@@ -348,12 +348,12 @@ impl<'a> Undo<'a> {
             new.writes.into_iter().map(|write| (write.key.clone(), write)).collect();
         let (mut failed, mut has_objects) = (Failures::new(), false);
         for write in std::mem::take(&mut plan.writes) {
-            // A volume that finishes its deletion takes its data with it.
+            // Terminating objects may change, except volumes: once a volume is deleted, its data may be gone.
             let is_terminating = write.action == Action::Create
-                && write.present.is_some()
+                && write.current.is_some()
                 && !self.is_volume(&write)
                 || terminating.contains(&write.key);
-            let is_written = content(present.get(&write.key)) != content(write.present.as_ref())
+            let is_written = content(current.get(&write.key)) != content(write.current.as_ref())
                 && !is_terminating;
             match new.remove(&write.key).filter(|new| !is_written && new.action == write.action) {
                 Some(new) => plan.writes.push(new),
@@ -366,7 +366,7 @@ impl<'a> Undo<'a> {
         }
         self.report_failures(failed);
         self.report_new_losses(skipped);
-        // The checks hold only for a whole plan.
+        // The safety checks are only valid if the plan is applied in full.
         let has_grown =
             terminating.is_empty() && new.values().any(|write| !write.item.kind.is_empty());
         anyhow::ensure!(
@@ -377,8 +377,8 @@ impl<'a> Undo<'a> {
     }
 
     async fn plan(&self, options: &Options) -> anyhow::Result<(Plan, State)> {
-        let present = self.cluster.present(&self.past.selection).await?;
-        Ok((plan::plan(self.cluster, options, self.past, &present).await?, present))
+        let current = self.cluster.current_state(&self.past.selection).await?;
+        Ok((plan::plan(self.cluster, options, self.past, &current).await?, current))
     }
 
     /// Saves the values that these writes overwrite.
@@ -392,7 +392,7 @@ impl<'a> Undo<'a> {
                 .pair
                 .clone()
                 .unwrap_or(KeyValue { key: write.key.clone(), ..KeyValue::default() }),
-            previous: write.present.clone(),
+            previous: write.current.clone(),
         };
         let (now, events) = (now_ms(), writes.iter().map(event).collect());
         self.saved.changes.push(Changes { after_ms: now, until_ms: now, events });
@@ -412,7 +412,7 @@ impl<'a> Undo<'a> {
         Ok(())
     }
 
-    /// Prints the command that reverts the writes so far. It allows no deletion of protected objects: that is the user's decision.
+    /// Prints the command that reverts the writes so far, without the flags that allow deleting protected objects.
     fn print_revert_command(&mut self) {
         let Flags { command_name, repeated, source, .. } = self.flags;
         let registry = &self.past.selection.registry.0;
@@ -498,7 +498,7 @@ impl<'a> Undo<'a> {
                 .map_or("", |(_, verb)| verb);
             self.print_line(&format!("{verb} {}", write.item));
             for line in
-                diff::lines(&past.selection.registry, write.present.as_ref(), write.pair.as_ref())
+                diff::lines(&past.selection.registry, write.current.as_ref(), write.pair.as_ref())
             {
                 self.print_line(&format!("  {line}"));
             }
@@ -524,15 +524,18 @@ impl<'a> Undo<'a> {
         };
     }
 
-    /// Prints one line about some keys: their names if they are few or `names` is set, otherwise their number by kind.
-    fn row(&mut self, verb: &str, items: &[Item], names: bool, reason: &str) {
+    /// Prints one row of the plan. Many objects are summarized as counts per kind, unless `list_names` is set.
+    fn row(&mut self, verb: &str, items: &[Item], list_names: bool, reason: &str) {
         if items.is_empty() {
             return;
         }
         let (protected, others): (Vec<_>, Vec<_>) =
-            items.iter().partition(|item| item.is_protected && names);
+            items.iter().partition(|item| item.is_protected && list_names);
         let mut parts: Vec<_> = others.iter().map(ToString::to_string).collect();
-        if !names && items.len() > MAX_SHOWN / 2 && items.iter().all(|item| !item.kind.is_empty()) {
+        if !list_names
+            && items.len() > MAX_SHOWN / 2
+            && items.iter().all(|item| !item.kind.is_empty())
+        {
             let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
             items.iter().for_each(|item| *kinds.entry(&item.kind).or_default() += 1);
             let mut kinds: Vec<_> = kinds.into_iter().collect();
@@ -550,8 +553,7 @@ impl<'a> Undo<'a> {
         }
     }
 
-    /// Executes the writes of a plan, and returns those that are done. `terminating` has the Namespaces and CRDs that are still being
-    /// deleted.
+    /// Executes a plan, and returns the writes that succeeded.
     async fn execute(
         &mut self,
         plan: Plan,
@@ -565,9 +567,9 @@ impl<'a> Undo<'a> {
         for attempt in 1.. {
             if !terminating.is_empty() {
                 self.wait_for_deletion_passes(terminating).await?;
-                // They are restored with the other objects.
-                let present = self.cluster.present(&self.past.selection).await?;
-                let stalled = self.stalled_replica_sets(&present, terminating);
+                // Delete stalled ReplicaSets. The new plan then recreates them along with the other objects.
+                let current = self.cluster.current_state(&self.past.selection).await?;
+                let stalled = self.stalled_replica_sets(&current, terminating);
                 self.save(&stalled)?;
                 for batch in stalled.chunks(GROUP_KEYS) {
                     self.send(batch).await?;
@@ -577,14 +579,14 @@ impl<'a> Undo<'a> {
                 // A volume that has vanished during the pass was reclaimed.
                 let registry = &self.past.selection.registry;
                 let is_reclaimed = |write: &mut Write| {
-                    let planned = confirmed.get(&write.key).and_then(|old| old.present.as_ref());
+                    let planned = confirmed.get(&write.key).and_then(|old| old.current.as_ref());
                     let mut volumes = write
                         .pair
                         .iter()
                         .chain(planned)
                         .filter_map(|pair| registry.volume(&registry.object(pair)?));
-                    let has_vanished = write.present.is_none()
-                        && confirmed.get(&write.key).is_none_or(|old| old.present.is_some());
+                    let has_vanished = write.current.is_none()
+                        && confirmed.get(&write.key).is_none_or(|old| old.current.is_some());
                     has_vanished && volumes.any(|volume| volume.deletes_data)
                 };
                 let reclaimed = writes.extract_if(.., is_reclaimed).map(|write| write.item);
@@ -633,7 +635,7 @@ impl<'a> Undo<'a> {
                 .min(cluster.get(key.clone(), 0).await?.map_or(newest, |pair| pair.mod_revision));
         }
         let deadline = Instant::now() + PASS_TIMEOUT;
-        // Each running pass counts as ended at this time.
+        // For each container, when its deletion pass is considered finished if no more deletions arrive.
         let mut pass_deadlines: HashMap<Bytes, Instant> = HashMap::new();
         let collect = |events: &[Event], pass_deadlines: &mut HashMap<Bytes, Instant>| {
             for event in events {
@@ -662,15 +664,14 @@ impl<'a> Undo<'a> {
         Ok(())
     }
 
-    /// Returns the deletions of the ReplicaSets in terminating namespaces that have fewer Pods than in the past. If the API server has
-    /// refused a new Pod because the namespace was being deleted, the controller keeps waiting for that Pod until the ReplicaSet is
-    /// deleted.
-    fn stalled_replica_sets(&self, present: &State, terminating: &BTreeSet<Bytes>) -> Vec<Write> {
+    /// Returns writes that delete stalled ReplicaSets: those in terminating namespaces that have lost Pods. After the
+    /// API server rejects a Pod in such a namespace, the controller waits for that Pod until the ReplicaSet is deleted.
+    fn stalled_replica_sets(&self, current: &State, terminating: &BTreeSet<Bytes>) -> Vec<Write> {
         let (past, registry) = (&self.past.state, &self.past.selection.registry);
         let Options { only, without, selector, .. } = &self.flags.options;
-        // By the UID of the owner.
+        // Keyed by owner UID.
         let mut lost_pods: HashMap<String, i64> = HashMap::new();
-        for (state, step) in [(past, 1), (present, -1)] {
+        for (state, step) in [(past, 1), (current, -1)] {
             let objects = state.values().filter_map(|pair| registry.object(pair));
             for pod in
                 objects.filter(|pod| pod.name.resource == "pods" && pod.deletion_ms().is_none())
@@ -680,17 +681,17 @@ impl<'a> Undo<'a> {
                 }
             }
         }
-        let stalled = present.values().filter_map(|now| {
-            let set = registry.object(now)?;
+        let stalled = current.values().filter_map(|live| {
+            let set = registry.object(live)?;
             let is_stalled = set.name.resource == "replicasets"
-                && registry.containers(&now.key).any(|key| terminating.contains(&key))
+                && registry.containers(&live.key).any(|key| terminating.contains(&key))
                 && *lost_pods.get(set.uid()?)? > 0
-                && !registry.is_terminating(past.get(&now.key)?)
+                && !registry.is_terminating(past.get(&live.key)?)
                 && !set.may_have_finalizers()
                 && only.is_empty()
                 && selector.is_empty()
                 && !without.iter().any(|word| set.matches_resource(word));
-            is_stalled.then(|| Write::new(self.past, Action::Delete, Some(now), None))
+            is_stalled.then(|| Write::new(self.past, Action::Delete, Some(live), None))
         });
         stalled.collect()
     }
@@ -699,11 +700,11 @@ impl<'a> Undo<'a> {
     /// because it reads Namespaces from a cache.
     async fn restart_replica_sets(
         &mut self,
-        present: &State,
+        current: &State,
         terminating: &BTreeSet<Bytes>,
     ) -> anyhow::Result<()> {
-        for deletion in self.stalled_replica_sets(present, terminating) {
-            let creation = Write::new(self.past, Action::Create, None, deletion.present.as_ref());
+        for deletion in self.stalled_replica_sets(current, terminating) {
+            let creation = Write::new(self.past, Action::Create, None, deletion.current.as_ref());
             self.save(&[deletion.clone(), creation.clone()])?;
             if self.send(&[deletion]).await? == [true] {
                 let is_restored = self.send(std::slice::from_ref(&creation)).await? == [true];
@@ -718,7 +719,7 @@ impl<'a> Undo<'a> {
         Ok(())
     }
 
-    /// Checks again, and rewrites the objects that a controller has deleted.
+    /// Waits for `--recheck-after`, then restores the objects that a controller has deleted again.
     async fn repair(
         &mut self,
         mut done: Vec<Write>,
@@ -736,10 +737,10 @@ impl<'a> Undo<'a> {
             ));
             sleep(pause).await;
             let options = Options { exact: false, overwrite: false, ..self.flags.options.clone() };
-            let (mut plan, present) = self.plan(&options).await?;
+            let (mut plan, current) = self.plan(&options).await?;
             let is_gone =
-                |key: &Bytes| present.get(key).is_none_or(|pair| registry.is_terminating(pair));
-            // A claim's volume is reclaimed at once, so the earlier checks no longer hold.
+                |key: &Bytes| current.get(key).is_none_or(|pair| registry.is_terminating(pair));
+            // Deleting a PVC can reclaim its volume immediately, which invalidates the earlier safety checks.
             let needs_manual_undo = |key: &Bytes| {
                 registry
                     .name(key)
@@ -767,7 +768,7 @@ impl<'a> Undo<'a> {
                     && !needs_manual_undo(&write.key)
             });
             plan.writes
-                .extend(terminating.iter().filter_map(|key| self.lost_finalizer(&present, key)));
+                .extend(terminating.iter().filter_map(|key| self.lost_finalizer(&current, key)));
             let items: Vec<_> = plan.writes.iter().map(|write| write.item.clone()).collect();
             if !items.is_empty() && repairs < MAX_REPAIRS {
                 self.row("repair", &items, true, "");
@@ -775,7 +776,7 @@ impl<'a> Undo<'a> {
                 self.report_failures(failed);
                 continue;
             }
-            self.restart_replica_sets(&present, terminating).await?;
+            self.restart_replica_sets(&current, terminating).await?;
             let recreated = [REPLACED, RECREATED]
                 .into_iter()
                 .filter_map(|reason| plan.skipped.remove(&reason))
@@ -806,14 +807,14 @@ impl<'a> Undo<'a> {
 
     /// Returns the write that restores a Namespace's finalizer. The namespace controller removes it at the end of its pass, even if
     /// the Namespace is no longer marked for deletion. Without it, a later deletion would leave the objects behind.
-    fn lost_finalizer(&self, present: &State, key: &Bytes) -> Option<Write> {
-        let (then, now) = (self.past.state.get(key)?, present.get(key)?);
-        let [before, after] = [then, now].map(|pair| self.past.selection.registry.object(pair));
+    fn lost_finalizer(&self, current: &State, key: &Bytes) -> Option<Write> {
+        let (old, live) = (self.past.state.get(key)?, current.get(key)?);
+        let [before, after] = [old, live].map(|pair| self.past.selection.registry.object(pair));
         let (before, after) = (before?, after?);
         let is_lost = before.name.resource == NAMESPACES
             && before.uid() == after.uid()
             && before.json()["spec"] != after.json()["spec"];
-        is_lost.then(|| Write::new(self.past, Action::Change, Some(now), Some(then)))
+        is_lost.then(|| Write::new(self.past, Action::Change, Some(live), Some(old)))
     }
 
     fn report_failures(&mut self, failed: Failures) {
@@ -824,7 +825,7 @@ impl<'a> Undo<'a> {
         }
     }
 
-    /// Reports the keys that a later plan omits, unless the user already knows of them.
+    /// Reports the keys that were omitted after replanning, unless they have already been reported.
     fn report_new_losses(&mut self, skipped: BTreeMap<Reason, Vec<Item>>) {
         for (reason, mut items) in skipped.into_iter().filter(|(reason, _)| reason.is_loss) {
             items.retain(|item| !self.reported.contains(item));
@@ -843,7 +844,6 @@ impl<'a> Undo<'a> {
             self.cluster.reserve_node_ports(registry, &ports).await?;
         }
         let _progress = ProgressLines::of("Writing");
-        // The reason and the item of each key that could not be written.
         let mut failed: BTreeMap<Bytes, (String, Item)> = BTreeMap::new();
         for (position, wave) in writes.chunk_by(|a, b| a.wave == b.wave).enumerate() {
             if position > 0 && wave[0].wave > 0 {
@@ -866,7 +866,7 @@ impl<'a> Undo<'a> {
                             if is_written {
                                 self.report.written += 1;
                                 done.push(write.clone());
-                                // A plan that raced with a running deletion can omit a key that the next plan has.
+                                // An earlier plan may have omitted this key because it raced with a deletion.
                                 if self.reported.remove(&write.item) {
                                     self.report.not_written -= 1;
                                     let item = std::slice::from_ref(&write.item);
@@ -917,14 +917,14 @@ impl<'a> Undo<'a> {
         Ok(by_reason)
     }
 
-    /// Whether a restored owner's controller was faster than the undo in creating a ReplicaSet or a ControllerRevision. Their
-    /// names are hashes of their templates, so nothing is lost.
+    /// Whether a controller recreated this ReplicaSet or ControllerRevision before the undo could. Nothing is lost: the
+    /// name contains the template's hash, so the new object has the same template.
     async fn is_regenerated(&self, write: &Write) -> anyhow::Result<bool> {
         let registry = &self.past.selection.registry;
         let old = write.pair.as_ref().and_then(|pair| registry.object(pair));
         let Some(old) = old.filter(|old| {
             ["replicasets", "controllerrevisions"].contains(&old.name.resource)
-                && write.present.is_none()
+                && write.current.is_none()
                 && !old.owners().is_empty()
         }) else {
             return Ok(false);
@@ -945,7 +945,7 @@ impl<'a> Undo<'a> {
             .collect();
         let mut guarded = batch.to_vec();
         for write in &mut guarded {
-            // All conditions of a transaction see the state before it. So a write repeats those of its prerequisites in the batch.
+            // Conditions are evaluated before any write, so copy the conditions of prerequisites in the same batch.
             let mut pending = write.prerequisites.clone();
             let mut visited = HashSet::new();
             while let Some(key) = pending.pop() {
@@ -960,7 +960,7 @@ impl<'a> Undo<'a> {
             if write.pair.is_none() || !self.is_claim(write) {
                 continue;
             }
-            // A claim's data is at stake, so its owner and its namespace must not have been deleted since their writes either.
+            // A PVC and its data are deleted with its owner or namespace, so check that neither was deleted again.
             let registry = &self.past.selection.registry;
             let containers = registry.containers(&write.key).map(|key| (key, None));
             let owner = write.owner.clone().map(|(key, uid)| (key, Some(uid)));
@@ -979,7 +979,7 @@ impl<'a> Undo<'a> {
         Ok(guarded)
     }
 
-    /// Sends one transaction, in which each unit has its own condition. Returns for each key whether it now has the planned content.
+    /// Sends a batch as one transaction. Returns, for each write, whether its key now has the planned value.
     async fn send(&mut self, batch: &[Write]) -> anyhow::Result<Vec<bool>> {
         let units: Vec<_> = units(batch).collect();
         let nested = |success| TxnRequest { success, ..TxnRequest::default() };
@@ -1006,7 +1006,7 @@ impl<'a> Undo<'a> {
         };
         let succeeded: Vec<_> = match units[..] {
             [_] => vec![response.succeeded],
-            _ => inner(&response).flat_map(inner).map(|unit| unit.succeeded).collect(),
+            _ => nested_txns(&response).flat_map(nested_txns).map(|unit| unit.succeeded).collect(),
         };
         if succeeded.contains(&true) {
             self.report.revisions.insert(response.header.unwrap_or_default().revision);
@@ -1022,25 +1022,24 @@ impl<'a> Undo<'a> {
                 continue;
             }
             // A transaction whose response was lost may have been executed.
-            let now = self.cluster.get(write.key.clone(), 0).await?;
+            let live = self.cluster.get(write.key.clone(), 0).await?;
             let content = |pair: &KeyValue| (pair.value.clone(), pair.lease);
-            let is_written = now.as_ref().map(content) == write.pair.as_ref().map(content);
+            let is_written = live.as_ref().map(content) == write.pair.as_ref().map(content);
             self.report
                 .revisions
-                .extend(now.filter(|_| is_written && attempts > 1).map(|pair| pair.mod_revision));
+                .extend(live.filter(|_| is_written && attempts > 1).map(|pair| pair.mod_revision));
             outcomes.push(is_written);
         }
         Ok(outcomes)
     }
 }
 
-/// Splits writes into atomic units.
+/// Splits writes into atomic units: a single write, or a PersistentVolume together with its PVC.
 fn units(writes: &[Write]) -> impl Iterator<Item = &[Write]> {
     writes.chunk_by(|_, next| next.is_in_previous_unit)
 }
 
-/// Returns the responses of the transactions in a transaction.
-fn inner(response: &TxnResponse) -> impl Iterator<Item = &TxnResponse> {
+fn nested_txns(response: &TxnResponse) -> impl Iterator<Item = &TxnResponse> {
     response.responses.iter().filter_map(|operation| match &operation.response {
         Some(Response::ResponseTxn(response)) => Some(response),
         _ => None,
@@ -1076,7 +1075,7 @@ fn conditional(unit: &[Write]) -> TxnRequest {
     }
 }
 
-/// Splits a wave into transactions. A family is never split.
+/// Splits a wave into transactions, keeping objects with the same top-level owner together.
 fn batches(mut wave: &[Write]) -> Vec<&[Write]> {
     let size = |write: &Write| {
         2 * write.key.len()

@@ -7,7 +7,7 @@ fn a_mistyped_command_fails_with_a_suggestion() {
     let output = Command::new(env!("CARGO_BIN_EXE_metastore-history"))
         .arg("incidnets")
         .output()
-        .expect("it starts");
+        .expect("spawn failed");
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("'incidents'"), "{output:?}");
 }
@@ -17,7 +17,7 @@ fn the_binary_prints_its_version() {
     let output = Command::new(env!("CARGO_BIN_EXE_metastore-history"))
         .arg("--version")
         .output()
-        .expect("it starts");
+        .expect("spawn failed");
     assert!(output.status.success(), "{output:?}");
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(stdout.contains(env!("CARGO_PKG_VERSION")), "{stdout}");

@@ -30,8 +30,8 @@ const MEBIBYTE: u64 = 1 << 20;
 /// Log bytes between snapshots, unless `--snapshot-count` is set. The memory engine replays this much in under a
 /// second at startup.
 const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
-/// The same for RocksDB, which flushes on its own and only replays unflushed entries. Its snapshots force a flush and
-/// only serve to purge the log, so they are as rare as the log size allows.
+/// Log bytes between Raft snapshots with RocksDB, which flushes on its own and only replays unflushed entries. A
+/// snapshot forces a flush and only serves to truncate the log, so snapshots are rare.
 const ROCKSDB_SNAPSHOT_LOG_BYTES: u64 = 128 << 20;
 
 /// The largest message that a client may send.
@@ -52,10 +52,10 @@ pub fn lease_ttl_min(config: &Config) -> i64 {
     metastore_lease::minimum_ttl_seconds(config.heartbeat_interval, config.election_timeout)
 }
 
-/// The log may use 1/16 of its volume, or four times that while a follower is lagging.
-const LOG_SHARE_OF_VOLUME: u64 = 16;
+/// The Raft log may use 1/16 of its volume, or 1/4 while a follower is lagging.
+const LOG_VOLUME_DIVISOR: u64 = 16;
 
-/// Options of a member's consensus.
+/// Builds the Raft options.
 pub fn consensus_options(
     config: &Config,
     identity: &Identity,
@@ -79,7 +79,7 @@ pub fn consensus_options(
     };
     let log_directory = config.wal_dir.as_ref().unwrap_or(&config.data_dir);
     if let Ok(volume) = rustix::fs::statvfs(log_directory) {
-        let share = volume.f_blocks * volume.f_frsize / LOG_SHARE_OF_VOLUME;
+        let share = volume.f_blocks * volume.f_frsize / LOG_VOLUME_DIVISOR;
         options.log_bytes_max = options.log_bytes_max.min(share);
     }
     options
@@ -87,7 +87,7 @@ pub fn consensus_options(
 
 /// The initial members of a new cluster, or `None` if this member is not bootstrapping one.
 pub fn bootstrap_command(identity: &Identity) -> Option<Bootstrap> {
-    identity.forms_cluster.then(|| Bootstrap {
+    identity.should_bootstrap.then(|| Bootstrap {
         cluster_id: identity.cluster_id,
         members: identity
             .seeds
@@ -114,12 +114,12 @@ pub fn health(config: &Config, identity: &Identity) -> io::Result<Arc<Health>> {
     Health::open(&config.member_dir(), peer_urls).map(Arc::new)
 }
 
-/// The directory of a member's log.
+/// The Raft log (WAL) directory.
 pub fn log_directory(config: &Config) -> PathBuf {
     config.wal_dir.clone().unwrap_or_else(|| config.member_dir().join("log"))
 }
 
-/// The store's part of the data directory.
+/// Opens the storage engine's directory within the data directory.
 ///
 /// # Errors
 /// An [`EngineError`] if the directory cannot be created. Treat it as fatal.
@@ -129,20 +129,20 @@ pub fn engines(config: &Config, health: &Arc<Health>) -> Result<EngineDirectory,
 }
 
 /// Whether the member must write the cluster's initial membership to its log.
-pub fn forms_cluster(identity: &Identity, log: &RaftLog, health: &Health) -> bool {
-    identity.forms_cluster && log.state().last.is_none() && health.recovery().is_none()
+pub fn should_bootstrap(identity: &Identity, log: &RaftLog, health: &Health) -> bool {
+    identity.should_bootstrap && log.state().last.is_none() && health.recovery().is_none()
 }
 
-/// Opens the member's state machine. `replayed` is the last index of its log, and request ids start at `seed`.
+/// Opens the state machine. `last_index` is the end of the Raft log. Request ids start at `seed`.
 ///
 /// # Errors
-/// An [`EngineError`] if the engine cannot be opened or read. It is fatal, but corruption is recorded, so a restart can repair it.
+/// An [`EngineError`] if the engine is unreadable. Treat it as fatal. Corruption is recorded for repair at restart.
 pub fn state_machine(
     config: &Config,
     identity: &Identity,
     engines: EngineDirectory,
     tokens: TokenProvider,
-    replayed: Option<LogIndex>,
+    last_index: Option<LogIndex>,
     seed: u64,
 ) -> Result<Arc<StateMachine>, EngineError> {
     let memory = MemoryBudget::from_option(config.memory_budget_bytes);
@@ -166,13 +166,13 @@ pub fn state_machine(
     let health = Arc::clone(engines.health());
     let open = || {
         let state =
-            State::open(engines.open()?, tokens, replayed, PendingRequests::new(seed), options)?;
+            State::open(engines.open()?, tokens, last_index, PendingRequests::new(seed), options)?;
         StateMachine::open(identity.member_id, engines, Arc::new(state), PendingRequests::new(seed))
     };
     open().map(Arc::new).inspect_err(|error| health.check(error))
 }
 
-/// Builds the member on top of its running consensus. `stopping` becomes true at shutdown.
+/// Builds the member around a running Raft node. `stopping` becomes true at shutdown.
 pub fn member(
     config: &Config,
     identity: &Identity,

@@ -1,7 +1,7 @@
 //! The threads that serve clients.
 //!
-//! Each has its own single-threaded runtime. A cross-thread wakeup costs more than a small request, and this way a
-//! request needs none on its way in.
+//! Each thread has its own single-threaded runtime, so a request is handled on the thread that read it. A cross-thread
+//! wakeup would cost more than handling a small request.
 
 use std::sync::Arc;
 use std::thread;
@@ -24,8 +24,8 @@ const PENDING_CONNECTIONS_MAX: usize = 1024;
 
 /// Keeps a timer pending that fires before any request timeout.
 ///
-/// Registering a timer that becomes the earliest makes tokio wake its own driver with a system call. An idle thread
-/// has no timers, so every request with a timeout would pay for that: 16 calls for 16 puts in one read.
+/// When a new timer is the earliest one, tokio wakes its driver with a system call. Without this timer, every request
+/// that sets a timeout on an idle thread would incur that call.
 async fn keep_timer_armed() {
     loop {
         tokio::time::sleep(TICK_INTERVAL).await;
@@ -94,8 +94,7 @@ impl ClientThreads {
             let stream = loop {
                 match socket.accept().await {
                     Ok(stream) => break stream,
-                    // Running out of file descriptors, or a connection reset in the backlog, must not stop the
-                    // listener.
+                    // Errors such as EMFILE or ECONNABORTED must not stop the listener.
                     Err(error) => {
                         tracing::warn!(%error, "failed to accept a client connection");
                         tokio::time::sleep(sockets::ACCEPT_RETRY_INTERVAL).await;
@@ -107,7 +106,7 @@ impl ClientThreads {
                     (self.ready.clone(), target.clone(), Arc::clone(&endpoint));
                 tokio::spawn(async move {
                     if let Some(stream) = early_connections::admit(stream, ready).await {
-                        // It fails only when the process is exiting.
+                        // The send only fails when the process is exiting.
                         let _ = target.send((stream, endpoint)).await;
                     }
                 });

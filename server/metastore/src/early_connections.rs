@@ -1,7 +1,7 @@
 //! Connections that arrive before the member is ready.
 //!
-//! A browser must get through, so that the web UI can show what the member is waiting for. A gRPC client must not: as long as
-//! its handshake is incomplete, it sends its requests to other members.
+//! Browsers are served immediately, so that the web UI can show what the member is waiting for. gRPC connections are
+//! held before the handshake, which makes their clients send requests to other members.
 
 use std::time::Duration;
 

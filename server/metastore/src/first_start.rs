@@ -16,7 +16,8 @@ use metastore_api::pages::{
     VERSION_PATH,
 };
 use metastore_data_directory::identity::{Identity, SeedMember};
-use metastore_data_directory::ids as identity;
+use metastore_data_directory::ids;
+use metastore_grpc::body::BoxError;
 use metastore_member::peers::transport::{PeerDialer, address_of};
 use metastore_network::ListenUrl;
 use metastore_options::{
@@ -40,7 +41,7 @@ pub enum BootstrapError {
     /// The configuration and the cluster contradict each other.
     #[error("{0}")]
     Configuration(String),
-    /// No peer returned its members.
+    /// The member list could not be fetched from any peer.
     #[error("cannot fetch cluster info from peer urls: {0}")]
     Peers(String),
     /// Discovery failed.
@@ -54,7 +55,7 @@ pub enum BootstrapError {
 /// Determines the identity of a member with an empty data directory.
 ///
 /// # Errors
-/// [`BootstrapError::Configuration`] needs different options. The other errors may be transient.
+/// On [`BootstrapError::Configuration`], fix the flags. The other errors may be transient.
 pub async fn identify(config: &Config, dialer: &PeerDialer) -> Result<Identity, BootstrapError> {
     let (cluster, token) = configured_members(config).await?;
     let seeds = seeds_of(&cluster, token);
@@ -76,9 +77,9 @@ pub async fn identify(config: &Config, dialer: &PeerDialer) -> Result<Identity, 
                 Some(discovery) => discover(discovery, local_id, &cluster).await?,
             };
             Ok(Identity {
-                cluster_id: identity::cluster_id(seeds.iter().map(|seed| seed.id)),
+                cluster_id: ids::cluster_id(seeds.iter().map(|seed| seed.id)),
                 member_id: local_id,
-                forms_cluster: true,
+                should_bootstrap: true,
                 log_exists: false,
                 seeds,
             })
@@ -134,7 +135,7 @@ fn seeds_of(cluster: &InitialCluster, token: &str) -> Vec<SeedMember> {
         .members
         .iter()
         .map(|(name, urls)| SeedMember {
-            id: identity::member_id(urls, token),
+            id: ids::member_id(urls, token),
             name: name.clone(),
             peer_urls: urls.iter().map(ToString::to_string).collect(),
             is_learner: false,
@@ -159,8 +160,8 @@ async fn discover(
     Ok(seeds_of(&cluster, &discovery.token))
 }
 
-/// A member that lost its data directory must not vote again as if it never had. If a running cluster lists it as
-/// started, it has to be removed and re-added.
+/// Fails if a running cluster lists this member as started. The member has then lost its data directory, including its
+/// Raft vote, and must be removed and re-added.
 async fn check_not_bootstrapped(
     config: &Config,
     dialer: &PeerDialer,
@@ -191,7 +192,7 @@ async fn check_not_bootstrapped(
     Ok(())
 }
 
-/// Retries after a timeout: a NetworkPolicy drops a new Pod's packets until the network plugin has caught up.
+/// Joins an existing cluster. Retries timeouts: a NetworkPolicy drops a new Pod's packets until the CNI catches up.
 async fn join(
     config: &Config,
     dialer: &PeerDialer,
@@ -277,7 +278,7 @@ fn identity_from_members(
     Ok(Identity {
         cluster_id,
         member_id: MemberId(local.id),
-        forms_cluster: false,
+        should_bootstrap: false,
         log_exists: false,
         seeds: members
             .iter()
@@ -357,8 +358,8 @@ async fn check_versions(
     Err(incompatible())
 }
 
-/// The cluster versions that this binary may join: from the oldest supported up to its own. During a downgrade, only
-/// the next minor version, whose members it is replacing.
+/// The cluster versions that this binary may join: normally from the oldest supported version up to its own. During a
+/// downgrade, the cluster must be exactly one minor version ahead of this binary.
 fn joinable_versions(is_downgrading: bool) -> RangeInclusive<Version> {
     let binary_version = Version::of_this_binary();
     if is_downgrading {
@@ -402,7 +403,7 @@ async fn fetch_from(dialer: &PeerDialer, member: &HttpMember, path: &str) -> Opt
                 tracing::warn!(address = peer_url, path, %status, "failed to reach the peer URL");
             }
             Err(error) => {
-                tracing::warn!(address = peer_url, path, error, "failed to reach the peer URL");
+                tracing::warn!(address = peer_url, path, %error, "failed to reach the peer URL");
             }
         }
     }
@@ -428,8 +429,8 @@ pub async fn wait_for_intact_peer(dialer: &PeerDialer, cluster_id: u64, peer_url
         if attempt % ATTEMPTS_PER_WARNING == 0 {
             tracing::warn!(
                 ?peer_urls,
-                "the storage is corrupt, and no intact member responds; waiting for one with all files in place; a restart \
-                 tries them again; if all members are damaged, restore a snapshot, or salvage the data as \
+                "the storage is corrupt, and no intact member responds; leaving the files in place until one does; a restart \
+                 tries to open them again; if all members are damaged, restore a snapshot, or salvage the data as \
                  docs/self-healing.md describes"
             );
         }
@@ -441,17 +442,16 @@ pub async fn wait_for_intact_peer(dialer: &PeerDialer, cluster_id: u64, peer_url
 async fn fetch_members(
     dialer: &PeerDialer,
     peer_url: &str,
-) -> Result<(u64, Vec<HttpMember>), String> {
+) -> Result<(u64, Vec<HttpMember>), BoxError> {
     let (_, headers, body) = fetch(dialer, peer_url, MEMBERS_PATH).await?;
     let cluster_id = headers
         .get(CLUSTER_ID_HEADER)
         .and_then(|value| value.to_str().ok())
         .and_then(|text| u64::from_str_radix(text, 16).ok())
         .ok_or("the response has no cluster id")?;
-    let members: Vec<HttpMember> =
-        serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+    let members: Vec<HttpMember> = serde_json::from_slice(&body)?;
     if members.is_empty() {
-        return Err("the cluster is not formed yet".to_owned());
+        return Err("the cluster is not formed yet".into());
     }
     Ok((cluster_id, members))
 }
@@ -461,30 +461,22 @@ async fn fetch(
     dialer: &PeerDialer,
     peer_url: &str,
     path: &str,
-) -> Result<(StatusCode, HeaderMap, Bytes), String> {
-    let url = ListenUrl::parse(peer_url).map_err(|error| error.to_string())?;
+) -> Result<(StatusCode, HeaderMap, Bytes), BoxError> {
+    let url = ListenUrl::parse(peer_url)?;
     let host = if url.is_unix() { "localhost" } else { url.authority() };
-    let request = Request::get(path)
-        .header(header::HOST, host)
-        .body(Empty::<Bytes>::new())
-        .map_err(|error| error.to_string())?;
+    let request = Request::get(path).header(header::HOST, host).body(Empty::<Bytes>::new())?;
     let exchange = async {
-        let stream = dialer.dial(&address_of(&url)).await.map_err(|error| error.to_string())?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| error.to_string())?;
+        let stream = dialer.dial(&address_of(&url)).await?;
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         // Connection errors also fail the request.
         tokio::spawn(async move {
             let _ = connection.await;
         });
-        let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
+        let response = sender.send_request(request).await?;
         let (parts, body) = response.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX)
-            .collect()
-            .await
-            .map_err(|error| error.to_string())?
-            .to_bytes();
-        Ok((parts.status, parts.headers, body))
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
+        Ok::<_, BoxError>((parts.status, parts.headers, body))
     };
     tokio::time::timeout(PEER_TIMEOUT, exchange)
         .await

@@ -65,7 +65,7 @@ fn generate(
     }
     if settings.requires_client_certificates() {
         tracing::warn!(
-            "ignoring the options about {side} certificates: generated certificates cannot be checked"
+            "ignoring {side} certificate authentication: auto TLS certificates cannot be verified"
         );
     }
     let directory =
@@ -148,7 +148,7 @@ pub fn bind_peers(config: &Config) -> Result<Vec<PeerSocket>, RunError> {
 /// Closes incoming peer connections for as long as this is polled. Used until the member has its id, because members
 /// that start together query each other and must not wait.
 pub async fn refuse_connections(sockets: &[PeerSocket]) -> Infallible {
-    // Without a spare file descriptor, peers just wait, which is harmless.
+    // This fails if file descriptors run out. Peers then wait instead of being refused, which is harmless.
     let _ = futures::future::join_all(sockets.iter().map(|peer| peer.socket.refuse_connections()))
         .await;
     std::future::pending().await
@@ -156,14 +156,14 @@ pub async fn refuse_connections(sockets: &[PeerSocket]) -> Infallible {
 
 /// A client socket that is not being served yet.
 pub struct ClientSocket {
-    /// `None`: the source cluster may still be using the address.
+    /// `None` after accepting starts, or while the source cluster of a live migration may still hold the address.
     socket: Option<BoundSocket>,
     /// The bound address, once connections are being accepted.
     accepting_on: Option<String>,
     /// `--socket-reuse-port`.
     reuses_port: bool,
     plan: EndpointPlan,
-    /// Settings for its connections.
+    /// Settings for accepted connections.
     pub endpoint: Arc<ClientEndpoint>,
 }
 
@@ -180,7 +180,7 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
     for url in config.listen_client_urls.iter().chain(&config.listen_client_http_urls) {
         warn_if_plaintext(url, settings, "http or unix", "client-url");
     }
-    let plans = plan(config).map_err(TlsError::Settings)?;
+    let plans = plan(config)?;
     log_tls("client", config, settings);
     plans
         .into_iter()
@@ -188,9 +188,9 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
             let tls = if plan.secure {
                 let tls = ServerTls::open(settings, Endpoint::Client, plan.traffic.protocols())?;
                 // etcd verifies the SANs of metrics scrapers, but not of clients.
-                let checks =
+                let verify_san =
                     plan.traffic == Traffic::Metrics && !settings.skip_client_san_verification;
-                Some(tls.with_san_verification(checks))
+                Some(tls.with_san_verification(verify_san))
             } else {
                 None
             };
@@ -215,8 +215,8 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
         .collect()
 }
 
-/// Whether an address is to be inherited from the source cluster. Such an address is not advertised, because members
-/// never advertise an address before they have bound it.
+/// Whether this member takes over the address from the source cluster during a live migration. That applies to client
+/// addresses that are not advertised, because an advertised address must be bound at startup.
 fn is_inherited_from_source(config: &Config, plan: &EndpointPlan) -> bool {
     let advertised = &config.advertise_client_urls;
     let is_advertised = |url: &ListenUrl| advertised.iter().any(|other| other.port == url.port);
@@ -242,7 +242,7 @@ impl ClientSocket {
         metastore_network::join(&self.plan.urls)
     }
 
-    /// Binds the address if it is free, and returns whether it was.
+    /// Tries to bind the address. Returns false if it is in use.
     ///
     /// # Errors
     /// Any bind error other than `AddrInUse`. Do not retry.
@@ -259,7 +259,7 @@ impl ClientSocket {
         self.socket = None;
     }
 
-    /// Starts accepting connections, if this member has the address. Until the member is ready, they reach only the web UI.
+    /// Starts accepting connections if the socket is bound. Only the web UI is served until the member is ready.
     ///
     /// # Errors
     /// An I/O error if the socket cannot be registered with the runtime. The socket is then closed, so do not retry.
@@ -275,7 +275,7 @@ impl ClientSocket {
         Ok(())
     }
 
-    /// Accepts connections, and logs that they are served.
+    /// Starts accepting connections, and logs the listen address.
     ///
     /// # Errors
     /// `AddrInUse` if the address is not bound, or an I/O error if the socket cannot be registered. Neither can be retried.

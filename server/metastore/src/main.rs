@@ -78,7 +78,7 @@ fn main() -> ExitCode {
 /// Re-executes the same command line. The process id stays the same, so this needs no supervisor and does not count
 /// against a supervisor's restart limit. Returns only on failure.
 fn restart() -> io::Error {
-    // The new process writes to the same output.
+    // `exec` discards buffered output.
     let _ = io::stdout().flush();
     let mut arguments = std::env::args_os();
     match std::env::current_exe() {
@@ -100,7 +100,7 @@ fn exit(status: i32) -> ! {
     }
 }
 
-/// Makes the allocator return freed memory at once and in small pages, unless `MIMALLOC_PURGE_DELAY` is set.
+/// Makes mimalloc return freed memory immediately (unless `MIMALLOC_PURGE_DELAY` is set), and disables huge pages.
 #[allow(unsafe_code)]
 fn release_memory_eagerly() {
     // `mi_option_purge_delay` of mimalloc.h, which the crate does not export.
@@ -108,16 +108,16 @@ fn release_memory_eagerly() {
     unsafe extern "C" {
         fn mi_option_set_default(option: c_int, value: c_long);
     }
-    // SAFETY: it takes two integers and checks the first. The member has not started its threads yet.
+    // SAFETY: the function takes no pointers and validates `option`. The member has not started its threads yet.
     unsafe { mi_option_set_default(PURGE_DELAY, 0) };
     // A failure only costs memory.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// Raises the soft limit on open files to the hard limit, as Go programs do. Each client connection needs one.
+/// Raises the soft file descriptor limit to the hard limit, as the Go runtime does.
 fn raise_open_file_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
-    // On failure the limit stays as it is, which the metrics show.
+    // Best effort. The metrics report the effective limit.
     let _ = setrlimit(Resource::Nofile, limit);
 }

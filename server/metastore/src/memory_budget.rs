@@ -8,7 +8,7 @@ const MEBIBYTE: u64 = 1 << 20;
 const DEFAULT_BYTES: u64 = 512 * MEBIBYTE;
 /// Below this, the buffers would not hold one large request.
 const BYTES_MIN: u64 = 64 * MEBIBYTE;
-/// Up to this budget, the allocator's spare memory can get a member OOM-killed.
+/// With a budget this small, freed memory that the allocator retains can get the member OOM-killed.
 const TIGHT_BYTES_MAX: u64 = 256 * MEBIBYTE;
 
 /// The shares of the budget, in bytes. The rest is for requests in flight, the log, and the allocator.
@@ -18,7 +18,7 @@ pub struct MemoryBudget {
     pub engine: usize,
     /// The apply thread's cache of key metadata.
     pub metadata_cache: usize,
-    /// The deletions of one batch, before they are spilled. They count as a request in flight.
+    /// Deletions buffered per apply batch before they spill to disk. Budgeted as in-flight request memory.
     pub deletions: usize,
     /// Recent events, for watchers that are a little behind.
     pub recent_events: usize,
@@ -29,7 +29,7 @@ pub struct MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// Divides the option's value, capped at the available memory. 0 means the cgroup's limit.
+    /// Divides `--memory-budget-bytes`, capped at the available memory. 0 selects the cgroup limit, if there is one.
     pub fn from_option(bytes: u64) -> Self {
         // RocksDB maps memory for its cache up front, and aborts if that fails.
         let machine = rustix::system::sysinfo();
@@ -73,7 +73,7 @@ fn cgroup_limit(root: &Path) -> Option<u64> {
             "memory" => ("sys/fs/cgroup/memory", "memory.limit_in_bytes"),
             _ => return None,
         };
-        // In a container, the mount may be rooted at the group itself, which is then the last ancestor.
+        // In a container, the cgroup itself may be mounted at the root. The last ancestor ("") covers that case.
         let limit = |group| read(&Path::new(mount).join(group).join(file))?.trim().parse().ok();
         Path::new(group).ancestors().filter_map(limit).min()
     };
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shares_leave_room_for_requests_and_a_large_budget_goes_to_the_cache() {
+    fn budget_leaves_headroom_and_scales_the_cache() {
         for mebibytes in [64, 128, 256, 512, 1024, 8192, 1 << 20] {
             let bytes = mebibytes * MEBIBYTE;
             let budget = MemoryBudget::of(bytes);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_is_the_lowest_of_the_group_and_its_ancestors() {
+    fn cgroup_limit_is_the_minimum_over_ancestors() {
         let limit = |groups: &str, limits: &[(&str, &str)]| {
             let root = tempfile::tempdir().unwrap();
             let write = |path: &str, text: &str| {

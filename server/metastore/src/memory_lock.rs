@@ -4,25 +4,27 @@ use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
 
+use crate::run_error::RunError;
+
 const ADVICE: &str = "raise its limit (`ulimit -l unlimited`, LimitMEMLOCK=infinity for systemd, the capability \
     IPC_LOCK for containers), or remove --memory-mlock";
 
 /// Locks all current and future pages. They are locked on first use, so reserved address space costs no memory.
 ///
 /// # Errors
-/// A message if the process may not lock unlimited memory. Treat it as fatal. No finite limit is enough: the first allocation
+/// [`RunError::Fatal`] if the process may not lock unlimited memory. No finite limit is enough: the first allocation
 /// above it would abort the process.
-pub fn lock() -> Result<(), String> {
+pub fn lock() -> Result<(), RunError> {
     let limit = getrlimit(Resource::Memlock).current;
-    let is_allowed =
+    let has_ipc_lock =
         capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
-    if let (Some(limit), false) = (limit, is_allowed) {
-        return Err(format!(
+    if let (Some(limit), false) = (limit, has_ipc_lock) {
+        return Err(RunError::Fatal(format!(
             "cannot lock the memory: this process may lock {limit} bytes; {ADVICE}"
-        ));
+        )));
     }
     mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)
-        .map_err(|error| format!("cannot lock the memory: {error}; {ADVICE}"))?;
+        .map_err(|error| RunError::Fatal(format!("cannot lock the memory: {error}; {ADVICE}")))?;
     tracing::info!("locked the memory of this process");
     Ok(())
 }

@@ -20,33 +20,32 @@ use crate::client_threads::ClientThreads;
 use crate::listeners::ClientSocket;
 use crate::run_error::RunError;
 
-/// How long to wait for a source member before failing over. With three members, a hung one occasionally delays a
-/// request by this much.
+/// How long to wait for a response from a source member before failing over to another one.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often to check whether the source has released an address.
-const ADDRESS_INTERVAL: Duration = Duration::from_millis(200);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// An etcd member takes up to 7 s to drain its clients at shutdown.
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(10);
 /// Timeout for a liveness probe of a source member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Keepalive interval for active connections to the source. etcd rejects more than one ping per 5 s.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(10);
-/// Keepalive timeout: the same as for a call.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The configured source, if any. An error only matters while the cluster is mirroring.
-pub type Source = Result<Option<Arc<SourceCluster>>, String>;
+/// The client for the source cluster, if one is configured. An error is only fatal while this cluster is mirroring.
+pub type Source = Result<Option<Arc<SourceCluster>>, RunError>;
 
 /// Builds the client for the configured source.
 pub fn source(config: &Config) -> Source {
     let settings = config.mirror.as_ref();
-    settings.map(source_at).transpose()
+    settings.map(source_client).transpose()
 }
 
-fn source_at(settings: &MirrorSettings) -> Result<Arc<SourceCluster>, String> {
+fn source_client(settings: &MirrorSettings) -> Result<Arc<SourceCluster>, RunError> {
     let tls = settings.tls.as_ref().map(ClientTls::open).transpose();
-    let tls =
-        tls.map_err(|error| format!("--mirror-cacert, --mirror-cert, --mirror-key: {error}"))?;
+    let tls = tls.map_err(|error| {
+        RunError::Fatal(format!("--mirror-cacert, --mirror-cert, --mirror-key: {error}"))
+    })?;
     let credentials = settings.user.clone();
     let options = DialOptions {
         tls,
@@ -57,7 +56,8 @@ fn source_at(settings: &MirrorSettings) -> Result<Arc<SourceCluster>, String> {
         ..DialOptions::default()
     };
     let cluster = Cluster::new(&settings.endpoints, options);
-    let cluster = cluster.map_err(|error| format!("--mirror-endpoints: {error}"))?;
+    let cluster =
+        cluster.map_err(|error| RunError::Fatal(format!("--mirror-endpoints: {error}")))?;
     Ok(SourceCluster::new(cluster))
 }
 
@@ -68,9 +68,9 @@ pub fn address_marker(data_directory: &Path, socket: &ClientSocket) -> PathBuf {
 
 /// Serves clients on an address of the source cluster once the source has permanently released it.
 ///
-/// A stopping etcd member closes its addresses one by one and may reclaim all of them. So the address must be free
-/// while all local source members are running, either after one has restarted or for longer than a shutdown takes.
-/// This is only checked once: after a restart, `marker` exists and no etcd member is needed.
+/// A restarting etcd member frees its addresses only temporarily. So the address counts as released if it is free while
+/// all local source members are up, and either one of them has just restarted or [`SHUTDOWN_TIME_MAX`] has passed. The
+/// `marker` file records the takeover, so that later starts do not depend on the source.
 ///
 /// # Errors
 /// An I/O error if the address cannot be bound or the marker cannot be written. Log it: the other addresses are still served.
@@ -89,7 +89,7 @@ pub async fn serve_on_source_address(
         fs::remove_file(marker)?;
     }
     let member = |endpoint: &String| {
-        source_at(&MirrorSettings { endpoints: vec![endpoint.clone()], ..settings.clone() })
+        source_client(&MirrorSettings { endpoints: vec![endpoint.clone()], ..settings.clone() })
     };
     let endpoints = local_endpoints(&settings.endpoints).await;
     let members: Result<Vec<_>, _> = endpoints.iter().map(member).collect();
@@ -100,7 +100,7 @@ pub async fn serve_on_source_address(
     let mut free_since = None;
     let mut has_restarted = false;
     loop {
-        tokio::time::sleep(ADDRESS_INTERVAL).await;
+        tokio::time::sleep(BIND_RETRY_INTERVAL).await;
         if keyspace.is_mirroring() && !all_running(&members).await {
             has_restarted = true;
             continue;
@@ -119,8 +119,8 @@ pub async fn serve_on_source_address(
     }
 }
 
-/// Returns the endpoints on this machine, since other machines may be down and cannot hold its addresses. If none is
-/// local, as between containers, returns all.
+/// Returns the endpoints on this host, because only local source members can hold a local address. If there are none
+/// (e.g. when etcd runs in another container), returns all endpoints.
 async fn local_endpoints(endpoints: &[String]) -> Vec<String> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     let is_local = |address: SocketAddr| {
@@ -142,7 +142,7 @@ async fn local_endpoints(endpoints: &[String]) -> Vec<String> {
 }
 
 /// Whether all members respond. False if their clients could not be built.
-async fn all_running(members: &Result<Vec<Arc<SourceCluster>>, String>) -> bool {
+async fn all_running(members: &Result<Vec<Arc<SourceCluster>>, RunError>) -> bool {
     let Ok(members) = members else { return false };
     let probes = members.iter().map(|member| async {
         let response = tokio::time::timeout(PROBE_TIMEOUT, member.header()).await;
@@ -151,14 +151,14 @@ async fn all_running(members: &Result<Vec<Arc<SourceCluster>>, String>) -> bool 
     join_all(probes).await.into_iter().all(|is_running| is_running)
 }
 
-/// Waits until the log shows that the cluster is a mirror but this member has no usable source. Returns the reason.
+/// Resolves with an error message once the cluster is mirroring while this member has no usable source.
 pub async fn wait_for_missing_source(keyspace: &Keyspace, source: &Source) -> String {
     if let Ok(Some(_)) = source {
         return std::future::pending().await;
     }
     keyspace.mirror().until_mirroring().await;
     match source {
-        Err(error) => error.clone(),
+        Err(error) => error.to_string(),
         Ok(_) => "this cluster is mirroring another one: start this member with --mirror-endpoints, like the others".to_owned(),
     }
 }
@@ -182,6 +182,6 @@ pub async fn seed(
     let endpoints = config.mirror.as_ref().map(|settings| settings.endpoints.join(","));
     metastore_mirror::seed(source, seed).await.map_err(|error| {
         let endpoints = endpoints.unwrap_or_default();
-        RunError::Fatal(format!("--mirror-endpoints {endpoints}: {error}"))
+        RunError::Fatal(RunError::Fatal(format!("--mirror-endpoints {endpoints}: {error}")))
     })
 }

@@ -30,17 +30,17 @@ const READY_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The services that a member offers to clients.
 pub struct Routes {
-    /// The RPCs.
+    /// The gRPC services.
     pub services: Services,
     /// Health, metrics and the other plain HTTP endpoints.
     pub pages: Pages,
     /// Which hosts and origins may use HTTP.
     pub access: AccessRules,
-    /// The JSON gateway. `None`: `--enable-grpc-gateway=false`.
+    /// The JSON gateway. `None` with `--enable-grpc-gateway=false`.
     pub gateway: Option<Gateway<Services>>,
-    /// The plain HTTP API. `None`: `--enable-http-api=false`.
+    /// The plain HTTP API. `None` with `--enable-http-api=false`.
     pub plain: Option<PlainApi<Services>>,
-    /// The web UI. `None`: `--enable-ui=false`, or no gateway.
+    /// The web UI. `None` if the UI or the gateway is disabled.
     pub ui: Option<Ui>,
 }
 

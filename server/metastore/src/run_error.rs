@@ -24,7 +24,7 @@ pub enum RunError {
     /// An etcd data directory could not be imported.
     #[error("cannot import the etcd data directory: {0}")]
     Import(#[from] ImportError),
-    /// The log cannot be opened, or corruption cannot be repaired.
+    /// The Raft log cannot be opened, or corruption cannot be repaired.
     #[error(transparent)]
     Storage(#[from] RepairError),
     /// The storage is corrupt, and the next start repairs it. The caller restarts the process.

@@ -1,7 +1,7 @@
 //! The startup and shutdown sequence of a member.
 //!
 //! ```text
-//! prepare_process ─► BoundSockets::open ─► identify ─► Data::open ─► join ─► serve ─► wait_for_exit ─► drain ─► stop
+//! prepare_process ─► BoundSockets::open ─► identify ─► MemberData::open ─► join ─► serve ─► wait_for_exit ─► drain ─► stop
 //! ```
 //!
 //! Each step returns what the next one needs, so the compiler enforces their order.
@@ -59,8 +59,8 @@ use crate::{assemble, memory_lock};
 
 /// HTTP connections on the peer port that may be queued.
 const PEER_HTTP_BACKLOG: usize = 256;
-/// How long an otherwise ready new member waits for the cluster version. If a member is missing, the leader decides it
-/// after one second.
+/// How long a new member waits for the cluster version before serving clients. If a member is unreachable, the leader
+/// sets the version after one second.
 const CLUSTER_VERSION_WAIT_MAX: Duration = Duration::from_secs(2);
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout for the final flush, which only speeds up the next start. Time left over from the leadership transfer is
@@ -76,7 +76,7 @@ pub fn run(config: Config) -> Result<(), RunError> {
         tokio::runtime::Builder::new_current_thread().enable_all().thread_name("admin").build()?;
     runtimes::register(&runtime);
     let outcome = runtime.block_on(run_steps(config));
-    // A hash of a large store may still be in progress.
+    // Do not wait for blocking tasks, such as hashing a large store.
     runtime.shutdown_background();
     outcome
 }
@@ -92,9 +92,9 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     let directory = prepare_data_directory(&config)?;
     marker::check_not_merged(&directory, config.wal_dir.as_deref())?;
     let sockets = BoundSockets::open(&mut config)?;
-    // After binding, so that a second process cannot release the disk reserve of a running member.
+    // Only after binding the ports, so that a duplicate process cannot free a running member's reserved disk space.
     reserve::release_if_needed(&directory);
-    // RocksDB has no option for file modes. Sockets and log files, which other users may need, already exist.
+    // RocksDB's file modes can only be set through the umask. Set it late, so that sockets and logs stay accessible.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let source = crate::mirror::source(&config);
     let identity = identify(&config, &directory, &sockets, &source, &mut signals);
@@ -102,7 +102,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         return Ok(());
     };
     let health = assemble::health(&config, &identity)?;
-    // If all members fail the same way, a bug or a shared disk is the likelier cause, and their files must be kept.
+    // Repair only once a peer is intact. If all members are corrupt (a bug, a shared disk), their files must be kept.
     if !config.force_new_cluster
         && let Some(peer_urls) = health.postpone_store_repair()
     {
@@ -114,7 +114,8 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         health.schedule_repair();
     }
     let after_failure = |error| restart_if_corrupt(&config, &health, error);
-    let data = Data::open(&config, &directory, identity, &health, tokens).map_err(after_failure)?;
+    let data =
+        MemberData::open(&config, &directory, identity, &health, tokens).map_err(after_failure)?;
     mark_directory(&config, &directory);
     let running = join(&config, data, &health, sockets).await.map_err(after_failure)?;
     tokio::spawn(reserve::maintain(Arc::clone(&running.member), directory.clone()));
@@ -146,7 +147,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
             Err(after_failure(RunError::Fatal(health.problem().unwrap_or_default())))
         }
         ExitReason::Failed(message) => Err(after_failure(RunError::Fatal(message))),
-        ExitReason::Removed => removed(&config, &running.member),
+        ExitReason::Removed => handle_removal(&config, &running.member),
     };
     stop(&config, &running.member, &running.stop, outcome.is_ok()).await;
     if matches!(outcome, Err(RunError::Restart)) {
@@ -163,14 +164,14 @@ fn restart_if_corrupt(config: &Config, health: &Health, error: RunError) -> RunE
     if is_permanent || !health.schedule_repair() || config.force_new_cluster {
         return error;
     }
-    tracing::error!(%error, "the member cannot continue with its storage");
+    tracing::error!(%error, "the storage is unusable");
     RunError::Restart
 }
 
 struct Signals {
     terminate: Signal,
     interrupt: Signal,
-    /// Log rotation scripts send these signals, which Go programs ignore.
+    /// SIGUSR1 and SIGUSR2. Log rotation scripts send them, and etcd ignores them.
     _ignored: [Signal; 2],
 }
 
@@ -184,7 +185,6 @@ impl Signals {
     }
 }
 
-/// Process-wide setup that precedes the member.
 fn prepare_process(config: &Config) -> Result<Signals, RunError> {
     // Zeroing a 2 MiB page stalls a put for 4 to 6 ms on a virtual machine, several times per second. Throughput and
     // CPU time are the same with 4 KiB pages.
@@ -202,7 +202,7 @@ fn prepare_process(config: &Config) -> Result<Signals, RunError> {
         profiles::start();
     }
     if config.memory_mlock {
-        memory_lock::lock().map_err(RunError::Fatal)?;
+        memory_lock::lock()?;
     }
     Ok(Signals {
         terminate: signal(SignalKind::terminate())?,
@@ -284,7 +284,7 @@ async fn identify(
     // A joining member only needs the source while the cluster is mirroring.
     if !matches!(source, Ok(None))
         && let Some(member) = first_start::mirror_seed_member(config).await?
-        && let Some(source) = source.as_ref().map_err(|error| RunError::Fatal(error.clone()))?
+        && let Some(source) = source.as_ref().map_err(|error| RunError::Fatal(error.to_string()))?
     {
         tokio::select! {
             seeded = crate::mirror::seed(config, source, directory, member) => seeded?,
@@ -303,16 +303,16 @@ async fn identify(
 }
 
 /// The opened contents of the data directory.
-struct Data {
+struct MemberData {
     identity: Identity,
     log: RaftLog,
     state_machine: Arc<StateMachine>,
-    forms_cluster: bool,
-    /// To be compared with the other members. `None`: no comparison was requested.
+    should_bootstrap: bool,
+    /// The KV hash for the initial corruption check, or `None` if that check is skipped.
     hash_at_start: Option<HashKv>,
 }
 
-impl Data {
+impl MemberData {
     fn open(
         config: &Config,
         directory: &Path,
@@ -329,7 +329,7 @@ impl Data {
         );
         let engines = assemble::engines(config, health).map_err(RepairError::from)?;
         let log = open_log(config, &engines, &identity)?;
-        let replayed = log.state().last.map(|last| LogIndex(last.index));
+        let last_index = log.state().last.map(|last| LogIndex(last.index));
         let is_restart = identity.log_exists;
         if !identity.log_exists {
             identity.log_exists = true;
@@ -337,25 +337,25 @@ impl Data {
         }
         let seed = rand::random();
         let state_machine =
-            assemble::state_machine(config, &identity, engines, tokens, replayed, seed)?;
+            assemble::state_machine(config, &identity, engines, tokens, last_index, seed)?;
         if is_restart && config.force_new_cluster {
             force_new_cluster(&log, &state_machine, identity.member_id)?;
             health.record_forced_new_cluster()?;
         }
-        let forms_cluster = assemble::forms_cluster(&identity, &log, health);
-        if forms_cluster {
+        let should_bootstrap = assemble::should_bootstrap(&identity, &log, health);
+        if should_bootstrap {
             let voters: BTreeSet<MemberId> = identity.seeds.iter().map(|seed| seed.id).collect();
             metastore_consensus::bootstrap_cluster(&log, identity.member_id, voters)?;
         }
         if let Some(reason) = state_machine.member_list.current().check_binary_version() {
             return Err(RunError::Fatal(reason));
         }
-        let is_checked = is_restart && config.feature_gates.is_enabled("InitialCorruptCheck");
-        let hash = is_checked.then(|| state_machine.keyspace().reader().hash_kv(0));
+        let needs_hash = is_restart && config.feature_gates.is_enabled("InitialCorruptCheck");
+        let hash = needs_hash.then(|| state_machine.keyspace().reader().hash_kv(0));
         let hash_at_start = hash
             .transpose()
             .map_err(|error| RunError::Fatal(format!("cannot hash the store: {error}")))?;
-        Ok(Self { identity, log, state_machine, forms_cluster, hash_at_start })
+        Ok(Self { identity, log, state_machine, should_bootstrap, hash_at_start })
     }
 }
 
@@ -377,7 +377,7 @@ fn open_log(
         open_log: &|| {
             RaftLog::open(Arc::new(RealDisk), &log_directory, log_identity, options.clone())
         },
-        is_log_elsewhere: config.wal_dir.is_some(),
+        has_dedicated_wal_dir: config.wal_dir.is_some(),
         log_exists: identity.log_exists,
         is_forced: config.force_new_cluster,
     };
@@ -418,11 +418,11 @@ struct Running {
 /// Starts consensus and the member's background tasks.
 async fn join(
     config: &Config,
-    data: Data,
+    data: MemberData,
     health: &Arc<Health>,
     sockets: BoundSockets,
 ) -> Result<Running, RunError> {
-    let Data { identity, log, state_machine, forms_cluster, hash_at_start } = data;
+    let MemberData { identity, log, state_machine, should_bootstrap, hash_at_start } = data;
     // The first event ends the process, so one slot is enough.
     let (events, received_events) = mpsc::channel(1);
     let (http, http_connections) = mpsc::channel(PEER_HTTP_BACKLOG);
@@ -450,7 +450,7 @@ async fn join(
         consensus.shutdown().await;
         return Err(RunError::Fatal(error.to_string()));
     }
-    if forms_cluster {
+    if should_bootstrap {
         consensus.campaign().await;
     } else {
         consensus.campaign_if_sole_voter().await;
@@ -465,7 +465,6 @@ async fn join(
     Ok(Running { member, client_sockets: sockets.client_sockets, events: received_events, stop })
 }
 
-/// Builds the services for clients.
 fn routes(config: &Config, member: &Arc<Member>, mirror: Option<Arc<Mirror>>) -> Routes {
     let receive_bytes_max = assemble::receive_bytes_max(config);
     let options = ServicesOptions {
@@ -523,9 +522,9 @@ fn serve(
     let member = Arc::clone(member);
     let (settings, data_directory) = (config.mirror.clone(), config.data_dir.clone());
     tokio::spawn(async move {
-        // A member serves clients once its cluster lists it: etcd's "ready".
+        // As in etcd, a member is not ready until it has published its name and client URLs.
         tasks::publish(Arc::clone(&member)).await;
-        // etcd publishes through its log at every start, which implies that it has caught up.
+        // etcd catches up implicitly, because it publishes through Raft at every start. Here the wait is explicit.
         if !tasks::catch_up(&member).await {
             return;
         }
@@ -567,19 +566,16 @@ async fn wait_for_cluster_version(member: &Member) {
             tokio::time::sleep(VERSION_POLL_INTERVAL).await;
         }
     };
-    // Serving matters more: the decision may be waiting for members that are down.
+    // Serve clients even after a timeout: the leader may be waiting for members that are down.
     let _ = tokio::time::timeout(CLUSTER_VERSION_WAIT_MAX, decided).await;
 }
 
-/// Why a member is exiting.
 enum ExitReason {
-    /// The process received a stop signal.
     Signal,
-    /// It cannot continue.
     Failed(String),
-    /// Its storage is corrupt, and another member can repair it.
+    /// The storage is corrupt, and can be repaired from another member.
     Repair,
-    /// It was removed from its cluster.
+    /// The member was removed from the cluster.
     Removed,
 }
 
@@ -596,8 +592,8 @@ async fn wait_for_exit(signals: &mut Signals, mut events: mpsc::Receiver<PeerEve
     }
 }
 
-/// As in etcd, removal is a clean exit once the member was ready, and a failed start before that.
-fn removed(config: &Config, member: &Member) -> Result<(), RunError> {
+/// Handles this member's removal. As in etcd, the exit is clean only if the member had become ready.
+fn handle_removal(config: &Config, member: &Member) -> Result<(), RunError> {
     tracing::warn!(
         "local-member-id" = format!("{:x}", member.replication.member_id),
         "the member has been permanently removed from the cluster"
@@ -609,7 +605,7 @@ fn removed(config: &Config, member: &Member) -> Result<(), RunError> {
     if *member.ready.borrow() { Ok(()) } else { Err(RunError::Removed) }
 }
 
-/// Sends clients to other members, after giving in-flight requests one request timeout to finish.
+/// Drains client connections, waiting up to one request timeout for in-flight requests.
 async fn drain(member: &Member, clients: &ClientThreads) {
     let replication = &member.replication;
     replication.drain();

@@ -4,8 +4,10 @@ use std::process::Command;
 
 #[test]
 fn the_binary_prints_its_version() {
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_metastore")).arg("--version").output().expect("it starts");
+    let output = Command::new(env!("CARGO_BIN_EXE_metastore"))
+        .arg("--version")
+        .output()
+        .expect("spawn failed");
     assert!(output.status.success(), "{output:?}");
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(stdout.contains(env!("CARGO_PKG_VERSION")), "{stdout}");

@@ -29,7 +29,7 @@ pub struct ClientOptions {
     pub endpoints: Vec<String>,
     /// The timeout of short-running commands.
     pub command_timeout: Duration,
-    /// TLS for endpoints that do not begin with `http://`. `None`: only those that begin with `https://` use it.
+    /// TLS settings for all but `http://` endpoints. If `None`, only `https://` endpoints use TLS.
     tls: Option<TlsSettings>,
     /// The name that server certificates must have, regardless of the endpoints.
     server_name: Option<String>,
@@ -102,7 +102,7 @@ impl ClientOptions {
         Ok(())
     }
 
-    /// Returns these options for a single endpoint.
+    /// Returns a copy of these options that connects only to `endpoint`.
     #[must_use]
     pub fn at(&self, endpoint: &str) -> Self {
         Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }

@@ -32,7 +32,7 @@ pub struct Failure {
     pub hint: Option<String>,
 }
 
-/// Hints for terse errors whose texts must stay those of etcdctl.
+/// Hints for terse error messages that cannot be reworded because they must match etcdctl's.
 const HINTS: &[(&str, &str)] = &[
     (
         "context deadline exceeded",
@@ -47,7 +47,7 @@ const HINTS: &[(&str, &str)] = &[
     ("unknown authority", "pass the certificate of the cluster's CA with --cacert"),
 ];
 
-/// Returns the candidate that a mistyped name most likely means.
+/// Returns the candidate closest to a mistyped name, if any is close enough.
 pub fn most_similar<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let distance = |candidate: &&str| strsim::damerau_levenshtein(name, candidate);
     candidates.min_by_key(distance).filter(|best| distance(best) <= name.len().div_ceil(3))

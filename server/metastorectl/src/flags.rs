@@ -1,5 +1,5 @@
-//! Flags as Go's pflag reads them: `--name value`, `--name=value`, `-n value`, `-nvalue`, bare
-//! booleans, anywhere among the arguments, until `--`.
+//! A flag parser compatible with Go's pflag: `--name value`, `--name=value`, `-n value`, `-nvalue` and bare
+//! booleans. Flags may appear anywhere before `--`.
 //!
 //! Keys, values and paths may contain any bytes, so arguments stay `OsString`s until a command needs a string.
 
@@ -17,7 +17,7 @@ use crate::quote::quote;
 /// Kind of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// `true` or `false`; bare means `true`.
+    /// `true` or `false`. A flag without a value is `true`.
     Boolean,
     /// A UTF-8 string.
     Text,
@@ -79,17 +79,17 @@ impl FlagSpec {
         self
     }
 
-    /// The environment variable that sets it.
+    /// The environment variable that sets this flag.
     pub fn environment_variable(&self) -> String {
         format!("ETCDCTL_{}", self.name.to_uppercase().replace('-', "_"))
     }
 }
 
-/// The values of flags, and the other arguments.
+/// A parsed command line: flag values and positional arguments.
 #[derive(Clone, Debug, Default)]
 pub struct Arguments {
     values: BTreeMap<&'static str, OsString>,
-    set: Vec<&'static str>,
+    explicitly_set: Vec<&'static str>,
     /// The positional arguments.
     pub positional: Vec<OsString>,
     /// The index in `positional` of the first argument after `--`.
@@ -129,9 +129,9 @@ impl Arguments {
                         };
                         Failure::error(format!("unknown flag: --{name}")).with_hint(hint)
                     })?;
-                parsed.take(flag, value, &mut rest)?;
+                parsed.parse_value(flag, value, &mut rest)?;
             } else if bytes.len() > 1 && bytes[0] == b'-' {
-                parsed.take_shorthands(argument, flags, &mut rest)?;
+                parsed.parse_shorthands(argument, flags, &mut rest)?;
             } else {
                 parsed.positional.push(argument.clone());
             }
@@ -139,7 +139,7 @@ impl Arguments {
         Ok(parsed)
     }
 
-    fn take_shorthands<'a>(
+    fn parse_shorthands<'a>(
         &mut self,
         argument: &OsStr,
         flags: &[&FlagSpec],
@@ -153,19 +153,19 @@ impl Arguments {
                 Failure::error(format!("unknown shorthand flag: {letter:?} in {argument}"))
             })?;
             if let Some(value) = attached.strip_prefix(b"=") {
-                return self.take(flag, Some(value), rest);
+                return self.parse_value(flag, Some(value), rest);
             }
             if flag.kind != Kind::Boolean {
                 let value = (!attached.is_empty()).then_some(attached);
-                return self.take(flag, value, rest);
+                return self.parse_value(flag, value, rest);
             }
-            self.take(flag, None, rest)?;
+            self.parse_value(flag, None, rest)?;
             letters = attached;
         }
         Ok(())
     }
 
-    fn take<'a>(
+    fn parse_value<'a>(
         &mut self,
         flag: &FlagSpec,
         value: Option<&[u8]>,
@@ -181,7 +181,7 @@ impl Arguments {
         self.set(flag, value)
     }
 
-    /// Sets a flag, as if it had been given.
+    /// Sets a flag, as if it had been passed on the command line.
     ///
     /// # Errors
     /// A [`Failure`] if the value is invalid for the flag's kind.
@@ -205,7 +205,7 @@ impl Arguments {
             let message = format!("invalid argument {value} for \"--{}\" flag", flag.name);
             return Err(Failure::error(message).with_hint(Some(format!("expected {expected}"))));
         }
-        let is_repeated = self.set.contains(&flag.name);
+        let is_repeated = self.explicitly_set.contains(&flag.name);
         let stored = self.values.entry(flag.name).or_default();
         if flag.kind == Kind::List && is_repeated {
             stored.push(",");
@@ -213,13 +213,13 @@ impl Arguments {
         } else {
             value.clone_into(stored);
         }
-        self.set.push(flag.name);
+        self.explicitly_set.push(flag.name);
         Ok(())
     }
 
-    /// True if the flag was given.
+    /// Whether the flag was set explicitly.
     pub fn is_set(&self, name: &str) -> bool {
-        self.set.contains(&name)
+        self.explicitly_set.contains(&name)
     }
 
     /// Returns the raw value of a flag.

@@ -1,4 +1,4 @@
-//! Go's quoted strings, and how etcdctl splits a line into arguments. Both may contain any bytes.
+//! Go-style string quoting and etcdctl-style argument splitting, on arbitrary bytes.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -22,7 +22,7 @@ pub fn quote(bytes: &[u8]) -> String {
 }
 
 fn push_character(text: &mut String, character: char) {
-    let number = u32::from(character);
+    let code_point = u32::from(character);
     match character {
         '"' | '\\' => text.extend(['\\', character]),
         ' '..='~' => text.push(character),
@@ -33,10 +33,10 @@ fn push_character(text: &mut String, character: char) {
         '\r' => text.push_str("\\r"),
         '\t' => text.push_str("\\t"),
         '\u{b}' => text.push_str("\\v"),
-        _ if character.is_ascii() => text.push_str(&format!("\\x{number:02x}")),
+        _ if character.is_ascii() => text.push_str(&format!("\\x{code_point:02x}")),
         _ if is_printable(character) => text.push(character),
-        '\u{80}'..='\u{ffff}' => text.push_str(&format!("\\u{number:04x}")),
-        _ => text.push_str(&format!("\\U{number:08x}")),
+        '\u{80}'..='\u{ffff}' => text.push_str(&format!("\\u{code_point:04x}")),
+        _ => text.push_str(&format!("\\U{code_point:08x}")),
     }
 }
 
@@ -65,8 +65,8 @@ pub fn unquote(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
 }
 
 /// Splits `text` around the first byte that matches.
-pub fn split_once(text: &[u8], is_end: impl Fn(&u8) -> bool) -> Option<(&[u8], &[u8])> {
-    let end = text.iter().position(is_end)?;
+pub fn split_once(text: &[u8], is_separator: impl Fn(&u8) -> bool) -> Option<(&[u8], &[u8])> {
+    let end = text.iter().position(is_separator)?;
     Some((&text[..end], &text[end + 1..]))
 }
 
@@ -84,15 +84,15 @@ fn unescape<'a>(rest: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
         b'"' | b'\\' => *kind,
         b'x' | b'0'..=b'7' => {
             let (byte, tail) = match kind {
-                b'x' => number(tail, 2, 16)?,
-                _ => number(rest, 3, 8)?,
+                b'x' => parse_digits(tail, 2, 16)?,
+                _ => parse_digits(rest, 3, 8)?,
             };
             bytes.push(u8::try_from(byte).ok()?);
             return Some(tail);
         }
         b'u' | b'U' => {
             let digits = if *kind == b'u' { 4 } else { 8 };
-            let (character, tail) = number(tail, digits, 16)?;
+            let (character, tail) = parse_digits(tail, digits, 16)?;
             let character = char::from_u32(character)?;
             bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
             return Some(tail);
@@ -104,7 +104,7 @@ fn unescape<'a>(rest: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
 }
 
 /// Parses a number with exactly `digits` digits.
-fn number(text: &[u8], digits: usize, radix: u32) -> Option<(u32, &[u8])> {
+fn parse_digits(text: &[u8], digits: usize, radix: u32) -> Option<(u32, &[u8])> {
     let (digits, rest) = text.split_at_checked(digits)?;
     let number = digits
         .iter()
@@ -164,8 +164,8 @@ mod tests {
             "\"é✓ e\u{301}'\\u00a0\\u200b\\u2028\\ufeff\\ue000\u{1f600}\\U000e0001\""
         );
         assert_eq!(unquote(b"`a\\n` b"), Some((b"a\\n".to_vec(), &b" b"[..])));
-        for wrong in ["\"open", "`open", r#""\x+1""#, r#""\400""#, r#""\ud800""#] {
-            assert_eq!(unquote(wrong.as_bytes()), None, "{wrong}");
+        for invalid in ["\"open", "`open", r#""\x+1""#, r#""\400""#, r#""\ud800""#] {
+            assert_eq!(unquote(invalid.as_bytes()), None, "{invalid}");
         }
     }
 

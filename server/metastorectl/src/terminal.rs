@@ -15,17 +15,17 @@ use crate::failure::Failure;
 pub fn prompt_password(prompt: &str) -> Result<String, Failure> {
     eprint!("{prompt}");
     let stdin = std::io::stdin();
-    let before = tcgetattr(&stdin).ok();
-    if let Some(before) = &before {
-        let mut no_echo = before.clone();
+    let original = tcgetattr(&stdin).ok();
+    if let Some(original) = &original {
+        let mut no_echo = original.clone();
         no_echo.local_modes.remove(LocalModes::ECHO);
         // This fails only if stdin is no longer a terminal, and then there is no echo.
         let _ = tcsetattr(&stdin, OptionalActions::Flush, &no_echo);
     }
     let mut line = String::new();
     let read = stdin.lock().read_line(&mut line);
-    if let Some(before) = &before {
-        let _ = tcsetattr(&stdin, OptionalActions::Flush, before);
+    if let Some(original) = &original {
+        let _ = tcsetattr(&stdin, OptionalActions::Flush, original);
         eprintln!();
     }
     match read {

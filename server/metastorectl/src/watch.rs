@@ -39,9 +39,9 @@ impl Watch {
     /// # Errors
     /// A status that retrying on another member cannot fix, such as `no leader` or a failed login.
     pub async fn next(&mut self) -> Result<Option<pb::WatchResponse>, Status> {
-        // The stream stays open: it could carry other watches.
+        // The server keeps the stream open after a cancellation, so do not wait for it to close.
         while !self.is_cancelled {
-            let response = match self.advance().await {
+            let response = match self.receive().await {
                 Ok(response) => response,
                 // clientv3 gives up here, too.
                 Err(status) if EtcdError::NoLeader.matches(&status) => return Err(status),
@@ -53,18 +53,18 @@ impl Watch {
                 Err(status) => return Err(status),
             };
             self.is_cancelled = response.canceled;
-            if self.record(&response) {
+            if self.track_revision(&response) {
                 return Ok(Some(response));
             }
         }
         Ok(None)
     }
 
-    async fn advance(&mut self) -> Result<pb::WatchResponse, Status> {
+    async fn receive(&mut self) -> Result<pb::WatchResponse, Status> {
         let responses = match &mut self.responses {
             Some(responses) => responses,
             closed => {
-                // A member creates a watch with an expired token, and cancels it at once.
+                // Refresh the auth token first: if it has expired, the member would cancel the resumed watch.
                 if self.is_created {
                     self.cluster.log_in().await?;
                 }
@@ -76,7 +76,7 @@ impl Watch {
     }
 
     /// Records the revision to resume from. Returns false for the `created` response of a resumed watch.
-    fn record(&mut self, response: &pb::WatchResponse) -> bool {
+    fn track_revision(&mut self, response: &pb::WatchResponse) -> bool {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.created && !response.canceled {
             if self.create.start_revision == 0 {

@@ -1,4 +1,4 @@
-//! Commands that need no server. This test also makes `cargo test --workspace` build the binary that the process tests need.
+//! Commands that need no server. These tests also make `cargo test` build the binary for the system tests.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Opening the data directory of a stopped member, and `inspect`.
+//! Opens the data directory of a stopped member, and implements the `inspect` command.
 
 use std::fs;
 use std::path::Path;
@@ -33,7 +33,7 @@ pub(super) struct OpenDirectory {
     pub reader: Reader,
     pub applied: AppliedState,
     pub log: RaftLog,
-    /// Last, so that it is removed after the store and the log are closed.
+    /// Declared last, so that it is removed after the store and the log are closed.
     _overlay: Option<TempDir>,
 }
 
@@ -60,7 +60,7 @@ impl OpenDirectory {
         Ok(Self { _overlay: Some(temporary), ..opened })
     }
 
-    /// Opens `<data-dir>`, whose log is elsewhere if `wal_directory` is set.
+    /// Opens a data directory. `wal_directory` overrides the location of the Raft log.
     pub fn open(path: &Path, wal_directory: Option<&Path>) -> Result<Self, Failure> {
         let member_directory = path.join("member");
         let Some(identity) = identity_file::read(&member_directory)? else {
@@ -73,7 +73,7 @@ impl OpenDirectory {
             });
         };
         marker::check_not_merged(&member_directory, wal_directory)?;
-        let engine = engine_of(&member_directory);
+        let engine = detect_engine(&member_directory);
         let log_directory = match wal_directory {
             Some(directory) => directory.to_owned(),
             None => member_directory.join("log"),
@@ -87,7 +87,7 @@ impl OpenDirectory {
                 status: EXIT_ERROR,
             });
         }
-        // Opening would start a new log, and the member would not notice its loss.
+        // Opening an empty directory would create a new log, hiding from the member that the old one was lost.
         if !has_segments(&RealDisk, &log_directory)? {
             return Err(Failure {
                 text: format!("{} has no log files: check --wal-dir", log_directory.display()),
@@ -95,7 +95,7 @@ impl OpenDirectory {
             });
         }
         let _spinner = progress::spinner("Opening the data directory");
-        // The lock of the log also keeps a member from starting meanwhile.
+        // The log's file lock also prevents a member from starting while this command runs.
         let log = RaftLog::open_inline(
             Arc::new(RealDisk),
             &log_directory,
@@ -121,26 +121,24 @@ impl OpenDirectory {
         end.saturating_sub(next)
     }
 
-    /// Warns if the log has unapplied entries.
     pub fn warn_about_unapplied(&self) {
         let entries = self.unapplied();
         if entries > 0 {
             tracing::warn!(
                 entries,
-                "the log holds entries that the store does not have yet: the member applies them when \
-                 it starts"
+                "the Raft log has unapplied entries: the member applies them at startup"
             );
         }
     }
 }
 
-fn engine_of(member_directory: &Path) -> EngineKind {
+fn detect_engine(member_directory: &Path) -> EngineKind {
     let has_generation = fs::read_dir(member_directory.join("store"))
         .is_ok_and(|entries| entries.flatten().any(|entry| entry.path().is_dir()));
     if has_generation { EngineKind::RocksDb } else { EngineKind::Memory }
 }
 
-/// Prints the ids and the position in the log of a directory or file.
+/// Prints the IDs, members and Raft log position of a data directory or snapshot.
 pub(super) fn inspect(path: &Path, wal_directory: Option<&Path>) -> Result<(), Failure> {
     let etcd = EtcdDirectory::new(path, wal_directory);
     let summary = if !path.is_dir() {
@@ -218,15 +216,15 @@ fn from_etcd_directory(directory: &EtcdDirectory) -> Result<Value, Failure> {
 
 fn from_file(path: &Path) -> Result<Value, Failure> {
     let file = BoltFile::open(path)?;
-    let number = |name: &str| -> Result<u64, Failure> {
+    let read_meta = |name: &str| -> Result<u64, Failure> {
         let stored = file.row("meta", name.as_bytes())?;
         Ok(stored.and_then(|stored| stored.try_into().ok()).map_or(0, u64::from_be_bytes))
     };
     let members = read_members(&file)?;
     let compact_revision = super::records::compact_revision(&file)?;
     let mut revision = compact_revision.max(1);
-    super::records::scan(&file, &mut |at, _, _| {
-        revision = revision.max(at.main);
+    super::records::scan(&file, &mut |record_revision, _, _| {
+        revision = revision.max(record_revision.main);
         Ok(())
     })?;
     let version = file
@@ -234,8 +232,8 @@ fn from_file(path: &Path) -> Result<Value, Failure> {
         .map(|version| String::from_utf8_lossy(&version).into_owned());
     Ok(json!({
         "kind": "snapshot",
-        "term": number("term")?,
-        "index": number("consistent_index")?,
+        "term": read_meta("term")?,
+        "index": read_meta("consistent_index")?,
         "revision": revision,
         "compactRevision": compact_revision,
         "sizeBytes": file.database_bytes(),

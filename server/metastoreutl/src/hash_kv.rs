@@ -1,4 +1,4 @@
-//! `hashkv`.
+//! The `hashkv` command.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -13,7 +13,6 @@ use super::print::{Column, Format, print};
 use super::records::{BUCKET, compact_revision, scan};
 use super::{EXIT_ERROR, Failure, progress};
 
-/// A hash and the revisions that it belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct HashedHistory {
     pub hash: u32,
@@ -70,9 +69,9 @@ fn from_directory(path: &Path, revision: i64) -> Result<HashedHistory, Failure> 
     })
 }
 
-/// The newest record of a key at the compact revision and at the hashed one.
+/// A key's latest record (revision, tombstone flag) as of the compact revision and as of the hashed revision.
 #[derive(Clone, Copy, Default)]
-struct Newest {
+struct LatestRecords {
     at_compaction: Option<(Revision, bool)>,
     at_revision: Option<(Revision, bool)>,
 }
@@ -81,19 +80,19 @@ struct Newest {
 pub(super) fn from_file(file: &BoltFile, requested: i64) -> Result<HashedHistory, Failure> {
     let failure = |text: &str| Failure { text: text.to_owned(), status: EXIT_ERROR };
     let compact_revision = compact_revision(file)?;
-    let mut newest: HashMap<Vec<u8>, Newest> = HashMap::new();
+    let mut latest: HashMap<Vec<u8>, LatestRecords> = HashMap::new();
     let mut current = compact_revision.max(1);
-    scan(file, &mut |at, tombstone, value| {
-        current = current.max(at.main);
-        if requested != 0 && at.main > requested {
+    scan(file, &mut |rev, tombstone, value| {
+        current = current.max(rev.main);
+        if requested != 0 && rev.main > requested {
             return Ok(());
         }
         let pair = KeyValue::decode(value)?;
-        let newest = newest.entry(pair.key.to_vec()).or_default();
-        if at.main <= compact_revision {
-            newest.at_compaction = Some((at, tombstone));
+        let latest = latest.entry(pair.key.to_vec()).or_default();
+        if rev.main <= compact_revision {
+            latest.at_compaction = Some((rev, tombstone));
         }
-        newest.at_revision = Some((at, tombstone));
+        latest.at_revision = Some((rev, tombstone));
         Ok(())
     })?;
     if requested > current {
@@ -107,22 +106,22 @@ pub(super) fn from_file(file: &BoltFile, requested: i64) -> Result<HashedHistory
         requested => requested,
     };
     let any_live =
-        newest.values().any(|newest| newest.at_revision.is_some_and(|(_, tombstone)| !tombstone));
-    // A hash begins with the name of the bucket.
+        latest.values().any(|latest| latest.at_revision.is_some_and(|(_, tombstone)| !tombstone));
+    // As in etcd, the bucket name is hashed first.
     let mut hash = crc32c::crc32c(BUCKET.as_bytes());
-    scan(file, &mut |at, tombstone, value| {
-        if at.main > revision {
+    scan(file, &mut |rev, tombstone, value| {
+        if rev.main > revision {
             return Ok(());
         }
-        if at.main <= compact_revision {
+        if rev.main <= compact_revision {
             let key = KeyValue::decode(value)?.key;
-            let newest = newest.get(&key[..]).copied().unwrap_or_default();
-            let retained = if any_live { newest.at_revision } else { newest.at_compaction };
-            if retained != Some((at, false)) {
+            let latest = latest.get(&key[..]).copied().unwrap_or_default();
+            let retained = if any_live { latest.at_revision } else { latest.at_compaction };
+            if retained != Some((rev, false)) {
                 return Ok(());
             }
         }
-        hash = crc32c::crc32c_append(hash, &at.to_key(tombstone));
+        hash = crc32c::crc32c_append(hash, &rev.to_key(tombstone));
         hash = crc32c::crc32c_append(hash, value);
         Ok(())
     })?;

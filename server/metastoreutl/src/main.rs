@@ -1,6 +1,6 @@
 //! `metastoreutl` works on snapshot files and on the data directories of stopped members.
 //!
-//! Where etcdutl has the command, flags, output and exit status are etcdutl's.
+//! Commands that also exist in etcdutl have the same flags, output and exit status.
 
 mod data_directory;
 mod hash_kv;
@@ -83,7 +83,7 @@ enum Command {
         /// Data directory of a stopped member
         #[arg(long)]
         data_dir: PathBuf,
-        /// Log directory (default: in the data directory)
+        /// Raft log (WAL) directory (default: in the data directory)
         #[arg(long)]
         wal_dir: Option<PathBuf>,
     },
@@ -99,7 +99,7 @@ enum Command {
     Inspect {
         /// Data directory, snapshot or database
         path: PathBuf,
-        /// Log directory (default: in the data directory)
+        /// Raft log (WAL) directory (default: in the data directory)
         #[arg(long)]
         wal_dir: Option<PathBuf>,
     },
@@ -107,7 +107,7 @@ enum Command {
     Verify {
         /// Data directory, snapshot or database
         path: PathBuf,
-        /// Log directory (default: in the data directory)
+        /// Raft log (WAL) directory (default: in the data directory)
         #[arg(long)]
         wal_dir: Option<PathBuf>,
     },
@@ -142,7 +142,7 @@ struct MemberArguments {
     /// Members of the restored cluster
     #[arg(long, default_value = "default=http://localhost:2380")]
     initial_cluster: String,
-    /// Token of the restored cluster
+    /// Initial cluster token of the restored cluster
     #[arg(long, default_value = "etcd-cluster")]
     initial_cluster_token: String,
     /// This member's peer URLs
@@ -169,13 +169,13 @@ struct RestoreArguments {
     #[allow(rustdoc::invalid_html_tags, reason = "this is the help text")]
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Log directory (default: in the data directory)
+    /// Raft log (WAL) directory (default: in the data directory)
     #[arg(long)]
     wal_dir: Option<PathBuf>,
     /// Engine that the member will be started with (rocksdb, memory)
     #[arg(long, default_value = "rocksdb", value_parser = parse_engine)]
     engine: EngineKind,
-    /// Disable authentication, for a snapshot whose passwords are lost; users and roles are kept
+    /// Disable authentication, for example if the passwords are lost; users and roles are kept
     #[arg(long)]
     disable_auth: bool,
     /// Enable authentication, and set root's password from this file; other users and roles are kept
@@ -202,7 +202,7 @@ struct MigrateArguments {
     /// Data directory to create
     #[arg(long)]
     data_dir: PathBuf,
-    /// Log directory (default: in the data directory)
+    /// Raft log (WAL) directory (default: in the data directory)
     #[arg(long)]
     wal_dir: Option<PathBuf>,
     /// Engine that the member will be started with (rocksdb, memory)
@@ -228,7 +228,7 @@ fn main() -> ExitCode {
         }
     };
     init_logging();
-    // A data directory is for its owner only.
+    // Make all created files accessible only to their owner.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     match execute(line) {
         Ok(()) => ExitCode::SUCCESS,
@@ -246,7 +246,6 @@ fn init_logging() {
         .with_ansi(std::io::stderr().is_terminal())
         .with_target(false)
         .with_max_level(tracing::Level::INFO);
-    // Only a second call in one process could fail.
     let _ = subscriber.try_init();
 }
 

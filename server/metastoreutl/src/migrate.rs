@@ -1,4 +1,4 @@
-//! `migrate`: converts an etcd data directory to ours, or a snapshot to an etcd data directory.
+//! `migrate`: converts an etcd data directory to MetaStore's format, or a snapshot to an etcd data directory.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,14 +9,13 @@ use metastore_etcd_files::etcd_output::{EtcdOutput, create_directory};
 use metastore_etcd_files::import::{Target, import};
 
 use super::progress;
-use super::restore::{Restored, open, reject_existing};
+use super::restore::{RestoredCluster, open_snapshot, reject_existing};
 use super::{Failure, MigrateArguments};
 
 /// etcd's defaults, which determine the minimum lease TTL.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Creates the target data directory.
 pub(super) fn run(arguments: &MigrateArguments) -> Result<(), Failure> {
     reject_existing(&arguments.data_dir, arguments.wal_dir.as_deref())?;
     match (&arguments.from_etcd, &arguments.from_snapshot) {
@@ -54,8 +53,8 @@ fn from_etcd(arguments: &MigrateArguments, etcd: &Path) -> Result<(), Failure> {
 }
 
 fn to_etcd(arguments: &MigrateArguments, snapshot: &Path) -> Result<(), Failure> {
-    let restored = Restored::new(&arguments.member)?;
-    let database = open(snapshot, arguments.member.skip_hash_check)?;
+    let restored = RestoredCluster::new(&arguments.member)?;
+    let database = open_snapshot(snapshot, arguments.member.skip_hash_check)?;
     let member_directory = arguments.data_dir.join("member");
     let snapshots = member_directory.join("snap");
     let log = match &arguments.wal_dir {

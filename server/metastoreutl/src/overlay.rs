@@ -1,4 +1,4 @@
-//! A writable overlay of a read-only data directory. Opening the log and the store writes to them.
+//! A writable overlay of a read-only data directory, needed because even opening the log or the store writes files.
 
 use std::path::Path;
 use std::{fs, io};

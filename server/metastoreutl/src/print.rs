@@ -11,7 +11,6 @@ pub(super) fn print_line(line: impl AsRef<str>) {
     }
 }
 
-/// How a result is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     /// Comma-separated values.
@@ -25,7 +24,7 @@ pub(super) enum Format {
 }
 
 impl Format {
-    /// Reads `--write-out`.
+    /// Parses `--write-out`.
     pub fn parse(text: &str) -> Result<Self, Failure> {
         let failure = |text: &str| Err(Failure { text: text.to_owned(), status: EXIT_BAD_FEATURE });
         match text {
@@ -39,7 +38,7 @@ impl Format {
     }
 }
 
-/// One value of a result, as each format shows it.
+/// One output column, with its label and value for each format.
 pub(super) struct Column {
     /// Heading of the table.
     pub heading: &'static str,
@@ -47,13 +46,12 @@ pub(super) struct Column {
     pub field: &'static str,
     /// Name in JSON.
     pub json: &'static str,
-    /// In `simple` and `table`.
+    /// The value in the `simple` and `table` formats.
     pub text: String,
-    /// In `fields` and JSON.
+    /// The value in the `fields` and `json` formats.
     pub value: serde_json::Value,
 }
 
-/// Writes one result.
 pub(super) fn print(format: Format, columns: &[Column]) {
     match format {
         Format::Simple => {
@@ -61,7 +59,7 @@ pub(super) fn print(format: Format, columns: &[Column]) {
             print_line(texts.join(", "));
         }
         Format::Json => {
-            // Built by hand because a JSON object would sort its names.
+            // Built by hand because serde_json would sort the keys.
             let fields: Vec<String> = columns
                 .iter()
                 .map(|column| format!("\"{}\":{}", column.json, column.value))

@@ -7,7 +7,7 @@ use metastore_revision_model::Revision;
 
 use super::{EXIT_ERROR, Failure};
 
-/// The bucket with the history.
+/// The bbolt bucket that holds the MVCC history.
 pub(super) const BUCKET: &str = "key";
 
 /// Returns the compact revision of a file, or -1 if it was never compacted.
@@ -37,9 +37,9 @@ pub(super) fn scan(file: &BoltFile, visit: &mut RecordVisitor<'_>) -> Result<(),
     file.scan(bucket, &mut |key, value| {
         problem = match Revision::from_key(key) {
             None => Some(format!("{key:02x?} is not a revision")),
-            Some((at, tombstone)) => visit(at, tombstone, value)
+            Some((revision, tombstone)) => visit(revision, tombstone, value)
                 .err()
-                .map(|error| format!("the record of revision {at} is damaged ({error})")),
+                .map(|error| format!("the record of revision {revision} is damaged ({error})")),
         };
         Ok(match problem {
             None => ControlFlow::Continue(()),

@@ -35,7 +35,7 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         root_password_file,
         initial_memory_map_size: _,
     } = arguments;
-    let restored = Restored::new(member)?;
+    let restored = RestoredCluster::new(member)?;
     let data_directory = match data_dir {
         Some(directory) => directory.clone(),
         None => PathBuf::from(format!("{}.metastore", member.name)),
@@ -46,7 +46,7 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         "data-dir" = %data_directory.display(),
         "restoring snapshot"
     );
-    let database = open(filename, member.skip_hash_check)?;
+    let database = open_snapshot(filename, member.skip_hash_check)?;
     let member_directory = data_directory.join("member");
     let target = Target {
         member_directory: &member_directory,
@@ -87,7 +87,7 @@ fn with_root_password(file: &Path) -> Result<RestoredAuth, Failure> {
 }
 
 /// Verifies the checksum of a snapshot, and opens it.
-pub(super) fn open(path: &Path, skip_hash_check: bool) -> Result<BoltFile, Failure> {
+pub(super) fn open_snapshot(path: &Path, skip_hash_check: bool) -> Result<BoltFile, Failure> {
     let failure = |text: String| Failure { text, status: EXIT_ERROR };
     if !skip_hash_check {
         match progress::spin("Verifying the checksum", || digest::check(path))? {
@@ -138,7 +138,7 @@ pub(super) fn reject_existing(
 }
 
 /// The identity of the restored cluster, from the command line.
-pub(super) struct Restored {
+pub(super) struct RestoredCluster {
     pub member_id: MemberId,
     pub cluster_id: u64,
     /// Sorted by id, like the log entries that add them.
@@ -146,7 +146,7 @@ pub(super) struct Restored {
     pub revision_bump: i64,
 }
 
-impl Restored {
+impl RestoredCluster {
     /// Checks the arguments as etcdutl does.
     pub fn new(arguments: &MemberArguments) -> Result<Self, Failure> {
         if (arguments.bump_revision > 0) != arguments.mark_compacted {
@@ -211,21 +211,21 @@ impl Restored {
             cluster_version: read_members(database)?.cluster_version,
             ..MemberList::default()
         };
-        // As if one entry had added each member; etcd counts entries from 1, openraft from 0.
+        // The log starts after one notional ConfChange entry per member. etcd counts entries from 1, openraft from 0.
         let position = LogPosition { term: FIRST_TERM, index: self.members.len() as u64 - 1 };
-        let first = self.members.first().map_or(0, |member| member.id);
+        let voted_for = self.members.first().map_or(0, |member| member.id);
         tracing::debug!(name = arguments.name, "restoring as this member");
         Ok(NewMember {
             identity: Identity {
                 cluster_id: self.cluster_id,
                 member_id: self.member_id,
-                forms_cluster: false,
+                should_bootstrap: false,
                 log_exists: true,
                 seeds: seeds(&member_list),
             },
             member_list,
             position,
-            vote: (FIRST_TERM, first),
+            vote: (FIRST_TERM, voted_for),
             entries: Vec::new(),
             committed: position,
             revision_bump: self.revision_bump,

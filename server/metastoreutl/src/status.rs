@@ -15,15 +15,14 @@ use super::{EXIT_ERROR, Failure, progress};
 /// Status of a snapshot, with the fields of etcdutl.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SnapshotStatus {
-    /// CRC-32C of all names, keys and values.
+    /// CRC-32C of all bucket names, keys and values.
     pub hash: u32,
     /// Main revision of the last record.
     pub revision: i64,
-    /// Live keys.
+    /// The number of keys that are not deleted.
     pub total_keys: usize,
-    /// Bytes of the database.
     pub total_bytes: u64,
-    /// Version of the database's layout; empty before 3.6.
+    /// The storage version. Empty before etcd 3.6.
     pub version: String,
 }
 

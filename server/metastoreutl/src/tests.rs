@@ -1,4 +1,4 @@
-//! An export and its import keep all data, on every engine.
+//! Export/import round-trip tests for every storage engine.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,7 +26,6 @@ use proptest::prelude::*;
 use super::data_directory::OpenDirectory;
 use super::verify;
 
-/// One random command.
 #[derive(Clone, Debug)]
 enum Step {
     Put {
@@ -40,7 +39,7 @@ enum Step {
     },
     Grant(i64),
     Revoke(i64),
-    /// Compacts to this part of the history, in 255ths.
+    /// Compacts at `n / 255` of the current revision.
     Compact(u8),
     /// Deletes at most this many compacted records.
     CollectGarbage(usize),
@@ -137,7 +136,7 @@ fn new_member() -> NewMember {
         identity: Identity {
             cluster_id: 9,
             member_id: MemberId(7),
-            forms_cluster: false,
+            should_bootstrap: false,
             log_exists: true,
             seeds: seeds(&member_list),
         },
@@ -186,7 +185,7 @@ fn import_member(
 }
 
 /// Exports an engine as an etcd database.
-fn exported(engine: Arc<MemoryEngine>, directory: &Path) -> PathBuf {
+fn export_to_file(engine: Arc<MemoryEngine>, directory: &Path) -> PathBuf {
     let mut written = FileWriter(Vec::new(), 0);
     let shared: metastore_store::SharedEngine = engine;
     export(&shared, &mut written).expect("writing to memory succeeds");
@@ -197,9 +196,9 @@ fn exported(engine: Arc<MemoryEngine>, directory: &Path) -> PathBuf {
 }
 
 #[test]
-fn an_overlay_has_the_data_of_its_directory_and_takes_no_lock() {
+fn overlay_can_be_read_while_the_original_is_locked() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
-    let file = exported(Arc::new(MemoryEngine::new()), temporary.path());
+    let file = export_to_file(Arc::new(MemoryEngine::new()), temporary.path());
     let path = temporary.path().join("data");
     import_into(EngineKind::RocksDb, &file, &path);
     let original = OpenDirectory::open(&path, None).expect("an intact directory");
@@ -208,7 +207,7 @@ fn an_overlay_has_the_data_of_its_directory_and_takes_no_lock() {
     assert_eq!(overlay.applied.position, original.applied.position);
 }
 
-/// A member that has such a row in its store or in its log does not start again.
+/// An undecodable user in the store or the log would prevent the member from restarting.
 #[test]
 fn an_undecodable_user_is_not_imported() {
     for (name, is_readable) in [(&b"user/a"[..], true), (b"user/\xff", false)] {
@@ -218,13 +217,14 @@ fn an_undecodable_user_is_not_imported() {
         applier.put_row(Table::Auth, Bytes::from_static(name), Bytes::new());
         applier.commit().expect("the engine works");
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let database = BoltFile::open(&exported(engine, directory.path())).expect("an intact file");
+        let database =
+            BoltFile::open(&export_to_file(engine, directory.path())).expect("an intact file");
         let rows = auth_rows(&database, &RestoredAuth::Kept);
         assert_eq!(rows.is_ok(), is_readable, "{rows:?}");
     }
 }
 
-/// A renewal overrides a checkpoint, and the source cluster does not report renewals.
+/// A checkpointed TTL may be too short: the source cluster may have renewed the lease without the mirror seeing it.
 #[test]
 fn a_mirror_imports_leases_with_their_full_ttl() {
     let engine = Arc::new(MemoryEngine::new());
@@ -236,7 +236,7 @@ fn a_mirror_imports_leases_with_their_full_ttl() {
     let checkpoint = LeaseCheckpointRequest { checkpoints: vec![checkpoint] };
     execute(&mut applier, Request::LeaseCheckpoint(checkpoint));
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let file = exported(engine, directory.path());
+    let file = export_to_file(engine, directory.path());
     let mirror_state = Some((Bytes::from_static(b"following"), Bytes::new()));
     for (mirror_state, remaining_ttl) in [(None, 100), (mirror_state, 0)] {
         let data = directory.path().join(remaining_ttl.to_string());
@@ -260,7 +260,7 @@ proptest! {
             run(&mut applier, &reader, step);
         }
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let file = exported(engine, directory.path());
+        let file = export_to_file(engine, directory.path());
         let expected = fingerprint(&reader);
         for kind in [EngineKind::Memory, EngineKind::RocksDb] {
             let data = directory.path().join(format!("{kind:?}"));

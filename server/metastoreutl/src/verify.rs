@@ -69,7 +69,6 @@ pub(super) fn run(path: &Path, wal_directory: Option<&Path>) -> Result<(), Failu
     findings.report()
 }
 
-/// The problems of a data directory.
 #[cfg(test)]
 pub(super) fn problems_of(path: &Path) -> Result<Vec<String>, Failure> {
     let mut findings = Findings::default();
@@ -85,7 +84,9 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
         DigestCheck::Absent => {
             findings.checked.push("digest: none (a database, not a snapshot)".to_owned())
         }
-        DigestCheck::Mismatch { .. } => findings.problem("the digest is wrong".to_owned()),
+        DigestCheck::Mismatch { .. } => {
+            findings.problem("the SHA-256 digest does not match".to_owned())
+        }
     }
     let status = status::read(path)?;
     findings
@@ -98,7 +99,7 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
         let pair = KeyValue::decode(value)?;
         if !tombstone && !value.is_empty() && pair.mod_revision != at.main {
             findings.problem(format!(
-                "the record of revision {at} claims revision {}",
+                "the record of revision {at} has mod revision {}",
                 pair.mod_revision
             ));
         }
@@ -145,7 +146,7 @@ fn check_log(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), F
         for entry in &entries {
             if entry.term < term {
                 findings.problem(format!(
-                    "entry {} of the log has term {}, the one before it {term}",
+                    "log entry {} has term {}, but the previous entry has term {term}",
                     entry.index, entry.term
                 ));
             }
@@ -162,7 +163,7 @@ fn check_log(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), F
     let applied = directory.applied.position.map_or(0, |position| position.index + 1);
     if applied > end || applied < first {
         findings.problem(format!(
-            "the store has applied {applied} entries, the log holds those from {first} to {end}"
+            "the store has applied {applied} entries, but the log covers entries {first} to {end}"
         ));
     }
     findings.checked.push(format!(
@@ -188,7 +189,7 @@ fn check_store(directory: &OpenDirectory, findings: &mut Findings) -> Result<(),
     check_attachments(directory, findings)
 }
 
-/// Checks that every record has its own revision, and that its predecessor exists or is compacted.
+/// Checks that each record's mod revision matches its revision key, and that its predecessor exists or is compacted.
 fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), Failure> {
     let engine = directory.reader.engine();
     let compacted = directory.reader.compact_revision();
@@ -244,7 +245,7 @@ fn check_record(at: Revision, tombstone: bool, record: &RevisionRecord, findings
         }
         Ok(pair) if !tombstone && !pair.key.is_empty() && pair.mod_revision != at.main => {
             findings.problem(format!(
-                "the record of revision {at} claims revision {}",
+                "the record of revision {at} has mod revision {}",
                 pair.mod_revision
             ));
         }
@@ -270,13 +271,13 @@ fn check_latest(directory: &OpenDirectory, findings: &mut Findings) -> Result<i6
                     return ControlFlow::Break(());
                 }
             };
-            let shown = key.escape_ascii();
+            let escaped = key.escape_ascii();
             match found {
                 _ if row.tombstone => {
-                    findings.problem(format!("key {shown} is deleted, but still has a row"));
+                    findings.problem(format!("key {escaped} is deleted, but still has a row"));
                 }
                 None => findings.problem(format!(
-                    "key {shown} was last changed at revision {}, whose record is missing",
+                    "key {escaped} was last changed at revision {}, whose record is missing",
                     row.revision
                 )),
                 Some((tombstone, record)) => {
@@ -284,7 +285,7 @@ fn check_latest(directory: &OpenDirectory, findings: &mut Findings) -> Result<i6
                     if pair.key != key || tombstone != row.tombstone || pair.version != row.version
                     {
                         findings.problem(format!(
-                            "key {shown} and the record of revision {} contradict each other",
+                            "key {escaped} and the record of revision {} contradict each other",
                             row.revision
                         ));
                     }
@@ -326,14 +327,14 @@ fn check_attachments(directory: &OpenDirectory, findings: &mut Findings) -> Resu
     engine.scan_rows(Table::LeaseKeys, b"", b"", &mut |row, _| {
         attached += 1;
         let Some((id, key)) = row.split_first_chunk::<8>() else {
-            findings.problem("a row of an attached key is too short".to_owned());
+            findings.problem("a row of the lease-to-key index is too short".to_owned());
             return ControlFlow::Continue(());
         };
         let id = i64::from_be_bytes(*id);
         match engine.get_latest(key, RowParts::Metadata) {
             Ok(Some(latest)) if !latest.tombstone && latest.lease == id => {}
             Ok(_) => findings.problem(format!(
-                "lease {id:016x} holds key {}, which does not name it",
+                "lease {id:016x} lists key {}, which is not attached to it",
                 key.escape_ascii()
             )),
             Err(error) => {

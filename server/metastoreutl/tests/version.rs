@@ -8,7 +8,7 @@ fn the_binary_prints_its_version() {
         let output = Command::new(env!("CARGO_BIN_EXE_metastoreutl"))
             .arg(argument)
             .output()
-            .expect("it starts");
+            .expect("the binary starts");
         assert!(output.status.success(), "{output:?}");
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(stdout.contains(env!("CARGO_PKG_VERSION")), "{stdout}");

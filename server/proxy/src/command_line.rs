@@ -7,8 +7,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-/// Parses the arguments, which start with the subcommand's name, and calls `start`. `extract_options` gets the options of
-/// the inner command. If there is none, the help is printed.
+/// Parses the arguments, which begin with `gateway` or `grpc-proxy`, and calls `start`. Prints the help instead if
+/// `extract_options` returns `None`, which means that the `start` subcommand is missing.
 pub fn run<C: Parser, O, E: Display>(
     arguments: impl IntoIterator<Item = OsString>,
     extract_options: impl FnOnce(C) -> Option<O>,

@@ -2,7 +2,7 @@
 //!
 //! Both are stateless and use only the cluster's client API.
 
-mod client_records;
 mod command_line;
 pub mod grpc;
+mod srv_discovery;
 pub mod tcp;

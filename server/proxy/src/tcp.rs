@@ -19,8 +19,8 @@ use metastore_telemetry::log::LogOptions;
 use metastore_telemetry::{init_daemon, log};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 
-use crate::client_records::SrvDiscovery;
 use crate::command_line;
+use crate::srv_discovery::SrvDiscovery;
 
 /// The name of the subcommand.
 pub const COMMAND: &str = "gateway";
@@ -54,7 +54,7 @@ struct Options {
     /// Trust SRV records without verifying that the endpoints have certificates for the domain
     #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
     insecure_discovery: bool,
-    /// CA bundle for verifying those certificates. Empty: the system's
+    /// CA bundle for verifying discovered endpoints. Empty: the system trust store
     #[arg(long, default_value = "")]
     trusted_ca_file: String,
     /// Comma-separated cluster endpoints, used round robin
@@ -199,7 +199,7 @@ impl Gateway {
         // A proxy must not delay small messages. These calls only fail on a dead connection.
         let _ = client.set_nodelay(true);
         let _ = server.set_nodelay(true);
-        // Errors need no report: both sides notice the closed connection.
+        // Errors are not logged: both sides notice the closed connection.
         let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
     }
 

@@ -27,14 +27,14 @@ var failed bool
 type member struct {
 	name, clientURL, peerURL string
 	process                  *os.Process
-	// stopping is closed before a deliberate stop, and exited when the process is gone.
+	// stopping is closed before a deliberate stop, and exited is closed once the process has exited.
 	stopping, exited chan struct{}
 }
 
 type cluster struct {
 	*clientv3.Client
 	server server
-	// ctx ends with the run's first failure.
+	// ctx is canceled on the run's first failure.
 	ctx    context.Context
 	fail   context.CancelCauseFunc
 	dir    string
@@ -56,7 +56,7 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-// try turns a panic of action into the failure of the run.
+// try calls action, and fails the run if it panics.
 func (c *cluster) try(action func()) {
 	defer func() {
 		if cause := recover(); cause != nil {
@@ -102,7 +102,7 @@ func withCluster(s server, name string, flags []string, run func(*cluster)) (suc
 	return true
 }
 
-// freeAddresses stays below the ephemeral ports, which a connection could take while a member restarts.
+// freeAddresses avoids ephemeral ports, which an outgoing connection could take while a member restarts.
 func freeAddresses(count int) (addresses []string) {
 	for port := 10000 + os.Getpid()%500*20; len(addresses) < count; port++ {
 		if listener, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
@@ -189,7 +189,7 @@ func (c *cluster) restart() {
 	c.waitReady()
 }
 
-// connect returns a client with its own connection to each member, until the run ends.
+// connect returns a client with its own connection to each member. The client is closed when the run ends.
 func (c *cluster) connect() *clientv3.Client {
 	reconnect := grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, MaxDelay: time.Second}, MinConnectTimeout: 20 * time.Second}
 	config := clientv3.Config{Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithConnectParams(reconnect)}}

@@ -42,12 +42,12 @@ const (
 	backlogLimit = time.Minute
 )
 
-// largeCluster is the load of a Kubernetes cluster. It is open-loop: latency counts from a request's scheduled time.
+// largeCluster simulates the load of a Kubernetes cluster. It is open-loop: latency counts from a request's scheduled time.
 type largeCluster struct {
 	*cluster
 	clients []*clientv3.Client
 	begin   time.Time
-	// writes counts the revisions after the initial load, and events what all watches have received.
+	// writes counts the revisions after the initial load, and events counts the events received by all watches.
 	writes, events atomic.Int64
 	latency, lag   histogram
 }
@@ -89,18 +89,18 @@ func compareLargeCluster(servers []server) {
 	}
 }
 
-// object returns a value that begins with the time at which its write was due. It compresses to a third.
+// object returns a value that begins with the time at which its write was due. It compresses about 3:1.
 func object(bytes int, due time.Time) string {
-	part := value((bytes - 8) / 3)
+	part := randomValue((bytes - 8) / 3)
 	return string(binary.BigEndian.AppendUint64(nil, uint64(due.UnixNano()))) + part + part + part
 }
 
 // podKey scatters Pods over namespaces, so that their order is not that of their creation.
 func podKey(i int) string { return key(fmt.Sprintf("%sns-%d/pod-", podKeys, i*7919%1000), i) }
 
-// swap writes a key if it has the given mod revision, as kube-apiserver does, and returns its new one. Each key has
-// one writer, so a conflict means that an earlier attempt has succeeded.
-func (c *cluster) swap(client *clientv3.Client, revision int64, write clientv3.Op) int64 {
+// compareAndSwap writes a key if it has the given mod revision, as kube-apiserver does, and returns the new one. Each
+// key has one writer, so a conflict means that an earlier attempt has succeeded.
+func (c *cluster) compareAndSwap(client *clientv3.Client, revision int64, write clientv3.Op) int64 {
 	name, attempts := string(write.KeyBytes()), 0
 	response := retry(c, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		attempts++
@@ -118,24 +118,24 @@ func (c *cluster) swap(client *clientv3.Client, revision int64, write clientv3.O
 	return 0
 }
 
-// slot holds an object's mod revision. Its lock orders the writes of a client that is behind its schedule.
-type slot struct {
+// objectState holds an object's mod revision. Its lock serializes writes that overlap when the load falls behind.
+type objectState struct {
 	sync.Mutex
 	key      string
 	revision int64
 }
 
-func (l *largeCluster) create(count, bytes int, key func(int) string) []slot {
-	slots := make([]slot, count)
+func (l *largeCluster) create(count, bytes int, key func(int) string) []objectState {
+	objects := make([]objectState, count)
 	l.parallel(count, 64, func(i int) {
-		slots[i].key = key(i)
-		slots[i].revision = l.swap(l.Client, 0, clientv3.OpPut(key(i), object(bytes, time.Now())))
+		objects[i].key = key(i)
+		objects[i].revision = l.compareAndSwap(l.Client, 0, clientv3.OpPut(key(i), object(bytes, time.Now())))
 	})
-	return slots
+	return objects
 }
 
-func (l *largeCluster) write(i int, s *slot, due time.Time, write clientv3.Op) {
-	s.revision = l.swap(l.clients[i%apiServers], s.revision, write)
+func (l *largeCluster) write(i int, s *objectState, due time.Time, write clientv3.Op) {
+	s.revision = l.compareAndSwap(l.clients[i%apiServers], s.revision, write)
 	l.latency.add(time.Since(due))
 	l.writes.Add(1)
 }
@@ -159,8 +159,8 @@ func (l *largeCluster) sleepUntil(due time.Time) {
 	}
 }
 
-// at waits until a number of compaction intervals has passed.
-func (l *largeCluster) at(interval float64) {
+// waitUntilInterval waits until the given number of compaction intervals has passed since the start of the run.
+func (l *largeCluster) waitUntilInterval(interval float64) {
 	l.sleepUntil(l.begin.Add(time.Duration(interval * float64(*duration) / intervals)))
 }
 
@@ -198,7 +198,7 @@ func (l *largeCluster) run() {
 			})
 		},
 		func() {
-			// The requests of a consistent get from the watch cache.
+			// To serve a consistent get from its watch cache, kube-apiserver reads the revision and requests progress.
 			l.schedule(getInterval, 100, func(i int, due time.Time) {
 				client := l.clients[i%apiServers]
 				retry(l.cluster, func(ctx context.Context) (any, error) { return client.Get(ctx, minions) })
@@ -207,7 +207,7 @@ func (l *largeCluster) run() {
 			})
 		},
 		l.compactPeriodically,
-		l.injectEvents,
+		l.injectDisruptions,
 		func() { memory, disk, cores = l.sample() },
 	}
 	l.parallel(len(tasks), len(tasks), func(i int) { tasks[i]() })
@@ -250,14 +250,14 @@ func (l *largeCluster) startWatches() {
 func (l *largeCluster) compactPeriodically() {
 	for interval := 1; interval < intervals; interval++ {
 		revision := l.revision()
-		l.at(float64(interval))
+		l.waitUntilInterval(float64(interval))
 		must(l.Compact(l.ctx, revision))
 	}
 }
 
-// injectEvents lists all Pods. Unless there is only one member, it also kills the leader and replaces a follower.
-func (l *largeCluster) injectEvents() {
-	l.at(1.3)
+// injectDisruptions lists all Pods. Unless there is only one member, it also kills the leader and replaces a follower.
+func (l *largeCluster) injectDisruptions() {
+	l.waitUntilInterval(1.3)
 	log.Printf("listed %d Pods", l.list(podKeys, 500, l.revision()))
 	if len(l.members) == 1 {
 		return
@@ -270,12 +270,12 @@ func (l *largeCluster) injectEvents() {
 		}
 		panic("the cluster has no leader")
 	}
-	l.at(2.3)
+	l.waitUntilInterval(2.3)
 	leader, _ := find(true)
 	l.stop(leader, syscall.SIGKILL)
-	l.at(2.35)
+	l.waitUntilInterval(2.35)
 	l.start(leader, "existing")
-	l.at(3.3)
+	l.waitUntilInterval(3.3)
 	follower, id := find(false)
 	l.stop(follower, syscall.SIGTERM)
 	retry(l.cluster, func(context.Context) (any, error) { return l.MemberRemove(l.ctx, id) })
@@ -303,7 +303,7 @@ func (l *largeCluster) sample() (memory, disk, cores []float64) {
 	for i := range intervals * samplesPerInterval {
 		start, before := time.Now(), l.cpuTime()
 		peak := 0.0
-		l.withBackground(100*time.Millisecond, func() { peak = max(peak, l.memoryBytes()) }, func() { l.at(float64(i+1) / samplesPerInterval) })
+		l.withBackground(100*time.Millisecond, func() { peak = max(peak, l.memoryBytes()) }, func() { l.waitUntilInterval(float64(i+1) / samplesPerInterval) })
 		cores = append(cores, max(0, float64(l.cpuTime()-before)/float64(time.Since(start))))
 		memory, disk = append(memory, peak/mebibyte), append(disk, l.diskBytes()/mebibyte)
 		p99, slowest := l.latency.sample.drain()
@@ -336,5 +336,5 @@ func (l *largeCluster) printResult(memory, disk, cores []float64) {
 		result, failed = "fail: "+strings.Join(missed, ", "), true
 	}
 	fmt.Printf("| %s | %d | %d | %s, %s | %s, %s | %s | %.0f | %.0f | %s |\n", l.server.name, len(l.members), *nodes,
-		figure(p99), figure(slowest), figure(lag), figure(lagMax), figure(quantile(cores, 0.5)), slices.Max(memory), slices.Max(disk), result)
+		formatNumber(p99), formatNumber(slowest), formatNumber(lag), formatNumber(lagMax), formatNumber(quantile(cores, 0.5)), slices.Max(memory), slices.Max(disk), result)
 }

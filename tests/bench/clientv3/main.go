@@ -12,20 +12,20 @@ import (
 )
 
 var (
-	etcdBinary      = flag.String("etcd", "", "etcd's binary; empty leaves etcd out")
-	metastoreBinary = flag.String("metastore", "", "MetaStore's binary; empty leaves MetaStore out")
-	metastoreFlags  = flag.String("metastore-flags", "", "more flags for MetaStore, separated by spaces")
+	etcdBinary      = flag.String("etcd", "", "path of the etcd binary; if empty, etcd is skipped")
+	metastoreBinary = flag.String("metastore", "", "path of the MetaStore binary; if empty, MetaStore is skipped")
+	metastoreFlags  = flag.String("metastore-flags", "", "extra flags for MetaStore, separated by spaces")
 	dataRoot        = flag.String("data", os.TempDir(), "parent of the data directories, on the disk to measure")
-	memberCount     = flag.Int("members", 1, "members of each cluster")
-	memoryLimit     = flag.Int("memory-limit", 0, "cgroup memory limit of each member in MiB, which needs root; 0 is unlimited")
+	memberCount     = flag.Int("members", 1, "number of members per cluster")
+	memoryLimit     = flag.Int("memory-limit", 0, "cgroup memory limit of each member in MiB (requires root); 0 is unlimited")
 
 	only   = flag.String("only", "", "regular expression for the workloads to run")
 	rounds = flag.Int("rounds", 3, "runs of each workload; the table shows the median")
 	scale  = flag.Float64("scale", 1, "factor for the size of each workload")
 
 	nodes       = flag.Int("nodes", 0, "run the load of a Kubernetes cluster with this many nodes instead of the workloads")
-	podsPerNode = flag.Float64("pods-per-node", 1, "with -nodes: stored Pods; the largest published clusters have 9")
-	duration    = flag.Duration("duration", 30*time.Minute, "with -nodes: length of the run, which has six compaction intervals")
+	podsPerNode = flag.Float64("pods-per-node", 1, "with -nodes: Pods per node; the largest published clusters have 9")
+	duration    = flag.Duration("duration", 30*time.Minute, "with -nodes: length of the run, divided into six compaction intervals")
 	samplesDir  = flag.String("samples", "", "with -nodes: directory for a CSV file of samples for each server")
 )
 
@@ -88,7 +88,7 @@ func compareWorkloads(servers []server, selected *regexp.Regexp) {
 		}
 		for _, r := range rows {
 			etcd, metastore := quantile(values[r]["etcd"], 0.5), quantile(values[r]["MetaStore"], 0.5)
-			fmt.Printf("| %s | %s | %s | %s | %s | %s |\n", w.name, r.measure, r.unit, figure(etcd), figure(metastore), figure(metastore/etcd))
+			fmt.Printf("| %s | %s | %s | %s | %s | %s |\n", w.name, r.measure, r.unit, formatNumber(etcd), formatNumber(metastore), formatNumber(metastore/etcd))
 		}
 	}
 }

@@ -17,7 +17,7 @@ import (
 
 const mebibyte = 1 << 20
 
-// row identifies a figure of a workload. Lower is always better.
+// row identifies one metric of a workload. Lower is always better.
 type row struct{ measure, unit string }
 
 func (c *cluster) pids() (pids []int) {
@@ -35,7 +35,7 @@ func (c *cluster) pids() (pids []int) {
 func (c *cluster) cpuTime() (total time.Duration) {
 	for _, pid := range c.pids() {
 		var now unix.Timespec
-		// The id that clock_getcpuclockid(3) returns. /proc has only a resolution of 10 ms.
+		// The id that clock_getcpuclockid(3) returns. /proc has a resolution of only 10 ms.
 		if unix.ClockGettime(int32(^pid<<3|2), &now) == nil {
 			total += time.Duration(now.Nano())
 		}
@@ -43,7 +43,7 @@ func (c *cluster) cpuTime() (total time.Duration) {
 	return total
 }
 
-// memoryBytes is the anonymous resident memory of the largest member. It leaves out etcd's mapped database file.
+// memoryBytes is the anonymous resident memory of the member that uses the most. It excludes etcd's mapped database file.
 func (c *cluster) memoryBytes() (largest float64) {
 	for _, pid := range c.pids() {
 		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
@@ -78,7 +78,7 @@ func (c *cluster) fileBytes(subdirectory string) (largest float64) {
 	return largest
 }
 
-// settle waits up to 30 s for the members' background work, and returns their CPU time at its end.
+// settle waits up to 30 s for the members' background work to finish, and returns their CPU time at that point.
 func (c *cluster) settle() time.Duration {
 	for range 150 {
 		before := c.cpuTime()
@@ -90,16 +90,16 @@ func (c *cluster) settle() time.Duration {
 	return c.cpuTime()
 }
 
-// cpu reports the members' CPU time for each of count operations, including the background work that follows.
-func (c *cluster) cpu(measure string, count, clients int, operation func(i int)) {
+// measureCPU reports the members' mean CPU time per operation, including the background work that follows.
+func (c *cluster) measureCPU(measure string, count, clients int, operation func(i int)) {
 	c.settle()
 	before := c.cpuTime()
 	c.parallel(count, clients, operation)
 	c.report(row{measure, "CPU ms"}, milliseconds(c.settle()-before)/float64(count))
 }
 
-// wall reports how long an action takes.
-func (c *cluster) wall(measure string, action func()) {
+// measureWallTime reports how long an action takes.
+func (c *cluster) measureWallTime(measure string, action func()) {
 	start := time.Now()
 	action()
 	c.report(row{measure, "ms"}, milliseconds(time.Since(start)))
@@ -142,7 +142,7 @@ func (c *cluster) parallel(count, clients int, operation func(i int)) {
 
 func milliseconds(d time.Duration) float64 { return d.Seconds() * 1000 }
 
-// quantile sorts the values. It returns NaN if there are none.
+// quantile returns the q-quantile, or NaN if there are no values. It sorts the slice in place.
 func quantile(values []float64, q float64) float64 {
 	if len(values) == 0 {
 		return math.NaN()
@@ -151,7 +151,7 @@ func quantile(values []float64, q float64) float64 {
 	return values[min(int(q*float64(len(values))), len(values)-1)]
 }
 
-func figure(value float64) string {
+func formatNumber(value float64) string {
 	switch {
 	case math.IsNaN(value):
 		return "n/a"

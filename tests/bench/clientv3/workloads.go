@@ -36,15 +36,15 @@ var workloads = []workload{
 }
 
 var (
-	prefix = clientv3.WithPrefix()
-	first  = clientv3.WithLimit(1)
-	noise  = string(must(io.ReadAll(io.LimitReader(rand.NewChaCha8([32]byte{}), 16*mebibyte))))
+	prefix     = clientv3.WithPrefix()
+	limitOne   = clientv3.WithLimit(1)
+	randomPool = string(must(io.ReadAll(io.LimitReader(rand.NewChaCha8([32]byte{}), 16*mebibyte))))
 )
 
-// value returns random bytes. They do not compress, which is MetaStore's worst case: etcd compresses nothing.
-func value(bytes int) string {
-	start := rand.IntN(len(noise) - bytes)
-	return noise[start : start+bytes]
+// randomValue returns random bytes. They do not compress, which is MetaStore's worst case: etcd compresses nothing.
+func randomValue(bytes int) string {
+	start := rand.IntN(len(randomPool) - bytes)
+	return randomPool[start : start+bytes]
 }
 
 func key(prefix string, i int) string { return fmt.Sprintf("%s%08d", prefix, i) }
@@ -61,7 +61,7 @@ func (c *cluster) load(prefix string, count, valueBytes int, options ...clientv3
 	c.parallel((count+batch-1)/batch, 4, func(n int) {
 		var puts []clientv3.Op
 		for i := n * batch; i < min((n+1)*batch, count); i++ {
-			puts = append(puts, clientv3.OpPut(key(prefix, i), value(valueBytes), options...))
+			puts = append(puts, clientv3.OpPut(key(prefix, i), randomValue(valueBytes), options...))
 		}
 		must(c.Txn(c.ctx).Then(puts...).Commit())
 	})
@@ -79,7 +79,7 @@ func (c *cluster) defragment() {
 
 // read measures a read of a prefix that must return want keys.
 func (c *cluster) read(measure string, repeats int, keys string, want int, options ...clientv3.OpOption) {
-	c.cpu(measure, repeats, 1, func(int) {
+	c.measureCPU(measure, repeats, 1, func(int) {
 		expect(measure, len(must(c.Get(c.ctx, keys, append(options, prefix)...)).Kvs), want)
 	})
 }
@@ -98,7 +98,7 @@ func (c *cluster) list(keys string, pageKeys, revision int64) (count int) {
 }
 
 func (c *cluster) deleteAll(measure, keys string, want int) {
-	c.cpu(measure, 1, 1, func(int) { expect(measure, int(must(c.Delete(c.ctx, keys, prefix)).Deleted), want) })
+	c.measureCPU(measure, 1, 1, func(int) { expect(measure, int(must(c.Delete(c.ctx, keys, prefix)).Deleted), want) })
 }
 
 func (c *cluster) connections(count int) (clients []*clientv3.Client) {
@@ -129,10 +129,10 @@ func putAndGet(c *cluster, requests int) {
 	clients := c.connections(16)
 	for _, bytes := range []int{256, 4096} {
 		keys := fmt.Sprintf("/%d/", bytes)
-		c.cpu(fmt.Sprintf("put of %d bytes, 64 clients", bytes), requests, 64, func(i int) {
-			must(clients[i%16].Put(c.ctx, key(keys, i), value(bytes)))
+		c.measureCPU(fmt.Sprintf("put of %d bytes, 64 clients", bytes), requests, 64, func(i int) {
+			must(clients[i%16].Put(c.ctx, key(keys, i), randomValue(bytes)))
 		})
-		c.cpu(fmt.Sprintf("get of %d bytes, 64 clients", bytes), requests, 64, func(i int) {
+		c.measureCPU(fmt.Sprintf("get of %d bytes, 64 clients", bytes), requests, 64, func(i int) {
 			expect("keys", len(must(clients[i%16].Get(c.ctx, key(keys, rand.IntN(requests)))).Kvs), 1)
 		})
 	}
@@ -143,14 +143,14 @@ func requests(c *cluster, requests int) {
 	putAndGet(c, requests)
 	clients := c.connections(16)
 	revisions := make([]int64, 64)
-	c.cpu("compare-and-swap, 64 clients", requests, 64, func(i int) {
+	c.measureCPU("compare-and-swap, 64 clients", requests, 64, func(i int) {
 		name := key("/swap/", i%64)
-		revisions[i%64] = c.swap(clients[i%16], revisions[i%64], clientv3.OpPut(name, value(256)))
+		revisions[i%64] = c.compareAndSwap(clients[i%16], revisions[i%64], clientv3.OpPut(name, randomValue(256)))
 	})
-	c.cpu("transaction of 128 puts, 16 clients", 1+requests/20, 16, func(i int) {
+	c.measureCPU("transaction of 128 puts, 16 clients", 1+requests/20, 16, func(i int) {
 		puts := make([]clientv3.Op, 128)
 		for n := range puts {
-			puts[n] = clientv3.OpPut(key("/txn/", i*128+n), value(256))
+			puts[n] = clientv3.OpPut(key("/txn/", i*128+n), randomValue(256))
 		}
 		must(clients[i%16].Txn(c.ctx).Then(puts...).Commit())
 	})
@@ -163,9 +163,9 @@ func fanOut(c *cluster, seconds int) {
 		watches := make([]clientv3.WatchChan, load.watchers)
 		c.parallel(load.watchers, 10, func(i int) { watches[i] = c.watch(clients[i%10], name) })
 		ticks := time.Tick(time.Second / time.Duration(load.rate))
-		c.cpu(fmt.Sprintf("put with %d watchers, %d per second", load.watchers, load.rate), seconds*load.rate, 1, func(int) {
+		c.measureCPU(fmt.Sprintf("put with %d watchers, %d per second", load.watchers, load.rate), seconds*load.rate, 1, func(int) {
 			<-ticks
-			must(c.Put(c.ctx, name, value(256)))
+			must(c.Put(c.ctx, name, randomValue(256)))
 			for _, watch := range watches {
 				receive(watch, 1)
 			}
@@ -177,11 +177,11 @@ func deleted(c *cluster, keys int) {
 	c.load("/deleted/", keys, 100)
 	c.deleteAll("delete by prefix", "/deleted/", keys)
 	must(c.Put(c.ctx, "/deleted/live", ""))
-	c.read("limit 1, before the compaction", 10, "/deleted/", 1, first)
-	c.cpu("compaction", 1, 1, func(int) { c.compact() })
-	c.read("limit 1, after it", 100, "/deleted/", 1, first)
+	c.read("limit 1, before the compaction", 10, "/deleted/", 1, limitOne)
+	c.measureCPU("compaction", 1, 1, func(int) { c.compact() })
+	c.read("limit 1, after the compaction", 100, "/deleted/", 1, limitOne)
 	c.restart()
-	c.read("limit 1, after a restart", 100, "/deleted/", 1, first)
+	c.read("limit 1, after a restart", 100, "/deleted/", 1, limitOne)
 }
 
 func watchedDelete(c *cluster, keys int) {
@@ -193,25 +193,25 @@ func watchedDelete(c *cluster, keys int) {
 
 func longKeys(c *cluster, keys int) {
 	for round := range 20 {
-		c.load(key("/long/", round)+value(2048), keys/20, 0)
+		c.load(key("/long/", round)+randomValue(2048), keys/20, 0)
 		must(c.Delete(c.ctx, "/long/", prefix))
 		must(c.Put(c.ctx, "/long/live", ""))
 		c.compact()
 	}
 	c.restart()
 	c.defragment()
-	c.read("limit 1", 100, "/long/", 1, first)
+	c.read("limit 1", 100, "/long/", 1, limitOne)
 	c.report(row{"store files with one key left", "MiB"}, c.storeBytes()/mebibyte)
 }
 
-// lock leaves the deleted keys of earlier sessions under the lock's prefix, and then uses the lock.
+// lock measures a lock whose prefix has had many keys created and deleted, as if by earlier sessions.
 func lock(c *cluster, sessions int) {
 	for round := range sessions / 500 {
 		c.load(key("/lock/", round), 500, 0)
 		must(c.Delete(c.ctx, "/lock/", prefix))
 		c.compact()
 	}
-	c.cpu("session, lock and unlock", 500, 1, func(int) {
+	c.measureCPU("session, lock and unlock", 500, 1, func(int) {
 		session := must(concurrency.NewSession(c.Client))
 		mutex := concurrency.NewMutex(session, "/lock")
 		check(mutex.Lock(c.ctx))
@@ -227,18 +227,18 @@ func rewritten(c *cluster, rewrites int) {
 		c.load("/leases/", keys, 500)
 	}
 	old := clientv3.WithRev(revision)
-	c.read("limit 1 at the old revision", 10, "/leases/", 1, old, first)
+	c.read("limit 1 at the old revision", 10, "/leases/", 1, old, limitOne)
 	c.read("list at the old revision", 10, "/leases/", keys, old)
 	c.read("keys only at the old revision", 10, "/leases/", keys, old, clientv3.WithKeysOnly())
-	c.cpu("pages of 500 at the old revision", 10, 1, func(int) { expect("keys", c.list("/leases/", 500, revision), keys) })
-	c.read("list now", 10, "/leases/", keys)
-	c.cpu("compaction", 1, 1, func(int) { c.compact() })
+	c.measureCPU("pages of 500 at the old revision", 10, 1, func(int) { expect("keys", c.list("/leases/", 500, revision), keys) })
+	c.read("list at the current revision", 10, "/leases/", keys)
+	c.measureCPU("compaction", 1, 1, func(int) { c.compact() })
 }
 
 func mixed(c *cluster, keys int) {
 	for i := range keys {
-		must(c.Put(c.ctx, key("/small/", i), value(2048)))
-		must(c.Put(c.ctx, key("/large/", i), value(256<<10)))
+		must(c.Put(c.ctx, key("/small/", i), randomValue(2048)))
+		must(c.Put(c.ctx, key("/large/", i), randomValue(256<<10)))
 	}
 	c.read("list of 2 KiB values between large ones", 10, "/small/", keys)
 }
@@ -246,38 +246,38 @@ func mixed(c *cluster, keys int) {
 func pods(c *cluster, keys int) {
 	revision := c.load("/pods/", keys, 4096)
 	pages := func(measure string, pageKeys int64) {
-		c.cpu(measure, 2, 1, func(int) { expect("keys", c.list("/pods/", pageKeys, revision), keys) })
+		c.measureCPU(measure, 2, 1, func(int) { expect("keys", c.list("/pods/", pageKeys, revision), keys) })
 	}
 	pages("pages of 10,000", 10_000)
 	pages("pages of 500", 500)
 	c.read("filter that finds nothing", 2, "/pods/", 0, clientv3.WithMinModRev(revision+1))
-	c.cpu("HashKV", 2, 1, func(int) { must(c.HashKV(c.ctx, c.members[0].clientURL, 0)) })
-	c.cpu("snapshot", 1, 1, func(int) { must(io.Copy(io.Discard, must(c.SnapshotWithVersion(c.ctx)).Snapshot)) })
-	c.parallel(keys/10, 32, func(int) { must(c.Put(c.ctx, key("/pods/", rand.IntN(keys)), value(4096))) })
-	pages("pages of 500, after writes to a tenth", 500)
+	c.measureCPU("HashKV", 2, 1, func(int) { must(c.HashKV(c.ctx, c.members[0].clientURL, 0)) })
+	c.measureCPU("snapshot", 1, 1, func(int) { must(io.Copy(io.Discard, must(c.SnapshotWithVersion(c.ctx)).Snapshot)) })
+	c.parallel(keys/10, 32, func(int) { must(c.Put(c.ctx, key("/pods/", rand.IntN(keys)), randomValue(4096))) })
+	pages("pages of 500, after writes to a tenth of the keys", 500)
 	c.watch(c.Client, "/unrelated", clientv3.WithPrevKV())
 	c.deleteAll("delete all, with an unrelated prev_kv watch", "/pods/", keys)
 }
 
 func resumeWatches(c *cluster, revisions int) {
 	const watchers = 2000
-	c.parallel(revisions, 256, func(i int) { must(c.Put(c.ctx, key("/busy/", i%1000), value(256))) })
+	c.parallel(revisions, 256, func(i int) { must(c.Put(c.ctx, key("/busy/", i%1000), randomValue(256))) })
 	c.load("/quiet/", watchers, 0)
-	c.cpu("2,000 watches from scattered revisions", 1, 1, func(int) {
+	c.measureCPU("2,000 watches from scattered revisions", 1, 1, func(int) {
 		c.parallel(watchers, watchers, func(i int) {
 			receive(c.Watch(c.ctx, key("/quiet/", i), clientv3.WithRev(1+rand.Int64N(int64(revisions)))), 1)
 		})
 	})
-	c.cpu("one watch from the start", 1, 1, func(int) { receive(c.Watch(c.ctx, "/busy/", prefix, clientv3.WithRev(1)), revisions) })
+	c.measureCPU("one watch from the start", 1, 1, func(int) { receive(c.Watch(c.ctx, "/busy/", prefix, clientv3.WithRev(1)), revisions) })
 }
 
 func largeValues(c *cluster, puts int) {
 	ticks := time.Tick(20 * time.Millisecond)
 	c.peak("peak of all files", c.diskBytes, func() {
 		c.peak("peak of the store files, quota 128 MiB", c.storeBytes, func() {
-			c.cpu("put of 1 MiB", puts, 1, func(i int) {
+			c.measureCPU("put of 1 MiB", puts, 1, func(i int) {
 				<-ticks
-				must(c.Put(c.ctx, key("/large/", i%50), value(mebibyte)))
+				must(c.Put(c.ctx, key("/large/", i%50), randomValue(mebibyte)))
 				if i%50 == 49 {
 					c.compact()
 				}
@@ -289,10 +289,10 @@ func largeValues(c *cluster, puts int) {
 func leaseKeys(c *cluster, keys int) {
 	lease := must(c.Grant(c.ctx, 3600)).ID
 	c.load("/leased/", keys, 100, clientv3.WithLease(lease))
-	c.cpu("time to live with keys", 3, 1, func(int) {
+	c.measureCPU("time to live with keys", 3, 1, func(int) {
 		expect("keys", len(must(c.TimeToLive(c.ctx, lease, clientv3.WithAttachedKeys())).Keys), keys)
 	})
-	c.cpu("revoke", 1, 1, func(int) { must(c.Revoke(c.ctx, lease)) })
+	c.measureCPU("revoke", 1, 1, func(int) { must(c.Revoke(c.ctx, lease)) })
 }
 
 func million(c *cluster, keys int) {
@@ -308,9 +308,9 @@ func million(c *cluster, keys int) {
 			panic(err)
 		}
 		slowest = max(slowest, time.Since(start))
-	}, func() { c.wall("defragmentation under writes", c.defragment) })
-	c.report(row{"slowest put during it", "ms"}, milliseconds(slowest))
-	c.wall("second defragmentation", c.defragment)
-	c.wall("restart", c.restart)
+	}, func() { c.measureWallTime("defragmentation under writes", c.defragment) })
+	c.report(row{"slowest put during the defragmentation", "ms"}, milliseconds(slowest))
+	c.measureWallTime("second defragmentation", c.defragment)
+	c.measureWallTime("restart", c.restart)
 	c.deleteAll("delete by prefix", "/million/", keys)
 }

@@ -105,7 +105,7 @@ impl Connection {
         request_stream.send_data(body, true)?;
         let (head, mut received) = response.await?.into_parts();
         let mut first = Bytes::new();
-        let mut all = BytesMut::new();
+        let mut joined = BytesMut::new();
         while let Some(chunk) = received.data().await {
             let chunk = chunk?;
             // Never fails: the capacity was just received.
@@ -113,32 +113,32 @@ impl Connection {
             if first.is_empty() {
                 first = chunk;
             } else {
-                if all.is_empty() {
-                    all.reserve(message_length(&first) + FRAME_PREFIX_BYTES);
-                    all.put_slice(&first);
+                if joined.is_empty() {
+                    joined.reserve(message_length(&first) + FRAME_PREFIX_BYTES);
+                    joined.put_slice(&first);
                 }
-                all.put_slice(&chunk);
+                joined.put_slice(&chunk);
             }
         }
         match received.trailers().await? {
             Some(trailers) => check_status(&trailers)?,
             None => check_status(&head.headers)?,
         }
-        let mut whole = if all.is_empty() { first } else { all.freeze() };
-        if whole.len() < FRAME_PREFIX_BYTES {
+        let mut framed = if joined.is_empty() { first } else { joined.freeze() };
+        if framed.len() < FRAME_PREFIX_BYTES {
             return Err(CallError::Unexpected(format!(
-                "{} bytes instead of a message",
-                whole.len()
+                "truncated message of {} bytes",
+                framed.len()
             )));
         }
-        Ok(whole.split_off(FRAME_PREFIX_BYTES))
+        Ok(framed.split_off(FRAME_PREFIX_BYTES))
     }
 
     /// Makes a server-streaming call. Returns the total number of bytes received.
     ///
     /// # Errors
     /// [`CallError::Status`], [`CallError::Transport`] or [`CallError::Unexpected`].
-    pub async fn call_for_stream(&mut self, method: &Uri, body: Bytes) -> Result<usize, CallError> {
+    pub async fn call_streaming(&mut self, method: &Uri, body: Bytes) -> Result<usize, CallError> {
         let (response, mut request_stream) = self.open(method).await?;
         request_stream.send_data(body, true)?;
         let (head, mut received) = response.await?.into_parts();
@@ -170,8 +170,8 @@ impl Connection {
         Response::decode(received).map_err(|error| CallError::Unexpected(error.to_string()))
     }
 
-    /// Opens a bidirectional stream. Sends `first` immediately, because some servers send no headers until they have a
-    /// message.
+    /// Opens a bidirectional stream. Sends `first` immediately, because some servers send no headers until they
+    /// receive a message.
     ///
     /// # Errors
     /// [`CallError::Status`] or [`CallError::Transport`].
@@ -236,12 +236,12 @@ impl BidiStream {
         // Never fails: the capacity was just received.
         let _ = self.receiver.flow_control().release_capacity(chunk.len());
         if self.buffer.is_empty() {
-            let used = visit_messages(&chunk, &mut visit);
-            self.buffer.extend_from_slice(&chunk[used..]);
+            let consumed = visit_messages(&chunk, &mut visit);
+            self.buffer.extend_from_slice(&chunk[consumed..]);
         } else {
             self.buffer.extend_from_slice(&chunk);
-            let used = visit_messages(&self.buffer, &mut visit);
-            let _ = self.buffer.split_to(used);
+            let consumed = visit_messages(&self.buffer, &mut visit);
+            let _ = self.buffer.split_to(consumed);
         }
         Ok(true)
     }
@@ -249,17 +249,17 @@ impl BidiStream {
 
 /// Visits each complete message in `bytes` and returns the number of bytes consumed.
 fn visit_messages(bytes: &[u8], visit: &mut impl FnMut(&[u8])) -> usize {
-    let mut used = 0;
-    while bytes.len() - used >= FRAME_PREFIX_BYTES {
-        let rest = &bytes[used..];
+    let mut consumed = 0;
+    while bytes.len() - consumed >= FRAME_PREFIX_BYTES {
+        let rest = &bytes[consumed..];
         let end = FRAME_PREFIX_BYTES + message_length(rest);
         if rest.len() < end {
             break;
         }
         visit(&rest[FRAME_PREFIX_BYTES..end]);
-        used += end;
+        consumed += end;
     }
-    used
+    consumed
 }
 
 /// Encodes a message with its gRPC prefix.
@@ -307,9 +307,9 @@ mod tests {
         for cut in 0..=bytes.len() {
             let mut seen = Vec::new();
             let mut visit = |message: &[u8]| seen.push(message.to_vec());
-            let used = visit_messages(&bytes[..cut], &mut visit);
-            let rest = visit_messages(&bytes[used..], &mut visit);
-            assert_eq!(used + rest, bytes.len());
+            let consumed = visit_messages(&bytes[..cut], &mut visit);
+            let rest = visit_messages(&bytes[consumed..], &mut visit);
+            assert_eq!(consumed + rest, bytes.len());
             assert_eq!(seen, [b"".to_vec(), b"a".to_vec(), b"some bytes".to_vec()]);
         }
     }

@@ -19,18 +19,16 @@ use crate::servers::{Cluster, ServerError};
 
 /// The number of connections. The server and the load generator each need a file descriptor for every one.
 const CONNECTIONS: usize = 10_000;
-/// Watches on each connection.
-const WATCHES: usize = 2;
+const WATCHES_PER_CLIENT: usize = 2;
 /// How long idle CPU usage is measured.
 const IDLE_DURATION: Duration = Duration::from_secs(10);
-/// The delay before a client reconnects.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// The timeout for all clients to reach a state.
+/// The timeout for all clients to connect, disconnect or receive an event.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// How often that state is polled. Bounds the measurement error.
+/// How often the clients' counters are polled. Bounds the measurement error.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The results.
+/// The results of [`idle`].
 pub struct IdleResults {
     /// The server's memory per connection.
     pub connection_bytes: f64,
@@ -54,9 +52,9 @@ struct Totals {
 /// # Errors
 /// [`ServerError`] if the server fails, or the clients time out.
 pub async fn idle(cluster: &mut Cluster) -> Result<IdleResults, ServerError> {
-    let mut files = getrlimit(Resource::Nofile);
-    files.current = files.maximum;
-    setrlimit(Resource::Nofile, files).map_err(std::io::Error::from)?;
+    let mut file_limit = getrlimit(Resource::Nofile);
+    file_limit.current = file_limit.maximum;
+    setrlimit(Resource::Nofile, file_limit).map_err(std::io::Error::from)?;
     let endpoint = Endpoint::new(cluster.endpoints().await?.remove(0));
     let totals = Arc::new(Totals::default());
     let before = cluster.resident_bytes().0;
@@ -64,7 +62,7 @@ pub async fn idle(cluster: &mut Cluster) -> Result<IdleResults, ServerError> {
     for _ in 0..CONNECTIONS {
         clients.spawn(client(endpoint.clone(), Arc::clone(&totals)));
     }
-    wait_for_count(&totals.watches, CONNECTIONS * WATCHES).await?;
+    wait_for_count(&totals.watches, CONNECTIONS * WATCHES_PER_CLIENT).await?;
     let connection_bytes = (cluster.resident_bytes().0 - before) as f64 / CONNECTIONS as f64;
 
     let pids = cluster.pids();
@@ -77,14 +75,14 @@ pub async fn idle(cluster: &mut Cluster) -> Result<IdleResults, ServerError> {
     let put = PutRequest { key: "watched".into(), ..PutRequest::default() };
     let started = Instant::now();
     let _: PutResponse = writer.unary("etcdserverpb.KV/Put", &put).await?;
-    wait_for_count(&totals.events, CONNECTIONS * WATCHES).await?;
+    wait_for_count(&totals.events, CONNECTIONS * WATCHES_PER_CLIENT).await?;
     let event = started.elapsed();
 
     cluster.stop(Signal::KILL).await?;
     wait_for_count(&totals.watches, 0).await?;
     let started = Instant::now();
     cluster.restart().await?;
-    wait_for_count(&totals.watches, CONNECTIONS * WATCHES).await?;
+    wait_for_count(&totals.watches, CONNECTIONS * WATCHES_PER_CLIENT).await?;
     Ok(IdleResults { connection_bytes, idle_cpu, event, reconnect: started.elapsed() })
 }
 
@@ -96,7 +94,7 @@ async fn wait_for_count(count: &AtomicUsize, expected: usize) -> Result<(), Call
     };
     timeout(TIMEOUT, reached).await.map_err(|_| {
         let count = count.load(Relaxed);
-        CallError::Unexpected(format!("{count} of {expected} after {TIMEOUT:?}"))
+        CallError::Unexpected(format!("count is {count}, expected {expected} after {TIMEOUT:?}"))
     })
 }
 
@@ -117,7 +115,7 @@ async fn watch(endpoint: &Endpoint, totals: &Totals) -> Result<(), CallError> {
     });
     let mut connection = endpoint.connect().await?;
     let mut stream = connection.stream("etcdserverpb.Watch/Watch", create.clone()).await?;
-    for _ in 1..WATCHES {
+    for _ in 1..WATCHES_PER_CLIENT {
         stream.send(create.clone())?;
     }
     let mut created = 0;

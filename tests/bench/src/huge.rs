@@ -14,7 +14,7 @@ use crate::servers::{Cluster, ServerError};
 
 /// The memory limit per member.
 pub const MEMORY_BYTES: u64 = 2 << 30;
-/// The total size of the values, half of them history.
+/// The total size of the values. Half of them belong to superseded revisions.
 const LARGE_BYTES: u64 = 30_000_000_000;
 /// The size of the baseline store.
 const SMALL_BYTES: u64 = 1_000_000_000;
@@ -57,7 +57,7 @@ pub async fn measure(
     for ((row, ..), (large, small)) in
         LOADS.iter().zip(rates(plan, &options).await?.iter().zip(&small))
     {
-        eprintln!("  {row}: {:.0}/s of 1 GB, {:.0}/s of 30 GB", small.rate, large.rate);
+        eprintln!("  {row}: {:.0}/s at 1 GB, {:.0}/s at 30 GB", small.rate, large.rate);
         emit(row, Values::Number(large.rate / small.rate, "×"));
     }
 
@@ -72,8 +72,8 @@ pub async fn measure(
     let started = Instant::now();
     let mut connection = endpoint.connect().await?;
     let method = endpoint.method("etcdserverpb.Maintenance/Snapshot");
-    let snapshot = connection.call_for_stream(&method, frame(&SnapshotRequest {}));
-    eprintln!("  a snapshot of {} bytes", snapshot.await?);
+    let snapshot = connection.call_streaming(&method, frame(&SnapshotRequest {}));
+    eprintln!("  snapshot size: {} bytes", snapshot.await?);
     emit("huge-snapshot", seconds(started.elapsed()));
     let peak = cluster.resident_bytes().1;
     emit("huge-snapshot-memory", mebibytes(peak - before));

@@ -25,14 +25,14 @@ const QUIET_WATCHES: u64 = 1000;
 const QUIET_FAN_OUT: u64 = 10;
 /// Puts per second in a mostly idle cluster.
 const QUIET_RATE: f64 = 20.0;
-/// Long enough to measure the CPU time of so few puts, which the kernel counts in 10 ms ticks.
+/// Long enough to measure the CPU time of so few puts, given that the kernel counts in 10 ms ticks.
 const QUIET_DURATION: Duration = Duration::from_secs(10);
 
 /// The timeout before a write is retried during a failover.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The median latency of a consistent list from an API server's watch cache, which reads the current revision and
-/// waits until its watch has reached it.
+/// The median latency of a consistent list from an API server's watch cache. The API server reads the current
+/// revision and waits until its watch has reached that revision.
 ///
 /// # Errors
 /// The first [`CallError`]. Abort the measurement.
@@ -49,7 +49,7 @@ pub async fn consistent_list(endpoint: &str) -> Result<Duration, CallError> {
     let progress = framed(RequestUnion::ProgressRequest(WatchProgressRequest {}));
     let mut watch = api_server.stream("etcdserverpb.Watch/Watch", create).await?;
     let mut watch_revision = 0;
-    let mut times = Vec::new();
+    let mut latencies = Vec::new();
     let mut next_request = Instant::now();
     for _ in 0..LISTS {
         put(&mut writer, "registry/leases/node").await?;
@@ -76,13 +76,13 @@ pub async fn consistent_list(endpoint: &str) -> Result<Duration, CallError> {
                 }
             }
         }
-        times.push(started.elapsed());
+        latencies.push(started.elapsed());
     }
-    times.sort_unstable();
-    Ok(times[LISTS / 2])
+    latencies.sort_unstable();
+    Ok(latencies[LISTS / 2])
 }
 
-/// Runs a few puts against many watches.
+/// Measures a low rate of puts while many watches are open.
 ///
 /// # Errors
 /// [`CallError`] if a connection or a watch cannot be opened. Abort the measurement.

@@ -3,13 +3,14 @@
 //! Two binaries share this library:
 //!
 //! * `load` runs one workload against running servers and prints a JSON line;
-//! * `bench` runs all rows on MetaStore and etcd alternately, and writes `docs/performance.md`.
+//! * `bench` runs all benchmarks (called rows, as in the results table) on MetaStore and etcd alternately, and writes
+//!   `docs/performance.md`.
 //!
 //! ```text
 //! bench ── rows ──┬── servers      start, stop, restart members, find the leader
 //!                 ├── load ── client   calls over raw h2, one thread
 //!                 ├── measure      CPU, memory and disk of the members, from /proc
-//!                 └── report       medians, ratios, thresholds, the page
+//!                 └── report       medians, ratios, requirements, Markdown output
 //! ```
 //!
 //! The load generator is deliberately minimal. It shares the cores with the servers, so its overhead masks part of the

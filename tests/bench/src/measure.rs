@@ -31,14 +31,14 @@ pub struct Usage {
     /// The total CPU time of the measured processes.
     pub servers: Duration,
     /// The share of the machine's CPU time that other processes used, from 0 to 1.
-    pub foreign_share: f64,
+    pub background_cpu_share: f64,
     /// The measured processes' CPU time by thread name. Numeric suffixes are stripped, so that a pool is one entry.
     pub threads: BTreeMap<String, Duration>,
 }
 
 impl Sample {
     /// Reads the counters of this process, of `servers` (process ids) and of the machine. A process
-    /// that is gone counts as zero.
+    /// that has exited counts as zero.
     pub fn take(servers: &[u32]) -> Self {
         let mut threads = BTreeMap::new();
         for pid in servers {
@@ -60,7 +60,7 @@ impl Sample {
         let servers = self.servers.saturating_sub(earlier.servers);
         let machine = self.machine.saturating_sub(earlier.machine);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let foreign = machine.saturating_sub(client + servers).as_secs_f64();
+        let background = machine.saturating_sub(client + servers).as_secs_f64();
         let threads = self
             .threads
             .iter()
@@ -74,7 +74,7 @@ impl Sample {
             elapsed,
             client,
             servers,
-            foreign_share: foreign / (elapsed.as_secs_f64() * cores as f64),
+            background_cpu_share: background / (elapsed.as_secs_f64() * cores as f64),
             threads,
         }
     }
@@ -96,10 +96,10 @@ pub fn resident_bytes(pid: u32) -> (u64, u64) {
 
 /// The disk space allocated below `path`. Hard links count once, and files that disappear count as zero.
 pub fn disk_bytes(path: &Path) -> u64 {
-    disk_bytes_once(path, &mut HashSet::new())
+    uncounted_disk_bytes(path, &mut HashSet::new())
 }
 
-fn disk_bytes_once(path: &Path, counted: &mut HashSet<u64>) -> u64 {
+fn uncounted_disk_bytes(path: &Path, counted: &mut HashSet<u64>) -> u64 {
     let Ok(metadata) = fs::symlink_metadata(path) else {
         return 0;
     };
@@ -111,7 +111,7 @@ fn disk_bytes_once(path: &Path, counted: &mut HashSet<u64>) -> u64 {
         return allocated;
     }
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
-    allocated + entries.map(|entry| disk_bytes_once(&entry.path(), counted)).sum::<u64>()
+    allocated + entries.map(|entry| uncounted_disk_bytes(&entry.path(), counted)).sum::<u64>()
 }
 
 fn own_cpu() -> Duration {
@@ -187,11 +187,11 @@ mod tests {
     fn disk_usage_is_recursive_and_counts_hard_links_once() {
         let directory =
             std::env::temp_dir().join(format!("metastore-bench-{}", std::process::id()));
-        fs::create_dir_all(directory.join("below")).unwrap();
-        fs::write(directory.join("below/file"), vec![1; 100_000]).unwrap();
-        fs::File::open(directory.join("below/file")).unwrap().sync_all().unwrap();
+        fs::create_dir_all(directory.join("subdir")).unwrap();
+        fs::write(directory.join("subdir/file"), vec![1; 100_000]).unwrap();
+        fs::File::open(directory.join("subdir/file")).unwrap().sync_all().unwrap();
         let bytes = disk_bytes(&directory);
-        fs::hard_link(directory.join("below/file"), directory.join("below/second-name")).unwrap();
+        fs::hard_link(directory.join("subdir/file"), directory.join("subdir/hard-link")).unwrap();
         let with_hard_link = disk_bytes(&directory);
         fs::remove_dir_all(&directory).unwrap();
         assert!(bytes >= 100_000, "{bytes}");

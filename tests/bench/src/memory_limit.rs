@@ -4,7 +4,6 @@ use std::fs;
 use std::io::Error;
 use std::path::{Path, PathBuf};
 
-/// The cgroup mount point.
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// A cgroup with a memory limit. Removed on drop if its processes have exited.
@@ -16,19 +15,19 @@ impl MemoryLimit {
     /// # Errors
     /// An I/O error if the cgroup cannot be created. Run as root.
     pub fn new(name: &str, bytes: u64) -> Result<Self, Error> {
-        let groups = Path::new(CGROUP_ROOT);
+        let root = Path::new(CGROUP_ROOT);
         // cgroup v1 has a separate hierarchy for memory.
-        let v1_root = groups.join("memory");
+        let v1_root = root.join("memory");
         let (parent, limit) = if v1_root.exists() {
             (v1_root.as_path(), "memory.limit_in_bytes")
         } else {
-            fs::write(groups.join("cgroup.subtree_control"), "+memory").map_err(add_context)?;
-            (groups, "memory.max")
+            fs::write(root.join("cgroup.subtree_control"), "+memory").map_err(add_context)?;
+            (root, "memory.max")
         };
-        let group = parent.join(format!("metastore-bench-{}-{name}", std::process::id()));
-        fs::create_dir_all(&group).map_err(add_context)?;
-        fs::write(group.join(limit), bytes.to_string()).map_err(add_context)?;
-        Ok(Self(group))
+        let cgroup = parent.join(format!("metastore-bench-{}-{name}", std::process::id()));
+        fs::create_dir_all(&cgroup).map_err(add_context)?;
+        fs::write(cgroup.join(limit), bytes.to_string()).map_err(add_context)?;
+        Ok(Self(cgroup))
     }
 
     /// Moves a process into the cgroup.
@@ -48,5 +47,5 @@ impl Drop for MemoryLimit {
 }
 
 fn add_context(error: Error) -> Error {
-    Error::new(error.kind(), format!("limiting the memory of a server, which needs root: {error}"))
+    Error::new(error.kind(), format!("cannot set a cgroup memory limit (requires root): {error}"))
 }

@@ -1,4 +1,4 @@
-//! Medians, ratios and requirements, as tables and as the generated part of the page.
+//! Renders medians, ratios and requirements as Markdown tables, and writes them to `docs/performance.md`.
 
 use std::fs;
 use std::path::Path;
@@ -29,7 +29,6 @@ const CHART_ROWS: &[(Group, &str, Metric, &str)] = &[
     (Group::Large, "page-1m", Metric::Rate, "first page of a million keys"),
 ];
 
-/// The initial content of a new page.
 const NEW_PAGE: &str = "# Performance\n\n";
 
 /// All results. Side 0 is etcd and side 1 is MetaStore, each with one list of outcomes per round.
@@ -39,7 +38,7 @@ pub struct Results {
 }
 
 /// One table row: the values of both sides in each round.
-struct Pairs {
+struct RowResults {
     group: Group,
     row: &'static str,
     sides: [Vec<Option<Values>>; 2],
@@ -58,10 +57,10 @@ impl Results {
 
     /// The tables, in Markdown.
     pub fn tables(&self, names: [&str; 2]) -> String {
-        let pairs = self.pairs();
+        let results = self.by_row();
         let mut text = String::new();
         for group in Group::value_variants() {
-            let rows: Vec<&Pairs> = pairs.iter().filter(|pairs| pairs.group == *group).collect();
+            let rows: Vec<_> = results.iter().filter(|row| row.group == *group).collect();
             if rows.is_empty() {
                 continue;
             }
@@ -74,11 +73,11 @@ impl Results {
 
     /// The chart as SVG. Omits rows that were not measured.
     pub fn chart(&self) -> String {
-        let pairs = self.pairs();
+        let results = self.by_row();
         let factor = |group: Group, row: &str, metric: Metric| {
-            let mut pairs = pairs.iter();
-            let found = pairs.find(|pairs| pairs.group == group && pairs.row == row)?;
-            let ratio = found.figure(metric)?;
+            let mut results = results.iter();
+            let found = results.find(|results| results.group == group && results.row == row)?;
+            let ratio = found.summary(metric)?;
             Some(if metric == Metric::Rate { ratio } else { 1.0 / ratio })
         };
         let rows = CHART_ROWS.iter();
@@ -91,15 +90,19 @@ impl Results {
     pub fn verdict(&self) -> (usize, Vec<String>) {
         let mut checked = 0;
         let mut missed = Vec::new();
-        for pairs in self.pairs() {
-            for requirement in requirements(pairs.group, pairs.row) {
-                let Some(figure) = pairs.figure(requirement.metric) else {
+        for results in self.by_row() {
+            for requirement in requirements(results.group, results.row) {
+                let Some(value) = results.summary(requirement.metric) else {
                     continue;
                 };
                 checked += 1;
-                if !holds(requirement, figure) {
-                    let text = describe(requirement, Some(figure));
-                    missed.push(format!("{}: {}: {text}", pairs.group.title(), title(pairs.row)));
+                if !is_met(requirement, value) {
+                    let text = describe(requirement, Some(value));
+                    missed.push(format!(
+                        "{}: {}: {text}",
+                        results.group.title(),
+                        title(results.row)
+                    ));
                 }
             }
         }
@@ -122,7 +125,7 @@ impl Results {
         text
     }
 
-    fn pairs(&self) -> Vec<Pairs> {
+    fn by_row(&self) -> Vec<RowResults> {
         let mut order: Vec<(Group, &'static str)> = Vec::new();
         for outcome in self.sides.iter().flatten().flatten() {
             if !order.contains(&(outcome.group, outcome.row)) {
@@ -138,7 +141,7 @@ impl Results {
         };
         order
             .into_iter()
-            .map(|(group, row)| Pairs {
+            .map(|(group, row)| RowResults {
                 group,
                 row,
                 sides: [values(0, group, row), values(1, group, row)],
@@ -147,36 +150,36 @@ impl Results {
     }
 }
 
-impl Pairs {
+impl RowResults {
     fn is_load(&self) -> bool {
         self.sides.iter().flatten().flatten().any(|values| matches!(values, Values::Load(_)))
     }
 
-    /// The figures of one side, one for each round that has it.
-    fn figures(&self, side: usize, read: impl Fn(&Values) -> Option<f64>) -> Vec<Option<f64>> {
+    /// One server's value in each round, or `None` where the row was not measured.
+    fn samples(&self, side: usize, read: impl Fn(&Values) -> Option<f64>) -> Vec<Option<f64>> {
         self.sides[side].iter().map(|values| values.as_ref().and_then(&read)).collect()
     }
 
     fn median(&self, side: usize, read: impl Fn(&Values) -> Option<f64>) -> Option<f64> {
-        median(self.figures(side, read).into_iter().flatten().collect())
+        median(self.samples(side, read).into_iter().flatten().collect())
     }
 
-    /// The minimum, median and maximum of ours divided by etcd's. Ratios are taken within each round, because
-    /// the machine's performance drifts.
+    /// The minimum, median and maximum of MetaStore's value divided by etcd's. Ratios are taken within each round,
+    /// because the machine's performance drifts.
     fn ratios(&self, read: impl Fn(&Values) -> Option<f64>) -> Option<(f64, f64, f64)> {
-        let theirs = self.figures(0, &read);
-        let ours = self.figures(1, &read);
-        let ratios: Vec<f64> = theirs
+        let etcd = self.samples(0, &read);
+        let ours = self.samples(1, &read);
+        let ratios: Vec<f64> = etcd
             .into_iter()
             .zip(ours)
-            .filter_map(|(theirs, ours)| Some(ours? / theirs.filter(|value| *value > 0.0)?))
+            .filter_map(|(etcd, ours)| Some(ours? / etcd.filter(|value| *value > 0.0)?))
             .collect();
-        let lowest = ratios.iter().copied().reduce(f64::min)?;
-        let highest = ratios.iter().copied().reduce(f64::max)?;
-        Some((lowest, median(ratios)?, highest))
+        let min = ratios.iter().copied().reduce(f64::min)?;
+        let max = ratios.iter().copied().reduce(f64::max)?;
+        Some((min, median(ratios)?, max))
     }
 
-    fn figure(&self, metric: Metric) -> Option<f64> {
+    fn summary(&self, metric: Metric) -> Option<f64> {
         if metric == Metric::Absolute {
             return self.median(1, |values| read(metric, values));
         }
@@ -186,7 +189,7 @@ impl Pairs {
     fn required(&self) -> String {
         let texts: Vec<String> = requirements(self.group, self.row)
             .into_iter()
-            .map(|requirement| describe(requirement, self.figure(requirement.metric)))
+            .map(|requirement| describe(requirement, self.summary(requirement.metric)))
             .collect();
         texts.join(", ")
     }
@@ -202,11 +205,11 @@ fn read(metric: Metric, values: &Values) -> Option<f64> {
     }
 }
 
-fn holds(requirement: Requirement, figure: f64) -> bool {
-    if requirement.at_least { figure >= requirement.bound } else { figure <= requirement.bound }
+fn is_met(requirement: Requirement, value: f64) -> bool {
+    if requirement.at_least { value >= requirement.bound } else { value <= requirement.bound }
 }
 
-fn describe(requirement: Requirement, figure: Option<f64>) -> String {
+fn describe(requirement: Requirement, value: Option<f64>) -> String {
     let name = match requirement.metric {
         Metric::Rate => "rate ",
         Metric::P50 => "p50 ",
@@ -214,39 +217,39 @@ fn describe(requirement: Requirement, figure: Option<f64>) -> String {
         Metric::Number | Metric::Absolute => "",
     };
     let sign = if requirement.at_least { '≥' } else { '≤' };
-    let verdict = match figure {
+    let verdict = match value {
         None => "n/a".to_owned(),
-        Some(figure) if holds(requirement, figure) => "pass".to_owned(),
-        Some(figure) => format!("**miss ({figure:.2})**"),
+        Some(value) if is_met(requirement, value) => "pass".to_owned(),
+        Some(value) => format!("**miss ({value:.2})**"),
     };
     format!("{name}{sign} {}: {verdict}", requirement.bound)
 }
 
-fn load_table(rows: &[&Pairs], names: [&str; 2]) -> String {
-    let [theirs, ours] = names;
+fn load_table(rows: &[&RowResults], names: [&str; 2]) -> String {
+    let [etcd, ours] = names;
     let mut text = format!(
-        "| Load | {theirs} /s | {ours} /s | rate ratio (range) | {theirs} p50 / p99 ms | \
-         {ours} p50 / p99 ms | {theirs} CPU µs | {ours} CPU µs | CPU ratio (range) | required |\n\
+        "| Load | {etcd} /s | {ours} /s | rate ratio (range) | {etcd} p50 / p99 ms | \
+         {ours} p50 / p99 ms | {etcd} CPU µs | {ours} CPU µs | CPU ratio (range) | required |\n\
          |---|--:|--:|--:|--:|--:|--:|--:|--:|---|\n"
     );
-    let mut any = false;
-    for pairs in rows.iter().filter(|pairs| pairs.is_load()) {
-        any = true;
+    let mut has_rows = false;
+    for results in rows.iter().filter(|row| row.is_load()) {
+        has_rows = true;
         let load = |side, read: fn(&LoadReport) -> f64| {
-            pairs.median(side, |values| match values {
+            results.median(side, |values| match values {
                 Values::Load(report) => Some(read(report)),
                 _ => None,
             })
         };
-        let rate = |side| figure(load(side, |report| report.rate));
+        let rate = |side| display(load(side, |report| report.rate));
         let latency = |side| {
             let p50 = load(side, |report| report.p50_us as f64 / 1e3);
             let p99 = load(side, |report| report.p99_us as f64 / 1e3);
-            format!("{} / {}", figure(p50), figure(p99))
+            format!("{} / {}", display(p50), display(p99))
         };
-        let cpu = |side| figure(load(side, |report| report.server_cpu_us));
-        let noise = [0, 1].into_iter().filter_map(|side| load(side, |report| report.foreign_share));
-        let noise = noise.fold(0.0, f64::max);
+        let cpu = |side| display(load(side, |report| report.server_cpu_us));
+        let noise = [0, 1].map(|side| load(side, |report| report.background_cpu_share));
+        let noise = noise.into_iter().flatten().fold(0.0, f64::max);
         let mark = if noise > NOISE_SHARE {
             format!(" ⚠ {:.0} %", noise * 100.0)
         } else {
@@ -254,60 +257,60 @@ fn load_table(rows: &[&Pairs], names: [&str; 2]) -> String {
         };
         text += &format!(
             "| {}{mark} | {} | {} | {} | {} | {} | {} | {} | {} | {} |\n",
-            title(pairs.row),
+            title(results.row),
             rate(0),
             rate(1),
-            range(pairs.ratios(|values| read(Metric::Rate, values))),
+            range(results.ratios(|values| read(Metric::Rate, values))),
             latency(0),
             latency(1),
             cpu(0),
             cpu(1),
-            range(pairs.ratios(|values| read(Metric::Cpu, values))),
-            pairs.required(),
+            range(results.ratios(|values| read(Metric::Cpu, values))),
+            results.required(),
         );
     }
-    if any { text + "\n" } else { String::new() }
+    if has_rows { text + "\n" } else { String::new() }
 }
 
-fn number_table(rows: &[&Pairs], names: [&str; 2]) -> String {
-    let [theirs, ours] = names;
+fn number_table(rows: &[&RowResults], names: [&str; 2]) -> String {
+    let [etcd, ours] = names;
     let mut text = format!(
-        "| Measure | {theirs} | {ours} | ratio (range) | required |\n|---|--:|--:|--:|---|\n"
+        "| Measure | {etcd} | {ours} | ratio (range) | required |\n|---|--:|--:|--:|---|\n"
     );
-    let mut any = false;
-    for pairs in rows.iter().filter(|pairs| !pairs.is_load()) {
-        any = true;
-        let unit = pairs.sides.iter().flatten().flatten().find_map(|values| match values {
+    let mut has_rows = false;
+    for results in rows.iter().filter(|row| !row.is_load()) {
+        has_rows = true;
+        let unit = results.sides.iter().flatten().flatten().find_map(|values| match values {
             Values::Number(_, unit) => Some(*unit),
             _ => None,
         });
-        let value = |side| match pairs.median(side, |values| read(Metric::Number, values)) {
-            Some(value) => format!("{} {}", figure(Some(value)), unit.unwrap_or_default()),
+        let value = |side| match results.median(side, |values| read(Metric::Number, values)) {
+            Some(value) => format!("{} {}", display(Some(value)), unit.unwrap_or_default()),
             None => "n/a".to_owned(),
         };
         text += &format!(
             "| {} | {} | {} | {} | {} |\n",
-            title(pairs.row),
+            title(results.row),
             value(0),
             value(1),
-            range(pairs.ratios(|values| read(Metric::Number, values))),
-            pairs.required(),
+            range(results.ratios(|values| read(Metric::Number, values))),
+            results.required(),
         );
     }
-    if any { text + "\n" } else { String::new() }
+    if has_rows { text + "\n" } else { String::new() }
 }
 
 fn range(ratios: Option<(f64, f64, f64)>) -> String {
     match ratios {
         None => "n/a".to_owned(),
-        Some((lowest, median, highest)) => {
-            format!("{} ({}–{})", figure(Some(median)), figure(Some(lowest)), figure(Some(highest)))
+        Some((min, median, max)) => {
+            format!("{} ({}–{})", display(Some(median)), display(Some(min)), display(Some(max)))
         }
     }
 }
 
-/// Formats with three significant digits and a thousands separator.
-fn figure(value: Option<f64>) -> String {
+/// Formats with up to two decimals and a thousands separator.
+fn display(value: Option<f64>) -> String {
     let Some(value) = value else {
         return "n/a".to_owned();
     };
@@ -361,9 +364,9 @@ mod tests {
 
     fn results(values: &[(f64, f64)]) -> Results {
         let mut results = Results::default();
-        for (theirs, ours) in values {
+        for (etcd, ours) in values {
             results.start_round();
-            for (side, value) in [theirs, ours].into_iter().enumerate() {
+            for (side, value) in [etcd, ours].into_iter().enumerate() {
                 let values = Values::Number(*value, "MiB");
                 results.add(side, Outcome { group: Group::Large, row: "memory", values });
             }
@@ -372,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ratio_is_the_median_of_the_pairs() {
+    fn ratio_is_the_median_of_per_round_ratios() {
         let results = results(&[(100.0, 30.0), (100.0, 90.0), (1000.0, 310.0)]);
         assert_eq!(results.verdict(), (1, Vec::new()));
         let table = results.tables(["etcd", "ours"]);
@@ -383,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missed_requirement_is_named() {
+    fn verdict_lists_missed_requirements() {
         let (checked, missed) = results(&[(100.0, 50.0)]).verdict();
         assert_eq!(checked, 1);
         assert_eq!(missed.len(), 1);
@@ -400,9 +403,9 @@ mod tests {
     }
 
     #[test]
-    fn figures_have_three_digits() {
+    fn numbers_are_rounded_and_grouped() {
         let texts: Vec<String> = [0.123, 12.34, 512.3, 5123.0, 51234.0, 1_051_234.0]
-            .map(|value| figure(Some(value)))
+            .map(|value| display(Some(value)))
             .into();
         assert_eq!(texts, ["0.12", "12.3", "512", "5123", "51 234", "1051 234"]);
     }

@@ -26,7 +26,6 @@ const FILL_BATCH: u64 = 100;
 /// Puts per measured transaction: etcd's maximum.
 const BATCH: u64 = 128;
 
-/// Clients that load keys.
 const FILL_CLIENTS: usize = 64;
 
 /// How long a server gets for garbage collection and flushes before its memory or disk usage is read.
@@ -36,13 +35,12 @@ const SETTLE: Duration = Duration::from_secs(3);
 /// effect on latency, not throughput.
 const MAINTENANCE_RATE: f64 = 1000.0;
 
-/// The number of clients for these puts.
 const MAINTENANCE_CLIENTS: usize = 64;
 
-/// The minimum duration of that measurement, since work may continue in the background after the call returns.
+/// The minimum measurement time for a maintenance call, whose work may continue in the background.
 const MAINTENANCE_MIN: Duration = Duration::from_secs(3);
 
-/// Keep measuring afterwards, to include puts that were blocked until the maintenance ended.
+/// How long to keep measuring after a maintenance call returns, to include the puts that it blocked.
 const MAINTENANCE_AFTER: Duration = Duration::from_secs(1);
 
 /// Rows that share a cluster.
@@ -91,46 +89,46 @@ impl Group {
 pub enum Values {
     /// A workload's report.
     Load(Box<LoadReport>),
-    /// A single figure and its unit.
+    /// A single value and its unit.
     Number(f64, &'static str),
-    /// The server does not support it.
+    /// No call succeeded, for example because the server does not support the operation.
     Absent,
 }
 
-/// One row, measured.
+/// The result of measuring one row once.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// Its group.
+    /// The row's group.
     pub group: Group,
-    /// Its name, as `--only` takes it.
+    /// The row's name, as accepted by `--only`.
     pub row: &'static str,
-    /// Its results.
+    /// The measured values.
     pub values: Values,
 }
 
 /// The metric that a requirement applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Metric {
-    /// Operations per second, ours divided by etcd's.
+    /// Operations per second, MetaStore's divided by etcd's.
     Rate,
-    /// Median latency, ours divided by etcd's.
+    /// Median latency, MetaStore's divided by etcd's.
     P50,
-    /// CPU of the servers per operation, ours divided by etcd's.
+    /// CPU of the servers per operation, MetaStore's divided by etcd's.
     Cpu,
-    /// The single figure of the row, ours divided by etcd's.
+    /// The row's single value, MetaStore's divided by etcd's.
     Number,
-    /// The row's absolute figure for MetaStore.
+    /// The row's absolute value for MetaStore.
     Absolute,
 }
 
 /// Requirement on a row.
 #[derive(Clone, Copy, Debug)]
 pub struct Requirement {
-    /// The figure.
+    /// The metric to check.
     pub metric: Metric,
     /// Whether `bound` is a minimum rather than a maximum.
     pub at_least: bool,
-    /// The bound.
+    /// The inclusive threshold.
     pub bound: f64,
 }
 
@@ -189,7 +187,7 @@ struct LoadRow {
     clients: usize,
     /// Whether to use all members rather than only the leader.
     spread: bool,
-    /// Whether `--quick` includes it, for one and for three members.
+    /// Whether `--quick` includes the row, for one and for three members.
     quick: (bool, bool),
 }
 
@@ -277,22 +275,22 @@ const LARGE_ROWS: &[(&str, &str)] = &[
     ("page-1m", "first 500 keys of all, 4 clients"),
     ("page-1m-random", "500 keys from a random key on, 4 clients"),
     ("count-1m", "count of all keys, 4 clients"),
-    ("stream-1m", "all keys by RangeStream, 1 client, keys"),
+    ("stream-1m", "all keys by RangeStream, 1 client (rate in keys)"),
     ("overwrite-1m", "put of random keys, 64 clients"),
     ("restart", "restart after SIGTERM until ready"),
     ("restart-memory", "resident memory after the restart"),
     ("restart-after-kill", "restart after SIGKILL until ready"),
     ("compaction-seconds", "physical compaction of the whole history"),
-    ("compaction-before", "put p99 before it, at 1000 puts per second"),
-    ("compaction-during", "put p99 during it"),
-    ("compaction-max", "slowest put during it"),
+    ("compaction-before", "put p99 before the compaction, at 1000 puts per second"),
+    ("compaction-during", "put p99 during the compaction"),
+    ("compaction-max", "slowest put during the compaction"),
     ("compaction-growth", "put p99 during a compaction / before"),
     ("defragment-seconds", "defragment"),
-    ("defragment-before", "put p99 before it, at 1000 puts per second"),
-    ("defragment-during", "put p99 during it"),
-    ("defragment-max", "slowest put during it"),
+    ("defragment-before", "put p99 before the defragmentation, at 1000 puts per second"),
+    ("defragment-during", "put p99 during the defragmentation"),
+    ("defragment-max", "slowest put during the defragmentation"),
     ("defragment-growth", "put p99 during a defragment / before"),
-    ("disk-after", "disk space after both"),
+    ("disk-after", "disk space after compaction and defragmentation"),
 ];
 
 /// The rows of the group with objects, with their titles.
@@ -303,7 +301,7 @@ const OBJECT_ROWS: &[(&str, &str)] = &[
 
 /// The rows of the huge group, with their titles.
 const HUGE_ROWS: &[(&str, &str)] = &[
-    ("huge-load", "loading it in transactions of 100 puts"),
+    ("huge-load", "loading the Pods in transactions of 100 puts"),
     ("huge-disk", "disk space"),
     ("huge-put", "puts of Pods, 64 clients, compared with 1 GB"),
     ("huge-get", "gets, 64 clients, compared with 1 GB"),
@@ -311,10 +309,10 @@ const HUGE_ROWS: &[(&str, &str)] = &[
     ("huge-watch", "events to 100 watchers, compared with 1 GB"),
     ("huge-restart", "restart after SIGKILL until ready"),
     ("huge-join", "a learner catches up and is promoted"),
-    ("huge-join-before", "put p99 before it, at 1000 puts per second"),
-    ("huge-join-during", "put p99 during it"),
-    ("huge-join-max", "slowest put during it"),
-    ("huge-join-growth", "put p99 during it / before"),
+    ("huge-join-before", "put p99 before the join, at 1000 puts per second"),
+    ("huge-join-during", "put p99 during the join"),
+    ("huge-join-max", "slowest put during the join"),
+    ("huge-join-growth", "put p99 during the join / before"),
     ("huge-snapshot", "the whole snapshot"),
     ("huge-snapshot-memory", "extra memory during the snapshot"),
 ];
@@ -351,20 +349,19 @@ pub fn names() -> Vec<&'static str> {
 pub struct Plan {
     /// The row names or name prefixes to measure. Empty means all.
     pub only: Vec<String>,
-    /// A subset, for development.
+    /// Whether to measure only the `--quick` subset.
     pub quick: bool,
     /// Measured time of each load.
     pub duration: Duration,
-    /// Keys of the large group.
+    /// The number of keys in the large group.
     pub large_keys: u64,
     /// The path of etcd's `benchmark` tool, if its rows are wanted.
     pub benchmark_tool: Option<std::path::PathBuf>,
-    /// The number of calls for each of those rows.
+    /// The number of requests per run of etcd's `benchmark` tool.
     pub benchmark_calls: usize,
 }
 
 impl Plan {
-    /// Whether a row is to be measured.
     fn wants(&self, row: &str) -> bool {
         self.only.is_empty()
             || self.only.iter().any(|only| {
@@ -379,7 +376,7 @@ impl Plan {
         applies && self.wants(row.name) && (quick || !self.quick || !self.only.is_empty())
     }
 
-    /// Whether anything of a group is to be measured.
+    /// Whether any row of the group is selected.
     pub fn wants_group(&self, group: Group) -> bool {
         match group {
             Group::Kubernetes => KUBERNETES_ROWS.iter().any(|(name, _)| self.wants(name)),
@@ -396,7 +393,7 @@ impl Plan {
 }
 
 /// Measures a group's rows on a fresh cluster. Passes each outcome to `emit` immediately, so that an error loses
-/// nothing.
+/// no earlier results.
 ///
 /// # Errors
 /// [`ServerError`] if the cluster cannot be started or prepared. Other groups can still be measured.
@@ -511,8 +508,8 @@ async fn measure_large(
     options.server_pids = cluster.pids();
     emit("load", load(&options, plan.duration).await?);
     sleep(SETTLE).await;
-    let (now, peak) = cluster.resident_bytes();
-    emit("memory", mebibytes(now));
+    let (current, peak) = cluster.resident_bytes();
+    emit("memory", mebibytes(current));
     emit("memory-peak", mebibytes(peak));
     emit("disk", mebibytes(cluster.disk_bytes()));
 
@@ -575,9 +572,9 @@ async fn measure_objects(
         options.objects = Some(encoding);
         fill(options).await?;
         sleep(SETTLE).await;
-        let now = cluster.disk_bytes();
-        emit(row, mebibytes(now - before));
-        before = now;
+        let current = cluster.disk_bytes();
+        emit(row, mebibytes(current - before));
+        before = current;
     }
     Ok(())
 }
@@ -627,8 +624,8 @@ pub(crate) async fn measure_under_load(
         let started = Instant::now();
         outcome = call.await;
         seconds = started.elapsed().as_secs_f64();
-        let left = MAINTENANCE_MIN.saturating_sub(started.elapsed());
-        sleep(left.max(MAINTENANCE_AFTER)).await;
+        let remaining = MAINTENANCE_MIN.saturating_sub(started.elapsed());
+        sleep(remaining.max(MAINTENANCE_AFTER)).await;
     })
     .await?;
     outcome?;
@@ -704,8 +701,8 @@ struct EtcdToolRow {
     arguments: &'static [&'static str],
 }
 
-/// etcd's tool, with the same keys and values. It uses 50 to 65 µs of CPU per call on the shared cores, so its ratios
-/// are lower than ours.
+/// These rows use the same key and value sizes as the others. etcd's tool takes 50 to 65 µs of CPU per call on the
+/// shared cores, so it shows lower ratios than our load generator.
 const ETCD_TOOL_ROWS: &[EtcdToolRow] = &[
     EtcdToolRow {
         name: "benchmark-put-256",
@@ -762,7 +759,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_selects_a_row_or_a_family_of_rows() {
+    fn only_flag_matches_names_and_prefixes() {
         let plan = |only: &[&str]| Plan {
             only: only.iter().map(ToString::to_string).collect(),
             quick: false,

@@ -18,16 +18,15 @@ use crate::client::{CallError, Endpoint};
 use crate::measure;
 use crate::memory_limit::MemoryLimit;
 
-/// The readiness poll interval. Bounds the error of a startup time.
+/// The readiness poll interval. Bounds the measurement error of startup times.
 const READY_POLL: Duration = Duration::from_millis(5);
 
-/// The startup timeout. etcd reads all keys first.
+/// The startup timeout. It is long because etcd reads all keys before it serves.
 const READY_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Timeout for one call to a starting server, which may wait for a leader.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The shutdown timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeout for a learner to catch up.
@@ -66,7 +65,7 @@ pub enum ServerError {
 /// A server binary under test.
 #[derive(Clone, Debug)]
 pub struct Server {
-    /// Name in tables.
+    /// The name used in logs, raw results and the data path.
     pub name: String,
     /// The executable.
     pub path: PathBuf,
@@ -212,7 +211,7 @@ impl Cluster {
     /// Adds and starts a learner, and promotes it once it has caught up. Returns when it serves a linearizable read.
     ///
     /// # Errors
-    /// [`ServerError`] if it does not start or catch up in time.
+    /// [`ServerError`] if the learner does not start or catch up in time.
     pub async fn join(&mut self) -> Result<(), ServerError> {
         let endpoint = Endpoint::new(self.endpoints().await?.remove(0));
         let mut leader = endpoint.connect().await?;

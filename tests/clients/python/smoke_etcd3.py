@@ -1,4 +1,4 @@
-"""etcd3 (gRPC; the oldest Python client, in its maintained form etcd-sdk-python). Argument: host:port."""
+"""etcd3 (gRPC; the oldest Python client, via its maintained fork etcd-sdk-python). Argument: host:port."""
 
 import sys
 import threading

@@ -1,4 +1,4 @@
-"""etcd3gw (JSON gateway; what OpenStack uses). Argument: host:port."""
+"""etcd3gw (JSON gateway; used by OpenStack). Argument: host:port."""
 
 import sys
 import threading

@@ -1,5 +1,5 @@
-"""Two members of a Patroni cluster without their databases: Patroni's own etcd3 module elects a leader, renews it,
-changes configuration, synchronous state and failover by compare-and-swap, and wakes up from its watch.
+"""Runs Patroni's etcd3 module for two members, without PostgreSQL. Covers leader election and renewal, configuration,
+compare-and-swap of the synchronous state, manual failover and watches.
 
     run-python smoke_patroni.py host:port
 """
@@ -26,7 +26,7 @@ def expect(what, value, expected):
 
 
 def eventually(what, poll, expected):
-    """Patroni reads from a cache that a watch fills."""
+    """Polls for the expected value, because Patroni reads from a cache that a watch fills."""
     deadline = time.monotonic() + TIMEOUT
     while True:
         try:
@@ -56,12 +56,12 @@ def names(dcs):
 def main():
     a, b = member('a'), member('b')
     expect('a initializes', bool(a.initialize(create_new=True, sysid='7')), True)
-    expect('b does not', bool(b.initialize(create_new=True, sysid='8')), False)
-    expect('a is known', touch(a, 'a'), True)
-    expect('b is known', touch(b, 'b'), True)
+    expect('b cannot initialize again', bool(b.initialize(create_new=True, sysid='8')), False)
+    expect('a registers', touch(a, 'a'), True)
+    expect('b registers', touch(b, 'b'), True)
     expect('a leads', bool(a.attempt_to_acquire_leader()), True)
     expect('b does not lead', bool(b.attempt_to_acquire_leader()), False)
-    eventually('identity', lambda: b.get_cluster().initialize, '7')
+    eventually('system identifier', lambda: b.get_cluster().initialize, '7')
     eventually('members', lambda: names(b), ['a', 'b'])
     eventually('leader', lambda: leader(b), 'a')
     expect('renewal', bool(a.update_leader(a.get_cluster(), 5, {}, {})), True)
@@ -92,10 +92,10 @@ def main():
     def poll():
         touch(a, 'a')
         return leader(a), names(a)
-    eventually('the silent member is gone', poll, (None, ['a']))
+    eventually('the keys of b expire', poll, (None, ['a']))
     expect('a leads again', bool(a.attempt_to_acquire_leader()), True)
-    expect('end', bool(a.delete_cluster()), True)
-    eventually('nothing is left', lambda: a.get_cluster().is_empty(), True)
+    expect('delete the cluster', bool(a.delete_cluster()), True)
+    eventually('the cluster is empty', lambda: a.get_cluster().is_empty(), True)
     print('ok', flush=True)
     # Patroni's watch threads never exit.
     os._exit(0)

@@ -3,7 +3,7 @@
 // Package apiserver pins the version of kube-apiserver's storage tests. It is a module of its own because it needs a newer Go.
 package apiserver
 
-// `go mod tidy` keeps what the tests of these packages need.
+// These imports make `go mod tidy` keep the test dependencies of these packages.
 import (
 	_ "k8s.io/apiserver/pkg/storage/cacher"
 	_ "k8s.io/apiserver/pkg/storage/cacher/consistency"

@@ -32,7 +32,7 @@ func (r revisions) add(revision int64, changes []change) error {
 	return nil
 }
 
-// committedHistory rebuilds what the validators otherwise read from etcd's log: one transaction for each revision. Its sources
+// committedHistory rebuilds what the validators otherwise read from etcd's WAL: one transaction for each revision. Its sources
 // are the watches of all keys, one on each member, and the acknowledged writes. It fails if they disagree or leave a gap.
 func committedHistory(reports []report.ClientReport) ([]model.EtcdRequest, error) {
 	seen := revisions{}
@@ -57,7 +57,7 @@ func committedHistory(reports []report.ClientReport) ([]model.EtcdRequest, error
 		for _, operation := range client.KeyValue {
 			request, response := operation.Input.(model.EtcdRequest), operation.Output.(model.MaybeEtcdResponse)
 			if request.Type == model.Compact && response.Error != "" {
-				// The outcome is unknown. Placed at the end of the history, it remains possible and constrains nothing.
+				// The outcome is unknown. Put the compaction last, so that the validators allow it but do not require it.
 				compactions = append(compactions, request)
 			}
 			if changes := acknowledged(request, response); len(changes) > 0 {
@@ -72,7 +72,7 @@ func committedHistory(reports []report.ClientReport) ([]model.EtcdRequest, error
 	// An empty store is at revision 1.
 	for revision, last := int64(2), report.OperationsMaxRevision(reports); revision <= last || seen[revision] != nil; revision++ {
 		if seen[revision] == nil {
-			return nil, fmt.Errorf("no watch and no acknowledged write shows revision %d of %d", revision, last)
+			return nil, fmt.Errorf("revision %d of %d is missing from all watches and acknowledged writes", revision, last)
 		}
 		txn := &model.TxnRequest{}
 		for _, change := range seen[revision] {

@@ -38,32 +38,32 @@ const (
 func TestMain(m *testing.M) { framework.E2eTestRunner.TestMain(m) }
 
 func TestEtcdPut(t *testing.T) {
-	runEachFault(t, traffic.EtcdPut, compacting(traffic.KeyValueHigh))
+	runEachFault(t, traffic.EtcdPut, withCompaction(traffic.KeyValueHigh))
 }
 
 func TestEtcdPutDeleteLease(t *testing.T) {
-	runEachFault(t, traffic.EtcdPutDeleteLease, compacting(traffic.KeyValueMedium))
+	runEachFault(t, traffic.EtcdPutDeleteLease, withCompaction(traffic.KeyValueMedium))
 }
 
 func TestKubernetes(t *testing.T) {
-	runEachFault(t, traffic.Kubernetes, compacting(traffic.KeyValueHigh))
+	runEachFault(t, traffic.Kubernetes, withCompaction(traffic.KeyValueHigh))
 }
 
 func TestKubernetesCreateDelete(t *testing.T) {
-	runEachFault(t, traffic.KubernetesCreateDelete, compacting(traffic.KeyValueMedium))
+	runEachFault(t, traffic.KubernetesCreateDelete, withCompaction(traffic.KeyValueMedium))
 }
 
-// Without compaction: all watches are down at once, and must still see every revision afterwards.
+// Compaction is disabled, because all watches disconnect at once and must still see every revision afterwards.
 func TestClusterCrash(t *testing.T) {
 	profile := traffic.Profile{KeyValue: &traffic.KeyValueMedium, Watch: &traffic.WatchDefault}
 	run(t, traffic.EtcdPutDeleteLease, profile, killAll)
 }
 
-func compacting(keyValue traffic.KeyValue) traffic.Profile {
+func withCompaction(keyValue traffic.KeyValue) traffic.Profile {
 	return traffic.Profile{KeyValue: &keyValue, Watch: &traffic.WatchDefault, Compaction: &traffic.CompactionDefault}
 }
 
-// A fault returns when all members are running again.
+// A fault injects one failure, and returns when all members are running again.
 type fault func(context.Context, *testing.T, *e2e.EtcdProcessCluster)
 
 // runEachFault gives each fault its own history, as etcd does, because checking time grows exponentially with the
@@ -72,12 +72,12 @@ func runEachFault(t *testing.T, requests traffic.Traffic, profile traffic.Profil
 	t.Run("KillLeader", func(t *testing.T) { run(t, requests, profile, killLeader) })
 	t.Run("PauseLeader", func(t *testing.T) { run(t, requests, profile, pauseLeader) })
 	for _, point := range []failpoint.Failpoint{failpoint.KillFailpoint, failpoint.MemberReplace} {
-		t.Run(point.Name(), func(t *testing.T) { run(t, requests, profile, upstream(point)) })
+		t.Run(point.Name(), func(t *testing.T) { run(t, requests, profile, fromFailpoint(point)) })
 	}
 }
 
-// upstream adapts those of etcd's failpoints that record no requests of their own.
-func upstream(point failpoint.Failpoint) fault {
+// fromFailpoint adapts an etcd failpoint. It discards any client reports that the failpoint returns.
+func fromFailpoint(point failpoint.Failpoint) fault {
 	return func(ctx context.Context, t *testing.T, cluster *e2e.EtcdProcessCluster) {
 		_, err := point.Inject(ctx, t, cluster.Cfg.Logger, cluster, time.Now(), identity.NewIDProvider())
 		require.NoError(t, err, point.Name())
@@ -110,7 +110,7 @@ func run(t *testing.T, requests traffic.Traffic, profile traffic.Profile, inject
 	require.NoError(t, err)
 	e2e.BeforeTest(t)
 	logger := zaptest.NewLogger(t, zaptest.Level(zap.InfoLevel))
-	// A short log makes members that were down catch up from a snapshot.
+	// A short Raft log makes members that were down catch up from a snapshot.
 	cluster, err := e2e.NewEtcdProcessCluster(t.Context(), t, e2e.WithClusterSize(3),
 		e2e.WithSnapshotCount(100), e2e.WithSnapshotCatchUpEntries(100), e2e.WithWatchProcessNotifyInterval(100*time.Millisecond))
 	require.NoError(t, err)
@@ -151,7 +151,7 @@ func record(t *testing.T, cluster *e2e.EtcdProcessCluster, requests traffic.Traf
 	}()
 	injected := make(chan report.FailpointInjection, 1)
 	go func() {
-		// If the fault fails, the closed channel ends the traffic.
+		// If the injection fails, closing the channel stops the traffic.
 		defer close(injected)
 		time.Sleep(faultInterval)
 		period := report.FailpointInjection{Start: time.Since(start)}

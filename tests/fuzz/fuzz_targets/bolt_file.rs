@@ -19,26 +19,25 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let dir = tempfile::tempdir_in("/dev/shm").expect("/dev/shm is writable");
     if *kind % 2 == 0 {
         let path = dir.path().join("0000000000000000-0000000000000000.wal");
-        std::fs::write(path, log(content)).expect("/dev/shm is writable");
+        std::fs::write(path, build_wal(content)).expect("/dev/shm is writable");
         let _ = EtcdLog::read(dir.path(), 0, |_| true);
         return;
     }
     let path = dir.path().join("db");
-    std::fs::write(&path, database(content)).expect("/dev/shm is writable");
+    std::fs::write(&path, fix_checksums(content)).expect("/dev/shm is writable");
     let Ok(file) = BoltFile::open(&path) else {
         return;
     };
     let _ = file.check();
     for (_, bucket) in file.buckets() {
         let _ = file.scan(bucket, &mut |key, _| {
-            assert!(!key.is_empty(), "a row without a key");
+            assert!(!key.is_empty(), "empty key");
             Ok(ControlFlow::Continue(()))
         });
     }
 });
 
-/// Returns the database with valid checksums.
-fn database(content: &[u8]) -> Vec<u8> {
+fn fix_checksums(content: &[u8]) -> Vec<u8> {
     let mut bytes = content.to_vec();
     for page in [0, SECOND_META_OFFSET] {
         let meta = page + META_OFFSET;
@@ -58,22 +57,22 @@ fn database(content: &[u8]) -> Vec<u8> {
 }
 
 /// Builds an etcd WAL with valid framing and checksums, from records of the form `kind ‖ length ‖ content`.
-fn log(mut content: &[u8]) -> Vec<u8> {
+fn build_wal(mut content: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut sum = 0;
-    record(&mut bytes, 4, 0, None);
+    append_record(&mut bytes, 4, 0, None);
     while let [kind, length, rest @ ..] = content {
         let length = usize::from(*length).min(rest.len());
         let (data, remaining) = rest.split_at(length);
         content = remaining;
         sum = crc32c::crc32c_append(sum, data);
-        record(&mut bytes, u64::from(*kind), sum, Some(data));
+        append_record(&mut bytes, u64::from(*kind), sum, Some(data));
     }
     bytes
 }
 
 /// Appends a record: the length and padding, then a message with type, checksum and content.
-fn record(bytes: &mut Vec<u8>, kind: u64, sum: u32, data: Option<&[u8]>) {
+fn append_record(bytes: &mut Vec<u8>, kind: u64, sum: u32, data: Option<&[u8]>) {
     let mut message = vec![1 << 3];
     put_varint(&mut message, kind);
     message.push(2 << 3);
@@ -84,11 +83,11 @@ fn record(bytes: &mut Vec<u8>, kind: u64, sum: u32, data: Option<&[u8]>) {
         message.extend(data);
     }
     let padding = (8 - message.len() % 8) % 8;
-    let mut head = message.len() as u64;
+    let mut length_field = message.len() as u64;
     if padding != 0 {
-        head |= (0x80 | padding as u64) << 56;
+        length_field |= (0x80 | padding as u64) << 56;
     }
-    bytes.extend(head.to_le_bytes());
+    bytes.extend(length_field.to_le_bytes());
     bytes.extend(message);
     bytes.extend(vec![0; padding]);
 }

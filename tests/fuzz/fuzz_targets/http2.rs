@@ -27,13 +27,13 @@ use tokio::time::{sleep, timeout};
 use crate::http2::{FrameStream, PingEnforcer};
 use crate::protocol::PREFACE;
 
-const HEAD_BYTES: usize = 9;
+const HEADER_BYTES: usize = 9;
 const HEADERS: u8 = 1;
 const GO_AWAY: u8 = 7;
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 /// How much the layer may buffer for a client that does not read, in both directions combined.
 const BUFFERED_BYTES_MAX: usize = 256 * 1024;
-/// The virtual clock advances only when all tasks are blocked, so sleeping for this long waits until they are.
+/// The virtual clock advances only when all tasks are blocked, so this sleep ends once all tasks are idle.
 const IDLE: Duration = Duration::from_millis(1);
 const LARGE: usize = 1 << 20;
 
@@ -100,12 +100,12 @@ async fn echo(sent: &[u8], chunks: [usize; 4]) -> Vec<u8> {
     for (frame, is_complete) in split_frames(&sent[PREFACE.len()..]) {
         let is_headers = frame.get(3) == Some(&HEADERS);
         if !is_complete && rest.is_empty() {
-            assert!(frame.len() < HEAD_BYTES + if is_headers { PAYLOAD_BYTES_MAX } else { 0 });
+            assert!(frame.len() < HEADER_BYTES + if is_headers { PAYLOAD_BYTES_MAX } else { 0 });
             break;
         }
         let echoed = rest.split_off(..frame.len()).expect("bytes are lost");
-        let fixed = if is_headers { HEAD_BYTES } else { frame.len() };
-        assert!(echoed[..fixed] == frame[..fixed], "bytes have changed");
+        let preserved = if is_headers { HEADER_BYTES } else { frame.len() };
+        assert!(echoed[..preserved] == frame[..preserved], "bytes have changed");
     }
     assert!(rest.is_empty(), "bytes were added");
     received
@@ -115,11 +115,11 @@ async fn echo(sent: &[u8], chunks: [usize; 4]) -> Vec<u8> {
 async fn compare_with_hyper(frames: &[u8], chunks: [usize; 4]) {
     let (plain_client, socket) = duplex(LARGE);
     let plain = Requests::default();
-    tokio::spawn(hyper(socket, Arc::clone(&plain), 10));
+    tokio::spawn(run_hyper(socket, Arc::clone(&plain), 10));
     let (layered_client, socket) = duplex(chunks[0]);
     let layered = Requests::default();
     let stream = FrameStream::new(socket, None);
-    tokio::spawn(stream.clone().serve(hyper(stream, Arc::clone(&layered), 10)));
+    tokio::spawn(stream.clone().serve(run_hyper(stream, Arc::clone(&layered), 10)));
     let [mut to_plain, mut to_layered] = [plain_client, layered_client].map(|client| {
         let (mut reader, writer) = split(client);
         tokio::spawn(async move { receive(&mut reader).await });
@@ -145,7 +145,7 @@ async fn serve_slow_client(frames: &[u8], chunks: [usize; 4], body_bytes: usize)
     let pings = PingEnforcer::new(Duration::from_secs(3600));
     let _open_request = pings.open_requests().upgrade();
     let stream = FrameStream::new(socket, Some(pings));
-    let server = stream.clone().serve(hyper(stream, Requests::default(), body_bytes));
+    let server = stream.clone().serve(run_hyper(stream, Requests::default(), body_bytes));
     let (mut reader, mut writer) = split(client);
     let send = async {
         send(&mut writer, &[PREFACE, frames].concat(), &chunks[1..]).await;
@@ -161,13 +161,13 @@ async fn serve_slow_client(frames: &[u8], chunks: [usize; 4], body_bytes: usize)
     if result.as_ref().is_err_and(|error| error != "too_many_pings") {
         return;
     }
-    let (last, is_complete) = split_frames(&received).last().expect("at least the settings");
-    assert!(is_complete, "a frame is cut off");
+    let (last, is_complete) = split_frames(&received).last().expect("a SETTINGS frame");
+    assert!(is_complete, "truncated frame");
     assert!(result.is_ok() || last[3] == GO_AWAY && last.ends_with(b"too_many_pings"));
 }
 
 /// Serves a hyper connection that records requests and responds with a body of this size.
-async fn hyper(
+async fn run_hyper(
     socket: impl AsyncRead + AsyncWrite + Unpin,
     requests: Requests,
     body_bytes: usize,
@@ -211,8 +211,8 @@ fn split_frames(mut bytes: &[u8]) -> impl Iterator<Item = (&[u8], bool)> {
     std::iter::from_fn(move || {
         let length = match *bytes {
             [] => return None,
-            [a, b, c, ..] => HEAD_BYTES + u32::from_be_bytes([0, a, b, c]) as usize,
-            _ => HEAD_BYTES,
+            [a, b, c, ..] => HEADER_BYTES + u32::from_be_bytes([0, a, b, c]) as usize,
+            _ => HEADER_BYTES,
         };
         let frame = bytes.split_off(..length.min(bytes.len()))?;
         Some((frame, frame.len() == length))

@@ -1,5 +1,6 @@
-//! The Raft log. Records of the form `kind ‖ group ‖ length ‖ content` follow a real segment header, with valid
-//! checksums unless the group's high bit is set. A log that opens must be readable and appendable.
+//! The Raft log (WAL). The input holds records of the form `kind ‖ step ‖ length ‖ content`, which are written into a
+//! real segment. The low seven bits of `step` advance the group number, and its high bit corrupts the checksum. A log
+//! that opens must be readable and appendable.
 #![no_main]
 
 use std::path::Path;
@@ -10,8 +11,8 @@ use metastore_raft_log::{LogEntry, LogIdentity, LogOptions, RaftLog};
 
 const DIRECTORY: &str = "/log";
 const IDENTITY: LogIdentity = LogIdentity { cluster_id: 1, member_id: 2 };
-/// The size of a segment header, as in `segment.rs`.
-const HEAD_BYTES: usize = 8192;
+/// Must match `segment.rs`.
+const SEGMENT_HEADER_BYTES: usize = 8192;
 const RECORD_HEADER_BYTES: usize = 24;
 
 fn open(disk: &SimulatedDisk) -> Option<RaftLog> {
@@ -28,9 +29,9 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let path = Path::new(DIRECTORY).join("0000000000000001.log");
     drop(open(&disk).expect("an empty disk"));
     let mut segment = disk.content(&path).expect("the first segment");
-    // Some inputs overwrite the records, and the others the state in the header.
+    // The first byte selects what to overwrite: the records, or the state in the segment header.
     let (first, records) = input.split_first().unwrap_or((&0, &[]));
-    let start = if *first % 2 == 0 { HEAD_BYTES } else { 128 };
+    let start = if *first % 2 == 0 { SEGMENT_HEADER_BYTES } else { 128 };
     write_records(&mut segment, start, records);
     disk.put_content(&path, segment);
     let Some(log) = open(&disk) else {
@@ -66,7 +67,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
 });
 
 fn write_records(segment: &mut [u8], start: usize, mut input: &[u8]) {
-    let mut at = start;
+    let mut offset = start;
     let mut group = 1_u64;
     let mut group_start = start;
     while let [kind, step, length, rest @ ..] = input {
@@ -74,12 +75,12 @@ fn write_records(segment: &mut [u8], start: usize, mut input: &[u8]) {
         let (content, remaining) = rest.split_at(length);
         input = remaining;
         let size = (RECORD_HEADER_BYTES + length).next_multiple_of(8);
-        let Some(record) = segment.get_mut(at..at + size) else {
+        let Some(record) = segment.get_mut(offset..offset + size) else {
             return;
         };
         if step & 0x7f != 0 {
             group += u64::from(step & 0x7f);
-            group_start = at;
+            group_start = offset;
         }
         record.fill(0);
         record[4..8].copy_from_slice(&(length as u32).to_le_bytes());
@@ -91,6 +92,6 @@ fn write_records(segment: &mut [u8], start: usize, mut input: &[u8]) {
         let sum = crc32c::crc32c_append(1, &record[4..]);
         let sum = if step & 0x80 == 0 { sum } else { !sum };
         record[..4].copy_from_slice(&sum.to_le_bytes());
-        at += size;
+        offset += size;
     }
 }

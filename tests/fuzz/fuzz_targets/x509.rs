@@ -1,6 +1,6 @@
 //! The X.509 verifier. An input is a sequence of DER certificates: the trusted CA, the leaf, then intermediates.
 //!
-//! A certificate whose signature is one byte is signed here, with the Ed25519 key of that number, so that mutated
+//! A one-byte signature is an index into `KEYS`. The target signs the certificate with that key, so that mutated
 //! certificates get past the signature check. The seeds `issued-*` have real signatures of all supported kinds.
 //!
 //! The verifier may accept a leaf only if a simple model finds a path to the CA. Errors are logged, so an anonymous
@@ -26,7 +26,7 @@ static KEYS: LazyLock<[Ed25519KeyPair; 4]> = LazyLock::new(|| {
     [0, 1, 2, 3].map(|seed| Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).expect("a seed"))
 });
 
-/// Everything that the keys of the `issued-*` seeds have ever signed. The private keys no longer exist.
+/// The concatenated `issued-*` seeds. Their private keys were discarded, so those keys have signed nothing else.
 static ISSUED: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let seeds = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/x509"));
     let seeds = seeds.expect("the seeds").map(|seed| seed.expect("a seed"));
@@ -90,11 +90,11 @@ fn sign(tag: u8, contents: &[u8]) -> InputCertificate {
 /// The model: a breadth-first search from the leaf that checks signers, dates, CA flags and path lengths.
 fn has_path(chain: &[InputCertificate]) -> bool {
     let parsed =
-        chain.iter().map(|input| X509Certificate::from_der(&input.der).map(|(_, one)| one));
+        chain.iter().map(|input| X509Certificate::from_der(&input.der).map(|(_, cert)| cert));
     let Ok(parsed) = parsed.collect::<Result<Vec<_>, _>>() else {
         return false;
     };
-    let is_current = |index: usize| {
+    let is_valid_now = |index: usize| {
         let validity = parsed[index].validity();
         (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&NOW)
     };
@@ -121,7 +121,7 @@ fn has_path(chain: &[InputCertificate]) -> bool {
     let mut next = 0;
     while let Some(&(child, depth)) = reached.get(next) {
         next += 1;
-        if !is_current(child) {
+        if !is_valid_now(child) {
             continue;
         }
         if chain[child].der == chain[0].der {

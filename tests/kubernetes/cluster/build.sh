@@ -25,7 +25,7 @@ compile() {
 }
 
 # kubernetes NAME COMMAND ...: k8s.io/kubernetes requires its staging modules at v0.0.0 and relies on replace
-# directives, which dependent modules do not inherit. They are derived from its go.mod.
+# directives, which dependent modules do not inherit. This function recreates them from Kubernetes' go.mod.
 kubernetes() {
   local name=$1 dir src staging command pkg=() ver=${K8S_VERSION#v} ld=; shift
   dir=$(fresh_module "$name")
@@ -47,7 +47,7 @@ kubernetes() {
   compile "$dir" "$ld" "${pkg[@]}"
 }
 
-# missing BINARY ...: prints those not built yet, so that an interrupted build resumes and the binaries from
+# missing BINARY ...: prints the binaries not built yet, so that an interrupted build resumes and the binaries from
 # ../install.sh are reused.
 missing() {
   local binary
@@ -119,7 +119,7 @@ GO
 # build TARGET VERSION FUNCTION
 build() {
   local stamp=$BIN_DIR/.$1-$2 start=$SECONDS
-  if [ -e "$stamp" ]; then log "$1 $2: present"; return; fi
+  if [ -e "$stamp" ]; then log "$1 $2: already built"; return; fi
   log "$1 $2: building"
   "$3"
   touch "$stamp"

@@ -43,7 +43,7 @@ wait_for() {
   done
 }
 
-# Addresses. All of them live on this machine: a bridge in the caller's network namespace and one namespace per node.
+# All addresses are local: there is a bridge in the caller's network namespace and one namespace per node.
 SECURE_PORT=${SECURE_PORT:-6443}
 BRIDGE=${BRIDGE:-mst0}
 NODE_NET=${NODE_NET:-10.97.0}          # .1 is this machine (API server, DNS), .1N is node N
@@ -75,7 +75,7 @@ certificate() {
   rm "$PKI/$name.csr"
 }
 
-# kubeconfig NAME ADDRESS: a kubeconfig at $CLUSTER_DIR/NAME.kubeconfig with the certificate of that name inside.
+# kubeconfig NAME ADDRESS: writes $CLUSTER_DIR/NAME.kubeconfig, which embeds the client certificate NAME.
 kubeconfig() {
   local b64="base64 -w0"
   cat > "$CLUSTER_DIR/$1.kubeconfig" <<YAML

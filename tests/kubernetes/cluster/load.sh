@@ -3,7 +3,7 @@
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 [ $# -ge 1 ] || die "usage: load.sh ARCHIVE [N]"
-for holder in "$CLUSTER_DIR"/node-${2:-*}/pids/holder; do
-  [ -e "$holder" ] || continue
-  out=$(nsenter -t "$(cat "$holder")" -m -n -u -- "$BIN_DIR/ctr" -n k8s.io images import "$1" 2>&1) || die "import by $holder: $out"
+for pid_file in "$CLUSTER_DIR"/node-${2:-*}/pids/holder; do
+  [ -e "$pid_file" ] || continue
+  out=$(nsenter -t "$(cat "$pid_file")" -m -n -u -- "$BIN_DIR/ctr" -n k8s.io images import "$1" 2>&1) || die "image import failed on ${pid_file%/pids/holder}: $out"
 done

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Enforces ingress NetworkPolicies on all nodes. Started by up.sh; runs until stopped.
 #
-# All nodes get the same table: a packet to a Pod selected by any policy needs a rule that accepts it. Traffic from a
-# node to its own Pods, such as probes, passes. `except` blocks and named ports are unsupported and rejected.
+# All nodes get the same table: if a policy selects a Pod, packets to that Pod are dropped by default. Traffic from a
+# node to its own Pods, such as probes, is allowed. `except` blocks and named ports are unsupported and rejected.
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 POLL_INTERVAL_SECONDS=1
 
 # Renders the nftables table from the lists of Pods, NetworkPolicies and Namespaces.
-table() {
+render_ruleset() {
   jq -rs '
     def matches($selector): (.metadata.labels // {}) as $labels |
       all($selector.matchLabels // {} | to_entries[]; $labels[.key] == .value) and
@@ -48,7 +48,7 @@ table() {
 applied=
 while sleep "$POLL_INTERVAL_SECONDS"; do
   lists=$(api /api/v1/pods && api /apis/networking.k8s.io/v1/networkpolicies && api /api/v1/namespaces) || continue
-  ruleset=$(table <<<"$lists") || continue
+  ruleset=$(render_ruleset <<<"$lists") || continue
   nodes=$(cat "$CLUSTER_DIR"/node-*/pids/holder 2>/dev/null) || continue
   [ "$applied" != "$nodes $ruleset" ] || continue
   for node in $nodes; do nsenter -t "$node" -n "$(command -v nft)" -f - <<<"$ruleset" || continue 2; done

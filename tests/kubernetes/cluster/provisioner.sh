@@ -3,13 +3,13 @@
 # Started by up.sh; runs until stopped.
 #
 # Volumes are `local`, not hostPath, so that the kubelet applies fsGroup as it does for cloud volumes. All nodes share
-# the directories, so Pods can move.
+# the directories, so Pods can move between nodes.
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 CLASS=standard
 POLL_INTERVAL_SECONDS=0.5
 
-# provision NAMESPACE NAME UID SIZE: provisions a volume. It is named after the claim, so this is idempotent.
+# provision NAMESPACE NAME UID SIZE: idempotent, because the volume is named after the claim's UID.
 provision() {
   local volume=pvc-$3
   # If the disk is full, retry on the next poll.
@@ -31,11 +31,11 @@ spec:
 YAML
 }
 
-# grow NAMESPACE NAME VOLUME SIZE: a directory has no size limit, so only the objects change.
-grow() {
-  local change='{"capacity":{"storage":"'$4'"}}'
-  admin patch pv "$3" --type=merge -p "{\"spec\":$change}" &&
-    admin patch pvc -n "$1" "$2" --subresource=status --type=merge -p "{\"status\":$change}" || true
+# expand_volume NAMESPACE NAME VOLUME SIZE: a directory has no size limit, so only the API objects are updated.
+expand_volume() {
+  local capacity='{"capacity":{"storage":"'$4'"}}'
+  admin patch pv "$3" --type=merge -p "{\"spec\":$capacity}" &&
+    admin patch pvc -n "$1" "$2" --subresource=status --type=merge -p "{\"status\":$capacity}" || true
 }
 
 delete_volume() {
@@ -55,7 +55,7 @@ while true; do
   jq -r --arg class "$CLASS" '.items[] | select(.spec.storageClassName == $class and .status.phase == "Bound"
       and .spec.resources.requests.storage != .status.capacity.storage)
     | [.metadata.namespace, .metadata.name, .spec.volumeName, .spec.resources.requests.storage] | @tsv' <<<"$claims" |
-    while IFS=$'\t' read -r namespace name volume size; do grow "$namespace" "$name" "$volume" "$size"; done
+    while IFS=$'\t' read -r namespace name volume size; do expand_volume "$namespace" "$name" "$volume" "$size"; done
   jq -r --arg class "$CLASS" '.items[] | select(.spec.storageClassName == $class and .status.phase == "Released" and .metadata.deletionTimestamp == null)
     | .metadata.name' <<<"$volumes" |
     while read -r volume; do delete_volume "$volume"; done

@@ -16,9 +16,8 @@ pub use seeds::{Seeds, effort, proptest_config, seed, seeds};
 /// Number of inputs per test, at effort 1.
 const INPUTS: u64 = 500;
 /// Maximum number of mutations per input.
-const CHANGES_MAX: usize = 6;
-/// Maximum size of a mutated input.
-const BYTES_MAX: usize = 64 * 1024;
+const MUTATIONS_MAX: usize = 6;
+const INPUT_BYTES_MAX: usize = 64 * 1024;
 
 /// Prints the input of a check that panics.
 struct PrintOnPanic<'a>(&'a [u8]);
@@ -44,29 +43,29 @@ pub fn mutated(corpus: &[&[u8]], words: &[&[u8]], mut check: impl FnMut(&[u8])) 
 }
 
 fn mutate(random: &mut StdRng, corpus: &[&[u8]], words: &[&[u8]]) -> Vec<u8> {
-    let mut input = corpus.choose(random).map_or(Vec::new(), |one| one.to_vec());
-    for _ in 0..random.random_range(1..=CHANGES_MAX) {
-        change(random, &mut input, corpus, words);
-        input.truncate(BYTES_MAX);
+    let mut input = corpus.choose(random).map_or(Vec::new(), |valid| valid.to_vec());
+    for _ in 0..random.random_range(1..=MUTATIONS_MAX) {
+        mutate_once(random, &mut input, corpus, words);
+        input.truncate(INPUT_BYTES_MAX);
     }
     input
 }
 
-fn change(random: &mut StdRng, input: &mut Vec<u8>, corpus: &[&[u8]], words: &[&[u8]]) {
+fn mutate_once(random: &mut StdRng, input: &mut Vec<u8>, corpus: &[&[u8]], words: &[&[u8]]) {
     let position = random.random_range(0..=input.len());
-    let rest = input.len() - position;
+    let remaining = input.len() - position;
     match random.random_range(0..9) {
-        0 if rest > 0 => input[position] ^= 1 << random.random_range(0..8),
-        1 if rest > 0 => {
-            let edges = [0, 1, 0x7f, 0x80, 0xff, b'"', b'\\', b'%', b'/', b' '];
-            input[position] = edges[random.random_range(0..edges.len())];
+        0 if remaining > 0 => input[position] ^= 1 << random.random_range(0..8),
+        1 if remaining > 0 => {
+            let special_bytes = [0, 1, 0x7f, 0x80, 0xff, b'"', b'\\', b'%', b'/', b' '];
+            input[position] = special_bytes[random.random_range(0..special_bytes.len())];
         }
         2 => {
-            let length = random.random_range(0..=rest.min(64));
+            let length = random.random_range(0..=remaining.min(64));
             input.drain(position..position + length);
         }
         3 => {
-            let length = random.random_range(0..=rest.min(256));
+            let length = random.random_range(0..=remaining.min(256));
             let copied = input[position..position + length].to_vec();
             let times = random.random_range(1..=64);
             insert(input, position, &copied.repeat(times));
@@ -86,7 +85,7 @@ fn change(random: &mut StdRng, input: &mut Vec<u8>, corpus: &[&[u8]], words: &[&
         _ => {
             let word = words.choose(random).copied().unwrap_or_default();
             if random.random() {
-                let length = random.random_range(0..=rest.min(16));
+                let length = random.random_range(0..=remaining.min(16));
                 input.drain(position..position + length);
             }
             insert(input, position, word);

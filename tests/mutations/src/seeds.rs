@@ -9,13 +9,13 @@ use rand::{Rng, SeedableRng};
 
 const DEFAULT_SEED: u64 = 1;
 
-fn number_in(variable: &str) -> Option<u64> {
+fn env_u64(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok().filter(|text| !text.is_empty())?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not an integer")))
 }
 
 fn first_seed() -> u64 {
-    number_in("SEED").unwrap_or(DEFAULT_SEED)
+    env_u64("SEED").unwrap_or(DEFAULT_SEED)
 }
 
 /// Returns the multiplier for the number of random cases: `METASTORE_TEST_EFFORT`, default 1.
@@ -24,7 +24,7 @@ fn first_seed() -> u64 {
 ///
 /// If the variable is not a positive integer.
 pub fn effort() -> u64 {
-    let effort = number_in("METASTORE_TEST_EFFORT").unwrap_or(1);
+    let effort = env_u64("METASTORE_TEST_EFFORT").unwrap_or(1);
     assert!(effort > 0, "METASTORE_TEST_EFFORT must be above 0");
     effort
 }
@@ -60,7 +60,7 @@ pub fn proptest_config(cases: u32) -> Config {
     }
 }
 
-/// The iterator of [`seeds`].
+/// The iterator returned by [`seeds`].
 #[derive(Debug)]
 pub struct Seeds {
     next: u64,
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_starts_with_its_seed_and_shares_only_regressions_with_its_neighbour() {
+    fn sequences_are_deterministic_and_disjoint_except_for_regressions() {
         let run = |first| Seeds::new(first, 100).with_regressions(&[57]).collect::<Vec<_>>();
         let (one, two) = (run(1), run(2));
         assert_eq!(one, run(1));

@@ -41,7 +41,7 @@ fn main() -> ExitCode {
 fn check(record: &str, phases: Option<&String>) -> Result<(), String> {
     let history = read_history(&read_file(record)?)?;
     let writes = history.operations.iter().filter(|o| is_write(o)).count();
-    let unknown = history.operations.iter().filter(|o| !has_response(o)).count();
+    let indeterminate = history.operations.iter().filter(|o| !has_response(o)).count();
     if let Some(phases) = phases {
         print_phases(&history, &read_phases(&read_file(phases)?)?);
     }
@@ -50,7 +50,7 @@ fn check(record: &str, phases: Option<&String>) -> Result<(), String> {
     }
     history.check_operations()?;
     println!(
-        "{} operations, {writes} of them writes, {unknown} indeterminate, {} events: linearizable, no \
+        "{} operations, {writes} of them writes, {indeterminate} indeterminate, {} events: linearizable, no \
          acknowledged write is lost",
         history.operations.len(),
         history.events.len()
@@ -72,7 +72,7 @@ fn read_history(text: &str) -> Result<History, String> {
             Some("operation") => history.operations.extend(read_operation(&value)?),
             Some("event") => history.events.push(read_event(&value)?),
             Some("end") => is_complete = true,
-            other => return Err(format!("line {}: of type {other:?}", index + 1)),
+            other => return Err(format!("line {}: bad type {other:?}", index + 1)),
         }
     }
     if !is_complete {
@@ -81,8 +81,8 @@ fn read_history(text: &str) -> Result<History, String> {
     Ok(history)
 }
 
-/// Reads a number that is omitted when it is 0.
-fn number(value: &Value, key: &str) -> i64 {
+/// Defaults to 0, because the recorder omits zero-valued fields.
+fn signed(value: &Value, key: &str) -> i64 {
     value[key].as_i64().unwrap_or(0)
 }
 
@@ -97,7 +97,7 @@ fn text(value: &Value, key: &str) -> Result<String, String> {
 
 /// Returns `None` for a read that got no response, since it constrains nothing.
 fn read_operation(value: &Value) -> Result<Option<RecordedOp>, String> {
-    let revision = number(value, "revision");
+    let revision = signed(value, "revision");
     let has_result = value["error"].as_str().is_none();
     let succeeded = value["succeeded"].as_bool().unwrap_or(false);
     let response = has_result.then_some((succeeded, revision));
@@ -107,14 +107,14 @@ fn read_operation(value: &Value) -> Result<Option<RecordedOp>, String> {
             revision: has_result.then_some(revision),
         },
         Some("swap") => Action::Swap {
-            expected: number(value, "expected"),
+            expected: signed(value, "expected"),
             value: unsigned(value, "value"),
             response,
         },
         Some("delete") => Action::Delete { response },
         Some("get") if !has_result => return Ok(None),
         Some("get") => Action::Get {
-            observed: Some((unsigned(value, "seen"), number(value, "seenRevision")))
+            observed: Some((unsigned(value, "seen"), signed(value, "seenRevision")))
                 .filter(|(_, revision)| *revision != 0),
             revision,
         },
@@ -122,8 +122,8 @@ fn read_operation(value: &Value) -> Result<Option<RecordedOp>, String> {
     };
     Ok(Some(RecordedOp {
         client: u32::try_from(unsigned(value, "client")).map_err(|error| error.to_string())?,
-        call: number(value, "call"),
-        end: number(value, "end"),
+        call: signed(value, "call"),
+        end: signed(value, "end"),
         key: text(value, "key")?,
         action,
     }))
@@ -132,7 +132,7 @@ fn read_operation(value: &Value) -> Result<Option<RecordedOp>, String> {
 fn read_event(value: &Value) -> Result<Change, String> {
     let is_delete = value["deleted"].as_bool().unwrap_or(false);
     Ok(Change {
-        revision: number(value, "revision"),
+        revision: signed(value, "revision"),
         key: text(value, "key")?,
         value: (!is_delete).then(|| unsigned(value, "value")),
         created: value["created"].as_bool().unwrap_or(false),
@@ -152,7 +152,6 @@ fn has_response(operation: &RecordedOp) -> bool {
     }
 }
 
-/// A named time interval.
 #[derive(Debug, PartialEq)]
 struct Phase {
     begin: i64,
@@ -174,7 +173,7 @@ fn read_phases(text: &str) -> Result<Vec<Phase>, String> {
 
 fn print_phases(history: &History, phases: &[Phase]) {
     println!(
-        "| During | Times | Seconds | Writes | Longest without a write: any client | worst client | Without a read: any client | worst client |"
+        "| Phase | Runs | Seconds | Writes | Longest write gap: all clients | worst client | Longest read gap: all clients | worst client |"
     );
     println!("|---|---|---|---|---|---|---|---|");
     for (index, phase) in phases.iter().enumerate() {
@@ -250,7 +249,7 @@ mod tests {
 {"type":"end"}"#;
 
     #[test]
-    fn a_good_record_is_linearizable() {
+    fn a_valid_history_is_linearizable() {
         let history = read_history(RECORD).unwrap();
         assert_eq!((history.operations.len(), history.events.len()), (4, 2));
         history.check_operations().unwrap();
@@ -265,8 +264,8 @@ mod tests {
             .collect();
         let violation = read_history(&lost).unwrap().check_operations().unwrap_err();
         assert!(violation.contains("contradicts the events"), "{violation}");
-        let cut = RECORD.replace("{\"type\":\"end\"}", "");
-        assert!(read_history(&cut).unwrap_err().contains("no end"));
+        let truncated = RECORD.replace("{\"type\":\"end\"}", "");
+        assert!(read_history(&truncated).unwrap_err().contains("no end"));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Checks a list-append history for strict serializability.
 //!
-//! Elle infers a dependency graph and searches it for cycles. Here the revisions already give a total order. If each
+//! Jepsen's Elle checker searches a dependency graph for cycles. Here the revisions already give a total order. If each
 //! read returns exactly the appends before it in that order, and the order agrees with real time, there is no cycle.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -11,9 +11,9 @@ pub type Lists = BTreeMap<u64, Vec<(i64, u64)>>;
 
 #[derive(Clone, Debug)]
 pub enum Operation {
-    /// A list, and an element that is unique in the history.
+    /// The list ID and the element to append, which is unique in the history.
     Append(u64, u64),
-    /// A list, and its elements if the transaction was acknowledged.
+    /// The list ID and the elements read. The elements are only set if the transaction was acknowledged.
     Read(u64, Vec<u64>),
 }
 
@@ -26,9 +26,9 @@ impl Operation {
 
 #[derive(Clone, Debug)]
 pub enum Outcome {
-    /// With the revision of the response.
+    /// Holds the revision of the response.
     Acknowledged(i64),
-    /// With the reason. The transaction must have no effect.
+    /// Holds the reason. The transaction must have no effect.
     Failed(String),
     /// The transaction may take effect once, at any time after its start.
     Indeterminate,
@@ -40,7 +40,7 @@ pub struct Transaction {
     /// The transaction must fail if one of its lists has changed after this revision.
     pub guard: Option<i64>,
     pub start: Duration,
-    /// `Duration::MAX` without a response.
+    /// `Duration::MAX` if no response arrived.
     pub end: Duration,
     pub outcome: Outcome,
 }
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     /// Returns a correct history whose transactions run one after the other.
-    fn correct() -> History {
+    fn valid_history() -> History {
         let transactions = [
             (vec![Append(0, 1), Read(0, vec![1]), Append(0, 2)], Acknowledged(2)),
             (vec![Append(0, 3), Read(0, vec![]), Append(1, 4)], Indeterminate),
@@ -221,7 +221,7 @@ mod tests {
     }
 
     fn anomaly_after(change: impl FnOnce(&mut History)) -> Option<Anomaly> {
-        let mut history = correct();
+        let mut history = valid_history();
         change(&mut history);
         history.check().err().map(|(anomaly, _)| anomaly)
     }
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn accepts_a_correct_history() {
-        assert_eq!(correct().check(), Ok(()));
+        assert_eq!(valid_history().check(), Ok(()));
         // An indeterminate write may be applied after later ones.
         assert_eq!(with_final_list(&[(3, 4), (4, 7), (5, 6)]), None);
     }

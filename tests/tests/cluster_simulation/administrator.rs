@@ -24,7 +24,6 @@ pub(crate) const MEMBER_ID_MAX: u64 = 16;
 const DELAY_MAX: u64 = 700;
 const VOTERS_MAX: usize = 5;
 const LEARNERS_MAX: usize = 1;
-/// The timeout for one change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,11 +31,11 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The administrator's planned and completed changes.
 #[derive(Default)]
 pub(crate) struct Changes {
-    /// Stops the random changes. Only the final additions follow.
+    /// Set to stop the random changes. The administrator then adds `Plan::final_additions` members.
     pub(crate) stop: AtomicBool,
     /// Set once the final additions are done.
     pub(crate) finished: AtomicBool,
-    /// New members to start, each with the members that it joins.
+    /// New members to start, each with the member IDs of its initial cluster.
     pub(crate) starts: Mutex<Vec<(u64, Vec<u64>)>>,
     /// Members whose removal was requested. No others may be removed.
     pub(crate) removals: Mutex<BTreeSet<u64>>,
@@ -88,8 +87,8 @@ impl Administrator {
         }
         let voters: Vec<u64> = members.voters().map(|member| member.id).collect();
         let learners = members.members.len() - voters.len();
-        let any = self.random.random_range(0..members.members.len());
-        let any = members.members.keys().nth(any).expect("an index in range").0;
+        let target = self.random.random_range(0..members.members.len());
+        let target = members.members.keys().nth(target).expect("an index in range").0;
         match self.random.random_range(0..10) {
             0..4 if self.last_id < MEMBER_ID_MAX - self.plan.final_additions => {
                 let learner = self.random.random_bool(0.5);
@@ -103,10 +102,10 @@ impl Administrator {
                     self.promote(learner.id).await;
                 }
             }
-            6..8 => self.remove(any).await,
-            // The newest member has a received snapshot, but none of its own.
-            8 => self.move_leader(voters.last().copied().unwrap_or(any)).await,
-            _ => self.move_leader(any).await,
+            6..8 => self.remove(target).await,
+            // The newest member has installed a snapshot, but has not built one yet.
+            8 => self.move_leader(voters.last().copied().unwrap_or(target)).await,
+            _ => self.move_leader(target).await,
         }
     }
 
@@ -163,21 +162,21 @@ impl Administrator {
             peer_urls: vec![peer_url(id)],
             ..MemberRecord::default()
         };
-        // Start it regardless: the change may succeed even if the call fails.
-        let joined = members.members.keys().map(|id| id.0).chain([id]).collect();
-        self.shared.changes.starts.lock().push((id, joined));
-        let impossible = [EtcdError::MemberExist, EtcdError::PeerURLExist];
-        self.change(Change::Add(record), &impossible).await;
+        // Start the member regardless: the change may commit even if the call fails.
+        let cluster = members.members.keys().map(|id| id.0).chain([id]).collect();
+        self.shared.changes.starts.lock().push((id, cluster));
+        let retry_errors = [EtcdError::MemberExist, EtcdError::PeerURLExist];
+        self.change(Change::Add(record), &retry_errors).await;
     }
 
     async fn promote(&mut self, id: u64) {
         let is_being_removed = self.shared.changes.removals.lock().contains(&id);
-        let impossible = if is_being_removed {
+        let retry_errors = if is_being_removed {
             &[][..]
         } else {
             &[EtcdError::MemberNotLearner, EtcdError::MemberNotFound]
         };
-        self.change(Change::Promote(id), impossible).await;
+        self.change(Change::Promote(id), retry_errors).await;
     }
 
     async fn remove(&mut self, id: u64) {
@@ -185,8 +184,8 @@ impl Administrator {
         self.change(Change::Remove(id), &[EtcdError::MemberNotFound]).await;
     }
 
-    /// Requests a change from one member. The `impossible` errors are only valid for a repeated request.
-    async fn change(&mut self, change: Change, impossible: &[EtcdError]) {
+    /// Sends a membership change to one member. `retry_errors` fail the run unless the change was sent before.
+    async fn change(&mut self, change: Change, retry_errors: &[EtcdError]) {
         let is_first = !self.requested.contains(&change);
         self.requested.push(change.clone());
         let endpoint = self.endpoint();
@@ -196,11 +195,11 @@ impl Administrator {
         });
         match call.await {
             Some(Ok(_)) => self.shared.changes.acknowledged.lock().push(change),
-            Some(Err(RequestError::Etcd(error))) if is_first && impossible.contains(&error) => {
+            Some(Err(RequestError::Etcd(error))) if is_first && retry_errors.contains(&error) => {
                 let failure = format!("{change:?} was requested only once, but rejected: {error}");
                 self.shared.fail(Some(failure));
             }
-            // No longer valid, or the outcome is unknown.
+            // The change was legitimately rejected, or its outcome is unknown.
             Some(Err(_)) | None => {}
         }
     }

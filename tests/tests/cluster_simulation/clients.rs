@@ -33,8 +33,8 @@ const KEYS: u32 = 4;
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The first client's write timeout. It outlasts most partitions, so that members get to resend writes.
 const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(4);
-/// Clients from this number on stick with a working member. The others soon all block on a partitioned one, and
-/// without load no member would fall far behind.
+/// Clients with this ID or higher keep using a member while it responds. The other clients soon block on a partitioned
+/// member, and without write load no member would fall far behind.
 const FIRST_STICKY_CLIENT: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// Maximum delay between operations, in milliseconds.
@@ -44,20 +44,19 @@ const DELAY_MAX: u64 = 30;
 pub(crate) struct Shared {
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) stop: AtomicBool,
-    /// Whether the workload is paused.
     pub(crate) pause: AtomicBool,
     pub(crate) acknowledged: AtomicU64,
     /// Whether the cluster has settled after the faults.
     pub(crate) is_steady: AtomicBool,
-    /// Maximum latency since the last reset, in milliseconds, of an acknowledged write that was sent in the steady state.
+    /// The highest steady-state write latency since the last reset, in milliseconds.
     pub(crate) slowest_write: AtomicU64,
     pub(crate) operations: Mutex<Vec<RecordedOp>>,
     pub(crate) watches: Mutex<Vec<WatchRecord>>,
-    /// Changes by the administrator.
+    /// Membership changes.
     pub(crate) changes: Changes,
     /// Whether permissions are still being changed.
     pub(crate) changing_permissions: AtomicBool,
-    /// Keys whose permission was revoked, each with the last revision at which the guest could write.
+    /// Keys whose permission was revoked, each with the last revision at which the `guest` user could write it.
     pub(crate) revocations: Mutex<Vec<(String, i64)>>,
     pub(crate) lease_expiries: Arc<LeaseExpiries>,
     failures: Arc<Mutex<Vec<String>>>,
@@ -93,15 +92,14 @@ impl Shared {
 
     /// Picks a random running member, if there is one.
     pub(crate) fn random_endpoint(&self, random: &mut StdRng) -> Endpoint {
-        let open = |endpoint: &&Endpoint| endpoint.lock().is_some();
-        let open: Vec<&Endpoint> = self.endpoints.iter().filter(open).collect();
-        match open.len() {
+        let running = |endpoint: &&Endpoint| endpoint.lock().is_some();
+        let running: Vec<&Endpoint> = self.endpoints.iter().filter(running).collect();
+        match running.len() {
             0 => self.endpoints[0].clone(),
-            count => open[random.random_range(0..count)].clone(),
+            count => running[random.random_range(0..count)].clone(),
         }
     }
 
-    /// Waits while the workload is paused.
     pub(crate) async fn wait_until_resumed(&self) {
         while self.pause.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -131,7 +129,7 @@ impl Shared {
     }
 }
 
-/// Returns the credentials of all clients but the guest. They have no effect while authentication is disabled.
+/// Returns root's credentials, which are ignored while authentication is disabled.
 pub(crate) fn root() -> Credentials {
     Credentials::CommonName("root".into())
 }
@@ -224,7 +222,7 @@ impl Client {
         let action = match self.random.random_range(0..10) {
             0..4 => self.get(&key).await,
             4..7 => Some(self.put(&key).await),
-            7..9 => Some(self.swap(&key).await),
+            7..9 => Some(self.compare_and_swap(&key).await),
             _ => Some(self.delete(&key).await),
         };
         if let Some(action) = action {
@@ -263,7 +261,7 @@ impl Client {
         Action::Put { value, revision }
     }
 
-    async fn swap(&mut self, key: &str) -> Action {
+    async fn compare_and_swap(&mut self, key: &str) -> Action {
         let (value, bytes) = self.shared.next_value();
         let expected = self.mod_revisions.get(key).copied().unwrap_or(0);
         let put = pb::PutRequest { key: key.to_owned().into(), value: bytes, ..Default::default() };
@@ -342,7 +340,7 @@ pub(crate) async fn watcher(shared: Arc<Shared>, id: u32, seed: u64) {
     }
 }
 
-/// Watches one member from revision `next`, for `duration` or until the member exits. Returns the revision at which to resume.
+/// Watches one member from revision `next`, for `duration` or until it exits. Returns the revision to resume from.
 pub(crate) async fn watch_member(
     shared: Arc<Shared>,
     member: u64,
@@ -353,7 +351,7 @@ pub(crate) async fn watch_member(
     let guard = shared.clone();
     let request: Request = Box::new(move |member| {
         Box::pin(async move {
-            // The simulation waits for all references, so a stalled watch fails it.
+            // The simulation only ends once every `Arc<Shared>` is dropped, so a stalled watch causes a timeout.
             let _guard = guard;
             watch(&member.keyspace, next, sender).await;
         })
@@ -376,7 +374,7 @@ pub(crate) async fn watch_member(
             if response.created {
                 continue;
             }
-            let changes: Vec<Change> = response.events.iter().map(change).collect();
+            let changes: Vec<Change> = response.events.iter().map(to_change).collect();
             next = changes.last().map_or(next, |last| last.revision + 1);
             let revision = output.header_revision;
             replay::record(("watch", member, revision, next));
@@ -388,8 +386,8 @@ pub(crate) async fn watch_member(
     next
 }
 
-/// Watches all keys with previous values, and sends every response. After the client has left, the watch must still
-/// catch up with the store.
+/// Watches all keys with `prev_kv`, and forwards each response to `sender`. Once the client disconnects, runs until the
+/// watch has caught up with the store's revision.
 async fn watch(
     keyspace: &Keyspace,
     start_revision: i64,
@@ -413,14 +411,14 @@ async fn watch(
             output = std::future::poll_fn(|context| stream.poll_next(context)) => {
                 let Some(output) = output else { return };
                 let events = output.to_response(0, 0, 0).events;
-                delivered = events.last().map_or(delivered, |event| change(event).revision);
+                delivered = events.last().map_or(delivered, |event| to_change(event).revision);
                 let _ = sender.send(output);
             }
         }
     }
 }
 
-fn change(event: &Event) -> Change {
+fn to_change(event: &Event) -> Change {
     let pair =
         event.kv.as_ref().expect("events have a pair").decode().expect("a valid key-value pair");
     let previous =

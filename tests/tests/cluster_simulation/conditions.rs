@@ -14,13 +14,12 @@ const RETRANSMISSION_TICKS: u64 = 60;
 /// needs a few syncs.
 const BASE_LATENCY_MAX: u64 = 120;
 
-/// The conditions of one simulation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Conditions {
     /// One-way latency between members whose IDs differ by an odd number, in ticks.
     base_latency: u64,
-    /// One in this many writes loses a packet, or none for 0.
-    loss: u32,
+    /// One in this many socket writes loses a packet. 0 disables packet loss.
+    loss_one_in: u32,
     /// Bandwidth of a member's link, over all its connections.
     pub(crate) bytes_per_tick: f64,
     /// Extra sync latency, compared with a fast disk.
@@ -30,12 +29,12 @@ pub(crate) struct Conditions {
 impl Conditions {
     /// A single data center.
     pub(crate) const IDEAL: Self =
-        Self { base_latency: 0, loss: 0, bytes_per_tick: 1e6, sync_ticks: 0 };
+        Self { base_latency: 0, loss_one_in: 0, bytes_per_tick: 1e6, sync_ticks: 0 };
 
     /// A single data center, where a sync takes a third of an election timeout.
     pub(crate) const SLOW_DISKS: Self = Self { sync_ticks: 100, ..Self::IDEAL };
 
-    /// A single data center, where a snapshot takes about an election timeout.
+    /// A single data center, where sending a snapshot takes about one election timeout.
     pub(crate) const LOW_BANDWIDTH: Self = Self { bytes_per_tick: 300.0, ..Self::IDEAL };
 
     /// Corresponds to 400 ms round trips and 500 ms syncs with default timers.
@@ -54,17 +53,17 @@ impl Conditions {
             base_latency: random.random_range(
                 0..=BASE_LATENCY_MAX.saturating_sub(sync_ticks).max(Self::WORST.base_latency),
             ),
-            loss: [0, 50, 200][random.random_range(0..3)],
+            loss_one_in: [0, 50, 200][random.random_range(0..3)],
             bytes_per_tick: 10_f64.powf(random.random_range(2.3..5.0)),
             sync_ticks,
         }
     }
 
-    /// The latency of one write.
+    /// Samples the one-way latency of a socket write, in ticks.
     pub(crate) fn latency(&self, random: &mut StdRng, from: u64, to: u64) -> u64 {
         let jitter = random.random_range(0..=JITTER_TICKS_MAX);
         let is_far = from.abs_diff(to) % 2 == 1;
-        let is_lost = self.loss > 0 && random.random_ratio(1, self.loss);
+        let is_lost = self.loss_one_in > 0 && random.random_ratio(1, self.loss_one_in);
         jitter + self.base_latency * u64::from(is_far) + RETRANSMISSION_TICKS * u64::from(is_lost)
     }
 
@@ -72,8 +71,8 @@ impl Conditions {
     /// retransmissions.
     pub(crate) fn write_ticks_max(&self) -> u64 {
         let round_trip = 2 * (self.base_latency + JITTER_TICKS_MAX);
-        let lost = 3 * RETRANSMISSION_TICKS * u64::from(self.loss > 0);
-        2 * round_trip + 4 * (self.sync_ticks + 5) + lost + 20
+        let retransmissions = 3 * RETRANSMISSION_TICKS * u64::from(self.loss_one_in > 0);
+        2 * round_trip + 4 * (self.sync_ticks + 5) + retransmissions + 20
     }
 
     /// Like [`Self::write_ticks_max`], after an idle period. The leader may first have to renew its lease.

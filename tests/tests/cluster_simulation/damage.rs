@@ -24,7 +24,7 @@ pub(crate) enum Damage {
     ZeroedEndOfLog,
     NewestSegmentDeleted,
     LogDeleted,
-    /// A bit of the memory engine's snapshot, or the manifest of RocksDB.
+    /// Flips a bit in the memory engine's snapshot, or deletes RocksDB's MANIFEST.
     Store,
     StoreDeleted,
     Metadata,
@@ -41,7 +41,7 @@ impl Damage {
         Self::Metadata,
     ];
 
-    /// Whether it may hit the last write, which after a power failure is indistinguishable from a torn write.
+    /// Whether the damage may affect the log's last write. After a power failure, that would pass for a torn write.
     const fn may_hit_the_tail(self) -> bool {
         matches!(self, Self::FlippedBitInLog | Self::ZeroedEndOfLog | Self::NewestSegmentDeleted)
     }
@@ -52,7 +52,7 @@ fn files_recursive(directory: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files_recursive(&path) } else { vec![path] }).collect()
 }
 
-/// Flips a bit in every file with this name. How many exist depends on the timing of background removals.
+/// Flips a bit in every file with this name. Old copies may remain, because they are deleted in the background.
 fn flip_bit(directory: &Path, name: &str, salt: usize) {
     for path in files_recursive(directory).into_iter().filter(|path| path.ends_with(name)) {
         // Skip the snapshot's version, or the member would stop and ask for an upgrade.
@@ -60,7 +60,7 @@ fn flip_bit(directory: &Path, name: &str, salt: usize) {
         if let Some(mut bytes) = fs::read(&path).ok().filter(|bytes| bytes.len() > skipped) {
             let offset = skipped + salt % (bytes.len() - skipped);
             bytes[offset] ^= 1 << (salt % 8);
-            // It may have been removed meanwhile.
+            // The file may have been deleted concurrently.
             let _ = fs::write(path, bytes);
         }
     }
@@ -100,7 +100,7 @@ impl Member {
             }
             Damage::ZeroedEndOfLog => {
                 let (used, mut bytes) = used(newest);
-                // The rest of a recycled segment is not zero.
+                // A recycled segment ends with stale data, so read the synced length from the `end` file.
                 let end = self.disk.content(&self.log_directory().join("end")).unwrap();
                 let synced = u64::from_le_bytes(end[8..16].try_into().unwrap()) as usize;
                 let from = synced.min(used).saturating_sub(1 + salt % (4 * BLOCK_BYTES));
@@ -206,9 +206,9 @@ pub(crate) fn damage_with_faults(seed: u64) -> Result<String, String> {
     simulation.run()
 }
 
-/// A write is on the leader and one follower only. That follower loses it, the leader dies, and the third member returns.
-/// They must not elect a leader without the write.
-pub(crate) fn loss_of_one_of_two_copies(
+/// A write is committed on the leader and one follower. The follower loses the write, the leader crashes, and the third
+/// member restarts. The two followers must not elect a leader that lacks the write.
+pub(crate) fn follower_loses_committed_write(
     seed: u64,
     damage: Option<Damage>,
 ) -> Result<String, String> {
@@ -250,9 +250,9 @@ pub(crate) fn loss_of_one_of_two_copies(
     simulation.stop_and_check()
 }
 
-/// Runs [`loss_of_one_of_two_copies`] with any kind of damage, or an old backup.
+/// Runs [`follower_loses_committed_write`]. `choice` selects a kind of damage, or a restore from a stale backup.
 pub(crate) fn loss_with_any_damage(seed: u64, choice: u64) -> Result<String, String> {
-    loss_of_one_of_two_copies(
+    follower_loses_committed_write(
         seed,
         Damage::ALL.get(choice as usize % (Damage::ALL.len() + 1)).copied(),
     )

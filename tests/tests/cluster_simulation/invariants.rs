@@ -11,12 +11,11 @@ use parking_lot::Mutex;
 
 use crate::replay;
 
-/// What the members of a simulation have reported.
 #[derive(Default)]
 pub(crate) struct Invariants {
-    /// By member: the highest term of a vote written to disk.
+    /// The highest term in which each member has persisted a vote.
     written_terms: Mutex<BTreeMap<u64, u64>>,
-    /// By member whose log was damaged: the term of its last vote since then.
+    /// For each member whose log was damaged, the term of the last vote it has persisted since.
     terms_after_damage: Mutex<BTreeMap<u64, u64>>,
     /// Members that have written a vote in a new term since this list was last drained.
     pub(crate) new_votes: Mutex<Vec<u64>>,

@@ -45,7 +45,7 @@ impl LeaseExpiries {
         *latest = until.max(*latest);
     }
 
-    /// Returns a violation if a lease that is now reported missing was promised to live longer.
+    /// Returns a violation if the lease, just reported as not found, should not have expired yet.
     fn check_missing(&self, id: i64) -> Option<String> {
         let (now, promises) = (self.now(), self.promises.lock());
         let promised = promises.get(&id).copied().unwrap_or_default();
@@ -138,7 +138,7 @@ async fn renew(shared: &Shared, random: &mut StdRng, id: i64) -> bool {
     }
 }
 
-/// Queries a lease's TTL on a random member.
+/// Calls LeaseTimeToLive on a random member, and fails the run if the lease has expired early.
 async fn check_ttl(shared: &Shared, random: &mut StdRng, id: i64) {
     let request = LeaseTimeToLiveRequest { id, keys: false };
     let endpoint = shared.random_endpoint(random);

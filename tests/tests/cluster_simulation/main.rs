@@ -59,7 +59,7 @@ use network::Network;
 use observer::SnapshotCounts;
 use replay::Scenario;
 
-/// Seeds that `make test` runs at effort 1. The replay test runs two more.
+/// Number of seeds that `make test` runs by default.
 const RUNS: u64 = 1;
 /// Every seed that has ever failed. Code changes alter what a seed does, so each bug also has its own test.
 const REGRESSION_SEEDS: &[u64] = &[
@@ -71,7 +71,7 @@ const REGRESSION_SEEDS: &[u64] = &[
     89_453_949_115_933,
     // False positive: the simulation did not record that a member had created its log.
     16_439_274_025_669,
-    // A leader stopped when its log was purged under the stream to a follower that had lost its own.
+    // A leader exited when it purged entries that it was replicating to a follower that had lost its log.
     731_000_974,
     731_001_295,
     // False positive: after a failed leadership transfer, all clients were waiting for a paused member.
@@ -83,7 +83,7 @@ const REGRESSION_SEEDS: &[u64] = &[
 const DEFAULT_DURATION: Duration = Duration::from_secs(10 * 60);
 /// The seed modulo this number selects the scenario, see [`run_scenario`].
 const SCENARIOS: u64 = 9;
-/// Maximum runs to detect a log that does not sync. Each run detects it more often than not.
+/// Maximum number of runs to detect a log that skips fsync. Each run has a better than even chance.
 const NO_SYNC_RUNS_MAX: u64 = 40;
 const CLIENTS: u32 = 5;
 const WATCHERS: u32 = 2;
@@ -130,7 +130,7 @@ pub(crate) struct Plan {
     pub(crate) has_faults: bool,
     /// Whether the membership changes during those faults.
     pub(crate) changes_members: bool,
-    /// How many members are added at the end, each while its predecessor is the leader.
+    /// How many members are added at the end. Before each addition, the newest voter is made leader.
     pub(crate) final_additions: u64,
     /// Whether logs acknowledge writes without syncing them.
     pub(crate) skips_sync: bool,
@@ -182,7 +182,7 @@ struct Simulation {
     /// The member that last began to receive a snapshot.
     last_receiver: Option<u64>,
     invariants: Arc<Invariants>,
-    /// Members that have stopped at a command of the newer version.
+    /// Number of members that were upgraded after exiting on a command from a newer version.
     upgrades: u64,
     /// Members whose storage may be corrupted, listed once per remaining injection.
     victims: Vec<u64>,
@@ -309,7 +309,7 @@ impl Simulation {
         }
     }
 
-    /// Restarts members with the newer version when they have stopped at one of its commands.
+    /// Upgrades and restarts members that have exited on a command from the newer version.
     fn upgrade_stopped_members(&mut self) {
         for id in 1..=MEMBER_ID_MAX {
             let Member { version, crash_pending, .. } = &self.members[&id];
@@ -332,7 +332,7 @@ impl Simulation {
                 && !crash_pending.swap(true, Ordering::Relaxed)
             {
                 self.record(format!("{id} restarts to repair its storage"));
-                // A member that is still recovering its vote discards what it has so far.
+                // Restarting an unfinished repair discards the partially recovered vote.
                 if self.members[&id].health.part_under_repair().is_some() {
                     self.invariants.vote_may_be_lost(id);
                 }
@@ -342,8 +342,8 @@ impl Simulation {
         }
     }
 
-    /// Targets watchers and faults at windows that random timing rarely hits: a snapshot in flight, and a vote just
-    /// written.
+    /// Starts watchers and injects faults in windows that random timing rarely hits: during a snapshot transfer, and
+    /// right after a vote is persisted.
     fn target_rare_windows(&mut self) {
         let has_faults = self.has_faults && self.tick < FAULTS_END;
         let receivers = std::mem::take(&mut *self.snapshots.receivers.lock());
@@ -385,7 +385,6 @@ impl Simulation {
         }
     }
 
-    /// Steps the simulation until `done` returns true.
     fn step_until(
         &mut self,
         description: &str,
@@ -470,11 +469,11 @@ impl Simulation {
                 self.cut(pairs);
             }
             1 => {
-                self.record(format!("{id} receives nothing"));
+                self.record(format!("block traffic to {id}"));
                 self.cut(others.into_iter().map(|other| (other, id)).collect());
             }
             2 => {
-                self.record(format!("{id} reaches no member"));
+                self.record(format!("block traffic from {id}"));
                 self.cut(others.into_iter().map(|other| (id, other)).collect());
             }
             3 => {
@@ -549,14 +548,13 @@ impl Simulation {
             self.handle_event(Event::Crash { member: id, kind: Crash::Killed });
             return;
         }
-        // Usually mid-write, so that the process sees its disk fail before it dies.
+        // Power usually fails mid-write, so the process sees I/O errors before it dies.
         let operations = self.random.random_range(1..=6);
         self.members[&id].disk.lose_power_at_operation(operations);
         self.record(format!("power of {id} fails in {operations} operations"));
         self.schedule(1, 40, Event::Crash { member: id, kind: Crash::PowerLost });
     }
 
-    /// Heals all ongoing faults.
     fn heal(&mut self) {
         self.record("heal".into());
         self.network.heal_all();
@@ -712,7 +710,7 @@ impl Simulation {
         self.shared.lease_expiries.check()?;
         let members = self.wait_converged()?;
         self.compare_members(&members)?;
-        self.write_through(&members)?;
+        self.write_via_each(&members)?;
         let removed = self.check_member_list(members[0])?;
         self.wait_removed_members_exit(&members, &removed)?;
         self.check_history(members[0])
@@ -724,11 +722,11 @@ impl Simulation {
         self.step_for(SETTLING_TICKS)?;
         self.shared.is_steady.store(true, Ordering::Relaxed);
         let term = self.highest_term()?;
-        self.check_writes(self.conditions.write_ticks_max())?;
+        self.check_write_latency(self.conditions.write_ticks_max())?;
         self.shared.pause.store(true, Ordering::Relaxed);
         self.step_for(IDLE_TICKS)?;
         self.shared.pause.store(false, Ordering::Relaxed);
-        self.check_writes(self.conditions.first_write_ticks_max())?;
+        self.check_write_latency(self.conditions.first_write_ticks_max())?;
         match self.highest_term()? {
             after if after == term => Ok(()),
             after => Err(format!("the term rose from {term} to {after} in the steady state")),
@@ -736,7 +734,7 @@ impl Simulation {
     }
 
     /// Lets the clients write for a while. Fails if one write takes longer than `limit`.
-    fn check_writes(&mut self, limit: u64) -> Result<(), String> {
+    fn check_write_latency(&mut self, limit: u64) -> Result<(), String> {
         self.shared.slowest_write.store(0, Ordering::Relaxed);
         self.step_for(STEADY_TICKS)?;
         match self.shared.slowest_write.load(Ordering::Relaxed) {
@@ -749,7 +747,7 @@ impl Simulation {
     }
 
     /// Waits until a write through each of these members has succeeded.
-    fn write_through(&mut self, members: &[u64]) -> Result<(), String> {
+    fn write_via_each(&mut self, members: &[u64]) -> Result<(), String> {
         let written = self.invoke_all(members, |member| {
             Box::pin(async move {
                 let (request, root) = (pb::LeaseCheckpointRequest::default(), clients::root());
@@ -854,7 +852,7 @@ impl Simulation {
         Ok(member_list.removed.clone())
     }
 
-    /// A removed member must exit if its own membership still includes a current member.
+    /// Waits for removed members to exit. Skips those that know no current member, since they cannot be notified.
     fn wait_removed_members_exit(
         &mut self,
         members: &[u64],
@@ -947,8 +945,8 @@ fn run_scenario(seed: u64) -> Result<String, String> {
     }
 }
 
-/// Lets a follower fall behind the purged log, and moves the leadership while it receives its snapshot: to it, to the third
-/// member, and to a member that is paused.
+/// Transfers leadership while a lagging follower is receiving a snapshot. The target is first that follower, then the
+/// other follower, and finally a paused member.
 fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, LOW_BANDWIDTH);
     for round in 0..3 {
@@ -969,8 +967,8 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
 
         let started = simulation.tick;
         simulation.step_for(TRANSFER_TIMEOUT.as_millis() as u64)?;
-        // All clients of the workload can be waiting for the paused member, so their writes do not show the recovery.
-        simulation.write_through(&[leader])?;
+        // Write directly, because all workload clients may be blocked on the paused member.
+        simulation.write_via_each(&[leader])?;
         let catch_up = |member: Arc<Server>| -> BoxFuture<'static, _> {
             Box::pin(async move { member.replication.catch_up_with_leader().await })
         };
@@ -978,14 +976,14 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
         let elapsed = simulation.tick - started;
         if caught_up[0].is_err() || elapsed > TRANSFER_RECOVERY_TICKS {
             return Err(format!(
-                "{elapsed} ms after a transfer, member {lagging} has {caught_up:?}"
+                "{elapsed} ms after a transfer, member {lagging} catch-up result: {caught_up:?}"
             ));
         }
     }
     simulation.run()
 }
 
-/// A follower forwards a write and then receives nothing, until a later leader sends it a snapshot that contains the write.
+/// A follower forwards a write and misses the response. A later leader sends it a snapshot that includes the write.
 fn response_lost_in_a_snapshot(seed: u64) -> Result<String, String> {
     let mut simulation =
         Simulation::new(seed, Plan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS });
@@ -1097,7 +1095,7 @@ fn a_member_that_lost_a_write_does_not_vote_for_a_leader_without_it() {
     let first = metastore_tests::seed();
     check(first..first + 3, |seed| {
         let damages = [Some(Damage::ZeroedEndOfLog), Some(Damage::StoreDeleted), None];
-        damage::loss_of_one_of_two_copies(seed, damages[seed as usize % damages.len()])
+        damage::follower_loses_committed_write(seed, damages[seed as usize % damages.len()])
     });
 }
 
@@ -1125,13 +1123,13 @@ fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
             "members {leaders:?} sent {sent:?} snapshots to the next one"
         );
         let forwarded = simulation.snapshots.forwarded.load(Ordering::Relaxed);
-        assert!(forwarded > 0, "every leader had built a snapshot of its own");
+        assert!(forwarded > 0, "no leader forwarded an installed snapshot");
         Ok(summary)
     });
 }
 
 #[test]
-fn members_far_apart_with_slow_disks_elect_a_leader() {
+fn election_succeeds_with_high_latency_and_slow_disks() {
     check([metastore_tests::seed()], |seed| {
         Simulation::new(seed, Plan { conditions: Some(Conditions::WORST), ..FAULTS }).run()
     });
@@ -1139,11 +1137,11 @@ fn members_far_apart_with_slow_disks_elect_a_leader() {
 
 /// Connecting and voting together take longer than the vote timeout.
 #[test]
-fn members_far_apart_elect_a_leader_over_new_connections() {
+fn election_succeeds_with_high_latency_over_new_connections() {
     check([metastore_tests::seed()], |seed| {
         let plan =
             Plan { initial_members: 2, conditions: Some(Conditions::HIGH_LATENCY), ..SLOW_DISKS };
-        Ok(format!("member {} leads", Simulation::new(seed, plan).wait_for_leader()?))
+        Ok(format!("leader: {}", Simulation::new(seed, plan).wait_for_leader()?))
     });
 }
 
@@ -1181,7 +1179,7 @@ fn a_new_leader_knows_a_member_added_by_its_predecessor() {
     });
 }
 
-/// The leader removes itself while it receives nothing, and one of its two followers is removed next.
+/// The leader removes itself while its inbound traffic is blocked. One of its two followers is then removed too.
 #[test]
 fn a_leader_that_missed_the_commit_of_its_own_removal_exits() {
     check([metastore_tests::seed()], |seed| {
@@ -1209,7 +1207,7 @@ fn learner(id: u64) -> MemberRecord {
 
 /// Proves that the simulation can fail, using a log that does not sync. `make planted-bugs` tries more bugs.
 #[test]
-fn the_simulation_finds_a_log_that_does_not_sync() {
+fn simulation_detects_missing_log_fsync() {
     let first = metastore_tests::seed();
     let detected = (0..NO_SYNC_RUNS_MAX).any(|run| {
         let run = replay::run(first.wrapping_add(run), |seed| {

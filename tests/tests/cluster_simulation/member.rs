@@ -43,7 +43,7 @@ use crate::version::Version;
 
 const CLUSTER: u64 = 0x51;
 const LOG_DIRECTORY: &str = "/log";
-/// Prefix of an error that no restart repairs.
+/// Prefix of storage errors that a restart cannot repair.
 const OPEN_FAILED: &str = "cannot open the storage";
 /// Shorter than in production, so that more happens in a simulated second.
 const HEARTBEAT_MS: u64 = 30;
@@ -53,7 +53,7 @@ const SNAPSHOT_ENTRIES: std::ops::RangeInclusive<u64> = 40..=400;
 /// High, so that a member that joined and became leader has only the snapshot it received.
 const JOINER_SNAPSHOT_ENTRIES: u64 = 1_000;
 const CATCHUP_ENTRIES: u64 = 20;
-/// Entries after which an initial member, as leader, has purged what a stopped follower needs.
+/// After this many entries, an initial member has purged the log entries that a stopped follower needs.
 pub(crate) const ENTRIES_UNTIL_PURGED: u64 = *SNAPSHOT_ENTRIES.end() + 3 * CATCHUP_ENTRIES;
 const SEGMENT_BYTES: u64 = 32 * 1024;
 /// Maximum latency of a healthy disk, in milliseconds.
@@ -135,13 +135,13 @@ pub(crate) struct Member {
     pub(crate) version: Arc<Version>,
     /// Set when a peer reports that this member was removed.
     pub(crate) notified_removed: Arc<AtomicBool>,
-    /// It exited after being removed, and is never restarted.
+    /// Whether the member has exited after its removal. It is never restarted.
     pub(crate) is_removed: bool,
-    /// `None` until it is configured.
+    /// `None` until [`Self::configure`] is called.
     identity: Option<Identity>,
-    /// Set when its process requests a restart to repair its storage.
+    /// Set when the member requests a restart to repair its storage.
     pub(crate) needs_repair: Arc<AtomicBool>,
-    /// The health record of its latest process.
+    /// The storage health of the member's latest process.
     pub(crate) health: Arc<Health>,
     pub(crate) environment: Environment,
     last_crash: Option<Crash>,
@@ -179,8 +179,8 @@ impl Member {
         }
     }
 
-    /// Configures it to bootstrap a cluster with `members`, or to join them.
-    pub(crate) fn configure(&mut self, members: &[u64], forms_cluster: bool) {
+    /// Configures the member to bootstrap a cluster with `members`, or to join them.
+    pub(crate) fn configure(&mut self, members: &[u64], should_bootstrap: bool) {
         let seed = |id: &u64| SeedMember {
             id: MemberId(*id),
             name: format!("member{id}"),
@@ -190,7 +190,7 @@ impl Member {
         self.identity = Some(Identity {
             cluster_id: CLUSTER,
             member_id: MemberId(self.id),
-            forms_cluster,
+            should_bootstrap,
             log_exists: false,
             seeds: members.iter().map(seed).collect(),
         });
@@ -206,7 +206,7 @@ impl Member {
         self.clock.is_some()
     }
 
-    /// It has been configured, and was not removed.
+    /// Whether the member has been configured and not removed.
     pub(crate) fn exists(&self) -> bool {
         self.identity.is_some() && !self.is_removed
     }
@@ -232,7 +232,7 @@ impl Member {
                 self.environment.network.power_off(self.id);
                 self.disk.lose_power();
                 let contents = self.store.contents_after_power_failure(&mut self.random);
-                // Drop it only now: an engine writes again when it is closed.
+                // Drop the runtime after capturing the contents, because closing an engine writes to disk.
                 self.clock = None;
                 self.store.next_process(Some(&contents.unwrap())).unwrap();
             }
@@ -245,7 +245,7 @@ impl Member {
         LOG_DIRECTORY.into()
     }
 
-    /// Decides what survived on the disk of a crashed member. Idempotent.
+    /// Applies the last crash to the log's disk: a power failure may discard unsynced writes. Idempotent.
     pub(crate) fn restart_machine(&mut self) {
         match self.last_crash.take() {
             Some(Crash::PowerLost) => {
@@ -268,7 +268,7 @@ impl Member {
         let (sender, receiver) = mpsc::unbounded_channel();
         *self.endpoint.lock() = Some(sender);
         let identity = self.identity.clone().expect("the member is configured");
-        let snapshot_entries = if identity.forms_cluster {
+        let snapshot_entries = if identity.should_bootstrap {
             self.random.random_range(SNAPSHOT_ENTRIES)
         } else {
             JOINER_SNAPSHOT_ENTRIES
@@ -310,7 +310,6 @@ impl Member {
     }
 }
 
-/// The configuration of a member, from its command line.
 fn config(directory: &Path, engine: &str, snapshot_entries: u64) -> Config {
     let arguments = [
         "metastore".to_owned(),
@@ -361,7 +360,7 @@ impl Process {
             member_directory: &config.member_dir(),
             disk: &*disk,
             log_directory: path,
-            is_log_elsewhere: false,
+            has_dedicated_wal_dir: false,
             open_log: &|| {
                 RaftLog::open_stepwise(disk.clone(), path, log_identity, log_options.clone())
             },
@@ -371,8 +370,8 @@ impl Process {
         .open();
         let log = storage.map_err(|error| format!("{OPEN_FAILED}: {error}"))?;
         let last = log.state().last;
-        let forms_cluster = assemble::forms_cluster(&identity, &log, &health);
-        if forms_cluster {
+        let should_bootstrap = assemble::should_bootstrap(&identity, &log, &health);
+        if should_bootstrap {
             bootstrap(&log, &identity).map_err(|error| error.to_string())?;
         }
         let invariants = environment.invariants.clone();
@@ -419,7 +418,7 @@ impl Process {
         peer_service.serve(&member);
         tokio::spawn(report_leadership(member.clone(), invariants));
         let consensus = &member.replication.consensus;
-        if forms_cluster {
+        if should_bootstrap {
             consensus.campaign().await;
         } else {
             consensus.campaign_if_sole_voter().await;
@@ -450,25 +449,24 @@ fn bootstrap(log: &RaftLog, identity: &Identity) -> io::Result<()> {
     let voters = identity.seeds.iter().map(|seed| seed.id).collect();
     // Bootstrapping blocks on the log, which must be stepped from another thread.
     thread::scope(|scope| {
-        let forming = scope.spawn(|| bootstrap_cluster(log, identity.member_id, voters));
-        while !forming.is_finished() {
+        let bootstrap = scope.spawn(|| bootstrap_cluster(log, identity.member_id, voters));
+        while !bootstrap.is_finished() {
             if !log.step() {
                 thread::yield_now();
             }
         }
-        forming.join().expect("forming does not panic")
+        bootstrap.join().expect("bootstrap does not panic")
     })
 }
 
-/// Steps the log with simulated latency. Calls `written` after each flush.
-async fn drive_disk(log: RaftLog, delay: Arc<AtomicU64>, seed: u64, written: impl Fn()) {
+/// Steps the log with simulated latency. Calls `on_flush` after each flush.
+async fn drive_disk(log: RaftLog, delay: Arc<AtomicU64>, seed: u64, on_flush: impl Fn()) {
     let mut random = StdRng::seed_from_u64(seed);
     loop {
         let wait = random.random_range(1..=DISK_DELAY_MAX) + delay.load(Ordering::Relaxed);
-        // Simulated disk latency.
         tokio::time::sleep(Duration::from_millis(wait)).await;
         if log.step() {
-            written();
+            on_flush();
         }
     }
 }

@@ -37,7 +37,7 @@ struct State {
     conditions: Conditions,
     /// When each member's link is next free, in ticks.
     free_at: BTreeMap<u64, f64>,
-    /// Pairs (from, to) between which nothing arrives.
+    /// One-way partitions, as (from, to) pairs.
     cut: BTreeSet<(u64, u64)>,
     /// Members that have lost power, and so never close their connections.
     powered_off: BTreeSet<u64>,
@@ -52,7 +52,7 @@ struct Pipe {
     to: u64,
     chunks: VecDeque<(u64, Vec<u8>)>,
     bytes: usize,
-    /// The writer has closed it. The reader drains it and then sees EOF.
+    /// Whether the writer has closed the pipe. The reader sees EOF after the remaining data.
     closed: bool,
     reader_dropped: bool,
     broken: bool,
@@ -113,7 +113,7 @@ impl Network {
         let State { now: clock, cut, pipes, .. } = &mut *state;
         *clock = now;
         for pipe in pipes.values_mut() {
-            let arrived = pipe.chunks.front().is_some_and(|(at, _)| *at <= now);
+            let arrived = pipe.chunks.front().is_some_and(|(due, _)| *due <= now);
             if (arrived || pipe.closed)
                 && !cut.contains(&(pipe.from, pipe.to))
                 && let Some(waker) = pipe.reader.take()
@@ -279,10 +279,10 @@ impl AsyncRead for Stream {
         if !cut.contains(&(pipe.from, pipe.to)) {
             let mut has_read = false;
             while buffer.remaining() > 0 {
-                let Some((at, chunk)) = pipe.chunks.front_mut() else {
+                let Some((due, chunk)) = pipe.chunks.front_mut() else {
                     break;
                 };
-                if *at > *now {
+                if *due > *now {
                     break;
                 }
                 let length = chunk.len().min(buffer.remaining());
@@ -326,12 +326,12 @@ impl AsyncWrite for Stream {
             pipe.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
-        let before = pipe.chunks.back().map_or(0, |(at, _)| *at);
+        let previous = pipe.chunks.back().map_or(0, |(due, _)| *due);
         let free_at = free_at.entry(pipe.from).or_default();
         *free_at = free_at.max(*now as f64) + length as f64 / conditions.bytes_per_tick;
-        let at = before.max(*free_at as u64 + conditions.latency(random, pipe.from, pipe.to));
-        replay::record(("send", pipe.from, pipe.to, at, &bytes[..length]));
-        pipe.chunks.push_back((at, bytes[..length].to_vec()));
+        let due = previous.max(*free_at as u64 + conditions.latency(random, pipe.from, pipe.to));
+        replay::record(("send", pipe.from, pipe.to, due, &bytes[..length]));
+        pipe.chunks.push_back((due, bytes[..length].to_vec()));
         pipe.bytes += length;
         Poll::Ready(Ok(length))
     }

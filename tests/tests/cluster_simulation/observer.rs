@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use crate::member::Environment;
 use crate::version::Version;
 
-/// The only file of a snapshot that is sent by reference, padded to a realistic size.
+/// The placeholder sent instead of a RocksDB snapshot, padded to a realistic size. See `prepare_for_sending`.
 const REFERENCE_FILE: &str = "reference";
 const REFERENCE_BYTES: usize = 60_000;
 
@@ -25,7 +25,7 @@ const REFERENCE_BYTES: usize = 60_000;
 #[derive(Default)]
 pub(crate) struct SnapshotCounts {
     pub(crate) installed: AtomicU64,
-    /// Snapshots requested by a leader whose latest one was installed rather than built.
+    /// How often a leader fetched a snapshot for sending that it had installed rather than built.
     pub(crate) forwarded: AtomicU64,
     /// Members that have started receiving a snapshot since this list was last drained.
     pub(crate) receivers: Mutex<Vec<u64>>,
@@ -36,7 +36,7 @@ pub(crate) struct SnapshotCounts {
 pub(crate) struct Observer {
     member: u64,
     inner: Arc<MemberStateMachine>,
-    /// Leases that this member has.
+    /// The lease IDs after the last apply, used to detect expiries.
     leases: Mutex<BTreeSet<i64>>,
     environment: Environment,
     version: Arc<Version>,
@@ -99,7 +99,7 @@ fn referenced_files(number: u64) -> PathBuf {
     std::env::temp_dir().join(format!("snapshot-{number}"))
 }
 
-/// Replaces a received reference by its files, synced as the receiver would have.
+/// Replaces a received placeholder with the snapshot's files, and syncs them as a real transfer would.
 fn resolve_reference(directory: &Path) -> io::Result<()> {
     let reference = directory.join(REFERENCE_FILE);
     if !reference.exists() {

@@ -27,7 +27,7 @@ const GUEST_CLIENT: u32 = 100;
 const PROBES: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 
-/// The state of the guest's permission during a whole request.
+/// The state of the guest's permission for the duration of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Access {
     NotYetGranted,
@@ -52,12 +52,12 @@ pub(crate) async fn change_permissions(shared: Arc<Shared>, seed: u64) {
         this.retry(Request::AuthRoleAdd(role), EtcdError::RoleAlreadyExist).await;
         let grant = pb::AuthUserGrantRoleRequest { user: name.clone(), role: name };
         while this
-            .change(Request::AuthUserGrantRole(grant.clone()))
+            .propose(Request::AuthUserGrantRole(grant.clone()))
             .await
             .is_none_or(|r| r.is_err())
         {}
     }
-    while this.change(Request::AuthEnable(Default::default())).await.is_none_or(|r| r.is_err()) {}
+    while this.propose(Request::AuthEnable(Default::default())).await.is_none_or(|r| r.is_err()) {}
     let mut round = 0;
     while !this.shared.changes.stop.load(Ordering::Relaxed) {
         round += 1;
@@ -76,7 +76,7 @@ impl Permissions {
         };
         let grant = pb::AuthRoleGrantPermissionRequest { name: GUEST.into(), perm: Some(perm) };
         // Not retried: the first attempt could be applied after the revocation.
-        let Some(Ok(_)) = self.change(Request::AuthRoleGrantPermission(grant)).await else {
+        let Some(Ok(_)) = self.propose(Request::AuthRoleGrantPermission(grant)).await else {
             return;
         };
         self.probe(key, Access::Granted).await;
@@ -93,8 +93,8 @@ impl Permissions {
         self.probe(key, Access::Revoked).await;
     }
 
-    /// Sends a change as root. Returns the store's revision at the change, or `None` without a response.
-    async fn change(&self, request: Request) -> Option<Result<i64, RequestError>> {
+    /// Proposes an auth change as root. Returns the revision at which it was applied, or `None` on a timeout or crash.
+    async fn propose(&self, request: Request) -> Option<Result<i64, RequestError>> {
         tokio::time::sleep(RETRY_DELAY).await;
         let endpoint = self.shared.random_endpoint(&mut self.random.lock());
         let response = invoke(&endpoint, move |member| {
@@ -103,11 +103,11 @@ impl Permissions {
         Some(response.await?.map(|applied| applied.revision))
     }
 
-    /// Retries a change until it succeeds, or `already_done` shows that an earlier attempt has. Returns its revision if known.
+    /// Retries a change until it succeeds or fails with `already_done`. Returns its revision, if known.
     async fn retry(&self, request: Request, already_done: EtcdError) -> Option<i64> {
         let mut is_first = true;
         loop {
-            match self.change(request.clone()).await {
+            match self.propose(request.clone()).await {
                 Some(Ok(revision)) => return Some(revision),
                 Some(Err(RequestError::Etcd(error))) if error == already_done => {
                     assert!(!is_first, "{request:?} was sent once, but rejected: {error}");
@@ -122,7 +122,7 @@ impl Permissions {
         futures::future::join_all((0..PROBES).map(|_| self.use_key(key, access))).await;
     }
 
-    /// Reads or writes the key as the guest. A write that must not happen stays out of the history, which then rejects its event.
+    /// Reads or writes the key as the guest. Forbidden writes go unrecorded, so applying one fails the history check.
     async fn use_key(&self, key: &str, access: Access) {
         let guest = Credentials::CommonName(GUEST.into());
         let endpoint = self.shared.random_endpoint(&mut self.random.lock());
@@ -145,7 +145,7 @@ impl Permissions {
         let action = match response {
             Some(Ok(action)) => {
                 let is_allowed = matches!(access, Access::Granted | Access::BeingRevoked);
-                assert!(is_allowed, "the guest has used {key}, which was {access:?}: {action:?}");
+                assert!(is_allowed, "the guest accessed {key} in state {access:?}: {action:?}");
                 Some(action)
             }
             Some(Err(RequestError::Etcd(EtcdError::PermissionDenied))) => {

@@ -46,7 +46,6 @@ pub(crate) fn record(event: impl Hash + Debug) {
     TRACE.with_borrow_mut(|trace| (NOW.get(), event).hash(trace));
 }
 
-/// The result of one run.
 pub(crate) struct Run {
     pub(crate) seed: u64,
     pub(crate) passed: bool,
@@ -63,16 +62,16 @@ impl Run {
 
 /// Runs the scenario in a new process. Call it from the test's own thread: the child reruns the test up to this call.
 pub(crate) fn run(seed: u64, scenario: Scenario) -> Run {
-    run_in_child(&enter(scenario), seed)
+    run_in_child(&test_name_or_run_scenario(scenario), seed)
 }
 
-/// Runs the seeds on all cores, until `visit` returns false or none is left. Called like [`run`].
+/// Runs the seeds in parallel until `visit` returns false. Like [`run`], must be called from the test's own thread.
 pub(crate) fn run_all(
     seeds: impl Iterator<Item = u64> + Send,
     scenario: Scenario,
     visit: impl FnMut(Run) -> bool + Send,
 ) {
-    let test = enter(scenario);
+    let test = test_name_or_run_scenario(scenario);
     let (seeds, visit) = (Mutex::new(Some(seeds)), Mutex::new(visit));
     let next = || seeds.lock().as_mut()?.next();
     thread::scope(|threads| {
@@ -90,7 +89,7 @@ pub(crate) fn run_all(
 }
 
 /// Returns the name of the running test. In a child process, runs the scenario instead and exits.
-fn enter(scenario: Scenario) -> String {
+fn test_name_or_run_scenario(scenario: Scenario) -> String {
     match env::var(CHILD_SEED) {
         Ok(seed) => run_in_process(seed.parse().unwrap(), scenario),
         Err(_) => thread::current().name().expect("a test's thread has its name").to_owned(),
@@ -118,12 +117,12 @@ fn run_in_process(seed: u64, scenario: Scenario) -> ! {
     // tokio would otherwise swallow a task's panic.
     panic::set_hook(Box::new(|info| {
         let message = info.to_string();
-        // A member whose disk has failed may stop this way. Its fatal error fails the run unless that fault was injected.
+        // This panic is expected after an injected disk failure. In other cases, the member's error fails the run.
         if !message.contains("cannot append to the log") {
             finish(Err(message));
         }
     }));
-    // A new thread, because a thread seeds its hash maps only once.
+    // Use a new thread, because `HashMap` seeds its hasher only once per thread.
     let runner = thread::Builder::new().stack_size(64 << 20).spawn(move || {
         ENTROPY.set(Some(StdRng::seed_from_u64(seed)));
         finish(scenario(seed))

@@ -51,7 +51,7 @@ impl Contents {
     fn try_read(&mut self, path: &Path) -> io::Result<()> {
         let metadata = fs::metadata(path)?;
         if metadata.is_dir() {
-            let names = fs::read_dir(path)?.map(|entry| {
+            let entries = fs::read_dir(path)?.map(|entry| {
                 let entry = entry?;
                 let metadata = entry.metadata()?;
                 Ok(Entry {
@@ -60,12 +60,12 @@ impl Contents {
                     is_directory: metadata.is_dir(),
                 })
             });
-            // Another thread removes replaced files meanwhile.
+            // A background thread may delete obsolete files concurrently.
             let is_gone = |name: &io::Result<Entry>| {
                 name.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
             };
-            let names = names.filter(|name| !is_gone(name)).collect::<io::Result<_>>()?;
-            self.directories.insert(metadata.ino(), names);
+            let entries = entries.filter(|name| !is_gone(name)).collect::<io::Result<_>>()?;
+            self.directories.insert(metadata.ino(), entries);
         } else {
             self.files.insert(metadata.ino(), fs::read(path)?);
         }
@@ -84,21 +84,21 @@ impl Contents {
 /// A member's data directory. Each process gets a new path, so that leftover threads of the previous one do no harm.
 pub(crate) struct StoreDisk {
     parent: PathBuf,
-    processes: u64,
+    generation: u64,
 }
 
 impl StoreDisk {
     /// A disk in `parent` with an empty data directory.
     pub(crate) fn new(parent: PathBuf) -> io::Result<Self> {
-        let disk = Self { parent, processes: 0 };
+        let disk = Self { parent, generation: 0 };
         fs::create_dir_all(disk.directory().join("member"))?;
         disk.mark_synced()?;
         Ok(disk)
     }
 
-    /// The current process's path.
+    /// The data directory of the member's current process.
     pub(crate) fn directory(&self) -> PathBuf {
-        self.parent.join(self.processes.to_string())
+        self.parent.join(self.generation.to_string())
     }
 
     pub(crate) fn mark_synced(&self) -> io::Result<()> {
@@ -125,7 +125,7 @@ impl StoreDisk {
         if random.random_bool(0.5) {
             surviving.directories = written.directories;
         }
-        // Draw once for all files, because their number depends on the timing of background removals.
+        // Use one random number for all files, because background deletions make the file count nondeterministic.
         let salt: u64 = random.random();
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
         let survives = |content: &[u8]| hasher.hash_one((salt, content)).is_multiple_of(2);
@@ -133,11 +133,11 @@ impl StoreDisk {
         Ok(surviving)
     }
 
-    /// Moves to a new process. `surviving` is what survived a power failure, or `None` if everything did.
+    /// Prepares the data directory for a restart. `surviving` replaces its contents; `None` preserves them.
     pub(crate) fn next_process(&mut self, surviving: Option<&Contents>) -> io::Result<()> {
         let old = self.directory();
         SYNCED.lock().remove(&old);
-        self.processes += 1;
+        self.generation += 1;
         match surviving {
             None => fs::rename(old, self.directory())?,
             Some(surviving) => {

@@ -8,7 +8,7 @@ use metastore_proto::internal::Command;
 use metastore_proto::internal::command::Request;
 use prost::Message;
 
-/// Field 2047 with the value 1. Commands of the newer version begin with it.
+/// Protobuf field 2047 with the value 1. Commands from the newer version start with this field.
 const NEW_FIELD: &[u8] = &[0xf8, 0x7f, 1];
 
 /// Returns a command that only the newer version can apply. It changes nothing.

@@ -22,11 +22,11 @@ use session::Session;
 /// Timeout for operations that are normally quick.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Steps that take longer are logged.
-const SLOW: Duration = Duration::from_secs(2);
+const SLOW_STEP_THRESHOLD: Duration = Duration::from_secs(2);
 /// The minimum bcrypt cost, because the tests log in often.
 const FAST_BCRYPT: &str = "--bcrypt-cost=4";
 
-/// The stores being compared, the oracle first.
+/// The servers being compared. The first is etcd, the reference.
 struct Stores {
     sessions: Vec<Session>,
     _members: Vec<Member>,
@@ -55,8 +55,8 @@ impl Stores {
         members
     }
 
-    /// Starts stores that require client certificates, with a client for each common name. Callers that name no
-    /// certificate (`none`, `root`) use the first one.
+    /// Starts servers that require client certificates, with a client for each common name. Callers without a `cn-`
+    /// prefix use the first certificate.
     async fn start_with_certificates(names: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let issuer = TestCa::new("test CA");
@@ -103,7 +103,7 @@ impl Stores {
                 response.unwrap_or_else(|_| "no response".to_owned())
             });
             let responses = futures::future::join_all(calls).await;
-            if started.elapsed() > SLOW {
+            if started.elapsed() > SLOW_STEP_THRESHOLD {
                 eprintln!("slow: {line}: {responses:?}");
             }
             if responses.windows(2).any(|pair| pair[0] != pair[1]) {
@@ -285,7 +285,7 @@ async fn user_and_role_management_matches_etcd() {
             root: user-passwd-hash alice !
             root: user-passwd-hash alice JDJhJDA0JDNZTWJ3N1l1T0hJdGFnRzd0VzlzL3VSbmZ3U2QyZVhHRTBaYm5qWGVvWk9oT2x3eFFUaDJx
             none: login alice x
-            # So does deleting the user.
+            # Deleting a user invalidates their tokens.
             none: login empty ''
             empty: user-get empty
             root: user-delete empty
@@ -421,21 +421,21 @@ async fn a_snapshot_transfers_the_users() {
     let flags = [FAST_BCRYPT, "--snapshot-count=50", "--snapshot-catchup-entries=10"];
     let mut cluster = Cluster::start_with(subject(), 3, &flags).await;
     let leader = cluster.leader().await;
-    let behind = (leader + 1) % 3;
+    let lagging = (leader + 1) % 3;
     let mut first = Session::new(&cluster.members[leader].endpoint());
-    // Create the users, then change them while the member is down, so that it learns of it from a snapshot.
+    // Create the users, then change them while one member is down, so that it gets the changes from a snapshot.
     for line in USERS.lines().map(str::trim).filter(|line| !line.is_empty()) {
         first.run(line).await;
     }
-    cluster.members[behind].kill();
+    cluster.members[lagging].kill();
     first.run("root: user-passwd alice new").await;
     first.run("root: user-add carol carolpw").await;
     first.run("root: user-grant carol role").await;
     for number in 0..200 {
         assert_eq!(first.run(&format!("root: put b{number} v")).await, "ok");
     }
-    cluster.members[behind].restart().await;
-    let mut session = Session::new(&cluster.members[behind].endpoint());
+    cluster.members[lagging].restart().await;
+    let mut session = Session::new(&cluster.members[lagging].endpoint());
     let response = eventually("the member has caught up", TIMEOUT, || {
         let mut session = session.clone();
         async move {

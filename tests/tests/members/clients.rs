@@ -58,7 +58,7 @@ fn wait(child: &mut Child, timeout: Duration) -> String {
     }
 }
 
-/// etcdctl's view of one store.
+/// Runs etcdctl against one server, and normalizes its output.
 struct Etcdctl {
     endpoints: String,
     /// Substitutions that normalize IDs and addresses in the output.
@@ -249,7 +249,7 @@ async fn etcdctl_output_matches_etcd() {
     let mut report = String::new();
     for (line, input) in COMMANDS {
         let (expected, actual) = (expected.run(line, input), actual.run(line, input));
-        // Normalize what is not in a field of its own.
+        // Some commands need further normalization.
         let comparable = |text: &str| match line.split(' ').next() {
             Some("endpoint") if line.contains("status") => status_fields(text),
             // etcd returns a lease's keys in Go map order.
@@ -318,7 +318,7 @@ const AUTH_COMMANDS: &[(&str, &str)] = &[
     ("user revoke-role alice writer", ""),
     ("user passwd bob --interactive=false", "newpw\n"),
     ("put p/1 1", ""),
-    // etcdctl grants the role itself.
+    // `etcdctl auth enable` creates and grants the root role if needed.
     ("auth enable", ""),
     ("user grant-role root root", ""),
     ("auth enable", ""),
@@ -418,7 +418,7 @@ impl RunningCommand {
     }
 
     fn line(&self) -> String {
-        self.lines.recv_timeout(deadline(COMMAND_TIMEOUT)).expect("one more line in time")
+        self.lines.recv_timeout(deadline(COMMAND_TIMEOUT)).expect("etcdctl prints another line")
     }
 }
 
@@ -437,7 +437,7 @@ fn etcdctl(endpoints: &str, arguments: &[&str]) -> Command {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn etcdctl_watches_elects_and_keeps_alive() {
+async fn etcdctl_watch_elect_keep_alive_and_lock_work() {
     let member = Member::start(subject()).await;
     let client = member.client();
     client.put("w/a", "1").await.unwrap();
@@ -457,17 +457,17 @@ async fn etcdctl_watches_elects_and_keeps_alive() {
     assert_eq!(lines, ["DELETE", "w/a", "2", "w/a", ""]);
     drop(watch);
 
-    let elect = RunningCommand::start(etcdctl(&endpoint, &["elect", "seat", "first"]));
-    assert!(elect.line().starts_with("seat/"));
+    let elect = RunningCommand::start(etcdctl(&endpoint, &["elect", "vote", "first"]));
+    assert!(elect.line().starts_with("vote/"));
     assert_eq!(elect.line(), "first");
-    let listen = RunningCommand::start(etcdctl(&endpoint, &["elect", "--listen", "seat"]));
-    assert!(listen.line().starts_with("seat/"));
+    let listen = RunningCommand::start(etcdctl(&endpoint, &["elect", "--listen", "vote"]));
+    assert!(listen.line().starts_with("vote/"));
     assert_eq!(listen.line(), "first");
-    let second = RunningCommand::start(etcdctl(&endpoint, &["elect", "seat", "second"]));
+    let second = RunningCommand::start(etcdctl(&endpoint, &["elect", "vote", "second"]));
     eventually("two candidates are campaigning", COMMAND_TIMEOUT, || async {
         let request = metastore_proto::etcdserverpb::RangeRequest {
-            key: "seat/".into(),
-            range_end: "seat0".into(),
+            key: "vote/".into(),
+            range_end: "vote0".into(),
             ..Default::default()
         };
         let response = client.kv.clone().range(request).await.map_err(|e| e.to_string())?;
@@ -478,9 +478,9 @@ async fn etcdctl_watches_elects_and_keeps_alive() {
     // SIGINT makes etcdctl resign, and the second candidate becomes the leader.
     let id = rustix::process::Pid::from_raw(i32::try_from(elect.child.id()).unwrap()).unwrap();
     rustix::process::kill_process(id, rustix::process::Signal::INT).unwrap();
-    assert!(second.line().starts_with("seat/"));
+    assert!(second.line().starts_with("vote/"));
     assert_eq!(second.line(), "second");
-    assert!(listen.line().starts_with("seat/"));
+    assert!(listen.line().starts_with("vote/"));
     assert_eq!(listen.line(), "second");
     drop((elect, listen, second));
 
@@ -492,16 +492,16 @@ async fn etcdctl_watches_elects_and_keeps_alive() {
     }
     drop(alive);
 
-    let holder = RunningCommand::start(etcdctl(&endpoint, &["lock", "door"]));
-    assert!(holder.line().starts_with("door/"));
-    let waiter = RunningCommand::start(etcdctl(&endpoint, &["lock", "door"]));
+    let holder = RunningCommand::start(etcdctl(&endpoint, &["lock", "mutex"]));
+    assert!(holder.line().starts_with("mutex/"));
+    let waiter = RunningCommand::start(etcdctl(&endpoint, &["lock", "mutex"]));
     assert!(
         waiter.lines.recv_timeout(Duration::from_millis(300)).is_err(),
         "two clients hold the lock"
     );
     let id = rustix::process::Pid::from_raw(i32::try_from(holder.child.id()).unwrap()).unwrap();
     rustix::process::kill_process(id, rustix::process::Signal::INT).unwrap();
-    assert!(waiter.line().starts_with("door/"));
+    assert!(waiter.line().starts_with("mutex/"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -534,7 +534,7 @@ async fn etcdctl_mirrors_into_another_store() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn etcdctl_moves_the_leader_and_sees_the_cluster() {
+async fn etcdctl_move_leader_and_endpoint_commands_work() {
     let cluster = Cluster::start(subject(), 3).await;
     let endpoints = cluster.endpoints().join(",");
     let leader = cluster.leader().await;
@@ -592,7 +592,7 @@ async fn etcdctl_changes_the_membership() {
 async fn etcdctl_check_perf_runs_without_errors() {
     let member = Member::start(subject()).await;
     let endpoint = member.endpoint();
-    // This runs for a minute.
+    // `check perf` runs for a minute.
     let output = tokio::task::spawn_blocking(move || {
         run(etcdctl(&endpoint, &["check", "perf", "--load=s"]), "", Duration::from_secs(120))
     })
@@ -602,12 +602,12 @@ async fn etcdctl_check_perf_runs_without_errors() {
     assert!(output.contains(": Throughput ") && !output.contains("too many errors"), "{output}");
 }
 
-/// Runs a clientv3-check command, and calls `meanwhile` once it has printed READY.
+/// Runs a clientv3-check command, and calls `on_ready` once it has printed READY.
 async fn run_go_check(
     endpoints: &str,
     command: &str,
     time: Duration,
-    meanwhile: impl AsyncFnOnce(),
+    on_ready: impl AsyncFnOnce(),
 ) {
     let mut binary = Command::new(tool("clientv3-check"));
     binary
@@ -626,7 +626,7 @@ async fn run_go_check(
         })
         .await
         .unwrap();
-        meanwhile().await;
+        on_ready().await;
     }
     let command = command.to_owned();
     let result = tokio::task::spawn_blocking(move || {
@@ -747,7 +747,7 @@ async fn the_examples_in_other_languages_run_as_written() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn clientv3_logs_in_and_stays_logged_in() {
+async fn clientv3_reauthenticates_after_member_restarts() {
     for size in [1, 3] {
         let mut cluster = Cluster::start_with(subject(), size, &["--bcrypt-cost=4"]).await;
         let endpoints = cluster.endpoints().join(",");

@@ -34,7 +34,7 @@ impl Case<'_> {
             .expect("etcd runs");
         let stderr = String::from_utf8_lossy(&output.stderr);
         let exit_code = output.status.code().expect("etcd exits normally");
-        Rejection { exit_code, text: cause(&stderr) }
+        Rejection { exit_code, text: extract_error(&stderr) }
     }
 
     fn run_metastore(&self, dir: &std::path::Path) -> Rejection {
@@ -71,7 +71,7 @@ impl Case<'_> {
 }
 
 /// Extracts the error from etcd's output: the `error` field of the fatal log entry, or the first plain-text line.
-fn cause(stderr: &str) -> String {
+fn extract_error(stderr: &str) -> String {
     for line in stderr.lines() {
         let Ok(line) = serde_json::from_str::<serde_json::Value>(line) else {
             return line.to_owned();
@@ -84,7 +84,7 @@ fn cause(stderr: &str) -> String {
             return line["error"].as_str().unwrap_or_default().to_owned();
         }
     }
-    panic!("no cause in: {stderr}")
+    panic!("no error found in: {stderr}")
 }
 
 #[track_caller]
@@ -224,7 +224,7 @@ fn config_file_errors_match_etcd() {
         "name: [a]\n",
         "name: off\n",
         "name: 010\n",
-        // The leading settings are accepted, then both servers reject the heartbeat interval.
+        // In these files only the heartbeat interval is invalid, which shows that the other settings are accepted.
         "name: a\nname: b\nheartbeat-interval: 300\n",
         "Name: a\npre-vote: no\nheartbeat-interval: 300\n",
         "snapshot-count: 1e4\nheartbeat-interval: 300\n",

@@ -17,9 +17,7 @@ use tonic::Status;
 mod restart;
 mod slow_links;
 
-/// Timeout for a whole test.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Delay before a client retries.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 async fn within(test: impl Future<Output = ()>) {
@@ -68,8 +66,8 @@ where
     latencies
 }
 
-/// Three members with this round-trip time keep their leader, which responds within one round trip. A busy machine may
-/// cause a few elections.
+/// Checks that three members with this round-trip time keep their leader, and that requests take about one round trip.
+/// Allows `elections_max` elections on a busy machine.
 async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u64) {
     const TIME: Duration = Duration::from_secs(12);
     let cluster = Cluster::start_with_options(
@@ -149,7 +147,7 @@ async fn slow_disks_only_add_latency() {
     .await;
 }
 
-/// Like a VM during live migration.
+/// Pauses the leader's process, as a VM live migration would.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn short_leader_pauses_cause_no_election() {
     const PAUSES: u32 = 4;

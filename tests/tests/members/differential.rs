@@ -3,7 +3,7 @@
 //!
 //! The script language is described in `metastore_tests::script`.
 //!
-//! * `CASE=text` runs only the table lines whose name contains the text.
+//! * `CASE=text` runs only the test cases whose name contains the text.
 //! * `SEED=n` sets the seed of the first random script.
 //! * `SCRIPT=text` runs this script instead of random ones, which helps to minimize a failure.
 //! * `METASTORE_TEST_SUBJECT=etcd` compares etcd with etcd, which must give no difference.
@@ -33,7 +33,7 @@ mod tables;
 
 /// Steps of one random script.
 const RANDOM_STEPS: usize = 60;
-/// Number of random scripts per run, at effort 1.
+/// Default number of random scripts per run.
 const RANDOM_SCRIPTS: u64 = 20;
 /// Seeds that failed in the past.
 const REGRESSIONS: &[u64] = &[661473519096471112, 15514599809643399690];
@@ -42,7 +42,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(400);
 /// A test stops after this many differences.
 const DIFFERENCES_MAX: usize = 60;
 
-/// The stores being compared, the oracle first.
+/// The servers being compared. The first is etcd, the test oracle.
 struct Stores {
     members: Vec<Member>,
     stores: Vec<Store>,
@@ -59,7 +59,7 @@ impl Stores {
         let mut builders = vec![with(MemberBuilder::new(Binary::Etcd), &[])];
         match binaries::subject() {
             Binary::Etcd => {
-                names.push("etcd again");
+                names.push("second etcd");
                 builders.push(with(MemberBuilder::new(Binary::Etcd), &[]));
             }
             Binary::MetaStore => {
@@ -129,17 +129,17 @@ impl Stores {
 
 /// Runs a table of `(name, script)` cases. The stores are replaced after a failing case, so that it cannot affect the
 /// following ones.
-async fn run_table(table: &str, flags: &[&str], lines: &[(&str, &str)]) {
+async fn run_table(table: &str, flags: &[&str], cases: &[(&str, &str)]) {
     let filter = std::env::var("CASE").unwrap_or_default();
-    let lines: Vec<_> = lines.iter().filter(|(name, _)| name.contains(&filter)).collect();
-    if lines.is_empty() {
+    let cases: Vec<_> = cases.iter().filter(|(name, _)| name.contains(&filter)).collect();
+    if cases.is_empty() {
         return;
     }
     let run = async {
         let mut stores = Stores::start(flags).await;
         let mut report = String::new();
         let mut differences = 0;
-        for (name, script) in &lines {
+        for (name, script) in &cases {
             if let Err(difference) = stores.compare(script).await {
                 differences += 1;
                 let _ = writeln!(report, "\n== {table}: {name}\n{difference}");
@@ -149,8 +149,8 @@ async fn run_table(table: &str, flags: &[&str], lines: &[(&str, &str)]) {
         (report, differences)
     };
     let (report, differences) =
-        tokio::time::timeout(metastore_tests::deadline(TEST_TIMEOUT), run).await.expect("in time");
-    assert!(differences == 0, "{differences} of {} lines of {table} differ:{report}", lines.len());
+        tokio::time::timeout(metastore_tests::deadline(TEST_TIMEOUT), run).await.expect("timeout");
+    assert!(differences == 0, "{differences} of {} cases of {table} differ:{report}", cases.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -19,7 +19,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(180);
 const FIXTURES: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/tests/members/formats/fixtures.tar.gz");
 const ROOT: &str = "--user=root:secret";
-const HISTORY: &str = "--from=history --age-key-file=age.key";
+const ARCHIVE: &str = "--from=history --age-key-file=age.key";
 
 /// A temporary directory with the fixtures, in which all commands run.
 struct Fixtures(TempDir);
@@ -40,7 +40,7 @@ impl Fixtures {
         serde_json::from_slice(&text).unwrap()
     }
 
-    /// Returns the command for a line that begins with one of our binaries.
+    /// Parses a command line whose first word names a MetaStore binary.
     fn command(&self, line: &str) -> Command {
         let mut words = line.split(' ');
         let path = Binary::MetaStore.path().with_file_name(words.next().unwrap());
@@ -72,7 +72,7 @@ impl Fixtures {
     fn read(&self, member: &Member, arguments: &str) -> Value {
         let response = self.metastorectl(member, &format!("{arguments} -w json"));
         let mut response = serde_json::from_str(&response).unwrap();
-        remove(&mut response, &["cluster_id", "member_id", "raft_term", "ttl", "Endpoint"]);
+        remove_fields(&mut response, &["cluster_id", "member_id", "raft_term", "ttl", "Endpoint"]);
         response
     }
 
@@ -96,16 +96,16 @@ impl Fixtures {
         })
     }
 
-    /// Returns the members and the cluster id. Client URLs come from the flags of each start.
+    /// Returns the members and the cluster ID. Omits the client URLs, which change with each start.
     fn members(&self, member: &Member) -> Value {
         let members = self.metastorectl(member, "member list -w json");
         let mut members = serde_json::from_str(&members).unwrap();
-        remove(&mut members, &["raft_term", "clientURLs"]);
+        remove_fields(&mut members, &["raft_term", "clientURLs"]);
         members
     }
 
     fn archived_changes(&self) -> Value {
-        let log = self.run(&format!("metastore-history log prefix= {HISTORY} -w json"));
+        let log = self.run(&format!("metastore-history log prefix= {ARCHIVE} -w json"));
         log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
     }
 }
@@ -116,18 +116,18 @@ fn output(command: &mut Command) -> Result<String, String> {
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-fn remove(value: &mut Value, fields: &[&str]) {
+fn remove_fields(value: &mut Value, fields: &[&str]) {
     match value {
         Value::Object(object) => {
             object.retain(|name, _| !fields.contains(&name.as_str()));
-            object.values_mut().for_each(|value| remove(value, fields));
+            object.values_mut().for_each(|value| remove_fields(value, fields));
         }
-        Value::Array(array) => array.iter_mut().for_each(|value| remove(value, fields)),
+        Value::Array(array) => array.iter_mut().for_each(|value| remove_fields(value, fields)),
         _ => {}
     }
 }
 
-async fn opens_data_directory(fixtures: &Fixtures, engine: &str) {
+async fn assert_data_dir_opens(fixtures: &Fixtures, engine: &str) {
     let member = fixtures.member(engine).start().await;
     let expected = fixtures.expected(engine);
     assert_eq!(fixtures.data(&member), expected["data"]);
@@ -138,12 +138,12 @@ async fn opens_data_directory(fixtures: &Fixtures, engine: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_rocksdb_data_directory_opens() {
-    within(TEST_TIMEOUT, opens_data_directory(&Fixtures::unpack(), "rocksdb")).await;
+    within(TEST_TIMEOUT, assert_data_dir_opens(&Fixtures::unpack(), "rocksdb")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_memory_data_directory_opens() {
-    within(TEST_TIMEOUT, opens_data_directory(&Fixtures::unpack(), "memory")).await;
+    within(TEST_TIMEOUT, assert_data_dir_opens(&Fixtures::unpack(), "memory")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -161,12 +161,12 @@ async fn an_old_snapshot_file_restores() {
 async fn an_old_encrypted_archive_restores() {
     within(TEST_TIMEOUT, async {
         let fixtures = Fixtures::unpack();
-        fixtures.run(&format!("metastore-history status --verify {HISTORY}"));
+        fixtures.run(&format!("metastore-history status --verify {ARCHIVE}"));
         assert_eq!(fixtures.archived_changes(), fixtures.expected("history"));
         let expected = &fixtures.expected("rocksdb")["data"];
         let oldest = &expected["hash"][0]["HashKV"]["compact_revision"];
         fixtures
-            .run(&format!("metastore-history export {HISTORY} --compact-revision={oldest} a.db"));
+            .run(&format!("metastore-history export {ARCHIVE} --compact-revision={oldest} a.db"));
         let actual = fixtures.data(&fixtures.restore("a.db").await);
         for part in ["keys", "oldest keys", "hash", "leases"] {
             assert_eq!(actual[part], expected[part], "{part}");

@@ -21,14 +21,13 @@ mod paths;
 mod rest;
 mod websocket;
 
-/// Timeout for a whole test.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub async fn within(test: impl Future<Output = ()>) {
     metastore_tests::within(TEST_TIMEOUT, test).await;
 }
 
-/// Starts the oracle and the server under test with the same flags.
+/// Starts etcd and the server under test with the same flags.
 async fn start_both(flags: &[&str]) -> [Member; 2] {
     let mut members = [Binary::Etcd, subject()].map(|binary| {
         flags.iter().fold(MemberBuilder::new(binary), |builder, flag| builder.flag(*flag)).spawn()

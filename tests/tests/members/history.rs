@@ -106,7 +106,7 @@ impl Setup {
             .into_iter()
             .flatten();
         let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-        // A file that is being written has a numeric suffix.
+        // Skip incomplete uploads, whose names end in `#` and a number.
         files.retain(|file| !file.to_string_lossy().contains('#'));
         files.sort();
         files
@@ -162,7 +162,7 @@ impl Setup {
         command
     }
 
-    /// Returns stdout, or all output if the command fails.
+    /// Returns stdout, or stdout and stderr if the command fails.
     fn try_run(&self, arguments: &[&str]) -> Result<String, String> {
         run_command(&mut self.command(arguments))
     }
@@ -178,7 +178,7 @@ impl Setup {
         assert_contains(&self.try_run(arguments).expect_err("the command must fail"), text);
     }
 
-    /// Runs the revert command that an undo has printed, through bash.
+    /// Uses bash to run the revert command printed in the `output` of an undo.
     #[track_caller]
     fn revert(&self, output: &str) {
         let prefix = "to revert it, run: metastore-history ";
@@ -202,7 +202,7 @@ impl Setup {
         .unwrap();
     }
 
-    /// Starts an archiver. Archivers with the same name share a spool.
+    /// Starts an archiver. Archivers with the same name share a spool directory.
     pub fn start_archiver(&self, name: &str, flags: &[&str]) -> Archiver {
         let (address, log) =
             (format!("127.0.0.1:{}", free_port()), self.path(&format!("{name}.log")));
@@ -281,7 +281,7 @@ impl Setup {
             .unwrap();
     }
 
-    /// Writes one more revision, and compacts all before it.
+    /// Writes one more revision, and compacts at that revision.
     pub async fn advance_and_compact(&self) -> i64 {
         let revision = self.put("clock", "tick").await;
         self.compact(revision).await;
@@ -349,7 +349,6 @@ async fn restore_and_start(utility: &Path, file: &str, builder: MemberBuilder) -
     builder.data_dir(Path::new(&data)).start().await
 }
 
-/// Starts a MetaStore on a snapshot file.
 async fn restore_metastore(file: &str) -> Member {
     let builder = MemberBuilder::new(metastore_tests::Binary::MetaStore);
     restore_and_start(&metastorectl().with_file_name("metastoreutl"), file, builder).await

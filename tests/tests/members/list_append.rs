@@ -12,8 +12,8 @@ use crate::process::grpc_proxy::Proxy;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// A follower resends a write only if the old leader cannot have committed it, and the proxy only if no member has
-/// started it.
+/// A follower may retry a write only if the old leader cannot have committed it. The proxy may retry only if no member
+/// has started processing the write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn followers_and_the_proxy_apply_each_write_once_while_leaders_fail() {
     within(TEST_TIMEOUT * u32::try_from(effort()).unwrap(), async {
@@ -31,8 +31,7 @@ async fn followers_and_the_proxy_apply_each_write_once_while_leaders_fail() {
     .await;
 }
 
-/// Clients resend a write after `too many requests`, so it must have had no effect. The limit fits about two
-/// transactions.
+/// Clients retry after `too many requests`, so a rejected write must have no effect. The limit admits about two Txns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_rejected_by_a_client_limit_is_not_applied() {
     within(TEST_TIMEOUT, async {

@@ -1,4 +1,4 @@
-//! Black-box tests of real member processes, using our own client and, side by side with etcd, third-party clients.
+//! Black-box tests of real member processes. Some run third-party clients against both MetaStore and etcd.
 //!
 //! Tests that need external tools are marked `#[ignore]`: `make test` skips them, and `make test-all` runs them. All
 //! tests share one binary, because each additional one would link the whole server again.

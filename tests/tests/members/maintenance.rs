@@ -20,7 +20,6 @@ use tonic::Code;
 
 /// Timeout for operations that take a few seconds on an idle machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for a whole test.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn within(test: impl Future<Output = ()>) {
@@ -111,7 +110,7 @@ async fn a_nospace_alarm_survives_a_restart_until_disarmed() {
         client.put("small", "x".repeat(64)).await.unwrap();
         let rejected = eventually("the store is full", TIMEOUT, || async {
             match client.put("large", "y".repeat(4096)).await {
-                Ok(_) => Err("it still fits".to_owned()),
+                Ok(_) => Err("the put succeeded".to_owned()),
                 Err(status) => Ok(status),
             }
         })
@@ -158,9 +157,9 @@ async fn a_member_with_a_smaller_quota_raises_the_alarm_for_itself() {
         let small = cluster.members[index].client();
         let self_id = small.status().await.unwrap().header.unwrap().member_id;
         let other = cluster.members[(index + 1) % 3].client();
-        // The other members have room and accept the write. The small one exceeds its quota when applying it.
+        // The other members have room and accept the write. The restarted member exceeds its quota on apply.
         let _ = other.put("large", "x".repeat(200_000)).await;
-        eventually("the small member raises the alarm", TIMEOUT, || async {
+        eventually("the restarted member raises the alarm", TIMEOUT, || async {
             let raised = alarms(&other).await;
             let is_self = raised.iter().any(|alarm| alarm.member_id == self_id);
             is_self.then_some(()).ok_or(format!("{raised:?}"))
@@ -381,7 +380,7 @@ async fn periodic_auto_compaction_works() {
 }
 
 /// Corrupts one stored record of a stopped member.
-fn damage(data_dir: &Path) {
+fn corrupt_record(data_dir: &Path) {
     let directory = data_dir.join("member/store/0");
     let engine = RocksDbEngine::open(&directory, &RocksDbOptions::default()).unwrap();
     let mut batch = WriteBatch::default();
@@ -395,7 +394,7 @@ fn damage(data_dir: &Path) {
             ControlFlow::Break(())
         })
         .unwrap();
-    assert!(!batch.is_empty(), "there is a record to damage");
+    assert!(!batch.is_empty(), "found no record to corrupt");
     engine.write(batch).unwrap();
     engine.flush().unwrap();
 }
@@ -415,7 +414,7 @@ pub(crate) async fn cluster_with_damaged_member(flags: &[&str]) -> (Cluster, usi
     let damaged = &mut cluster.members[index];
     let id = damaged.client().status().await.unwrap().header.unwrap().member_id;
     damaged.terminate().await;
-    damage(damaged.data_dir());
+    corrupt_record(damaged.data_dir());
     (cluster, index, id)
 }
 
@@ -566,7 +565,7 @@ async fn a_downgrade_lowers_the_cluster_version_and_its_cancellation_raises_it()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tiny_snapshot_settings_work() {
+async fn a_follower_catches_up_with_a_tiny_snapshot_count() {
     within(async {
         let flags = ["--snapshot-count=3", "--snapshot-catchup-entries=1"];
         let mut cluster = Cluster::start_with(subject(), 3, &flags).await;

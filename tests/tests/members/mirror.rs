@@ -22,12 +22,11 @@ use metastore_tests::{
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Timeout for a whole test.
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a change may take to be mirrored on a busy machine.
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns a metastorectl command under `timeout`, because a test that is blocked on it cannot be cancelled.
+/// Returns a metastorectl command wrapped in `timeout`, because a test blocked on a child process cannot be cancelled.
 fn ctl_command() -> Command {
     let mut command = Command::new("timeout");
     command
@@ -85,21 +84,21 @@ async fn leases(client: &Client) -> Vec<i64> {
 async fn assert_equal(source: &Client, mirror: &Client) {
     // Pass an explicit revision, because etcd 3.5 does not report which one it hashed.
     let revision = source.status().await.unwrap().header.unwrap().revision;
-    let theirs = source.hash_kv(revision).await.unwrap();
+    let expected = source.hash_kv(revision).await.unwrap();
     eventually("the mirror has the source's hash", MIRROR_TIMEOUT, || async {
-        let ours = mirror.hash_kv(revision).await;
-        let ours = ours.map_err(|status| status.to_string())?;
+        let actual = mirror.hash_kv(revision).await;
+        let actual = actual.map_err(|status| status.to_string())?;
         let key = |hash: &pb::HashKvResponse| (hash.hash, hash.compact_revision);
-        if key(&ours) == key(&theirs) {
+        if key(&actual) == key(&expected) {
             Ok(())
         } else {
-            Err(format!("{ours:?} instead of {theirs:?}"))
+            Err(format!("{actual:?} instead of {expected:?}"))
         }
     })
     .await;
     eventually("the mirror has the source's leases", MIRROR_TIMEOUT, || async {
-        let (theirs, ours) = (leases(source).await, leases(mirror).await);
-        if ours == theirs { Ok(()) } else { Err(format!("{ours:?} instead of {theirs:?}")) }
+        let (expected, actual) = (leases(source).await, leases(mirror).await);
+        if actual == expected { Ok(()) } else { Err(format!("{actual:?} instead of {expected:?}")) }
     })
     .await;
 }
@@ -119,10 +118,10 @@ async fn a_mirror_stays_in_sync_through_restarts_on_both_sides() {
         let mut cluster = mirror_of(&source).await;
         assert_equal(&etcd, &cluster.members[0].client()).await;
         let header = |status: pb::StatusResponse| status.header.unwrap();
-        let theirs = header(etcd.status().await.unwrap());
-        let ours = header(cluster.members[0].client().status().await.unwrap());
-        assert_eq!(ours.cluster_id, theirs.cluster_id);
-        assert_ne!(ours.member_id, theirs.member_id);
+        let expected = header(etcd.status().await.unwrap());
+        let actual = header(cluster.members[0].client().status().await.unwrap());
+        assert_eq!(actual.cluster_id, expected.cluster_id);
+        assert_ne!(actual.member_id, expected.member_id);
 
         for _ in 1..3 {
             cluster.add_member(false).await;
@@ -240,10 +239,10 @@ async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
     .await;
 }
 
-/// Kills or pauses one side at a random point of a cutover. `METASTORE_CUTOVER_ROUNDS` repeats the test.
+/// Fails etcd or the mirror's leader at a random point of a cutover. `METASTORE_CUTOVER_ROUNDS` repeats the test.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn a_failure_during_cutover_loses_or_duplicates_no_write() {
+async fn a_failure_during_cutover_neither_loses_nor_duplicates_writes() {
     /// The approximate duration of the cutover command.
     const CUTOVER_MILLISECONDS: u64 = 120;
     let rounds = std::env::var("METASTORE_CUTOVER_ROUNDS");
@@ -410,7 +409,7 @@ async fn only_one_mirror_can_cut_over_and_no_new_one_starts() {
     .await;
 }
 
-/// Here the source is another MetaStore, and it is lost permanently.
+/// The source is another MetaStore cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_warm_standby_cuts_over_after_the_source_is_lost() {
     within(TEST_TIMEOUT, async {
@@ -555,9 +554,9 @@ async fn a_cutover_under_load_loses_no_write() {
         let last = etcd.get("leased").await.unwrap().1;
         let rejected = etcd.put("late", "value").await.unwrap_err();
         assert!(rejected.message().contains("corrupt"), "{rejected}");
-        let theirs = etcd.hash_kv(last).await.unwrap();
-        let ours = cluster.members[0].client().hash_kv(last).await.unwrap();
-        assert_eq!(ours.hash, theirs.hash);
+        let expected = etcd.hash_kv(last).await.unwrap();
+        let actual = cluster.members[0].client().hash_kv(last).await.unwrap();
+        assert_eq!(actual.hash, expected.hash);
         drop(source);
         let history = load.stop_and_check().await;
         assert!(!history.operations.is_empty());
@@ -578,7 +577,7 @@ async fn direct_writers_block_a_cutover() {
         source.client().put("early", "value").await.unwrap();
         let mut cluster = mirror_of(&source).await;
         cluster.add_member(false).await;
-        // Restart an idle source, so that no event tells the mirror that it is back.
+        // Restart an idle source, so that no event tells the mirror that the source is available again.
         source.terminate().await;
         source.restart().await;
         let etcd = source.client();
@@ -627,16 +626,16 @@ async fn an_address_is_taken_only_after_etcd_releases_it_permanently() {
     within(TEST_TIMEOUT, async {
         let etcd_builder = MemberBuilder::new(Binary::Etcd);
         let etcd_url = format!("http://{}", etcd_builder.client_address());
-        let served = format!("http://127.0.0.1:{}", free_port());
-        let both = format!("--listen-client-urls={etcd_url},{served}");
+        let shared_url = format!("http://127.0.0.1:{}", free_port());
+        let both = format!("--listen-client-urls={etcd_url},{shared_url}");
         let mut source = etcd_builder.clone().flag(both).start().await;
         let builder = MemberBuilder::new(Binary::MetaStore);
-        let urls = format!("http://{},{served}", builder.client_address());
+        let urls = format!("http://{},{shared_url}", builder.client_address());
         let builder = builder
             .flag(format!("--mirror-endpoints={etcd_url}"))
             .flag(format!("--listen-client-urls={urls}"));
         let member = builder.clone().start().await;
-        let client = Client::new(&served);
+        let client = Client::new(&shared_url);
         let member_id = |status: pb::StatusResponse| status.header.unwrap().member_id;
         let etcd_id = member_id(source.client().status().await.unwrap());
         assert_eq!(member_id(client.status().await.unwrap()), etcd_id);
@@ -663,7 +662,7 @@ async fn an_address_is_taken_only_after_etcd_releases_it_permanently() {
         client.put("key", "value").await.unwrap();
         drop(member);
 
-        // A member cannot start without the endpoints while the source is authoritative.
+        // A member cannot start without `--mirror-endpoints` while the source is authoritative.
         let (status, log) = builder.flag("--mirror-endpoints=").run_until_exit().await;
         assert!(
             !status.success() && log.contains("start this member with --mirror-endpoints"),
@@ -696,7 +695,7 @@ fn etcd_from_snapshot(cluster: &Cluster, dir: &Path) -> MemberBuilder {
     builder.data_dir(&data)
 }
 
-/// Rolls back to a new etcd. It starts while the command is already waiting, so that its leases do not expire first.
+/// Rolls back to a new etcd. etcd starts after the `rollback` command, so that no lease expires on etcd beforehand.
 async fn roll_back(cluster: &Cluster, etcd: MemberBuilder) -> Member {
     let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
     let rollback = std::thread::spawn(move || {
@@ -723,12 +722,12 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
         put_with_lease(&client, "leased", 7).await;
         grant(&client, 5, 5).await;
         put_with_lease(&client, "renewed", 5).await;
-        let renewed = Arc::new(AtomicBool::new(true));
-        let owner = {
+        let keep_renewing = Arc::new(AtomicBool::new(true));
+        let keep_alive = {
             let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
-            let renewed = Arc::clone(&renewed);
+            let keep_renewing = Arc::clone(&keep_renewing);
             std::thread::spawn(move || {
-                while renewed.load(Ordering::Relaxed) {
+                while keep_renewing.load(Ordering::Relaxed) {
                     let mut command = ctl_command();
                     command.args([&endpoints, "lease", "keep-alive", "--once", "5"]);
                     command.output().unwrap();
@@ -767,8 +766,8 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
             assert_equal(&etcd, &client).await;
         }
         assert_eq!(leases(&etcd).await, [5, 8]);
-        renewed.store(false, Ordering::Relaxed);
-        owner.join().unwrap();
+        keep_renewing.store(false, Ordering::Relaxed);
+        keep_alive.join().unwrap();
         eventually("the lease expires without renewals", MIRROR_TIMEOUT, || async {
             match leases(&etcd).await {
                 found if found == [8] => Ok(()),
@@ -847,7 +846,7 @@ async fn a_rollback_copies_missing_changes_and_rejects_a_former_source() {
             }
         })
         .await;
-        // A source that was cut over from is not accepted again: its clients may have seen stale data.
+        // A rollback to the former source is rejected: its clients may have seen stale data.
         let rejected = metastorectl(&cluster, &["rollback"]);
         let text = String::from_utf8_lossy(&rejected.stderr).into_owned();
         assert!(text.contains("has an alarm"), "{text}");

@@ -1,7 +1,7 @@
 //! Fault injection on real processes: kills, pauses, resource exhaustion and malformed input.
 //!
-//! `METASTORE_TEST_SUBJECT=etcd` runs these against real etcd, to validate the tests. A test says so where etcd
-//! guarantees less than MetaStore.
+//! `METASTORE_TEST_SUBJECT=etcd` runs these against real etcd, to validate the tests. Assertions that
+//! hold only for MetaStore are then skipped.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -33,11 +33,10 @@ mod shared_connection;
 mod tcp_gateway;
 mod watch_progress;
 
-/// etcd's default, and ours.
+/// The default in both etcd and MetaStore.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of acknowledged writes that counts as progress.
 const PROGRESS_WRITES: u64 = 30;
-/// Timeout for a whole test.
 const TEST_TIMEOUT: Duration = Duration::from_secs(180);
 
 async fn within(test: impl Future<Output = ()>) {
@@ -87,7 +86,7 @@ async fn user_signals_are_ignored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_member_loses_nothing_when_it_is_killed() {
+async fn acknowledged_writes_survive_a_single_member_crash() {
     within(async {
         for engine in ["rocksdb", "memory"] {
             let mut builder = MemberBuilder::new(subject());
@@ -110,7 +109,7 @@ async fn one_member_loses_nothing_when_it_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_loses_nothing_when_its_leader_is_killed() {
+async fn acknowledged_writes_survive_a_leader_crash() {
     within(async {
         let mut cluster = Cluster::start(subject(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
@@ -128,7 +127,7 @@ async fn a_cluster_loses_nothing_when_its_leader_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_loses_nothing_when_all_members_are_killed() {
+async fn acknowledged_writes_survive_a_full_cluster_crash() {
     within(async {
         let mut cluster = Cluster::start(subject(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
@@ -246,7 +245,7 @@ async fn sigterm_and_sigint_stop_a_single_member_cleanly() {
             let mut member = Member::start(subject()).await;
             member.client().put("a", "1").await.unwrap();
             member.signal(signal);
-            let status = member.wait_for_exit("of a signal", Duration::from_secs(10)).await;
+            let status = member.wait_for_exit("it was signaled", Duration::from_secs(10)).await;
             assert_graceful_exit(status);
             member.restart().await;
             let (pair, _) = member.client().get("a").await.unwrap();
@@ -288,7 +287,7 @@ async fn without_quorum_only_serializable_reads_succeed() {
         }
         cluster.members[1].kill();
         cluster.members[2].kill();
-        let lost = Instant::now();
+        let quorum_lost_at = Instant::now();
 
         // The stream fails with etcd's error text.
         let status = tokio::time::timeout(deadline(Duration::from_secs(10)), watch.message())
@@ -324,17 +323,17 @@ async fn without_quorum_only_serializable_reads_succeed() {
         assert_eq!(status.code(), tonic::Code::Unavailable);
         assert!(status.message().starts_with("etcdserver: request timed out"), "{status}");
         // A member checks its own peer connections, so it rejects these changes immediately.
-        let mut changes = client.cluster.clone();
+        let mut membership = client.cluster.clone();
         for is_learner in [false, true] {
             let addition = pb::MemberAddRequest {
                 peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
                 is_learner,
             };
-            let status = changes.member_add(addition).await.unwrap_err();
+            let status = membership.member_add(addition).await.unwrap_err();
             assert_eq!(status.message(), "etcdserver: unhealthy cluster");
         }
         let promotion = pb::MemberPromoteRequest { id: 1 };
-        let status = changes.member_promote(promotion).await.unwrap_err();
+        let status = membership.member_promote(promotion).await.unwrap_err();
         assert_eq!(status.message(), "etcdserver: no leader");
         // Other membership changes have no server-side timeout: they block until the client gives up.
         let removal = pb::MemberRemoveRequest { id: lost_ids[0] };
@@ -346,11 +345,11 @@ async fn without_quorum_only_serializable_reads_succeed() {
         let wait = Duration::from_millis(8500);
         let (removed, updated) = tokio::join!(
             tokio::time::timeout(wait, removing.member_remove(removal)),
-            tokio::time::timeout(wait, changes.member_update(update)),
+            tokio::time::timeout(wait, membership.member_update(update)),
         );
         assert!(removed.is_err(), "unexpected response: {removed:?}");
         assert!(updated.is_err(), "unexpected response: {updated:?}");
-        eprintln!("without quorum for {:?}", lost.elapsed());
+        eprintln!("without quorum for {:?}", quorum_lost_at.elapsed());
 
         cluster.restart_all().await;
         cluster.members[0].wait_until_serving().await;
@@ -391,8 +390,8 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
             .unwrap()
             .unwrap()
             .events;
-        let after = requested.elapsed();
-        assert!(after >= Duration::from_secs(5), "too early: {after:?}");
+        let elapsed = requested.elapsed();
+        assert!(elapsed >= Duration::from_secs(5), "too early: {elapsed:?}");
         let deleted: Vec<_> = events
             .iter()
             .map(|event| event.kv.as_ref().unwrap().decode().unwrap())

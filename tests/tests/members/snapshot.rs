@@ -21,7 +21,6 @@ mod older_etcd;
 mod stream;
 mod users;
 
-/// Timeout for a whole test.
 const TEST_TIMEOUT: Duration = Duration::from_secs(180);
 const ENGINES: [&str; 2] = ["rocksdb", "memory"];
 
@@ -36,7 +35,7 @@ struct Output {
 }
 
 impl Output {
-    fn all(&self) -> String {
+    fn combined(&self) -> String {
         format!("{}{}", self.stdout, self.stderr)
     }
 }
@@ -52,7 +51,7 @@ fn try_run(binary: &Path, arguments: &[&str]) -> Output {
 
 fn run(binary: &Path, arguments: &[&str]) -> String {
     let output = try_run(binary, arguments);
-    assert!(output.success, "{} {arguments:?} failed:\n{}", binary.display(), output.all());
+    assert!(output.success, "{} {arguments:?} failed:\n{}", binary.display(), output.combined());
     output.stdout
 }
 
@@ -60,7 +59,6 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
-/// A temporary directory for one test.
 struct TestDir {
     dir: TempDir,
 }
@@ -76,7 +74,6 @@ impl TestDir {
     }
 }
 
-/// Returns the path of our offline tool, which is built with the server.
 fn metastoreutl() -> PathBuf {
     Binary::MetaStore.path().with_file_name("metastoreutl")
 }
@@ -183,7 +180,7 @@ async fn etcd_starts_from_our_snapshot_with_equal_data() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn the_example_saves_checks_and_restores() {
+async fn backup_example_script_succeeds() {
     within(async {
         let dir = TestDir::new();
         let ours = start_metastore("rocksdb").await;

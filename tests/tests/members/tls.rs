@@ -23,7 +23,7 @@ use metastore_tests::member::free_port;
 use metastore_tests::{Binary, Client, Member, MemberBuilder, deadline, eventually};
 use tempfile::TempDir;
 
-/// Timeout for operations that take milliseconds.
+/// A generous timeout for operations that normally take milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for external commands, in seconds.
 const COMMAND_TIMEOUT: &str = "30";
@@ -325,7 +325,7 @@ async fn only_non_grpc_responses_have_a_date_header() {
 
 #[tokio::test]
 #[ignore = "needs external tools"]
-async fn only_certificates_of_an_allowed_name_are_served() {
+async fn client_cert_allowed_cn_is_enforced() {
     let certificates = Certificates::new();
     let member =
         certificates.mtls_member().flag("--client-cert-allowed-cn=alice,bob").start().await;
@@ -354,7 +354,7 @@ async fn only_certificates_of_an_allowed_name_are_served() {
 
 #[tokio::test]
 #[ignore = "needs external tools"]
-async fn only_certificates_for_an_allowed_host_are_served() {
+async fn client_cert_allowed_hostname_is_enforced() {
     let certificates = Certificates::new();
     let member = certificates
         .mtls_member()
@@ -402,22 +402,22 @@ async fn clientv3_works_over_tls() {
 /// Sends requests until stopped, both on new connections and on a long-lived one.
 struct Load {
     stop: Arc<AtomicBool>,
-    done: Arc<AtomicU64>,
+    successes: Arc<AtomicU64>,
     task: tokio::task::JoinHandle<()>,
 }
 
 impl Load {
     fn start(
         address: String,
-        connect: impl Fn() -> Arc<rustls::ClientConfig> + Send + 'static,
+        tls_config: impl Fn() -> Arc<rustls::ClientConfig> + Send + 'static,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let done = Arc::new(AtomicU64::new(0));
-        let (stopping, count) = (Arc::clone(&stop), Arc::clone(&done));
+        let successes = Arc::new(AtomicU64::new(0));
+        let (stopping, count) = (Arc::clone(&stop), Arc::clone(&successes));
         let task = tokio::spawn(async move {
-            let long_lived = Client::secure(&address, connect());
+            let long_lived = Client::secure(&address, tls_config());
             while !stopping.load(Ordering::Relaxed) {
-                let fresh = Client::secure(&address, connect());
+                let fresh = Client::secure(&address, tls_config());
                 for client in [&fresh, &long_lived] {
                     client
                         .put("load", count.load(Ordering::Relaxed).to_string())
@@ -427,15 +427,14 @@ impl Load {
                 }
             }
         });
-        Self { stop, done, task }
+        Self { stop, successes, task }
     }
 
-    /// Waits until some more requests have succeeded.
-    async fn progress(&self) {
-        let start = self.done.load(Ordering::Relaxed);
+    async fn wait_for_progress(&self) {
+        let start = self.successes.load(Ordering::Relaxed);
         eventually("requests keep succeeding", TIMEOUT, || async {
             assert!(!self.task.is_finished(), "a request failed");
-            if self.done.load(Ordering::Relaxed) > start + 10 {
+            if self.successes.load(Ordering::Relaxed) > start + 10 {
                 Ok(())
             } else {
                 Err("not yet".to_owned())
@@ -463,33 +462,33 @@ async fn certificates_and_cas_rotate_under_load_without_failures() {
     // Selects the client certificate for new connections.
     let uses_new = Arc::new(AtomicBool::new(false));
     let trusted = [old.pem().to_owned(), new.pem().to_owned()];
-    let choose = {
+    let tls_config = {
         let uses_new = Arc::clone(&uses_new);
         move || {
             let identity = if uses_new.load(Ordering::Relaxed) { &new_client } else { &old_client };
             client_config(&[&trusted[0], &trusted[1]], Some(identity))
         }
     };
-    let load = Load::start(member.address(), choose);
-    load.progress().await;
+    let load = Load::start(member.address(), tls_config);
+    load.wait_for_progress().await;
 
     // Renew the certificate with the same CA. Then rotate the CA in the usual order: trust both, reissue all
     // certificates, trust only the new one.
     old.issue(&dir, "server", request("second"));
-    load.progress().await;
+    load.wait_for_progress().await;
     replace(&certificates.ca, format!("{}{}", old.pem(), new.pem()).as_bytes());
-    load.progress().await;
+    load.wait_for_progress().await;
     new.issue(&dir, "server", request("third"));
     uses_new.store(true, Ordering::Relaxed);
-    load.progress().await;
+    load.wait_for_progress().await;
     replace(&certificates.ca, new.pem().as_bytes());
-    load.progress().await;
+    load.wait_for_progress().await;
     // With an invalid key file, the server keeps using the last valid pair.
     let key = std::fs::read(&certificates.server.key).unwrap();
     replace(&certificates.server.key, b"nonsense");
-    load.progress().await;
+    load.wait_for_progress().await;
     replace(&certificates.server.key, &key);
-    load.progress().await;
+    load.wait_for_progress().await;
     load.finish().await;
 
     // The old CA is no longer trusted.

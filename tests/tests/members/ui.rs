@@ -51,7 +51,6 @@ struct Page {
     downloads: TempDir,
 }
 
-/// How the browser shows pages.
 #[derive(Clone, Copy, Default)]
 struct Appearance {
     is_light: bool,
@@ -119,7 +118,6 @@ impl Page {
         body.text().await.unwrap_or_default()
     }
 
-    /// Waits until the page shows a text.
     async fn wait_for_text(&self, expected: &str) {
         eventually(&format!("the page shows {expected:?}"), PAGE_TIMEOUT, || async {
             let text = self.text().await;
@@ -142,7 +140,7 @@ impl Page {
 
     async fn click_on(&self, locator: Locator<'_>) {
         // The element may be replaced between the search and the click.
-        eventually(&format!("{locator:?} is there"), PAGE_TIMEOUT, || async {
+        eventually(&format!("{locator:?} is clickable"), PAGE_TIMEOUT, || async {
             let element = self.client.find(locator).await;
             let element = element.map_err(|error| error.to_string())?;
             element.click().await.map_err(|error| error.to_string())
@@ -152,7 +150,7 @@ impl Page {
 
     async fn write(&self, css: &str, text: &str) {
         // A field may exist before it is visible.
-        eventually(&format!("{css} takes text"), PAGE_TIMEOUT, || async {
+        eventually(&format!("{css} accepts input"), PAGE_TIMEOUT, || async {
             let field = self.client.find(Locator::Css(css)).await;
             let field = field.map_err(|error| error.to_string())?;
             field.clear().await.map_err(|error| error.to_string())?;
@@ -176,14 +174,12 @@ impl Page {
         self.client.perform_actions(keyboard).await.unwrap();
     }
 
-    /// Runs a script, and returns its result.
     async fn run(&self, script: &str) -> serde_json::Value {
         self.client.execute(script, Vec::new()).await.unwrap()
     }
 
-    /// Waits until a script returns a value.
     async fn wait_for_result(&self, script: &str, expected: serde_json::Value) {
-        eventually(&format!("{script} gives {expected}"), PAGE_TIMEOUT, || async {
+        eventually(&format!("{script} returns {expected}"), PAGE_TIMEOUT, || async {
             let found = self.run(script).await;
             if found == expected { Ok(()) } else { Err(found.to_string()) }
         })
@@ -225,7 +221,7 @@ impl Page {
         assert_eq!(self.accessibility_violations().await, json!([]), "{}", self.text().await);
     }
 
-    /// Opens each view with the keyboard, in a cluster that has keys and neither leases nor users. Ends at the Overview.
+    /// Opens each view by its shortcut, the Overview last. The cluster must have keys, no leases, and auth disabled.
     async fn visit_all_views(&self) {
         for (keys, text) in [
             ("gk", "Prefix"),
@@ -262,7 +258,7 @@ impl Page {
 
 impl Drop for Page {
     fn drop(&mut self) {
-        // Its browser exits with it.
+        // The browser exits together with chromedriver.
         let _ = self.driver.kill();
     }
 }
@@ -318,11 +314,11 @@ async fn the_overview_reports_down_members_with_advice() {
         page.click("Overview").await;
         page.wait_for_text("A quorum is still available.").await;
 
-        // A write without a quorum is reported at once, and its result when there is a quorum again.
+        // Without a quorum, a write is shown as unconfirmed. Its outcome is shown once the quorum is restored.
         page.go("#/keys?key=busy&show=edit").await;
         page.write("textarea", "later").await;
         cluster.members[1].kill();
-        // After this, no member accepts a write that could still be committed.
+        // Wait for the leader to be gone, so that the next write cannot be appended and committed later.
         client.put("other", "a").await.unwrap_err();
         page.click("Save").await;
         page.wait_for_text("Waiting for the cluster to confirm.").await;
@@ -351,7 +347,7 @@ async fn the_overview_reports_down_members_with_advice() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn a_member_without_a_quorum_sends_the_user_to_the_other_members_first() {
+async fn a_partitioned_member_links_to_its_peers_before_suggesting_recovery() {
     within(TEST_TIMEOUT, async {
         let options =
             ClusterOptions { link: Some(Link::default()), ..ClusterOptions::new(Binary::MetaStore) };
@@ -461,7 +457,7 @@ async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
             stream.write_all(request.as_bytes()).await.unwrap();
             stream
         };
-        let mut held = [
+        let mut pending = [
             send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await,
             send("GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n").await,
             send("GET /ui/../version HTTP/1.1\r\nHost: localhost\r\n\r\n").await,
@@ -471,12 +467,12 @@ async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
         ui.read_exact(&mut status).await.unwrap();
         assert_eq!(&status, b"HTTP/1.1 200");
         assert!(get_recent(&cluster.members[0]).to_string().contains("\"is_ready\":false"));
-        for stream in &mut held {
+        for stream in &mut pending {
             let read = tokio::time::timeout(Duration::from_millis(100), stream.read_u8()).await;
             assert!(read.is_err(), "{read:?}");
         }
         cluster.members[1].restart().await;
-        for stream in &mut held {
+        for stream in &mut pending {
             stream.read_u8().await.unwrap();
         }
     })
@@ -485,7 +481,7 @@ async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn a_full_store_is_emptied_and_serves_writes_again() {
+async fn a_nospace_alarm_is_resolved_by_compacting_and_disarming() {
     within(TEST_TIMEOUT, async {
         let member = member(&["--quota-backend-bytes=4000000"]).await;
         let client = member.client();
@@ -560,7 +556,7 @@ async fn the_overview_reports_storage_corruption_and_repair() {
         page.assert_accessible().await;
         page.close().await;
 
-        // The repair of a log waits for a quorum of the other members.
+        // Repairing a Raft log needs a quorum of the other members, so the repair stays pending while m2 is down.
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         cluster.members[0].client().put("key", "a").await.unwrap();
         let page = Page::open(&cluster.members[0].endpoint()).await;
@@ -749,7 +745,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         page.click("History").await;
         page.wait_for_text("- green\n+ blue").await;
         page.click_on(Locator::Css("li:last-child summary")).await;
-        // An open version stays open when the key changes.
+        // An expanded history entry stays expanded when the key changes.
         put_with_lease(&member, "/app/colour", "red\nviolet", 0xdef).await;
         let versions = "return document.querySelectorAll('details').length";
         page.wait_for_result(versions, json!(3)).await;
@@ -757,8 +753,8 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         page.wait_for_text("This version had lease abc. The key keeps lease def.")
             .await;
         page.submit(&[]).await;
-        let is_value = "return Boolean(document.querySelector('#edit'))";
-        page.wait_for_result(is_value, json!(true)).await;
+        let shows_value = "return Boolean(document.querySelector('#edit'))";
+        page.wait_for_result(shows_value, json!(true)).await;
         page.wait_for_text("red\ngreen").await;
         let (found, _) = client.get("/app/colour").await.unwrap();
         assert_eq!(found.unwrap().lease, 0xdef);
@@ -767,7 +763,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         assert_eq!(page.run(MAY_LEAVE).await, json!(true));
         page.write("textarea", "yellow").await;
         assert_eq!(page.run(MAY_LEAVE).await, json!(false));
-        // The text is still there when the browser comes back to it.
+        // The unsaved text survives navigating back and forward.
         page.run("history.back()").await;
         page.wait_for_text("red\ngreen").await;
         page.run("history.forward()").await;
@@ -809,7 +805,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         page.wait_for_text("/app/colour already exists. Nothing was written.")
             .await;
         assert_eq!(page.run(MAY_LEAVE).await, json!(false));
-        // The value is still there. This time the write is applied, but its response is lost.
+        // The dialog keeps the typed value. This time the write is applied, but its response is lost.
         let lose_response = "const original = window.fetch;
             window.fetch = async (...request) => {
                 const response = await original(...request);
@@ -834,7 +830,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         page.click("Show older versions").await;
         page.wait_for_result(versions, json!(15)).await;
 
-        // The view of a key is not redrawn, although the changes since its last one are compacted.
+        // An unchanged key is not re-rendered, even if its mod revision is below the compact revision.
         let (_, revision) = client.get("/app/colour").await.unwrap();
         let compaction = pb::CompactionRequest {
             revision,
@@ -843,7 +839,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         client.kv.clone().compact(compaction).await.unwrap();
         page.write("[type=search]", "/app/many/00").await;
         page.choose("/app/many/000").await;
-        page.wait_for_result(is_value, json!(true)).await;
+        page.wait_for_result(shows_value, json!(true)).await;
         page.run("document.querySelector('#edit').isMarked = true")
             .await;
         client.put("/app/many/001x", "x").await.unwrap();
@@ -855,14 +851,14 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
     .await;
 }
 
-/// A field of a protobuf message whose value is bytes.
+/// Encodes a length-delimited protobuf field.
 fn field(number: u8, value: &[u8]) -> Vec<u8> {
     let length = u8::try_from(value.len()).unwrap();
-    assert!(length < 128, "this needs one byte for the length");
+    assert!(length < 128, "the length must fit in a one-byte varint");
     [&[number << 3 | 2, length], value].concat()
 }
 
-/// An object as an API server stores it.
+/// Encodes an object in kube-apiserver's protobuf storage format.
 fn stored_object(kind: &str, name: &str, rest: &[u8]) -> Vec<u8> {
     let kind = [field(1, b"v1"), field(2, kind.as_bytes())].concat();
     let object = [&field(1, &field(1, name.as_bytes())), rest].concat();
@@ -1115,7 +1111,7 @@ async fn the_tree_marks_sizes_that_are_estimates() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn the_tree_has_a_row_for_prefixes_that_it_leaves_out() {
+async fn the_tree_indicates_a_truncated_prefix_list() {
     within(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
@@ -1219,7 +1215,7 @@ async fn prefixes_and_keys_are_selected_with_the_keyboard() {
         )
         .await;
         let focused = "return document.activeElement.id";
-        // Three column headers come first.
+        // Tab past the three column headers to reach the tree.
         for key in [Key::Tab, Key::Tab, Key::Tab, Key::Tab, Key::Down, Key::Right] {
             page.press_key(key).await;
         }
@@ -1263,7 +1259,7 @@ async fn the_overview_reports_an_unstarted_member() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn an_archiver_adds_its_lag_old_versions_and_undo() {
+async fn archiver_lag_archived_versions_and_undo_are_shown() {
     within(TEST_TIMEOUT, async {
         let setup = Setup::of(member(&[]).await);
         let archiver = setup.start_archiver("archiver", &[]);
@@ -1382,7 +1378,7 @@ async fn users_log_in_and_see_only_permitted_keys() {
             page.submit(&[("name", name), ("password", password)]).await;
             page.wait_for_text(shown).await;
             if shown == "permission denied" {
-                // The user can only read this prefix.
+                // The guest may read only the prefix `own/` and the key `single`.
                 page.click("Maintenance").await;
                 page.wait_for_text("requires a user with the root role").await;
                 assert!(!page.text().await.contains("Compact"));
@@ -1440,7 +1436,7 @@ async fn the_read_only_ui_downloads_a_snapshot_and_has_no_write_actions() {
         page.submit(&[]).await;
         page.wait_for_text("Download a snapshot: done").await;
         let file = page.downloads.path().join("snapshot.db");
-        eventually("the file is there", PAGE_TIMEOUT, || async {
+        eventually("the download exists", PAGE_TIMEOUT, || async {
             let bytes = std::fs::metadata(&file).map_or(0, |file| file.len());
             if bytes > 10_000 { Ok(()) } else { Err(format!("{bytes} bytes")) }
         })
@@ -1475,7 +1471,7 @@ async fn a_key_is_created_over_tls() {
     .await;
 }
 
-/// Views that have content.
+/// The routes that the accessibility test visits.
 const VIEWS: &[&str] = &[
     "overview",
     "keys?prefix=/config/",
@@ -1511,8 +1507,8 @@ async fn axe_finds_no_accessibility_violations() {
                     .unwrap();
                 let violations = page.accessibility_violations().await;
                 assert_eq!(violations, json!([]), "{view}, light: {is_light}, narrow: {is_narrow}");
-                let is_wide = "return document.documentElement.scrollWidth > innerWidth";
-                assert_eq!(page.run(is_wide).await, json!(false), "{view} is too wide");
+                let overflows = "return document.documentElement.scrollWidth > innerWidth";
+                assert_eq!(page.run(overflows).await, json!(false), "{view} is too wide");
             }
             page.close().await;
         }
@@ -1520,7 +1516,7 @@ async fn axe_finds_no_accessibility_violations() {
     .await;
 }
 
-/// Bytes of all files of the web UI, as the browser receives them.
+/// Limit on the total transfer size of the web UI's files.
 const BYTES_MAX: u64 = 68 * 1024;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -1561,8 +1557,8 @@ async fn the_ui_is_small_and_loads_views_on_demand() {
     .await;
 }
 
-/// Takes the guide's screenshots from a member that backs a Kubernetes control plane. `METASTORE_SCREENSHOT_URL` has
-/// its address. It needs 15 minutes of uptime to fill the plots. The system's fonts should be Inter and JetBrains Mono.
+/// Set `METASTORE_SCREENSHOT_URL` to a member that backs a Kubernetes control plane and has been up for 15 minutes, so
+/// that the plots are full. The system's fonts should be Inter and JetBrains Mono.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn take_screenshots_for_the_guide() {
@@ -1577,7 +1573,7 @@ async fn take_screenshots_for_the_guide() {
         page.wait_for_text("All is well.").await;
         page.screenshot("overview").await;
         page.press("gw").await;
-        // The last change of a Pod that kept its name.
+        // Open the latest update of an existing Pod.
         let pod = Locator::Css("tr.changed a[href*='/registry/pods/']");
         page.click_on(pod).await;
         page.wait_for_result(
@@ -1590,7 +1586,7 @@ async fn take_screenshots_for_the_guide() {
             json!(true),
         )
         .await;
-        // The pointer would highlight a row.
+        // Move the mouse pointer away, so that no row is highlighted.
         page.click("History").await;
         page.screenshot("key").await;
         page.close().await;

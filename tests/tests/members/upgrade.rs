@@ -46,8 +46,8 @@ async fn upgrade_and_downgrade(engine: &str) {
             // snapshot.
             let next = (member + 1) % MEMBERS;
             move_leader(&cluster, next).await;
-            replace(&mut cluster, &workload, member, build.clone()).await;
-            // Let each build lead the other, and depend on its vote when the leader fails.
+            switch_build(&mut cluster, &workload, member, build.clone()).await;
+            // Make each build the leader in turn and inject a fault, to test elections in a mixed-version cluster.
             for (leader, fault) in [(member, Fault::Kill), (next, Fault::Pause)] {
                 move_leader(&cluster, leader).await;
                 workload.fail_leader(&mut cluster, fault).await;
@@ -59,7 +59,7 @@ async fn upgrade_and_downgrade(engine: &str) {
 }
 
 /// Restarts a member with another build, late enough that it needs a snapshot.
-async fn replace(cluster: &mut Cluster, workload: &Workload, member: usize, build: PathBuf) {
+async fn switch_build(cluster: &mut Cluster, workload: &Workload, member: usize, build: PathBuf) {
     workload.progress().await;
     workload.at_full_load(cluster.members[member].terminate()).await;
     let others = || (0..MEMBERS).filter(|other| *other != member);

@@ -27,7 +27,7 @@ fn column(rows: &Value, field: &str) -> Value {
 async fn assert_usage_is_reported(binary: Binary) {
     let member = Member::start(binary).await;
     let client = member.client();
-    // After these small keys, the limit of a page is so high that the page with the large values is rejected.
+    // These small values make `usage` raise its page limit, so that the first page of large values is too big.
     let puts = (0..63).map(|number| client.put(format!("/registry/events/dev/{number:02}"), "x"));
     futures::future::try_join_all(puts).await.unwrap();
     for number in 0..25 {
@@ -44,7 +44,7 @@ async fn assert_usage_is_reported(binary: Binary) {
     let text = usage(&member, &["--sample=0", "/registry/events/"]).await;
     assert!(text.contains("  /registry/events/dev/\n") && !text.contains("shop"), "{text}");
 
-    // The most written group is shown although it is the smallest. On a busy machine a sample may see no write.
+    // The group with the highest write rate is shown although it is the smallest. Retry until a sample has writes.
     let write = async {
         loop {
             client.put("/registry/minions/a", "").await.unwrap();

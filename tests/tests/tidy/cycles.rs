@@ -16,14 +16,13 @@ type ModulePath = Vec<String>;
 #[derive(Default)]
 struct References {
     paths: Vec<ModulePath>,
-    /// Re-exports (`pub use`).
     reexports: Vec<ModulePath>,
 }
 
 /// Returns a cycle among these sources, if any. Each source comes with its path under `src`.
 pub fn find_cycle(sources: &[(&Path, String)]) -> Option<Vec<String>> {
     let modules: BTreeMap<ModulePath, References> =
-        sources.iter().map(|(path, text)| (module(path), read(text))).collect();
+        sources.iter().map(|(path, text)| (module(path), parse_references(text))).collect();
     let reexports: BTreeMap<ModulePath, ModulePath> = modules
         .iter()
         .flat_map(|(module, references)| {
@@ -63,7 +62,7 @@ fn module(path: &Path) -> ModulePath {
     names
 }
 
-fn read(text: &str) -> References {
+fn parse_references(text: &str) -> References {
     let mut references = References::default();
     references.visit_file(&syn::parse_file(text).expect("sources that compile"));
     references
@@ -85,7 +84,7 @@ impl<'a> Visit<'a> for References {
 
     fn visit_item_use(&mut self, item: &'a ItemUse) {
         let mut paths = Vec::new();
-        add_leaves(&item.tree, Vec::new(), &mut paths);
+        flatten_use_tree(&item.tree, Vec::new(), &mut paths);
         if !matches!(item.vis, Visibility::Inherited) {
             self.reexports.extend(paths.iter().cloned());
         }
@@ -99,15 +98,15 @@ impl<'a> Visit<'a> for References {
     }
 }
 
-fn add_leaves(tree: &UseTree, mut prefix: ModulePath, paths: &mut Vec<ModulePath>) {
+fn flatten_use_tree(tree: &UseTree, mut prefix: ModulePath, paths: &mut Vec<ModulePath>) {
     match tree {
         UseTree::Path(part) => {
             prefix.push(part.ident.to_string());
-            add_leaves(&part.tree, prefix, paths);
+            flatten_use_tree(&part.tree, prefix, paths);
         }
         UseTree::Group(group) => {
             for tree in &group.items {
-                add_leaves(tree, prefix.clone(), paths);
+                flatten_use_tree(tree, prefix.clone(), paths);
             }
         }
         UseTree::Name(name) => {

@@ -307,7 +307,7 @@ pub enum StorageState {
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum MemberPhase {
     /// The member may bootstrap the cluster.
-    Forming,
+    Bootstrapping,
     /// The member may join the cluster.
     Joining,
     /// The member has joined, and may only start with its existing data.
@@ -321,7 +321,7 @@ impl MemberPhase {
     /// Returns the annotation value.
     pub fn as_str(self) -> &'static str {
         match self {
-            Self::Forming => "forming",
+            Self::Bootstrapping => "forming",
             Self::Joining => "joining",
             Self::Running => "running",
             Self::Recovering => "recovering",
@@ -331,7 +331,7 @@ impl MemberPhase {
     /// Parses the annotation. Unknown values map to `Running`, the most restrictive phase.
     pub fn parse(text: &str) -> Self {
         match text {
-            "forming" => Self::Forming,
+            "forming" => Self::Bootstrapping,
             "joining" => Self::Joining,
             "recovering" => Self::Recovering,
             _ => Self::Running,

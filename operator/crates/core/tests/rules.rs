@@ -1634,7 +1634,7 @@ fn new_member_is_kept_while_its_node_may_recover() {
 fn seed_bootstrap_is_disabled_before_the_cluster_id_is_recorded() {
     let (spec, mut observed) = healthy(1);
     observed.identity.as_mut().unwrap().cluster_id = None;
-    observed.members[0].phase = MemberPhase::Forming;
+    observed.members[0].phase = MemberPhase::Bootstrapping;
     observed.members[0].recorded_id = None;
     assert_eq!(
         decide(&spec, &observed, now()).action,

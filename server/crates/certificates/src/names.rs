@@ -110,25 +110,35 @@ impl Subtrees {
     }
 
     /// Checks the names of a certificate issued under this CA.
-    pub(crate) fn check(&self, names: &[Name]) -> Result<(), String> {
+    pub(crate) fn check(&self, names: &[Name]) -> Result<(), ConstraintError> {
         for name in names {
             if name.is_without_domain() {
-                return Err(format!("{name:?} cannot be matched against constraints"));
+                return Err(ConstraintError::Unmatchable(name.clone()));
             }
             let mut permitted =
                 self.permitted.iter().filter_map(|subtree| name.is_in(subtree)).peekable();
             if permitted.peek().is_some() && !permitted.any(|is_in| is_in) {
-                return Err(format!("{name:?} is not permitted by any constraint"));
+                return Err(ConstraintError::NotPermitted(name.clone()));
             }
             let is_excluded = |subtree: &&Name| {
                 name.is_in(subtree) == Some(true) || wildcard_matches(name, subtree)
             };
             if let Some(subtree) = self.excluded.iter().find(is_excluded) {
-                return Err(format!("{name:?} is excluded by {subtree:?}"));
+                return Err(ConstraintError::Excluded(name.clone(), subtree.clone()));
             }
         }
         Ok(())
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConstraintError {
+    #[error("{0:?} cannot be matched against constraints")]
+    Unmatchable(Name),
+    #[error("{0:?} is not permitted by any constraint")]
+    NotPermitted(Name),
+    #[error("{0:?} is excluded by {1:?}")]
+    Excluded(Name, Name),
 }
 
 fn wildcard_matches(name: &Name, excluded: &Name) -> bool {

@@ -42,8 +42,20 @@ pub(crate) struct Signature {
     pub(crate) bytes: Vec<u8>,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SignatureError {
+    #[error(
+        "x509: the algorithm of its signature is insecure or unknown (SHA-1 and MD5 are not accepted)"
+    )]
+    Algorithm,
+    #[error("x509: it was not signed by this CA")]
+    Mismatch,
+    #[error("x509: certificate is not authorized to sign other certificates")]
+    NotCa,
+}
+
 impl Signature {
-    pub(crate) fn check(&self, key: &PublicKey) -> Result<(), String> {
+    pub(crate) fn check(&self, key: &PublicKey) -> Result<(), SignatureError> {
         // Some CAs add NULL parameters where there should be none, and others omit required ones.
         const NULL: &[u8] = &[5, 0];
         let strip_null = |id: &[u8]| id.strip_suffix(NULL).unwrap_or(id).to_vec();
@@ -51,11 +63,11 @@ impl Signature {
             .iter()
             .find(|(id, _)| strip_null(id.as_ref()) == strip_null(&self.algorithm))
             .map(|(_, scheme)| *scheme)
-            .ok_or("x509: the algorithm of its signature is insecure or unknown (SHA-1 and MD5 are not accepted)")?;
+            .ok_or(SignatureError::Algorithm)?;
         if key.verify_signature(scheme, &self.signed, &self.bytes) {
             Ok(())
         } else {
-            Err("x509: it was not signed by this CA".to_owned())
+            Err(SignatureError::Mismatch)
         }
     }
 }

@@ -5,6 +5,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::certificate::unix_seconds;
 use crate::error::malformed;
+use crate::signatures::SignatureError;
 use crate::{Certificate, ParseError, Usage, VerifyError};
 
 /// Maximum candidate issuers per verification. Bounds how long a peer can block this thread. Go allows 100.
@@ -154,7 +155,7 @@ impl<'a> ChainBuilder<'a> {
             if let Err(reason) = child.check_signed_by(issuer, is_trusted) {
                 self.hint.get_or_insert_with(|| {
                     format!(
-                        " (possibly because of {reason:?} while trying to verify candidate authority certificate {:?})",
+                        " (possibly because of \"{reason}\" while trying to verify candidate authority certificate {:?})",
                         issuer.subject
                     )
                 });
@@ -238,11 +239,11 @@ impl Certificate {
     }
 
     /// Checks that `issuer` may sign certificates and has signed this one.
-    fn check_signed_by(&self, issuer: &Self, is_trusted: bool) -> Result<(), String> {
+    fn check_signed_by(&self, issuer: &Self, is_trusted: bool) -> Result<(), SignatureError> {
         // A version 1 certificate has no extensions, so it is only a CA if it is trusted as one.
         let is_ca = issuer.is_ca.unwrap_or(is_trusted && issuer.is_pre_v3);
         if !is_ca || !issuer.may_sign_certificates {
-            return Err("x509: certificate is not authorized to sign other certificates".to_owned());
+            return Err(SignatureError::NotCa);
         }
         self.signature.check(&issuer.key)
     }

@@ -100,7 +100,8 @@ pub(crate) struct Record {
     /// The peer URLs of the other voters, which cannot be read from a corrupt store.
     pub peer_urls: Vec<String>,
     /// Whether the member was last started with `--wal-dir`.
-    pub is_log_elsewhere: bool,
+    #[serde(rename = "is_log_elsewhere")]
+    pub has_dedicated_wal_dir: bool,
     pub corruption: Option<Corruption>,
     pub repair: Option<Repair>,
     /// Start times of the latest repairs, in Unix seconds.

@@ -39,7 +39,8 @@ pub struct Identity {
     #[serde(with = "StoredId")]
     pub member_id: MemberId,
     /// Whether this is a founding member, which bootstraps the cluster from `seeds`.
-    pub forms_cluster: bool,
+    #[serde(rename = "forms_cluster")]
+    pub should_bootstrap: bool,
     /// Whether the log has been created. If so, missing log files mean that acknowledged entries were lost.
     #[serde(default)]
     pub log_exists: bool,

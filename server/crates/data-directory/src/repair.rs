@@ -64,7 +64,7 @@ pub struct Storage<'a> {
     /// The Raft log (WAL) directory.
     pub log_directory: &'a Path,
     /// Whether `--wal-dir` is set. If so, an empty directory may be an unmounted volume.
-    pub is_log_elsewhere: bool,
+    pub has_dedicated_wal_dir: bool,
     /// Opens the log, or starts a new one.
     pub open_log: &'a dyn Fn() -> Result<RaftLog, LogError>,
     /// Whether an earlier run created the log.
@@ -83,7 +83,7 @@ impl Storage<'_> {
         // A full disk must not prevent startup.
         self.engines
             .health()
-            .update_best_effort(|record| record.is_log_elsewhere = self.is_log_elsewhere);
+            .update_best_effort(|record| record.has_dedicated_wal_dir = self.has_dedicated_wal_dir);
         Ok(log)
     }
 
@@ -107,7 +107,7 @@ impl Storage<'_> {
             let has_lock = self.disk.open(&self.log_directory.join("lock")).is_ok();
             if self.is_forced {
                 self.record_lost_entries(reason)?;
-            } else if (self.is_log_elsewhere || record.is_log_elsewhere) && !has_lock {
+            } else if (self.has_dedicated_wal_dir || record.has_dedicated_wal_dir) && !has_lock {
                 return Err(RepairError::Unrepairable { reason, advice: WAL_DIRECTORY_ADVICE });
             } else {
                 health.report(Part::Log, &reason);

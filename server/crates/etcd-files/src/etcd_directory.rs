@@ -226,7 +226,7 @@ fn new_member(
         identity: Identity {
             cluster_id: log.cluster_id,
             member_id: MemberId(log.member_id),
-            forms_cluster: false,
+            should_bootstrap: false,
             log_exists: true,
             seeds: seeds(&latest_members),
         },

@@ -20,10 +20,7 @@ pub fn rejection<B>(request: &Request<B>) -> Option<Response<ResponseBody>> {
         None => None,
         Some(value) => match parse(value.as_bytes()) {
             Ok(timeout) => Some(timeout),
-            Err(reason) => {
-                let status = Status::internal(format!("malformed grpc-timeout: {reason}"));
-                return Some(abort_response(StatusCode::BAD_REQUEST, status));
-            }
+            Err(status) => return Some(abort_response(StatusCode::BAD_REQUEST, status)),
         },
     };
     if request.method() != Method::POST {
@@ -73,14 +70,14 @@ fn abort_response(code: StatusCode, status: Status) -> Response<ResponseBody> {
 }
 
 /// Parses a gRPC timeout: up to eight digits and a unit. Errors use grpc-go's texts.
-fn parse(value: &[u8]) -> Result<Duration, String> {
+fn parse(value: &[u8]) -> Result<Duration, Status> {
     let text = String::from_utf8_lossy(value);
-    let quoted = || format!("{text:?}");
+    let malformed = |reason: String| Status::internal(format!("malformed grpc-timeout: {reason}"));
     if value.len() < 2 {
-        return Err(format!("transport: timeout string is too short: {}", quoted()));
+        return Err(malformed(format!("transport: timeout string is too short: {text:?}")));
     }
     if value.len() > TIMEOUT_DIGITS_MAX + 1 {
-        return Err(format!("transport: timeout string is too long: {}", quoted()));
+        return Err(malformed(format!("transport: timeout string is too long: {text:?}")));
     }
     let (digits, unit) = value.split_at(value.len() - 1);
     let unit: fn(u64) -> Duration = match unit {
@@ -91,14 +88,16 @@ fn parse(value: &[u8]) -> Result<Duration, String> {
         b"u" => Duration::from_micros,
         b"n" => Duration::from_nanos,
         _ => {
-            return Err(format!("transport: timeout unit is not recognized: {}", quoted()));
+            return Err(malformed(format!("transport: timeout unit is not recognized: {text:?}")));
         }
     };
     let digits = String::from_utf8_lossy(digits);
     match digits.parse::<u64>() {
         // Rust's parser accepts a plus sign, but Go's does not.
         Ok(number) if !digits.starts_with('+') => Ok(unit(number)),
-        Ok(_) | Err(_) => Err(format!("strconv.ParseUint: parsing {digits:?}: invalid syntax")),
+        Ok(_) | Err(_) => {
+            Err(malformed(format!("strconv.ParseUint: parsing {digits:?}: invalid syntax")))
+        }
     }
 }
 
@@ -122,7 +121,9 @@ mod tests {
             ("-1S", Err("strconv.ParseUint: parsing \"-1\": invalid syntax")),
             ("+1S", Err("strconv.ParseUint: parsing \"+1\": invalid syntax")),
         ] {
-            assert_eq!(parse(text.as_bytes()), expected.map_err(str::to_owned), "{text}");
+            let parsed = parse(text.as_bytes()).map_err(|status| status.message().to_owned());
+            let expected = expected.map_err(|reason| format!("malformed grpc-timeout: {reason}"));
+            assert_eq!(parsed, expected, "{text}");
         }
     }
 }

@@ -112,7 +112,7 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
         identity: Identity {
             cluster_id: header.cluster_id,
             member_id: id,
-            forms_cluster: false,
+            should_bootstrap: false,
             log_exists: true,
             seeds: vec![seed.member.clone()],
         },

@@ -3,13 +3,13 @@
 use metastore_network::ListenUrl;
 use serde_json::{Map, Value as Json};
 
-use super::Notice;
 use super::feature_gates::FeatureGates;
 use super::options::{
     FEATURE_GATES_OPTION, FLAGS_THAT_BECAME_GATES, OPTIONS, OptionSpec, find, is_legacy,
 };
 use super::settings::{Settings, Target};
 use super::value::{Kind, Value};
+use super::{ConfigError, Notice};
 
 /// Keys that contain nested keys.
 const SECTIONS: &[&str] =
@@ -18,7 +18,7 @@ const SECTIONS: &[&str] =
 /// Parses a configuration file.
 ///
 /// Unknown keys are skipped as in etcd, but with a warning, so that a typo does not go unnoticed.
-pub(crate) fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, String> {
+pub(crate) fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError> {
     let mut settings = Settings::default();
     if text.trim().is_empty() {
         return Ok(settings);
@@ -30,15 +30,15 @@ pub(crate) fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, S
         with_snippet: false,
     };
     let document: Json = serde_saphyr::from_str_with_options(text, options)
-        .map_err(|error| format!("error converting YAML to JSON: {error}"))?;
+        .map_err(|error| ConfigError::invalid(format!("error converting YAML to JSON: {error}")))?;
     let root = match document {
         Json::Null => return Ok(settings),
         Json::Object(root) => root,
         other => {
-            return Err(format!(
+            return Err(ConfigError::invalid(format!(
                 "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {} into Go value of type embed.configYAML",
                 json_type(&other)
-            ));
+            )));
         }
     };
     for (key, value) in &root {
@@ -56,16 +56,16 @@ fn apply_section(
     section: &str,
     value: &Json,
     notices: &mut Vec<Notice>,
-) -> Result<(), String> {
+) -> Result<(), ConfigError> {
     let empty = Map::new();
     let keys = match value {
         Json::Null => &empty,
         Json::Object(keys) => keys,
         other => {
-            return Err(format!(
+            return Err(ConfigError::invalid(format!(
                 "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {} into Go struct field configYAML.configJSON.{section} of type embed.securityConfig",
                 json_type(other)
-            ));
+            )));
         }
     };
     for (key, value) in keys {
@@ -93,7 +93,7 @@ fn apply(
     path: &str,
     json: &Json,
     notices: &mut Vec<Notice>,
-) -> Result<(), String> {
+) -> Result<(), ConfigError> {
     // An absent value keeps the default, as in Go's JSON decoder.
     if json.is_null() {
         return Ok(());
@@ -108,9 +108,9 @@ fn apply(
             Ok(())
         }
         Some(Target::Gate(gate)) => match json {
-            Json::Bool(on) => settings
-                .set_text(Target::Gate(gate), &on.to_string())
-                .map_err(|error| error.to_string()),
+            Json::Bool(on) => {
+                settings.set_text(Target::Gate(gate), &on.to_string()).map_err(ConfigError::invalid)
+            }
             other => Err(mismatch(path, Kind::Boolean, other)),
         },
         None => {
@@ -141,67 +141,72 @@ fn target(path: &str) -> Option<Target> {
 }
 
 /// Converts JSON to a value. Returns `None` if an empty value keeps the default.
-fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, String> {
+fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError> {
     let type_error = || mismatch(option.file_path(), option.kind, json);
-    let value =
-        match option.kind {
-            Kind::Boolean => Value::Boolean(json.as_bool().ok_or_else(type_error)?),
-            Kind::Unsigned => Value::Unsigned(unsigned(json).ok_or_else(type_error)?),
-            Kind::Unsigned32 => Value::Unsigned(
-                unsigned(json)
-                    .filter(|number| u32::try_from(*number).is_ok())
-                    .ok_or_else(type_error)?,
-            ),
-            Kind::Signed => Value::Signed(signed(json).ok_or_else(type_error)?),
-            Kind::Duration => Value::Duration(signed(json).ok_or_else(type_error)?),
-            Kind::Text => Value::Text(text_of(json).ok_or_else(type_error)?),
-            Kind::Choice(words) => {
-                let word = text_of(json).ok_or_else(type_error)?;
-                if word.is_empty() {
-                    return Ok(None);
-                }
-                if !words.contains(&word.as_str()) {
-                    return Err(match option.name {
-                        "initial-cluster-state" => format!("unexpected clusterState {word:?}"),
-                        name => format!("invalid value {word:?} for {name}"),
-                    });
-                }
-                Value::Text(word)
+    let value = match option.kind {
+        Kind::Boolean => Value::Boolean(json.as_bool().ok_or_else(type_error)?),
+        Kind::Unsigned => Value::Unsigned(unsigned(json).ok_or_else(type_error)?),
+        Kind::Unsigned32 => Value::Unsigned(
+            unsigned(json)
+                .filter(|number| u32::try_from(*number).is_ok())
+                .ok_or_else(type_error)?,
+        ),
+        Kind::Signed => Value::Signed(signed(json).ok_or_else(type_error)?),
+        Kind::Duration => Value::Duration(signed(json).ok_or_else(type_error)?),
+        Kind::Text => Value::Text(text_of(json).ok_or_else(type_error)?),
+        Kind::Choice(words) => {
+            let word = text_of(json).ok_or_else(type_error)?;
+            if word.is_empty() {
+                return Ok(None);
             }
-            Kind::Urls => {
-                let text = text_of(json).ok_or_else(type_error)?;
-                if text.is_empty() {
-                    return Ok(None);
-                }
-                Value::Urls(ListenUrl::parse_list(&text).map_err(|error| {
-                    format!("unexpected error setting up {}: {error}", option.name)
-                })?)
+            if !words.contains(&word.as_str()) {
+                return Err(ConfigError::invalid(match option.name {
+                    "initial-cluster-state" => format!("unexpected clusterState {word:?}"),
+                    name => format!("invalid value {word:?} for {name}"),
+                }));
             }
-            Kind::UrlsOrWildcard => {
-                let text = text_of(json).ok_or_else(type_error)?;
-                if text.is_empty() {
-                    return Ok(None);
-                }
-                option.kind.parse(&text).map_err(|error| {
-                    format!("unexpected error setting up {}: {error}", option.name)
-                })?
+            Value::Text(word)
+        }
+        Kind::Urls => {
+            let text = text_of(json).ok_or_else(type_error)?;
+            if text.is_empty() {
+                return Ok(None);
             }
-            // etcd expects a comma-separated string here, not a list.
-            Kind::Set if option.name == "host-whitelist" => {
-                let text = text_of(json).ok_or_else(type_error)?;
-                if text.is_empty() {
-                    return Ok(None);
-                }
-                option.kind.parse(&text).map_err(|error| error.to_string())?
+            Value::Urls(ListenUrl::parse_list(&text).map_err(|error| {
+                ConfigError::invalid(format!(
+                    "unexpected error setting up {}: {error}",
+                    option.name
+                ))
+            })?)
+        }
+        Kind::UrlsOrWildcard => {
+            let text = text_of(json).ok_or_else(type_error)?;
+            if text.is_empty() {
+                return Ok(None);
             }
-            Kind::List | Kind::Set => Value::List(list(json).ok_or_else(type_error)?),
-            Kind::FeatureGates => {
-                debug_assert_eq!(option.name, FEATURE_GATES_OPTION);
-                let gates = FeatureGates::parse(&text_of(json).ok_or_else(type_error)?);
-                Value::Gates(gates.map_err(|error| error.to_string())?)
+            option.kind.parse(&text).map_err(|error| {
+                ConfigError::invalid(format!(
+                    "unexpected error setting up {}: {error}",
+                    option.name
+                ))
+            })?
+        }
+        // etcd expects a comma-separated string here, not a list.
+        Kind::Set if option.name == "host-whitelist" => {
+            let text = text_of(json).ok_or_else(type_error)?;
+            if text.is_empty() {
+                return Ok(None);
             }
-            Kind::Legacy => return Ok(None),
-        };
+            option.kind.parse(&text).map_err(ConfigError::invalid)?
+        }
+        Kind::List | Kind::Set => Value::List(list(json).ok_or_else(type_error)?),
+        Kind::FeatureGates => {
+            debug_assert_eq!(option.name, FEATURE_GATES_OPTION);
+            let gates = FeatureGates::parse(&text_of(json).ok_or_else(type_error)?);
+            Value::Gates(gates.map_err(ConfigError::invalid)?)
+        }
+        Kind::Legacy => return Ok(None),
+    };
     Ok(Some(value))
 }
 
@@ -245,7 +250,7 @@ const CONFIG_JSON_KEYS: &[&str] = &[
     "feature-gates",
 ];
 
-fn mismatch(path: &str, kind: Kind, json: &Json) -> String {
+fn mismatch(path: &str, kind: Kind, json: &Json) -> ConfigError {
     let hint = match kind {
         Kind::Duration => " (durations are integer nanoseconds in the configuration file)",
         _ => "",
@@ -268,10 +273,10 @@ fn mismatch(path: &str, kind: Kind, json: &Json) -> String {
         }
         _ => json_type(json).to_owned(),
     };
-    format!(
+    ConfigError::invalid(format!(
         "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {actual} into Go struct field {owner}.{path} of type {}{hint}",
         if path == "host-whitelist" { "string" } else { kind.go_type() }
-    )
+    ))
 }
 
 const fn json_type(json: &Json) -> &'static str {
@@ -291,7 +296,7 @@ mod tests {
 
     use super::*;
 
-    fn read(text: &str) -> Result<(Settings, Vec<Notice>), String> {
+    fn read(text: &str) -> Result<(Settings, Vec<Notice>), ConfigError> {
         let mut notices = Vec::new();
         parse(text, &mut notices).map(|settings| (settings, notices))
     }
@@ -413,7 +418,7 @@ mod tests {
             ("- a", "cannot unmarshal array into Go value"),
             ("a: [", "error converting YAML to JSON"),
         ] {
-            let error = read(text).expect_err(text);
+            let error = read(text).expect_err(text).to_string();
             assert!(error.contains(message), "{error}");
         }
     }

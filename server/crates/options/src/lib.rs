@@ -250,7 +250,7 @@ fn read(
 fn read_file(path: &Path, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| ConfigError::invalid(metastore_network::tls::open_error(path, &error)))?;
-    file::parse(&text, notices).map_err(ConfigError::invalid)
+    file::parse(&text, notices)
 }
 
 /// Fuzz targets. Their assertions must hold for any input.

@@ -26,7 +26,7 @@ pub(crate) enum Request {
     Barrier,
 }
 
-/// A request in the queue.
+/// A queued request. `ticket` is its sequence number.
 pub(crate) struct Operation {
     pub ticket: u64,
     pub request: Request,
@@ -47,7 +47,6 @@ impl Failure {
     }
 }
 
-/// State shared by the callers and the writer.
 pub(crate) struct Shared {
     pub inner: Mutex<Inner>,
     pub wake: Condvar,
@@ -81,7 +80,7 @@ impl Inner {
             Some(failure) => Err(Failure { kind: failure.kind, message: failure.message.clone() }),
             None if self.closing => Err(Failure {
                 kind: io::ErrorKind::Other,
-                message: "raft log: it was closed".to_owned(),
+                message: "raft log: already closed".to_owned(),
             }),
             None => Ok(()),
         }

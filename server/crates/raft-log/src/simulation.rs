@@ -5,7 +5,7 @@
 //! the last [`Disk::sync_directory`], a prefix survives. As on Linux, a failed sync leaves its sectors unsynced even
 //! if a later sync succeeds, until they are written again.
 //!
-//! It is deterministic: the caller makes every choice.
+//! The simulation is deterministic: the caller makes every choice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -39,7 +39,7 @@ struct State {
     generation: u64,
     operations: u64,
     power_fails_at: Option<u64>,
-    without_power: bool,
+    powered_off: bool,
     sync_error: bool,
     read_only: bool,
     capacity_bytes: Option<u64>,
@@ -54,10 +54,10 @@ struct FileState {
     unsynced: BTreeMap<usize, UnsyncedSector>,
 }
 
-/// The versions of a sector before the current one, the durable one first.
+/// A sector's earlier versions, starting with the durable one.
 struct UnsyncedSector {
     versions: Vec<[u8; SECTOR_BYTES]>,
-    /// Whether the next sync covers it. False after a sync that failed.
+    /// Whether the next sync persists the sector. False after a failed sync.
     dirty: bool,
 }
 
@@ -114,13 +114,13 @@ impl SimulatedDisk {
     /// Cuts the power now.
     pub fn lose_power(&self) {
         let mut state = self.state.lock();
-        state.without_power = true;
+        state.powered_off = true;
         state.power_fails_at = None;
     }
 
     /// Whether the power is on.
     pub fn has_power(&self) -> bool {
-        !self.state.lock().without_power
+        !self.state.lock().powered_off
     }
 
     /// Kills all processes and reboots, losing unsynced data as in a power failure.
@@ -129,7 +129,7 @@ impl SimulatedDisk {
     /// version of each unsynced sector, from 0 (durable) to n - 1 (latest).
     pub fn restart_machine(&self, choose: &mut dyn FnMut(usize) -> usize) {
         let mut state = self.state.lock();
-        state.without_power = false;
+        state.powered_off = false;
         state.power_fails_at = None;
         state.kill_all_processes();
         let surviving = choose(state.name_changes.len() + 1);
@@ -228,8 +228,8 @@ impl State {
         })
     }
 
-    fn check_readable(&self) -> io::Result<()> {
-        if self.without_power {
+    fn check_power(&self) -> io::Result<()> {
+        if self.powered_off {
             return Err(io::Error::other("simulated power failure"));
         }
         Ok(())
@@ -237,16 +237,16 @@ impl State {
 
     /// Counts a mutating operation. Returns whether the power fails during it.
     fn begin_change(&mut self) -> io::Result<bool> {
-        self.check_readable()?;
+        self.check_power()?;
         if self.read_only {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
         self.operations += 1;
         if self.power_fails_at == Some(self.operations) {
-            self.without_power = true;
+            self.powered_off = true;
             self.power_fails_at = None;
         }
-        Ok(self.without_power)
+        Ok(self.powered_off)
     }
 
     fn change_names(&mut self, change: NameChange) -> io::Result<()> {
@@ -327,12 +327,12 @@ impl FileState {
 impl Disk for SimulatedDisk {
     fn create_directory(&self, _path: &Path) -> io::Result<()> {
         // Directories are implicit.
-        self.state.lock().check_readable()
+        self.state.lock().check_power()
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let state = self.state.lock();
-        state.check_readable()?;
+        state.check_power()?;
         Ok(state
             .names
             .keys()
@@ -343,7 +343,7 @@ impl Disk for SimulatedDisk {
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let state = self.state.lock();
-        state.check_readable()?;
+        state.check_power()?;
         if state.read_only {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
@@ -362,7 +362,7 @@ impl Disk for SimulatedDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.check_readable()?;
+        state.check_power()?;
         if !state.names.contains_key(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -371,7 +371,7 @@ impl Disk for SimulatedDisk {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.check_readable()?;
+        state.check_power()?;
         if !state.names.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -397,7 +397,7 @@ impl Disk for SimulatedDisk {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         let mut state = self.state.lock();
-        state.check_readable()?;
+        state.check_power()?;
         if state.read_only {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
@@ -436,7 +436,7 @@ struct SimulatedFile {
 
 impl SimulatedFile {
     fn check_alive(&self, state: &State) -> io::Result<()> {
-        state.check_readable()?;
+        state.check_power()?;
         if state.generation != self.generation {
             return Err(io::Error::other("the process that opened this file was killed"));
         }

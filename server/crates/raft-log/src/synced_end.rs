@@ -28,12 +28,12 @@ pub(crate) type End = (u64, u64);
 pub(crate) struct SyncedEnd {
     file: Arc<dyn DiskFile>,
     path: PathBuf,
-    /// Whether the file records more than the log holds.
+    /// Whether the recorded position is past the end of the log, which means that synced data was lost.
     pub is_ahead: bool,
 }
 
 impl SyncedEnd {
-    /// Opens or creates the file of a log that ends at `end`. A missing or damaged file proves nothing.
+    /// Opens or creates the `end` file for a log that ends at `end`. Corrupt contents are ignored.
     pub fn open(directory: &LogDirectory, end: End) -> Result<Self, LogError> {
         let path = directory.file_path(SYNCED_END_NAME);
         let file = directory.disk.open(&path).or_else(|_| directory.disk.create(&path));
@@ -44,7 +44,7 @@ impl SyncedEnd {
         let is_ahead = is_valid && (u64_at(&bytes, 0), u64_at(&bytes, 8)) > end;
         let mut opened = Self { file, path, is_ahead };
         if !is_ahead {
-            // The log is synced up to there. This also allocates the block, so that a full disk cannot fail a later write.
+            // The log is durable up to `end`. Writing now allocates the block, so a full disk cannot fail later writes.
             opened.write(end)?;
         }
         Ok(opened)
@@ -58,7 +58,7 @@ impl SyncedEnd {
         let checksum = crc32c::crc32c(&bytes[..16]);
         bytes[16..].copy_from_slice(&checksum.to_le_bytes());
         self.file.write_at(&bytes, 0).map_err(LogError::io("write", &self.path))?;
-        // The caller has handled the loss. Sync, so that a power failure cannot restore the old record.
+        // The caller has handled the lost tail. Sync, so that a power failure cannot restore the old record.
         if std::mem::take(&mut self.is_ahead) {
             self.file.sync_data().map_err(LogError::io("sync", &self.path))?;
         }

@@ -50,7 +50,7 @@ pub struct LogState {
     pub last: Option<LogPosition>,
     /// Last saved vote, opaque bytes.
     pub vote: Option<Bytes>,
-    /// The last saved commit hint.
+    /// The last saved commit position. Only a hint, because saving it does not trigger a sync.
     pub committed: Option<LogPosition>,
 }
 
@@ -94,14 +94,13 @@ pub struct LogIdentity {
 ///
 /// They run on the writer thread between writes, so they must be quick.
 pub trait Observer: Send + Sync {
-    /// One group was written within `duration`: `bytes` with framing, `records` of all kinds
-    /// (etcd: `etcd_disk_wal_write_duration_seconds`, `etcd_disk_wal_write_bytes_total`).
+    /// Reports one group commit's write: its size including framing, its record count and its latency (etcd:
+    /// `etcd_disk_wal_write_duration_seconds`, `etcd_disk_wal_write_bytes_total`).
     fn written(&self, bytes: u64, records: u64, duration: Duration) {
         let _ = (bytes, records, duration);
     }
 
-    /// One `fdatasync` of log data succeeded after `duration`
-    /// (etcd: `etcd_disk_wal_fsync_duration_seconds`).
+    /// Reports the latency of a successful `fdatasync` (etcd: `etcd_disk_wal_fsync_duration_seconds`).
     fn synced(&self, duration: Duration) {
         let _ = duration;
     }
@@ -127,14 +126,14 @@ pub struct LogOptions {
     /// working. Callers should apply backpressure well below it, using
     /// [`RaftLog::queued_bytes`](crate::RaftLog::queued_bytes).
     pub queue_bytes_max: usize,
-    /// Skips the syncs of appends (etcd's `--unsafe-no-fsync`); default false. A machine crash then loses acknowledged data.
+    /// Skips fsync on appends (`--unsafe-no-fsync`); default false. A machine crash can then lose acknowledged data.
     pub unsafe_no_sync: bool,
     /// Metrics hooks; default none.
     pub observer: Option<Arc<dyn Observer>>,
 }
 
 impl LogOptions {
-    /// Smallest segment: room for the header, the state at its head, and a few records.
+    /// The minimum segment size. It fits the header, the initial state records and a few entries.
     pub const SEGMENT_BYTES_MIN: u64 = 16 * 1024;
 }
 

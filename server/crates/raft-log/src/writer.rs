@@ -44,7 +44,6 @@ enum IndexChange {
     Purge { first: u64, emptied: bool },
 }
 
-/// Writes the queue to the segments.
 pub(crate) struct Writer {
     shared: Arc<Shared>,
     directory: LogDirectory,
@@ -89,7 +88,7 @@ pub(crate) struct Writer {
 struct Removal {
     /// Signalled once the removal is durable. The space is freed afterwards.
     durable: mpsc::Receiver<Result<(), LogError>>,
-    /// Whether one of the segments became the spare.
+    /// Whether one of the segments was recycled as the spare (the preallocated next segment).
     recycles: bool,
 }
 
@@ -99,7 +98,7 @@ struct SpareSegmentThread {
     thread: JoinHandle<Result<(), LogError>>,
 }
 
-/// Maximum growth factor between segments, so that even a slow disk can zero the next while this one fills.
+/// Maximum growth factor between segments, so that a slow disk can zero the next before the active one is full.
 const SEGMENT_GROWTH: u64 = 4;
 
 /// Bytes of a removed segment to free per step.
@@ -228,7 +227,7 @@ impl Writer {
         }
     }
 
-    /// Shuts down cleanly, syncing any remaining hints.
+    /// Shuts down cleanly, syncing any unsynced commit hints.
     pub fn finish(&mut self) {
         if let Some(spare) = self.spare_thread.take() {
             spare.stop.store(true, Ordering::Relaxed);
@@ -250,7 +249,7 @@ impl Writer {
     pub fn abandon(&mut self) {
         self.complete_with_failure(&Failure {
             kind: io::ErrorKind::Other,
-            message: "raft log: it was dropped".to_owned(),
+            message: "raft log: dropped before the request completed".to_owned(),
         });
     }
 
@@ -464,7 +463,7 @@ impl Writer {
 
     /// Starts the next segment, large enough for a record of this size.
     fn start_segment(&mut self, record_bytes: u64) -> Result<(), LogError> {
-        // The new header records where this segment ends, hints included.
+        // The new header records where this segment ends, so trailing commit hints must be durable too.
         if self.dirty {
             self.sync()?;
         }
@@ -630,7 +629,7 @@ impl Writer {
         if let Some(spare) = self.spare_thread.take_if(|spare| wait || spare.thread.is_finished()) {
             match spare.thread.join() {
                 Ok(Ok(())) => self.spare_ready = true,
-                // If the error recurs when the segment is needed, it is fatal then.
+                // Not fatal yet: the next rotation retries.
                 Ok(Err(error)) => {
                     tracing::warn!("cannot prepare a segment: {}", error.full_message());
                 }

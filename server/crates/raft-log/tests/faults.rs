@@ -66,7 +66,7 @@ fn segment(sequence: u64) -> PathBuf {
 }
 
 /// Writes a log of a few segments that ends with a commit hint.
-fn written_disk(entries: u64) -> (SimulatedDisk, Model) {
+fn disk_with_log(entries: u64) -> (SimulatedDisk, Model) {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();
     log.save_vote(Bytes::from_static(b"vote"), ignore());
@@ -96,7 +96,7 @@ fn record_offsets(content: &[u8]) -> Vec<usize> {
 
 #[test]
 fn a_flipped_bit_in_acknowledged_data_is_detected() {
-    let (disk, model) = written_disk(400);
+    let (disk, model) = disk_with_log(400);
     let segments =
         (1..).take_while(|sequence| disk.content(&segment(*sequence)).is_some()).count() as u64;
     assert!(segments >= 3, "the test needs several segments");
@@ -106,7 +106,7 @@ fn a_flipped_bit_in_acknowledged_data_is_detected() {
         let path = segment(sequence);
         let content = disk.content(&path).unwrap();
         let offsets = record_offsets(&content);
-        // Skip the final hint, which proves that the other records were durable.
+        // Leave the final commit hint intact: recovery needs it to tell corruption from a torn write.
         let end = if sequence == segments {
             offsets[offsets.len() - 2]
         } else {
@@ -130,7 +130,7 @@ fn a_flipped_bit_in_acknowledged_data_is_detected() {
 
 #[test]
 fn damage_at_the_very_end_is_truncated_as_a_torn_write() {
-    let (disk, model) = written_disk(10);
+    let (disk, model) = disk_with_log(10);
     let offsets = record_offsets(&disk.content(&segment(1)).unwrap());
     // Without the hint nothing proves that the last entry was acknowledged.
     for offset in &offsets[offsets.len() - 3..offsets.len() - 1] {
@@ -143,7 +143,7 @@ fn damage_at_the_very_end_is_truncated_as_a_torn_write() {
 }
 
 #[test]
-fn the_remains_of_a_torn_write_are_never_resurrected() {
+fn records_left_by_a_torn_write_are_never_replayed() {
     // All records have the same length, so the remains of the torn write line up with the new end of the log, with
     // matching indexes.
     for lost_sectors in 1..6 {
@@ -159,7 +159,7 @@ fn the_remains_of_a_torn_write_are_never_resurrected() {
         assert!(!disk.has_power(), "power failed between write and sync");
         let mut sector = 0;
         disk.restart_machine(&mut |choices| {
-            // The first choice concerns directory operations.
+            // The first call selects the surviving directory operations, not a sector.
             sector += 1;
             if sector <= 1 + lost_sectors { 0 } else { choices - 1 }
         });
@@ -177,7 +177,7 @@ fn the_remains_of_a_torn_write_are_never_resurrected() {
 
 #[test]
 fn damage_while_running_is_an_error_not_a_short_read() {
-    let (disk, _) = written_disk(10);
+    let (disk, _) = disk_with_log(10);
     let log = open(&disk).unwrap();
     let offsets = record_offsets(&disk.content(&segment(1)).unwrap());
     disk.flip_bit(&segment(1), offsets[5] as u64 + 40, 3);
@@ -186,7 +186,7 @@ fn damage_while_running_is_an_error_not_a_short_read() {
 
 #[test]
 fn a_missing_segment_is_detected() {
-    let (disk, _) = written_disk(400);
+    let (disk, _) = disk_with_log(400);
     for missing in [1, 2] {
         let copy = SimulatedDisk::new();
         for sequence in 1.. {
@@ -203,7 +203,7 @@ fn a_missing_segment_is_detected() {
 
 #[test]
 fn a_truncated_file_is_detected() {
-    let (disk, _) = written_disk(10);
+    let (disk, _) = disk_with_log(10);
     for length in [0, 100, 128, 1000, LogOptions::SEGMENT_BYTES_MIN as usize - 1] {
         let copy = SimulatedDisk::new();
         let mut content = disk.content(&segment(1)).unwrap();
@@ -216,7 +216,7 @@ fn a_truncated_file_is_detected() {
 
 #[test]
 fn a_renamed_segment_is_detected() {
-    let (disk, _) = written_disk(10);
+    let (disk, _) = disk_with_log(10);
     let copy = SimulatedDisk::new();
     copy.put_content(&segment(2), disk.content(&segment(1)).unwrap());
     assert!(error_message(open(&copy)).contains("renamed"));
@@ -235,7 +235,7 @@ fn foreign_files_are_rejected() {
 
 #[test]
 fn a_newer_format_is_rejected() {
-    let (disk, _) = written_disk(10);
+    let (disk, _) = disk_with_log(10);
     let mut content = disk.content(&segment(1)).unwrap();
     content[8] = 2;
     disk.put_content(&segment(1), content.clone());
@@ -250,7 +250,7 @@ fn a_newer_format_is_rejected() {
 
 #[test]
 fn the_log_of_another_member_or_cluster_is_rejected() {
-    let (disk, _) = written_disk(10);
+    let (disk, _) = disk_with_log(10);
     let other_member = LogIdentity { member_id: 0xbad, ..IDENTITY };
     assert_eq!(
         error_message(open_as(&disk, other_member)),
@@ -262,7 +262,7 @@ fn the_log_of_another_member_or_cluster_is_rejected() {
 
 #[test]
 fn a_full_disk_fails_the_log_and_loses_nothing() {
-    let (disk, mut model) = written_disk(10);
+    let (disk, mut model) = disk_with_log(10);
     disk.set_capacity(Some(2 * LogOptions::SEGMENT_BYTES_MIN));
     let log = open(&disk).unwrap();
     let mut failed = None;
@@ -309,7 +309,7 @@ fn a_failed_sync_is_permanent() {
 
 #[test]
 fn a_read_only_disk_is_reported() {
-    let (disk, _) = written_disk(10);
+    let (disk, _) = disk_with_log(10);
     disk.set_read_only(true);
     assert!(error_message(open(&disk)).contains("read-only"));
 }
@@ -331,7 +331,7 @@ fn without_syncs_a_power_failure_loses_acknowledged_entries() {
 }
 
 #[test]
-fn an_entry_larger_than_a_segment_gets_its_own() {
+fn an_entry_larger_than_a_segment_survives_reopening() {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();
     for index in 0..5 {
@@ -503,7 +503,7 @@ fn arbitrary_damage_never_yields_wrong_data() {
     const ENTRIES: u64 = 120;
     let rejected = AtomicUsize::new(0);
     with_seeds(60, |random| {
-        let (disk, _) = written_disk(ENTRIES);
+        let (disk, _) = disk_with_log(ENTRIES);
         let segments: Vec<_> =
             (1..).map(segment).take_while(|path| disk.content(path).is_some()).collect();
         for _ in 0..random.random_range(1..12) {

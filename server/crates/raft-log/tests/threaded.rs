@@ -15,7 +15,7 @@ use metastore_raft_log::{
 use rand::Rng;
 use support::{Driver, IDENTITY, Model, small_options, with_seeds};
 
-fn done() -> (Completion, mpsc::Receiver<std::io::Result<()>>) {
+fn completion_channel() -> (Completion, mpsc::Receiver<std::io::Result<()>>) {
     let (sender, receiver) = mpsc::channel();
     let completion: Completion = Box::new(move |result| {
         let _ = sender.send(result);
@@ -36,20 +36,20 @@ fn writes_survive_reopening() {
         || RaftLog::open(Arc::new(RealDisk), directory.path(), IDENTITY, options.clone()).unwrap();
     let log = open();
     for index in 0..1000 {
-        let (completion, receiver) = done();
+        let (completion, receiver) = completion_channel();
         log.append(vec![entry(index)], completion);
         assert_eq!(log.read(index, index + 1, 0).unwrap(), [entry(index)]);
         if index % 100 == 0 {
             receiver.recv().unwrap().unwrap();
         }
     }
-    let (completion, receiver) = done();
+    let (completion, receiver) = completion_channel();
     log.save_vote(Bytes::from_static(b"vote"), completion);
     receiver.recv().unwrap().unwrap();
-    let (completion, receiver) = done();
+    let (completion, receiver) = completion_channel();
     log.purge(LogPosition { term: 3, index: 499 }, completion);
     receiver.recv().unwrap().unwrap();
-    let (completion, receiver) = done();
+    let (completion, receiver) = completion_channel();
     log.truncate_after(Some(LogPosition { term: 3, index: 949 }), completion);
     receiver.recv().unwrap().unwrap();
     let state = log.state();
@@ -87,7 +87,7 @@ fn the_log_equals_the_model() {
     });
 }
 
-/// Concurrent readers see intact entries while they are being evicted and purged.
+/// Reads return intact entries during concurrent cache eviction and purging.
 #[test]
 fn readers_run_concurrently_with_the_writer() {
     let directory = tempfile::tempdir().unwrap();
@@ -117,7 +117,7 @@ fn readers_run_concurrently_with_the_writer() {
             });
         }
         for index in 0..4000 {
-            let (completion, receiver) = done();
+            let (completion, receiver) = completion_channel();
             log.append(vec![entry(index)], completion);
             if index % 50 == 49 {
                 receiver.recv().unwrap().unwrap();
@@ -163,8 +163,8 @@ impl Disk for SlowRemovals {
     }
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
         if std::thread::current().name() == Some("raft-log-remove") {
-            let closed = self.open.lock().unwrap();
-            drop(self.opened.wait_while(closed, |open| !*open).unwrap());
+            let guard = self.open.lock().unwrap();
+            drop(self.opened.wait_while(guard, |open| !*open).unwrap());
         }
         RealDisk.sync_directory(path)
     }
@@ -173,7 +173,7 @@ impl Disk for SlowRemovals {
     }
 }
 
-/// On a real disk, a removal took 30 to 120 ms, twice after each snapshot.
+/// Segment removal can take 30 to 120 ms on a real disk, so it must stay off the write path.
 #[test]
 fn writes_do_not_wait_for_removed_segments() {
     let directory = tempfile::tempdir().unwrap();
@@ -181,23 +181,23 @@ fn writes_do_not_wait_for_removed_segments() {
     let options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
     let open = || RaftLog::open(disk.clone(), directory.path(), IDENTITY, options.clone()).unwrap();
     let log = open();
-    let (completion, receiver) = done();
+    let (completion, receiver) = completion_channel();
     log.append((0..1000).map(entry).collect(), completion);
     receiver.recv().unwrap().unwrap();
     // Each purge frees whole segments.
     for index in [400, 800] {
-        let (completion, receiver) = done();
+        let (completion, receiver) = completion_channel();
         log.purge(LogPosition { term: 3, index }, completion);
         receiver.recv().unwrap().unwrap();
     }
-    let (completion, receiver) = done();
+    let (completion, receiver) = completion_channel();
     log.append(vec![entry(1000)], completion);
     let written = receiver.recv_timeout(Duration::from_secs(60));
     disk.open_gate();
     written.expect("the append does not wait for the removal").unwrap();
     // Write enough to rotate, which waits for recycled segments and removes the leftovers.
     for index in 1001..2000 {
-        let (completion, receiver) = done();
+        let (completion, receiver) = completion_channel();
         log.append(vec![entry(index)], completion);
         receiver.recv().unwrap().unwrap();
     }

@@ -102,9 +102,9 @@ fn a_power_failure_at_any_operation_loses_no_acknowledged_change() {
             }
             driver
         };
-        let whole = SimulatedDisk::new();
-        run(&whole);
-        for operation in 1..=whole.operations() {
+        let fault_free = SimulatedDisk::new();
+        run(&fault_free);
+        for operation in 1..=fault_free.operations() {
             for _ in 0..4 {
                 let disk = SimulatedDisk::new();
                 disk.lose_power_at_operation(operation);

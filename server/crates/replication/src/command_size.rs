@@ -1,7 +1,7 @@
 //! Request sizes for `--max-request-bytes`, computed to match etcd's log entries.
 //!
-//! Large requests use the same messages as in etcd, with field tags of the same length. Only the header, with the
-//! request ID and the user, differs.
+//! Requests that can reach the limit use etcd's protobuf messages, with field tags of the same length. Only the header
+//! (request ID and user) differs in size.
 
 use metastore_proto::internal::Command;
 use prost::encoding::{encoded_len_varint, key_len};
@@ -45,7 +45,7 @@ mod tests {
                 ..Command::default()
             })
         };
-        // Two bytes of tag, one of length, and an ID of nine or ten bytes after its own tag.
+        // The header's tag (2 bytes) and length (1), then the ID's tag (1) and varint (7 to 10).
         assert_eq!(header_size(0x1234_5678_9abc_7def, "", 0), 13);
         assert_eq!(header_size(0x1234_5678_9abc_8def, "", 0), 14);
         assert_eq!(header_size(0x1234_5678_9abc_0001, "", 0), 11);

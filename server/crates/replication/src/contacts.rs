@@ -23,7 +23,7 @@ use super::{PeerCall, PeerResponse, Replication};
 
 /// Interval between pings.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// A slower peer counts as disconnected. Raised to the election timeout if that is longer.
+/// A peer that misses this timeout, or the election timeout if longer, counts as disconnected.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between warnings about an unresponsive peer: etcd's `statusErrorInterval`.
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
@@ -36,7 +36,6 @@ pub struct Contacts {
     inactive_peer_pinged: Notify,
 }
 
-/// Contact with one member.
 #[derive(Clone, Copy)]
 enum Contact {
     /// The peer has responded continuously.

@@ -18,7 +18,6 @@ pub trait LeaderOnlyHandler<Req: LeaderOnlyRequest>: Sync {
     ) -> impl Future<Output = Result<Req::Response, LeaderCallError>> + Send;
 }
 
-/// The leader and its term.
 type Leadership = (Option<MemberId>, Term);
 
 impl Replication {
@@ -26,7 +25,8 @@ impl Replication {
     /// lost response, so the leader may get the request twice. If this member is the leader, `handler` serves it.
     ///
     /// # Errors
-    /// The leader's error. After `NoLeader` or `Timeout` (`timeout` expired) or `Stopped`, the outcome is unknown.
+    /// Any error from the leader, `NoLeader` or `Timeout` once `timeout` expires, or `Stopped` on shutdown. After the
+    /// last three, the outcome is unknown.
     pub async fn call_leader<Req: LeaderOnlyRequest>(
         &self,
         request: &Req,
@@ -96,7 +96,7 @@ impl Replication {
             .consensus
             .call_peer(member, Req::CALL as u32, body, self.request_timeout())
             .await
-            // Unreachable, or its response was lost.
+            // The member is unreachable or the response was lost. `NotLeader` makes the caller retry.
             .map_err(|_| LeaderCallError::NotLeader)?;
         match PeerResponse::read(response) {
             Err(LeaderCallError::Failed(RequestError::Etcd(error))) if is_retryable(error) => {

@@ -1,7 +1,7 @@
 //! Forwards proposals to the leader and makes reads linearizable.
 //!
 //! ```text
-//! submit ─► consensus here, or the leader's ─► apply thread ─► PendingRequests ─► submit
+//! submit ─► propose, or forward to the leader ─► apply thread ─► PendingRequests ─► submit
 //! linearize ─► read index ─► wait until applied
 //! call_leader: a request that only the leader can serve
 //! ```
@@ -43,9 +43,9 @@ use self::unconfirmed_reads::UnconfirmedReads;
 pub const APPLY_BACKLOG_ENTRIES_MAX: u64 = 5000;
 /// The fixed part of etcd's `ReqTimeout`, which covers queueing, computation and disk I/O.
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
-/// How often a proposal that lost its leader checks whether a new term has started.
+/// How often to check for a new term while a forwarded proposal's outcome is unknown.
 const TERM_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Election timeouts without a leader after which the member reports it; etcd's `maxNoLeaderCnt`.
+/// Election timeouts without a leader before the member counts as leaderless; etcd's `maxNoLeaderCnt`.
 pub const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 /// Delay before retrying an unreachable leader.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -80,9 +80,9 @@ pub struct Replication {
     stopping: watch::Receiver<bool>,
     /// Whether clients are being moved to other members ahead of a shutdown.
     draining: watch::Sender<bool>,
-    /// Whether there has been no leader for [`LEADERLESS_ELECTIONS_MAX`].
+    /// Whether there has been no leader for [`LEADERLESS_ELECTIONS_MAX`] election timeouts.
     leaderless: watch::Sender<bool>,
-    /// When the leader last changed. Selects among etcd's timeout errors.
+    /// When the leader last changed. Determines which of etcd's timeout errors to return.
     last_elected: Mutex<Option<Instant>>,
     unconfirmed_reads: Arc<UnconfirmedReads>,
 }
@@ -134,7 +134,7 @@ impl Replication {
         self.leader() == Some(self.member_id)
     }
 
-    /// True once shutdown has begun, or its sender was dropped.
+    /// True once shutdown has begun, or the `stopping` channel's sender was dropped.
     pub fn is_stopping(&self) -> bool {
         *self.stopping.borrow() || self.stopping.has_changed().is_err()
     }
@@ -177,7 +177,7 @@ impl Replication {
         }
     }
 
-    /// Waits until there has been no leader for about three election timeouts. Costs nothing while there is one.
+    /// Waits until there has been no leader for about three election timeouts. Does not poll.
     pub fn leaderless(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut leaderless = self.leaderless.subscribe();
         async move {

@@ -13,30 +13,30 @@ use prost::Message;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum PeerCall {
-    /// Forwards a proposal (see [`decode_proposal`]) and returns a [`ProposeResponse`]. Number 1 was an earlier
+    /// Forwards a proposal (see [`decode_proposal`]) and returns a [`ProposeResponse`]. Call number 1 was an earlier
     /// version without the term.
     Propose = 17,
-    /// Renews a lease: `LeaseRenewRequest` in, a [`PeerResponse`] with `LeaseKeepAliveResponse` out.
+    /// Renews a lease. Takes a `LeaseRenewRequest`; returns a `LeaseKeepAliveResponse` in a [`PeerResponse`].
     LeaseRenew = 2,
-    /// `LeaseTtlRequest` in, a [`PeerResponse`] with `LeaseTimeToLiveResponse` out.
+    /// Takes a `LeaseTtlRequest`; returns a `LeaseTimeToLiveResponse` in a [`PeerResponse`].
     LeaseTimeToLive = 3,
-    /// Changes the membership: `MembershipCommand` in, an empty [`PeerResponse`] out.
+    /// Changes the membership. Takes a `MembershipCommand`; returns an empty [`PeerResponse`].
     ChangeMembership = 4,
     /// A liveness check with an empty response.
     Ping = 5,
-    /// The hash of the keys at a revision: `PeerHashKvRequest` in, a [`PeerResponse`] with `HashKvResponse` out.
+    /// Hashes the keys at a revision. Takes a `PeerHashKvRequest`; returns a `HashKvResponse` in a [`PeerResponse`].
     HashKv = 15,
     /// Returns the etcd version that the member advertises, as text.
     ServerVersion = 16,
-    /// The status of the member: nothing in, a [`PeerResponse`] with `StatusResponse` out.
+    /// Returns the member's `StatusResponse` in a [`PeerResponse`].
     Status = 18,
-    /// The member's recent metrics and events: a number of seconds as 4 bytes in, JSON out.
+    /// Returns the member's recent metrics and events as JSON. Takes the time window in seconds (4 bytes).
     Recent = 19,
-    /// Defragments the store of the member: nothing in, an empty [`PeerResponse`] out when it is done.
+    /// Defragments the member's store, then returns an empty [`PeerResponse`].
     Defragment = 20,
-    /// Transfers leadership: the target's ID as 8 bytes in, an empty [`PeerResponse`] out.
+    /// Transfers leadership. Takes the target's member ID (8 bytes); returns an empty [`PeerResponse`].
     MoveLeader = 21,
-    /// Verifies the storage of the member without a rate limit: nothing in, a [`PeerResponse`] with `ScrubResponse` out.
+    /// Verifies the member's storage without a rate limit. Returns a `ScrubResponse` in a [`PeerResponse`].
     Scrub = 25,
 }
 
@@ -100,7 +100,7 @@ impl LeaderOnlyRequest for LeaseRenewRequest {
     }
 }
 
-/// Returns a lease's remaining TTL, or -1 if it does not exist. Its keys are read locally.
+/// Returns a lease's remaining TTL, or -1 if it does not exist. The calling member reads the attached keys itself.
 impl LeaderOnlyRequest for LeaseTtlRequest {
     const CALL: PeerCall = PeerCall::LeaseTimeToLive;
     type Response = LeaseTimeToLiveResponse;
@@ -185,7 +185,7 @@ enum Outcome {
     Value(Bytes),
     #[prost(bool, tag = "2")]
     NotLeader(bool),
-    /// The error message, which identifies etcd's errors.
+    /// The error message. The receiver recognizes etcd's errors by their text.
     #[prost(string, tag = "3")]
     Error(String),
 }
@@ -207,11 +207,11 @@ impl PeerResponse {
     /// # Errors
     /// [`LeaderCallError::NotLeader`]: retry. `Failed` holds the peer's error, or `Unknown` for a malformed response.
     pub fn read<T: Message + Default>(response: Bytes) -> Result<T, LeaderCallError> {
-        let unreadable = |error: prost::DecodeError| {
-            RequestError::Unknown(format!("another member's response: {error}"))
+        let malformed = |error: prost::DecodeError| {
+            RequestError::Unknown(format!("malformed peer response: {error}"))
         };
-        match Self::decode(response).map_err(unreadable)?.outcome {
-            Some(Outcome::Value(value)) => Ok(T::decode(value).map_err(unreadable)?),
+        match Self::decode(response).map_err(malformed)?.outcome {
+            Some(Outcome::Value(value)) => Ok(T::decode(value).map_err(malformed)?),
             Some(Outcome::NotLeader(_)) | None => Err(LeaderCallError::NotLeader),
             Some(Outcome::Error(text)) => {
                 let known = EtcdError::from_text(&text);

@@ -167,7 +167,7 @@ impl Replication {
     /// resent.
     ///
     /// Terms never decrease along the log, so once an entry of a later term is applied, no more entries of `sent.term`
-    /// can follow. A snapshot proves nothing: it may contain the command, whose result then never arrives.
+    /// can follow. Installing a snapshot does not count: the snapshot may already include the command.
     async fn wait_applied_or_dropped<T>(
         &self,
         sent: AppliedTerm,
@@ -181,7 +181,7 @@ impl Replication {
         tokio::select! {
             biased;
             result = pending.wait() => Some(result),
-            // It may have been applied just now.
+            // The command may have been applied since `pending` was last polled.
             () = dropped => pending.wait().now_or_never(),
         }
     }
@@ -212,7 +212,6 @@ impl Replication {
     }
 }
 
-/// Result of sending a command to the leader.
 enum Forwarded<T> {
     /// The command was applied locally. `None` means that the server is shutting down.
     Applied(Option<T>),

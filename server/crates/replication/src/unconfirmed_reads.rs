@@ -1,6 +1,6 @@
 //! Counts read index timeouts the way etcd does.
 //!
-//! etcd sends one read index request for all waiting reads. If it times out, it counts once, no matter how many reads
+//! etcd sends one read index request for all waiting reads. A timeout is counted once, no matter how many reads
 //! are waiting or have been cancelled.
 
 use std::sync::Arc;
@@ -12,7 +12,6 @@ use tokio::sync::Notify;
 /// A timer shared by all reads that are waiting for a leader.
 #[derive(Default)]
 pub(crate) struct UnconfirmedReads {
-    /// Whether the timer is running.
     running: AtomicBool,
     ended: Arc<Notify>,
     timed_out: AtomicU64,

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_prefix_is_the_next_one() {
+    fn prefix_end_increments_the_last_byte_below_0xff() {
         for (prefix, end) in [
             (&b"a/"[..], &b"a0"[..]),
             (b"a\xff/", b"a\xff0"),

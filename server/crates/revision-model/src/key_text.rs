@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
-/// The error of [`decode`].
+/// [`decode`] found a malformed percent escape.
 #[derive(Debug, thiserror::Error)]
 #[error("a percent sign must be followed by two hexadecimal digits")]
 pub struct InvalidEscape;

@@ -1,6 +1,6 @@
 //! The store's data model: revisions, key ranges and record formats.
 //!
-//! Defines their in-memory and on-disk representations. No I/O, clock or engine.
+//! Defines their in-memory and on-disk representations. Does no I/O and is independent of the storage engine.
 
 mod key_range;
 pub mod key_text;

@@ -20,7 +20,7 @@ const FLAG_INLINE: u8 = 2;
 pub struct RecordError {
     /// The kind of record.
     pub what: &'static str,
-    /// Its length.
+    /// The record's length in bytes.
     pub bytes: usize,
 }
 
@@ -28,7 +28,7 @@ pub struct RecordError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RevisionRecord {
     /// The key's previous record, or [`Revision::NONE`] for a creation. This makes each key's history a linked list:
-    /// `prev_kv` is one lookup, and a compaction reads only its own window.
+    /// `prev_kv` is one lookup, and a compaction reads only the revisions since the previous compaction.
     pub previous: Revision,
     /// The exact `mvccpb.KeyValue` that etcd would store: for a tombstone only the key is set.
     pub key_value: EncodedKeyValue,
@@ -83,8 +83,8 @@ impl RevisionRecord {
         if !rest.has_remaining() || rest.get_u8() != FORMAT {
             return Err(error);
         }
-        let mut number = || decode_varint(&mut rest).map_err(|_| error.clone());
-        let previous = Revision::new(number()? as i64, number()? as i64);
+        let mut read_varint = || decode_varint(&mut rest).map_err(|_| error.clone());
+        let previous = Revision::new(read_varint()? as i64, read_varint()? as i64);
         Ok(Self { previous, key_value: EncodedKeyValue(rest) })
     }
 }
@@ -142,12 +142,12 @@ impl LatestRow {
             return Err(error());
         }
         let flags = rest.get_u8();
-        let mut number = || decode_varint(&mut rest).map(|n| n as i64).map_err(|_| error());
-        let revision = Revision::new(number()?, number()?);
-        let create_revision = number()?;
-        let version = number()?;
-        let lease = number()?;
-        let previous = Revision::new(number()?, number()?);
+        let mut read_varint = || decode_varint(&mut rest).map(|n| n as i64).map_err(|_| error());
+        let revision = Revision::new(read_varint()?, read_varint()?);
+        let create_revision = read_varint()?;
+        let version = read_varint()?;
+        let lease = read_varint()?;
+        let previous = Revision::new(read_varint()?, read_varint()?);
         let key_value =
             if flags & FLAG_INLINE != 0 { copy(rest).map(EncodedKeyValue) } else { None };
         Ok(Self {

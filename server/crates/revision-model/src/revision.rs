@@ -7,13 +7,12 @@ pub const TOMBSTONE_KEY_LEN: usize = 18;
 
 /// The position of one change in the history of the store.
 ///
-/// `main` counts successful writes, `sub` the changes inside one of them. Revision 0 is "none"; a
-/// fresh store is at main revision 1.
+/// As in etcd, revision 0 means "none", and a new store is at main revision 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision {
-    /// Number of the write, shared by all its changes.
+    /// The store revision, shared by all changes in one transaction.
     pub main: i64,
-    /// Number of the change inside the write, dense from 0.
+    /// The index of the change within its transaction, starting at 0.
     pub sub: i64,
 }
 

@@ -40,23 +40,23 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut bench =
         Bench { engine: RocksDbEngine::open(&path, &options)?, keys, revision: 0, random: 42 };
     println!("{keys} keys of {VALUE_BYTES} bytes, {options:?}");
-    bench.memory("empty")?;
+    bench.print_memory("empty")?;
     bench.load()?;
-    bench.memory("loaded")?;
+    bench.print_memory("loaded")?;
     measure("flush", 1, || bench.engine.flush())?;
     bench.reads("loaded")?;
     measure("compact_files", 1, || bench.engine.compact_files())?;
-    bench.memory("compacted")?;
+    bench.print_memory("compacted")?;
     bench.reads("compacted")?;
     bench.writes()?;
-    bench.memory("overwritten")?;
+    bench.print_memory("overwritten")?;
     bench.reads("overwritten")?;
     bench.read_modify_writes()?;
-    bench.memory("read and overwritten")?;
+    bench.print_memory("read and overwritten")?;
     let copy = directory.path().join("copy");
     measure("checkpoint", 1, || bench.engine.checkpoint(&copy, Table::Meta, b"").map(drop))?;
     bench.reopen(&path, &options)?;
-    bench.memory("reopened")?;
+    bench.print_memory("reopened")?;
     Ok(())
 }
 
@@ -215,7 +215,7 @@ impl Bench {
         self.engine.write(batch)
     }
 
-    /// Half random, half zero: compresses to about a half, as much real data does.
+    /// A value that is half random and half zeros, for a realistic compression ratio of about 2:1.
     fn value(&mut self) -> Bytes {
         let mut value = vec![0; VALUE_BYTES];
         for word in value[..VALUE_BYTES / 2].chunks_mut(8) {
@@ -254,7 +254,7 @@ impl Bench {
         })
     }
 
-    fn memory(&self, state: &str) -> Result<(), EngineError> {
+    fn print_memory(&self, state: &str) -> Result<(), EngineError> {
         let used = self.engine.memory_use()?;
         println!(
             "-- {state}: resident {} MiB (peak {}), memtables {} MiB, cache {} MiB, readers {} KiB, \

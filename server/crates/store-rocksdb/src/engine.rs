@@ -26,7 +26,7 @@ use crate::open::{self, sync_directory};
 use crate::options::{LAST_LEVEL, LATEST, REVISIONS, RocksDbOptions, family_names, write_options};
 use crate::reclaim::{Reclaimer, SlowRange, skipped_entries};
 
-/// The number of rows that a scan visits per iterator.
+/// The number of rows in a scan segment. Each segment uses a new iterator.
 ///
 /// An iterator pins the memtables and SST files that existed when it was created, so a slow export would keep obsolete
 /// files on disk. The next iterator sees a newer state, which the trait allows. Only the first segment fills the block
@@ -36,7 +36,7 @@ const SCAN_SEGMENT_ROWS: usize = 10_000;
 /// A limited scan checks its skip count once per this many rows.
 const SKIPPED_CHECK_ROWS: usize = 16;
 
-/// A record's overhead in a write batch, across both tables: keys, tags, lengths and numbers.
+/// A record's overhead in a write batch, across both tables: keys, tags, lengths and metadata varints.
 const RECORD_OVERHEAD_BYTES: usize = 160;
 /// A write batch's fixed overhead: its header, the applied position and the store's state.
 const BATCH_OVERHEAD_BYTES: usize = 256;
@@ -79,12 +79,11 @@ pub struct MemoryUse {
     pub table_readers: u64,
 }
 
-/// How a scan reads.
 #[derive(Clone, Copy)]
 enum ScanMode<'a> {
     /// The latest state.
     Latest,
-    /// The latest state, but give up rather than skip more than this many entries.
+    /// The latest state. The scan aborts after skipping this many tombstones and old versions.
     Limited(u64),
     /// The state of a snapshot.
     At(&'a rocksdb::Snapshot<'a>),
@@ -151,9 +150,9 @@ impl RocksDbEngine {
     /// [`EngineError`] if a RocksDB property cannot be read. Safe to retry.
     pub fn memory_use(&self) -> Result<MemoryUse, EngineError> {
         Ok(MemoryUse {
-            memtables: self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)?,
+            memtables: self.sum_property(properties::CUR_SIZE_ALL_MEM_TABLES)?,
             cache: self.cache.get_usage() as u64,
-            table_readers: self.sum(properties::ESTIMATE_TABLE_READERS_MEM)?,
+            table_readers: self.sum_property(properties::ESTIMATE_TABLE_READERS_MEM)?,
         })
     }
 
@@ -182,8 +181,7 @@ impl RocksDbEngine {
         Ok(value.unwrap_or(0))
     }
 
-    /// A property summed over all column families.
-    fn sum(&self, name: &rocksdb::properties::PropName) -> Result<u64, EngineError> {
+    fn sum_property(&self, name: &rocksdb::properties::PropName) -> Result<u64, EngineError> {
         self.families().try_fold(0, |sum, family| Ok(sum + self.family_property(family, name)?))
     }
 
@@ -352,10 +350,10 @@ impl RocksDbEngine {
             .property_value_cf(family, properties::AGGREGATED_TABLE_PROPERTIES)
             .map_err(self.failed("reading a database property"))?
             .unwrap_or_default();
-        let number = |name: &str| {
+        let property = |name: &str| {
             text.split("; ").find_map(|field| field.strip_prefix(name)?.parse::<u64>().ok())
         };
-        number("# entries=").zip(number("# deletions=")).ok_or_else(|| {
+        property("# entries=").zip(property("# deletions=")).ok_or_else(|| {
             EngineError::Storage(format!(
                 "the properties of the files in {} cannot be read: see the LOG file in that directory",
                 self.directory.display()
@@ -389,7 +387,7 @@ impl RocksDbEngine {
     /// Converts a batch to RocksDB's format.
     fn translate(&self, batch: WriteBatch) -> rocksdb::WriteBatch {
         let WriteBatch { latest, put_revisions, delete_revisions, rows } = batch;
-        // Both tables hold the pairs of the new records.
+        // Each new key-value pair may be written twice: to `revisions` and inline to `latest`.
         let pairs_bytes: usize =
             put_revisions.iter().map(|(_, _, record)| record.key_value.0.len()).sum();
         let mut translated = rocksdb::WriteBatch::with_capacity_bytes(
@@ -602,7 +600,7 @@ impl Engine for RocksDbEngine {
         self.flush()?;
         let mut options = CompactOptions::default();
         // Let automatic compactions continue, so that writes do not stall behind a defragmentation. Compact each table
-        // as a whole: upper-level files span all keys, so each slice would rewrite all the lower levels.
+        // as a whole: upper-level files span all keys, so each subrange would rewrite all the lower levels.
         options.set_exclusive_manual_compaction(false);
         for name in family_names() {
             if !self.has_garbage(name)? {
@@ -640,15 +638,15 @@ impl Engine for RocksDbEngine {
     }
 
     fn size(&self) -> Result<EngineSize, EngineError> {
-        let files = self.sum(properties::TOTAL_SST_FILES_SIZE)?;
-        let memtables = self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)?;
+        let files = self.sum_property(properties::TOTAL_SST_FILES_SIZE)?;
+        let memtables = self.sum_property(properties::CUR_SIZE_ALL_MEM_TABLES)?;
         let written = self.written_bytes.load(Ordering::Relaxed);
         let history = |name| self.family_property(self.family(REVISIONS), name);
         let live = properties::ESTIMATE_LIVE_DATA_SIZE;
         Ok(EngineSize {
             physical_bytes: files + memtables.min(written),
             history_bytes: history(properties::LIVE_SST_FILES_SIZE)?,
-            index_bytes: self.sum(live)?.saturating_sub(history(live)?),
+            index_bytes: self.sum_property(live)?.saturating_sub(history(live)?),
         })
     }
 
@@ -737,7 +735,7 @@ fn decode_revision(stored: &[u8]) -> Result<(bool, RevisionRecord), RecordError>
 }
 
 fn revision_key(revision: Revision) -> [u8; REVISION_KEY_LEN] {
-    revision.to_key(false).as_bytes().try_into().expect("the key of a live record has that length")
+    revision.to_key(false).as_bytes().try_into().expect("non-tombstone keys are 17 bytes")
 }
 
 /// The first key after all keys with this prefix, if there is one.

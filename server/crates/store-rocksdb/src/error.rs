@@ -27,7 +27,6 @@ fn classify(context: &str, text: &str) -> EngineError {
     EngineError::Storage(format!("{context}: {text}: {}", advice(text)))
 }
 
-/// The advice to append to an error message.
 fn advice(text: &str) -> String {
     let has = |part: &str| text.contains(part);
     if has("Read-only file system") {

@@ -7,8 +7,8 @@
 //! write ──> memtables (no WAL) ──atomic flush──> files of all column families, one sequence number
 //! ```
 //!
-//! Only the Raft log is synced for a write. A crash loses the memtables, which is always a suffix of whole batches and
-//! the same in all column families. The applied position in `meta` tells where to replay the log from.
+//! A write syncs only the Raft log. A crash loses the memtables, so all column families roll back to the same batch
+//! boundary. Log replay resumes from the applied position in `meta`.
 //!
 //! RocksDB is slow to compile, so `build-rocksdb.sh` builds it once for all cargo profiles.
 

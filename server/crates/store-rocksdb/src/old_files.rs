@@ -16,8 +16,8 @@ const STEP_BYTES: u64 = 4 << 20;
 const STEP_DELAY: Duration = Duration::from_millis(5);
 
 /// The subdirectory for the hard links. RocksDB ignores it.
-const NAME: &str = "replaced-files";
-const TABLE_SUFFIX: &str = "sst";
+const LINKS_DIRECTORY: &str = "replaced-files";
+const SST_EXTENSION: &str = "sst";
 
 /// Hard links to a database's SST files, so that no blocks are freed when RocksDB deletes them.
 pub(crate) struct OldFiles(PathBuf);
@@ -28,9 +28,9 @@ impl OldFiles {
     /// # Errors
     /// On an I/O error, or if the file system does not support hard links.
     pub(crate) fn hold(directory: &Path) -> io::Result<Self> {
-        let old_files = Self(directory.join(NAME));
+        let old_files = Self(directory.join(LINKS_DIRECTORY));
         old_files.unlink_all()?;
-        let linked = old_files.link_tables_of(directory);
+        let linked = old_files.link_sst_files(directory);
         if linked.is_err() {
             // Otherwise the links created so far would leak disk space.
             old_files.unlink_all()?;
@@ -38,11 +38,11 @@ impl OldFiles {
         linked.map(|()| old_files)
     }
 
-    fn link_tables_of(&self, directory: &Path) -> io::Result<()> {
+    fn link_sst_files(&self, directory: &Path) -> io::Result<()> {
         fs::create_dir(&self.0)?;
         for entry in fs::read_dir(directory)? {
             let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == TABLE_SUFFIX)
+            if path.extension().is_some_and(|extension| extension == SST_EXTENSION)
                 && let Some(name) = path.file_name()
             {
                 match fs::hard_link(&path, self.0.join(name)) {
@@ -57,7 +57,7 @@ impl OldFiles {
 
     /// Removes the links that a crashed process left behind.
     pub(crate) fn remove_leftovers(directory: &Path) -> io::Result<()> {
-        Self(directory.join(NAME)).unlink_all()
+        Self(directory.join(LINKS_DIRECTORY)).unlink_all()
     }
 
     /// Removes the links, gradually freeing the files that have no other link.
@@ -145,7 +145,7 @@ mod tests {
         // Hard-linking a directory always fails.
         fs::create_dir(root.path().join("000008.sst")).unwrap();
         assert!(OldFiles::hold(root.path()).is_err());
-        assert!(!root.path().join(NAME).exists());
+        assert!(!root.path().join(LINKS_DIRECTORY).exists());
     }
 
     #[test]
@@ -169,18 +169,18 @@ mod tests {
     }
 
     #[test]
-    fn tables_are_held_while_the_database_removes_them() {
+    fn hold_links_sst_files_until_release() {
         let root = tempfile::tempdir().unwrap();
         let table = root.path().join("000007.sst");
         large_file(&table);
         fs::write(root.path().join("CURRENT"), "").unwrap();
         let old_files = OldFiles::hold(root.path()).unwrap();
-        let names: Vec<_> = fs::read_dir(root.path().join(NAME)).unwrap().collect();
-        assert_eq!(names.len(), 1, "only tables are held");
+        let names: Vec<_> = fs::read_dir(root.path().join(LINKS_DIRECTORY)).unwrap().collect();
+        assert_eq!(names.len(), 1, "only SST files are linked");
         assert_eq!(fs::metadata(&table).unwrap().nlink(), 2);
         fs::remove_file(&table).unwrap();
         old_files.release().unwrap();
-        assert!(!root.path().join(NAME).exists());
+        assert!(!root.path().join(LINKS_DIRECTORY).exists());
     }
 
     #[test]
@@ -190,10 +190,10 @@ mod tests {
         fs::write(&table, "x").unwrap();
         for _ in 0..2 {
             drop(OldFiles::hold(root.path()).unwrap());
-            assert!(root.path().join(NAME).exists(), "as after a crash");
+            assert!(root.path().join(LINKS_DIRECTORY).exists(), "links must remain");
         }
         OldFiles::remove_leftovers(root.path()).unwrap();
-        assert!(!root.path().join(NAME).exists());
+        assert!(!root.path().join(LINKS_DIRECTORY).exists());
         assert!(table.exists());
     }
 }

@@ -1,4 +1,4 @@
-//! Opens a database directory, and detects new, foreign, corrupt and too-new ones.
+//! Opens or creates a database. Rejects one that is corrupt, has a newer format, or belongs to another application.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -46,7 +46,7 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
             Some(format) => check_format(format, directory).map(|()| db),
             // The process exited after creating the database, but before the format row was durable.
             None if is_empty(&db, directory)? => write_format(&db, directory).map(|()| db),
-            None => Err(foreign(directory, &existing)),
+            None => Err(foreign_database_error(directory, &existing)),
         };
     }
     // The column families differ, so check whether a newer version wrote them. Open read-only, since the directory may
@@ -61,7 +61,7 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
     let has_old_layout =
         missing.iter().all(|name| is_index(name)) && unknown.iter().all(|name| *name == OLD_INDEX);
     match read_format(&db, directory)? {
-        // Leave the format row until the rows are migrated, too.
+        // The caller updates the format row after it has migrated the data.
         Some(format) if format < FORMAT && has_old_layout => {
             drop(db);
             let mut db = open_database(directory, options, true, &unknown)?;
@@ -81,7 +81,7 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
             drop(db);
             create(directory, options)
         }
-        None => Err(foreign(directory, &existing)),
+        None => Err(foreign_database_error(directory, &existing)),
     }
 }
 
@@ -150,8 +150,8 @@ fn read_only_options() -> Options {
     options
 }
 
-/// Verifies the block checksums of the checkpoint in `directory` by reading every row, and returns one of the rows.
-/// `throttle` is called with the size of each row. Read-only.
+/// Verifies the block checksums of the checkpoint in `directory` by reading every row. Returns the value of `key` in
+/// `table`. `throttle` is called with the size of each row. Read-only.
 ///
 /// # Errors
 /// [`EngineError::Corrupt`] if a file is corrupt, missing or unreadable: discard the checkpoint.
@@ -223,16 +223,16 @@ fn create(directory: &Path, options: &RocksDbSettings) -> Result<DB, EngineError
 fn open_database(
     directory: &Path,
     options: &RocksDbSettings,
-    new: bool,
+    create_missing: bool,
     extra_families: &[&String],
 ) -> Result<DB, EngineError> {
     let mut database = options.database.clone();
-    database.create_if_missing(new);
-    database.create_missing_column_families(new);
+    database.create_if_missing(create_missing);
+    database.create_missing_column_families(create_missing);
     let failed = |error| open_failed(directory, &error);
     let mut families = options.column_families().map_err(failed)?;
-    let more = |name: &&String| ColumnFamilyDescriptor::new(*name, Options::default());
-    families.extend(extra_families.iter().map(more));
+    let descriptor = |name: &&String| ColumnFamilyDescriptor::new(*name, Options::default());
+    families.extend(extra_families.iter().map(descriptor));
     DB::open_cf_descriptors(&database, directory, families).map_err(failed)
 }
 
@@ -273,7 +273,7 @@ fn is_empty(db: &DB, directory: &Path) -> Result<bool, EngineError> {
     db.live_files().map(|files| files.is_empty()).map_err(|error| open_failed(directory, &error))
 }
 
-fn foreign(directory: &Path, families: &BTreeSet<String>) -> EngineError {
+fn foreign_database_error(directory: &Path, families: &BTreeSet<String>) -> EngineError {
     EngineError::Storage(format!(
         "{} holds a RocksDB database of another application (column families {families:?}): use \
          another directory",

@@ -24,8 +24,8 @@ const MEMORY_BYTES_MIN: usize = 4 * MEBIBYTE;
 const MEMTABLE_SHARE_PERCENT: usize = 60;
 /// Larger memtables do not speed up writes, and make a restart replay more of the log.
 const MEMTABLES_BYTES_MAX: usize = 48 * MEBIBYTE;
-/// One generation of memtables is flushed while the next fills. Both large tables fill at about the same rate, so each
-/// memtable ends up with a quarter of the budget.
+/// One generation of memtables is flushed while the next fills. `latest` and `revisions` fill at about the same rate,
+/// so each memtable gets a quarter of the budget.
 const MEMTABLE_GENERATIONS: usize = 2;
 /// Well below the usual soft limit of 1024 file descriptors, to leave room for sockets.
 const OPEN_FILES_MAX: i32 = 512;
@@ -35,8 +35,8 @@ const FILTER_BITS_PER_KEY: f64 = 10.0;
 const MEMTABLE_FILTER_RATIO: f64 = 0.01;
 /// The bottommost level, with the default number of levels.
 pub(crate) const LAST_LEVEL: i32 = 6;
-/// Small, because a point read decompresses and caches a whole block for one row. A list does that in `revisions` for
-/// every large value.
+/// Blocks are small because a point read decompresses and caches a whole block for one row. A range request makes one
+/// point read in `revisions` for each value that is not inlined.
 const BLOCK_BYTES: usize = 4 * KIBIBYTE;
 /// Closes a block before a row that does not fit. By default that happens only if the block is nearly full, so reading
 /// a small value would decompress the large one after it. The crate has no setter for this option.
@@ -44,10 +44,9 @@ const SEPARATE_LARGE_ROWS: &str = "block_based_table_factory={block_size_deviati
 /// A file is marked for compaction if this many of [`DELETION_WINDOW_ROWS`] consecutive rows are tombstones. MVCC
 /// compaction leaves long runs of them, which scans have to skip one by one.
 ///
-/// `delete_file_in_range` is not safe for files of dead records: a file may hold the tombstone for a record in a lower
+/// `delete_file_in_range` is unsafe for compacted records: a file may hold the tombstone for a record in a lower
 /// file that extends beyond the range, and that record would reappear.
 const DELETION_TRIGGER_ROWS: usize = 4096;
-/// See [`DELETION_TRIGGER_ROWS`].
 const DELETION_WINDOW_ROWS: usize = 8192;
 /// A file is also marked for compaction at this share of tombstones.
 const DELETION_RATIO: f64 = 0.5;
@@ -63,7 +62,6 @@ const READ_AHEAD_BYTES: usize = 128 * KIBIBYTE;
 const RATE_REFILL_MICROSECONDS: i64 = 10_000;
 /// The size of each of the [`INFO_LOG_FILES`] files of RocksDB's info log.
 const INFO_LOG_FILE_BYTES: usize = 4 * MEBIBYTE;
-/// See [`INFO_LOG_FILE_BYTES`].
 const INFO_LOG_FILES: usize = 4;
 
 const KIBIBYTE: usize = 1024;
@@ -112,7 +110,7 @@ impl RocksDbOptions {
         let memory_bytes = self.memory_bytes.max(MEMORY_BYTES_MIN);
         let memtables_bytes =
             (memory_bytes / 100 * MEMTABLE_SHARE_PERCENT).min(MEMTABLES_BYTES_MAX);
-        // An entry charge of 0 means automatic. Memtables are charged to the cache, so there is no typical entry.
+        // An entry charge of 0 means automatic. Memtables are charged to the cache, so entry sizes vary widely.
         let cache = Cache::new_hyper_clock_cache(memory_bytes, 0);
         // No write stall here: `max_write_buffer_number` already stops a writer that outruns the flushes.
         let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
@@ -174,12 +172,12 @@ impl RocksDbSettings {
     }
 
     fn latest(&self) -> Options {
-        let mut blocks = self.blocks();
+        let mut blocks = self.block_options();
         // Ribbon filters use a third less memory but more CPU to build. That suits the bottommost level, which holds
         // 90% of the keys and is rewritten least.
         blocks.set_hybrid_ribbon_filter(FILTER_BITS_PER_KEY, LAST_LEVEL);
         blocks.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
-        let mut options = self.table(&blocks);
+        let mut options = self.cf_options(&blocks);
         // Skip the memtable for keys that were not written recently: a Bloom filter probe costs one cache line, a
         // memtable search a dozen.
         options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_RATIO);
@@ -195,7 +193,7 @@ impl RocksDbSettings {
     fn revisions(&self) -> Result<Options, rocksdb::Error> {
         // No filter: only existing records are looked up, and since revisions ascend, a file's key range is enough.
         let mut options =
-            self.table(&self.blocks()).get_options_from_string(SEPARATE_LARGE_ROWS)?;
+            self.cf_options(&self.block_options()).get_options_from_string(SEPARATE_LARGE_ROWS)?;
         // Revisions ascend, so files move down by trivial moves and can be large.
         options.set_max_bytes_for_level_base(256 * MEBIBYTE as u64);
         options.set_target_file_size_base(64 * MEBIBYTE as u64);
@@ -206,7 +204,7 @@ impl RocksDbSettings {
 
     fn history_index(&self) -> Options {
         // No filter: its rows are found by seeks.
-        let mut options = self.table(&self.blocks());
+        let mut options = self.cf_options(&self.block_options());
         // Each flush spans all keys, so each compaction rewrites the whole level below.
         options.set_level_zero_file_num_compaction_trigger(8);
         options.set_max_bytes_for_level_base(32 * MEBIBYTE as u64);
@@ -214,12 +212,12 @@ impl RocksDbSettings {
     }
 
     fn small_table(&self) -> Options {
-        let mut blocks = self.blocks();
+        let mut blocks = self.block_options();
         blocks.set_bloom_filter(FILTER_BITS_PER_KEY, false);
-        self.table(&blocks)
+        self.cf_options(&blocks)
     }
 
-    fn blocks(&self) -> BlockBasedOptions {
+    fn block_options(&self) -> BlockBasedOptions {
         let mut blocks = BlockBasedOptions::default();
         blocks.set_block_cache(&self.cache);
         blocks.set_block_size(BLOCK_BYTES);
@@ -235,7 +233,7 @@ impl RocksDbSettings {
         blocks
     }
 
-    fn table(&self, blocks: &BlockBasedOptions) -> Options {
+    fn cf_options(&self, blocks: &BlockBasedOptions) -> Options {
         let mut options = Options::default();
         options.set_block_based_table_factory(blocks);
         options.set_write_buffer_size(self.memtable_bytes);

@@ -1,5 +1,4 @@
-//! Triggers the compactions that RocksDB would not: for tombstones that slow down scans, and for files full of deleted
-//! rows.
+//! Triggers manual compactions of tombstones that slow down scans, and of files full of deleted rows.
 //!
 //! RocksDB compacts based on write volume. It does not know that scans keep skipping the same tombstones, or that a
 //! small tombstone covers a large value.
@@ -90,8 +89,8 @@ impl Space {
     /// unthrottled while it runs.
     fn compaction_headroom(self, file_bytes: u64) -> Option<u64> {
         let Self { logical, peak, free, slack } = self;
-        // Allow as much garbage as data, and less on a nearly full disk. Below a quarter, a compaction would rewrite
-        // too much for what it frees.
+        // Tolerate garbage up to the logical size, or less on a nearly full disk. The minimum is a quarter of the
+        // logical size, to bound write amplification.
         let garbage_max = (free / 4).clamp(logical / 4, logical);
         let room = (BACKPRESSURE_FACTOR * peak + slack).saturating_sub(file_bytes);
         let is_due = file_bytes > logical + garbage_max + slack;
@@ -263,18 +262,18 @@ impl State {
 
     fn run(&self) -> Result<(), rocksdb::Error> {
         let is_open = || !self.closed.load(Ordering::Relaxed);
-        // A burst must not outrun the checks.
+        // Also wake up after every `slack_bytes` written, so that a write burst is noticed before the next poll.
         let bursts_written = || self.written_bytes.load(Ordering::Relaxed) / self.slack_bytes;
         let mut checked = 0;
-        let mut check_space_from = Instant::now();
+        let mut next_space_check = Instant::now();
         loop {
             self.wait_while(POLL_INTERVAL, || is_open() && bursts_written() == checked);
             checked = bursts_written();
-            while is_open() && Instant::now() >= check_space_from {
+            while is_open() && Instant::now() >= next_space_check {
                 match self.compact_oversized_table()? {
                     None => break,
                     Some(true) => {}
-                    Some(false) => check_space_from = Instant::now() + BACKOFF,
+                    Some(false) => next_space_check = Instant::now() + BACKOFF,
                 }
             }
             if !is_open() {
@@ -284,7 +283,7 @@ impl State {
         }
     }
 
-    /// Compacts one oversized table and returns whether that helped, or `None` if there is none.
+    /// Compacts one oversized table and returns whether it shrank by over 10%. Returns `None` if none is oversized.
     fn compact_oversized_table(&self) -> Result<Option<bool>, rocksdb::Error> {
         let Some(logical) = self.logical_bytes.get() else { return Ok(None) };
         let logical = logical.load(Ordering::Relaxed);
@@ -358,25 +357,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_compaction_begins_that_would_fill_the_disk() {
+    fn compaction_is_skipped_without_enough_free_space() {
         let full = Space { logical: 1000, peak: 2000, free: 500, slack: 50 };
         assert_eq!(full.compaction_headroom(2000), None);
         assert!(Space { logical: 300, ..full }.compaction_headroom(2000).is_some());
     }
 
     #[test]
-    fn files_are_bounded_by_the_logical_size_and_more_tightly_on_a_filling_disk() {
-        let roomy = Space { logical: 1000, peak: 1200, free: 100_000, slack: 50 };
-        assert_eq!(roomy.compaction_headroom(2050), None);
-        assert_eq!(roomy.compaction_headroom(2051), Some(1599));
-        assert_eq!(roomy.compaction_headroom(4000), Some(0));
-        let filling = Space { free: 2000, ..roomy };
-        assert_eq!(filling.compaction_headroom(1550), None);
-        assert_eq!(filling.compaction_headroom(1551), Some(500));
+    fn compaction_threshold_depends_on_logical_size_and_free_space() {
+        let ample_space = Space { logical: 1000, peak: 1200, free: 100_000, slack: 50 };
+        assert_eq!(ample_space.compaction_headroom(2050), None);
+        assert_eq!(ample_space.compaction_headroom(2051), Some(1599));
+        assert_eq!(ample_space.compaction_headroom(4000), Some(0));
+        let low_space = Space { free: 2000, ..ample_space };
+        assert_eq!(low_space.compaction_headroom(1550), None);
+        assert_eq!(low_space.compaction_headroom(1551), Some(500));
     }
 
     #[test]
-    fn backpressure_delays_a_write_until_it_ends() {
+    fn throttled_write_resumes_when_backpressure_ends() {
         let directory = tempfile::tempdir().unwrap();
         let db = Arc::new(DB::open_default(directory.path()).unwrap());
         let reclaimer = Reclaimer::start(db, directory.path(), 1 << 20).unwrap();

@@ -15,7 +15,6 @@ use metastore_store::engine::{Direction, Engine, RowParts, Table, WriteBatch};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-/// One step of a random test.
 #[derive(Debug)]
 enum Step {
     Write(WriteBatch),
@@ -98,13 +97,13 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn get_latest_both_ways(engine: &dyn Engine, model: &Model, keys: &[Bytes]) {
+fn check_get_latest(engine: &dyn Engine, model: &Model, keys: &[Bytes]) {
     let expected: Vec<_> = keys.iter().map(|key| model.latest.get(key).cloned()).collect();
-    let all = engine.multi_get_latest(keys, RowParts::All).expect("the rows read");
+    let all = engine.multi_get_latest(keys, RowParts::All).expect("read the rows");
     assert_eq!(all, expected);
-    let metadata = engine.multi_get_latest(keys, RowParts::Metadata).expect("the rows read");
+    let metadata = engine.multi_get_latest(keys, RowParts::Metadata).expect("read the rows");
     for ((key, expected), metadata) in keys.iter().zip(expected).zip(metadata) {
-        let one = engine.get_latest(key, RowParts::All).expect("the row reads");
+        let one = engine.get_latest(key, RowParts::All).expect("read the row");
         assert_eq!(one, expected);
         let without_value = expected.map(|row| LatestRow { key_value: None, ..row });
         let metadata = metadata.map(|row| LatestRow { key_value: None, ..row });
@@ -112,13 +111,13 @@ fn get_latest_both_ways(engine: &dyn Engine, model: &Model, keys: &[Bytes]) {
     }
 }
 
-fn get_revisions_both_ways(engine: &dyn Engine, model: &Model, revisions: &[Revision]) {
+fn check_get_revisions(engine: &dyn Engine, model: &Model, revisions: &[Revision]) {
     let expected: Vec<_> =
         revisions.iter().map(|revision| model.revisions.get(revision).cloned()).collect();
-    let actual = engine.multi_get_revisions(revisions).expect("the records read");
+    let actual = engine.multi_get_revisions(revisions).expect("read the records");
     assert_eq!(actual, expected);
     for (revision, expected) in revisions.iter().zip(expected) {
-        let actual = engine.get_revision(*revision).expect("the record reads");
+        let actual = engine.get_revision(*revision).expect("read the record");
         assert_eq!(actual, expected);
     }
 }
@@ -147,13 +146,13 @@ proptest! {
                     scan_latest(&engine, &range, direction, limit),
                     model.scan_latest(&range, direction, limit)
                 ),
-                Step::GetLatest(keys) => get_latest_both_ways(&engine, &model, &keys),
+                Step::GetLatest(keys) => check_get_latest(&engine, &model, &keys),
                 Step::ScanRevisions(from, to) => prop_assert_eq!(
                     scan_revisions(&engine, from, to),
                     model.scan_revisions(from, to)
                 ),
                 Step::GetRevisions(revisions) => {
-                    get_revisions_both_ways(&engine, &model, &revisions);
+                    check_get_revisions(&engine, &model, &revisions);
                 }
                 Step::ScanRows(table, prefix, from) => prop_assert_eq!(
                     scan_rows(&engine, table, &prefix, &from),
@@ -183,7 +182,7 @@ fn thousands_of_batches_survive_flushes_compactions_and_a_restart() {
     model.assert_equals(&open(directory.path()));
 }
 
-/// More than two segments of a scan.
+/// More than twice `SCAN_SEGMENT_ROWS`, so that a full scan uses three iterators.
 const MANY_ROWS: i64 = 25_000;
 
 fn key_of(number: i64) -> Bytes {

@@ -1,4 +1,4 @@
-//! A crash leaves a prefix of the batches, and the same one in every table.
+//! After a crash, all tables recover to the same batch boundary.
 
 mod common;
 
@@ -13,7 +13,7 @@ use metastore_store::engine::{Engine, Table};
 
 /// If set, the test binary acts as the child: it writes to this directory, then aborts.
 const DIRECTORY_VARIABLE: &str = "METASTORE_CRASH_DIRECTORY";
-/// How many batches it writes.
+/// How many batches the child writes.
 const BATCHES_VARIABLE: &str = "METASTORE_CRASH_BATCHES";
 /// The number of crashes on one directory.
 const CRASHES: u64 = 6;
@@ -38,7 +38,7 @@ fn a_killed_process_leaves_whole_batches_in_all_tables() {
         );
         assert!(
             recovered >= flushed.max(durable),
-            "batch {flushed} was flushed and {durable} recovered before, now {recovered}"
+            "lost batches: recovered {recovered}, flushed {flushed}, previously recovered {durable}"
         );
         numbered_model(recovered).assert_equals(&engine);
         durable = recovered;
@@ -75,7 +75,7 @@ fn write_until_abort(directory: &Path, batches: u64) -> ! {
         if number % 1500 == 0 {
             engine.flush().expect("the flush succeeds");
             println!("flushed {number}");
-            std::io::stdout().flush().expect("the parent reads");
+            std::io::stdout().flush().expect("read the parent");
         }
     }
     // Destructors would flush.
@@ -111,14 +111,14 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
         for copy in 0..5 {
             let into = directory.path().join(format!("copy-{copy}"));
             // Read only one table: the counters of several could differ while the writer is running.
-            let floor = row_counter(&engine);
+            let written = row_counter(&engine);
             let row =
                 engine.checkpoint(&into, Table::Meta, common::COUNTER).expect("the copy is made");
             assert!(!into.join("LOG").exists(), "reading must not create files");
             let copy = open(&into);
             let recovered = counter(&copy);
             assert_eq!(decode_counter(row), recovered, "the row does not match the checkpoint");
-            assert!(recovered >= floor, "batch {floor} was written, the copy ends at {recovered}");
+            assert!(recovered >= written, "wrote {written} batches, recovered {recovered}");
             assert!(recovered >= before, "a later copy is older");
             numbered_model(recovered).assert_equals(&copy);
             before = recovered;
@@ -140,7 +140,7 @@ impl Drop for StopWriter<'_> {
 fn row_counter(engine: &dyn Engine) -> i64 {
     let row = engine
         .get_row(metastore_store::engine::Table::Meta, common::COUNTER)
-        .expect("the row reads");
+        .expect("read the row");
     decode_counter(row)
 }
 

@@ -19,8 +19,7 @@ use tempfile::TempDir;
 /// If set, the test binary acts as the child: it tries to open this directory and prints the error.
 const DIRECTORY_VARIABLE: &str = "METASTORE_OPEN_DIRECTORY";
 
-/// A closed database with some files.
-fn filled() -> (TempDir, PathBuf) {
+fn populated_database() -> (TempDir, PathBuf) {
     let parent = tempfile::tempdir().expect("a temporary directory");
     let directory = parent.path().join("db");
     let engine = open(&directory);
@@ -48,8 +47,8 @@ fn assert_contains(error: &str, parts: &[&str]) {
 
 fn files(directory: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     let mut paths: Vec<_> = fs::read_dir(directory)
-        .expect("the directory reads")
-        .map(|entry| entry.expect("the entry reads").path())
+        .expect("read the directory")
+        .map(|entry| entry.expect("read the entry").path())
         .filter(|path| matches(&path.file_name().expect("a name").to_string_lossy()))
         .collect();
     paths.sort();
@@ -58,7 +57,7 @@ fn files(directory: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
 
 /// Inverts the middle of a file.
 fn damage(path: &Path) {
-    let mut bytes = fs::read(path).expect("the file reads");
+    let mut bytes = fs::read(path).expect("read the file");
     let (middle, length) = (bytes.len() / 2, bytes.len().min(64));
     let from = middle - length / 2;
     for byte in &mut bytes[from..from + length] {
@@ -77,7 +76,7 @@ fn a_new_directory_is_created_with_its_parents() {
 
 #[test]
 fn a_second_open_fails_on_the_lock() {
-    let (_parent, directory) = filled();
+    let (_parent, directory) = populated_database();
     let _engine = open(&directory);
     assert_contains(&open_error(&directory), &["in use by another process", "stop the other"]);
 }
@@ -88,7 +87,7 @@ fn a_second_process_fails_on_the_lock() {
         println!("\n{}", open_error(Path::new(&directory)));
         return;
     }
-    let (_parent, directory) = filled();
+    let (_parent, directory) = populated_database();
     let _engine = open(&directory);
     let output = Command::new(std::env::current_exe().expect("a test has a binary"))
         .args(["--exact", "a_second_process_fails_on_the_lock", "--nocapture"])
@@ -102,7 +101,7 @@ fn a_second_process_fails_on_the_lock() {
 
 #[test]
 fn a_corrupt_manifest_is_rejected() {
-    let (_parent, directory) = filled();
+    let (_parent, directory) = populated_database();
     for manifest in files(&directory, |name| name.starts_with("MANIFEST")) {
         damage(&manifest);
     }
@@ -115,7 +114,7 @@ fn a_corrupt_manifest_is_rejected() {
 
 #[test]
 fn a_missing_sst_file_is_rejected() {
-    let (_parent, directory) = filled();
+    let (_parent, directory) = populated_database();
     let tables = files(&directory, |name| name.ends_with(".sst"));
     fs::remove_file(&tables[0]).expect("the file is removed");
     let name = tables[0].file_name().expect("a name").to_string_lossy().into_owned();
@@ -124,7 +123,7 @@ fn a_missing_sst_file_is_rejected() {
 
 #[test]
 fn a_missing_current_file_is_not_mistaken_for_a_new_database() {
-    let (_parent, directory) = filled();
+    let (_parent, directory) = populated_database();
     fs::remove_file(directory.join("CURRENT")).expect("the file is removed");
     assert_contains(&open_error(&directory), &["no CURRENT file", "damaged"]);
 }
@@ -138,7 +137,7 @@ fn a_foreign_directory_is_rejected_and_left_untouched() {
 }
 
 #[test]
-fn an_empty_file_system_with_its_lost_and_found_is_a_new_directory() {
+fn a_directory_with_only_lost_and_found_counts_as_empty() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     fs::create_dir(directory.path().join("lost+found")).expect("created");
     open(directory.path());
@@ -176,14 +175,14 @@ fn write_format(db: &DB, format: u32) {
 
 #[test]
 fn a_newer_format_is_rejected() {
-    let (_parent, directory) = filled();
+    let (_parent, directory) = populated_database();
     alter(&directory, write_newer_format);
     assert_contains(&open_error(&directory), &["format 4", "reads format 3", "newer version"]);
 }
 
 #[test]
 fn a_newer_format_with_more_tables_is_rejected() {
-    let (_parent, directory) = filled();
+    let (_parent, directory) = populated_database();
     alter(&directory, |db| {
         write_newer_format(db);
         db.create_cf("version_index", &Options::default()).expect("it is created");
@@ -239,7 +238,7 @@ fn migration_builds_the_history_index_and_removes_leaked_rows() {
 
 #[test]
 fn a_missing_column_family_is_rejected() {
-    let (_parent, directory) = filled();
+    let (_parent, directory) = populated_database();
     alter(&directory, |db| db.drop_cf("lease").expect("it is dropped"));
     assert_contains(&open_error(&directory), &["damaged", "missing [\"lease\"]"]);
 }
@@ -266,7 +265,7 @@ fn a_file_in_place_of_the_directory_is_rejected() {
 
 #[test]
 fn a_corrupt_block_is_an_error_and_never_wrong_data() {
-    let (_parent, directory) = filled();
+    let (_parent, directory) = populated_database();
     let model = numbered_model(500);
     for table in files(&directory, |name| name.ends_with(".sst")) {
         damage(&table);
@@ -298,7 +297,7 @@ fn a_corrupt_block_is_an_error_and_never_wrong_data() {
 
 #[test]
 fn a_checkpoint_into_an_existing_directory_fails() {
-    let (parent, directory) = filled();
+    let (parent, directory) = populated_database();
     let engine = open(&directory);
     let error =
         engine.checkpoint(parent.path(), Table::Meta, b"").expect_err("it exists").to_string();

@@ -28,7 +28,7 @@ fn the_store_agrees_with_the_model_on_many_keys() {
 }
 
 #[test]
-fn a_read_between_write_and_publication_sees_the_state_before() {
+fn a_read_between_write_and_publication_sees_the_previous_revision() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     check_read_before_publication(Arc::new(common::open(directory.path())));
 }

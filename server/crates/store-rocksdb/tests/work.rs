@@ -31,7 +31,7 @@ use store::{Store, list, put};
 type Result<T> = std::result::Result<T, EngineError>;
 
 /// Counts the rows that an engine returns, and the bytes of the records among them.
-struct Counting {
+struct CountingEngine {
     inner: SharedEngine,
     rows: AtomicUsize,
     record_bytes: AtomicUsize,
@@ -43,7 +43,7 @@ struct Work {
     record_bytes: usize,
 }
 
-impl Counting {
+impl CountingEngine {
     fn count(&self, rows: usize) {
         self.rows.fetch_add(rows, Ordering::Relaxed);
     }
@@ -63,7 +63,7 @@ impl Counting {
     }
 }
 
-impl Engine for Counting {
+impl Engine for CountingEngine {
     fn get_latest(&self, key: &[u8], parts: RowParts) -> Result<Option<LatestRow>> {
         self.count(1);
         self.inner.get_latest(key, parts)
@@ -159,11 +159,11 @@ fn rocksdb(directory: &Path) -> SharedEngine {
     Arc::new(RocksDbEngine::open(directory, &RocksDbOptions::default()).unwrap())
 }
 
-fn on_both_engines(test: impl Fn(&Counting, Store)) {
+fn on_both_engines(test: impl Fn(&CountingEngine, Store)) {
     let directory = tempfile::tempdir().unwrap();
     for inner in [Arc::new(MemoryEngine::new()), rocksdb(directory.path())] {
         println!("on RocksDB: {}", inner.is_persistent());
-        let engine = Arc::new(Counting { inner, rows: 0.into(), record_bytes: 0.into() });
+        let engine = Arc::new(CountingEngine { inner, rows: 0.into(), record_bytes: 0.into() });
         test(&engine, Store::open(engine.clone()));
     }
 }
@@ -210,7 +210,7 @@ fn file_bytes(directory: &Path) -> u64 {
 }
 
 #[test]
-fn deleted_keys_leave_no_row_after_a_compaction_that_a_snapshot_interrupted() {
+fn compaction_resumed_from_a_checkpoint_removes_deleted_keys() {
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..1000, b"value");
         store.put_all("key", 0..500, b"value");
@@ -331,7 +331,7 @@ fn the_count_at_an_old_revision_reads_neither_the_range_nor_the_history() {
 }
 
 #[test]
-fn filters_and_orders_load_only_the_values_that_they_return() {
+fn filtered_and_sorted_ranges_load_only_returned_values() {
     on_both_engines(|engine, mut store| {
         store.put_all("pod", 0..200, &[0; 4096]);
         let nothing = RangeRequest { min_mod_revision: 1000, ..list("pod") };
@@ -351,7 +351,7 @@ fn filters_and_orders_load_only_the_values_that_they_return() {
 }
 
 #[test]
-fn the_hash_of_an_uncompacted_history_reads_it_once() {
+fn hash_kv_scans_an_uncompacted_history_once() {
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..100, b"value");
         let (_, work) = engine.measure(|| store.reader.hash_kv(0).unwrap());
@@ -405,7 +405,7 @@ fn a_large_delete_is_spilled_and_stays_atomic_for_reads_exports_and_checkpoints(
     assert!(deleted_rows(&store) > KEYS / 2, "most deletions are spilled");
     assert!(state(&store) == before);
 
-    // A crash leaves the same files.
+    // A checkpoint taken before the commit simulates a crash.
     engine.checkpoint(&directory.path().join("copy"), Table::Meta, b"").unwrap();
     let mut copy = Store::open(rocksdb(&directory.path().join("copy")));
     assert_eq!(deleted_rows(&copy), 0);
@@ -419,7 +419,7 @@ fn a_large_delete_is_spilled_and_stays_atomic_for_reads_exports_and_checkpoints(
 }
 
 #[test]
-fn a_read_with_a_budget_gives_up_early() {
+fn try_range_aborts_when_over_budget() {
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..6000, b"");
         store.put_all("large", 0..100, &[0; 128 << 10]);
@@ -452,7 +452,7 @@ fn tombstones_that_slow_scans_are_compacted_without_client_writes() {
     let scans: [&dyn Fn(); 2] = [&|| assert_eq!(reader.range(&first).unwrap().count, 0), &|| {
         assert!(reader.lease_keys(1).unwrap().is_empty())
     }];
-    assert_eq!(reader.try_range(&first).unwrap(), None, "tombstones count for the budget");
+    assert_eq!(reader.try_range(&first).unwrap(), None, "tombstones count against the budget");
     for scan in scans {
         let skipped = || counter_delta(PerfMetric::InternalDeleteSkippedCount, scan);
         assert_eq!(skipped(), KEYS as u64);

@@ -37,10 +37,10 @@ use crate::spill;
 use crate::validate::LEASE_TTL_MAX_SECONDS;
 use crate::view::{ScanError, count_live};
 
-/// How many bytes of previous pairs a command preloads for watchers. The watch hub loads the rest on demand, since its
-/// watchers may not cover these keys.
+/// How many bytes of `prev_kv` a command preloads for watchers. Limited because the keys may not be watched at all. The
+/// watch hub loads the rest on demand.
 const PREVIOUS_BYTES_PER_COMMAND: usize = 1 << 20;
-/// A count may scan the whole log of key changes under a lock. At this size, that takes about a millisecond.
+/// Size limit of the recent key changes. A count query may scan them all under a lock, which takes about 1 ms.
 const KEY_CHANGES_BYTES_MAX: usize = 8 << 20;
 
 /// Executes commands on the apply thread. Deterministic: the result depends only on the state and the command.
@@ -54,12 +54,12 @@ pub struct Applier {
     leases: HashMap<i64, LeaseRecord>,
     cache: MetadataCache,
     key_changes_bytes_max: usize,
-    /// The memory of the deletions in the overlay.
+    /// Memory used by deletions in the overlay. Past `deletion_bytes_max`, they are spilled to the engine early.
     deletion_bytes: usize,
     deletion_bytes_max: usize,
     /// Negative cache: keys that the prefetch did not find, so that creating them needs no second lookup.
     absent: HashSet<Bytes>,
-    /// What is left of [`PREVIOUS_BYTES_PER_COMMAND`]; 0 if no watcher wants previous pairs.
+    /// What is left of [`PREVIOUS_BYTES_PER_COMMAND`]; 0 if no watcher wants `prev_kv`.
     previous_bytes_left: usize,
     /// See [`Committed::counts_rebuilt`].
     counts_rebuilt: bool,
@@ -68,7 +68,7 @@ pub struct Applier {
 
 /// The changes of the current command. They share one main revision.
 pub(crate) struct Write {
-    begin: i64,
+    base: i64,
     changes: i64,
     events: Vec<StoredEvent>,
     /// The lowest and the highest key whose deletion was spilled.
@@ -78,12 +78,12 @@ pub(crate) struct Write {
 impl Write {
     /// The revision that a read inside the command sees and reports in its header.
     pub fn revision(&self) -> i64 {
-        self.begin + i64::from(self.changes > 0)
+        self.base + i64::from(self.changes > 0)
     }
 
     /// The revision that the command's changes get.
     pub fn main(&self) -> i64 {
-        self.begin + 1
+        self.base + 1
     }
 
     /// Allocates the revision of the next change.
@@ -293,8 +293,8 @@ impl Applier {
         rows.iter().map(|(key, _)| Ok(lease_rows::attached_key(key)?)).collect()
     }
 
-    /// Restores the [omitted](RevisionEvents::omitted) events of the ranges that have watchers, at about 250 bytes
-    /// each. Call this before the commit. Afterwards, a compaction could remove them before a watcher has read them.
+    /// Loads the [omitted](RevisionEvents::omitted) events of watched ranges, using about 250 bytes of memory per
+    /// event. Call this before the commit, after which a compaction could remove the events.
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
@@ -353,7 +353,7 @@ impl Applier {
         Ok(changes)
     }
 
-    /// The new block counts, or `None` if the current ones turn out to be wrong.
+    /// The updated per-block key counts, or `None` if the existing counts are inconsistent.
     fn block_changes(&self) -> Result<Option<BlockChanges>, EngineError> {
         let counts = self.shared.counts.read();
         let mut changes = BlockChanges::new();
@@ -394,7 +394,7 @@ impl Applier {
     /// Readers switch to the new counts atomically. The rows are written with the next batch; after a crash before
     /// then, the rebuild is repeated.
     pub(crate) fn rebuild_key_counts(&mut self) -> Result<(), EngineError> {
-        // Only this thread writes keys, so the engine holds those of the published revision, less the spilled ones.
+        // Only this thread writes keys, so the engine matches the published revision except for spilled deletions.
         let mut counted = count_keys(&self.shared.engine, self.shared.revision())?;
         spill::scan(&*self.shared.engine, self.shared.revision(), i64::MAX, |key, _, _| {
             let (fence, count) = counted.block_of(&key);
@@ -419,7 +419,7 @@ impl Applier {
             self.state.revision
         );
         let StoreState { revision, compact_revision, bytes_added } = self.state;
-        let grown: Vec<Bytes> = changes
+        let oversized: Vec<Bytes> = changes
             .iter()
             .filter(|(_, count)| count.is_some_and(|count| count >= SPLIT_KEYS))
             .map(|(fence, _)| fence.clone())
@@ -438,7 +438,7 @@ impl Applier {
         self.shared.bytes_added.store(bytes_added, Ordering::Relaxed);
         self.shared.report_size();
         self.shared.compact_revision.store(compact_revision, Ordering::Release);
-        for fence in grown {
+        for fence in oversized {
             if !self.split_block(fence)? {
                 // The rebuild replaces all blocks, so nothing is left to split.
                 self.rebuild_key_counts()?;
@@ -486,7 +486,7 @@ impl Applier {
     // ---- key writes -------------------------------------------------------------------------
 
     pub(crate) fn begin(&self) -> Write {
-        Write { begin: self.state.revision, changes: 0, events: Vec::new(), spilled: None }
+        Write { base: self.state.revision, changes: 0, events: Vec::new(), spilled: None }
     }
 
     /// Advances the revision if anything was written, and returns the revision after the command.
@@ -621,7 +621,7 @@ impl Applier {
         Ok(DeleteRangeResponse { header: header(write.revision()), ..response })
     }
 
-    /// Deletes keys, and appends their pairs to `previous_pairs`. Spills them if the overlay has no room.
+    /// Deletes keys and appends their old key-value pairs to `previous_pairs`. Spills deletions if the overlay is full.
     fn delete_chunk(
         &mut self,
         write: &mut Write,
@@ -843,7 +843,7 @@ impl Applier {
         Ok((chunk, rest))
     }
 
-    /// The pair of a record that cannot have been compacted.
+    /// The key-value pair written at `revision`, which must not have been compacted.
     pub(crate) fn pair_at(&self, revision: Revision) -> Result<EncodedKeyValue, EngineError> {
         Ok(self.record_at(revision)?.1.key_value)
     }
@@ -901,7 +901,7 @@ impl Applier {
             return Err(EtcdError::FutureRev);
         }
         self.state.compact_revision = compaction.revision;
-        // etcd reads a key to get the revision for the header, and counts that.
+        // etcd reads a key to get the revision for the header, and counts that as a range in its metrics.
         self.op_counts.ranges += 1;
         Ok(CommandResponse::Compaction(CompactionResponse { header: header(self.state.revision) }))
     }

@@ -20,7 +20,7 @@ const SAMPLES_MAX: usize = 1024;
 const ALL_SAMPLES_MAX: usize = 32 * SAMPLES_MAX;
 /// The minimum number of consecutive values sampled at one position.
 const SAMPLES_PER_POSITION: usize = 16;
-/// Values per read. Each can be 1.5 MiB.
+/// Bounds the memory of one read, since a value can be 1.5 MiB.
 const VALUES_PER_READ: usize = 32;
 /// Sampling stops after this many bytes.
 const SAMPLE_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -38,13 +38,13 @@ pub struct PrefixStats {
     pub bytes: u64,
     /// Whether `bytes` is extrapolated from a sample.
     pub is_estimate: bool,
-    /// Whether it has child prefixes. For a very large prefix, this is based on the sample.
+    /// Whether there are child prefixes. For a very large prefix, this is based on the sample.
     pub has_children: bool,
 }
 
 /// A key with its size.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Name {
+pub struct KeySize {
     /// The key.
     pub key: Bytes,
     /// The size of its value.
@@ -53,14 +53,14 @@ pub struct Name {
 
 /// One page of a key search.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Names {
+pub struct KeyPage {
     /// The total number of matches.
     pub count: i64,
     /// The matches on this page.
-    pub names: Vec<Name>,
+    pub matches: Vec<KeySize>,
 }
 
-/// The range of all keys with this prefix, which may be empty.
+/// The range of all keys with this prefix. An empty prefix selects the whole keyspace.
 fn range_of(prefix: &[u8]) -> KeyRange {
     let start: &[u8] = if prefix.is_empty() { b"\0" } else { prefix };
     KeyRange::new(Bytes::copy_from_slice(start), prefix_end(prefix))
@@ -69,8 +69,8 @@ fn range_of(prefix: &[u8]) -> KeyRange {
 /// The position after the first slash that follows the prefix. A path segment has at least one byte, so `/a/b` is in
 /// `/a/` rather than `/`.
 fn child_prefix_end(key: &[u8], prefix_bytes: usize) -> Option<usize> {
-    let name = key.get(prefix_bytes + 1..)?;
-    let slash = name.iter().position(|byte| *byte == DELIMITER)?;
+    let suffix = key.get(prefix_bytes + 1..)?;
+    let slash = suffix.iter().position(|byte| *byte == DELIMITER)?;
     Some(prefix_bytes + 1 + slash + 1)
 }
 
@@ -107,17 +107,17 @@ impl Reader {
     ///
     /// # Errors
     /// [`ReadError::Engine`] if the engine fails.
-    pub fn names(
+    pub fn search_keys(
         &self,
         prefix: &[u8],
         words: &[Vec<u8>],
         after: &[u8],
         limit: usize,
         is_cancelled: &dyn Fn() -> bool,
-    ) -> Result<Names, ReadError> {
+    ) -> Result<KeyPage, ReadError> {
         let mut range = range_of(prefix);
         if words.is_empty() && !after.is_empty() {
-            // The client is only authorized for the prefix.
+            // `after` must not move the start outside the prefix, which is all that the client may read.
             range.start = range.start.max([after, b"\0"].concat().into());
         }
         let mut count = 0;
@@ -137,7 +137,7 @@ impl Reader {
                 if key > after && keys.len() < limit {
                     keys.push(Bytes::copy_from_slice(key));
                 }
-                // Only a search has to visit every key to count the matches.
+                // Without search words, the total comes from the count index, so the scan can stop at a full page.
                 if words.is_empty() && keys.len() == limit {
                     ControlFlow::Break(())
                 } else {
@@ -148,24 +148,24 @@ impl Reader {
         if words.is_empty() {
             count = self.count_with_prefix(prefix)?;
         }
-        let mut names = Vec::with_capacity(keys.len());
+        let mut matches = Vec::with_capacity(keys.len());
         for key in keys {
             // Read one at a time: a whole page of values can be large.
             let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
             if let Some(pair) = self.range(&request)?.kvs.first() {
                 let fields = encoding::fields(pair).map_err(EngineError::from)?;
                 let bytes = fields.value.len() as u64;
-                names.push(Name { key, bytes });
+                matches.push(KeySize { key, bytes });
             }
         }
-        Ok(Names { count, names })
+        Ok(KeyPage { count, matches })
     }
 
     /// The revision that deleted a key. `None` if the key exists, never existed, or its deletion was compacted.
     ///
     /// # Errors
     /// [`ReadError::Engine`] if the engine fails.
-    pub fn deletion(&self, key: &[u8]) -> Result<Option<i64>, ReadError> {
+    pub fn deletion_revision(&self, key: &[u8]) -> Result<Option<i64>, ReadError> {
         let engine = self.engine();
         if engine.get_latest(key, RowParts::Metadata)?.is_some() {
             return Ok(None);
@@ -173,7 +173,7 @@ impl Reader {
         let (lower, upper) = history_index::bounds(&KeyRange::single(Bytes::copy_from_slice(key)));
         let mut last = None;
         let mut visit = |row_key: &[u8], _: &[u8]| {
-            last = Some(history_index::change_of(row_key));
+            last = Some(history_index::revision_of(row_key));
             ControlFlow::Break(())
         };
         let table = Table::DeletedKeys;
@@ -212,7 +212,7 @@ impl Reader {
         let positions = self.sample_positions(&range_of(&prefix), keys, samples);
         let mut stats =
             PrefixStats { prefix, keys, bytes: 0, is_estimate: false, has_children: false };
-        let (mut read_keys, mut read_bytes) = (0_u32, 0);
+        let (mut sampled_keys, mut sampled_bytes) = (0_u32, 0);
         for position in &positions {
             let mut request = RangeRequest {
                 key: position.clone(),
@@ -224,21 +224,21 @@ impl Reader {
                 let sample = self.range(&request)?;
                 for pair in &sample.kvs {
                     let fields = encoding::fields(pair).map_err(EngineError::from)?;
-                    read_keys += 1;
-                    read_bytes += fields.value.len();
+                    sampled_keys += 1;
+                    sampled_bytes += fields.value.len();
                     stats.has_children |=
                         child_prefix_end(fields.key, stats.prefix.len()).is_some();
                     request.key = [fields.key, b"\0"].concat().into();
                 }
-                if !sample.more || read_bytes > SAMPLE_BYTES_MAX {
+                if !sample.more || sampled_bytes > SAMPLE_BYTES_MAX {
                     break;
                 }
             }
         }
-        let average = read_bytes as f64 / f64::from(read_keys.max(1));
+        let average = sampled_bytes as f64 / f64::from(sampled_keys.max(1));
         stats.bytes = (average * keys as f64).round() as u64;
         // Samples from several positions may overlap.
-        stats.is_estimate = positions.len() > 1 || i64::from(read_keys) < keys;
+        stats.is_estimate = positions.len() > 1 || i64::from(sampled_keys) < keys;
         if stats.is_estimate && !stats.has_children && keys <= FULL_SCAN_KEYS_MAX {
             let first = self.next_child_prefix(&range_of(&stats.prefix), stats.prefix.len())?;
             stats.has_children = first.is_some();

@@ -1,7 +1,7 @@
 //! Garbage collection of compacted records.
 //!
-//! Compacting from revision C₀ to C₁ reads only the records in [C₀, C₁]. Each record after C₀ makes its `previous`
-//! garbage, and a tombstone below C₁ is garbage itself. A tombstone exactly at C₁ stays until the next compaction,
+//! Compacting from revision C₀ to C₁ reads only the records in [C₀, C₁]. Each record after C₀ supersedes the one at
+//! `previous`, which is deleted, as are tombstones below C₁. A tombstone exactly at C₁ stays until the next compaction,
 //! because a watch may start at C₁ and must see the deletion (etcd #19179). Records are deleted in ascending order, so
 //! a superseded record never outlives its successor.
 
@@ -46,17 +46,17 @@ pub(crate) fn collect_step(
             })
         }
     };
-    let found = scan_window(shared, window, batch_revisions.max(1))?;
-    let is_last = found.next.is_none();
-    let bytes_removed = shared.bytes_removed.load(Ordering::Relaxed) + found.bytes;
+    let batch = scan_window(shared, window, batch_revisions.max(1))?;
+    let is_last = batch.next.is_none();
+    let bytes_removed = shared.bytes_removed.load(Ordering::Relaxed) + batch.bytes;
     let state =
         CollectedState { finished: if is_last { window.to } else { finished }, bytes_removed };
-    let records = found.dead.len();
-    if is_last || !found.dead.is_empty() || !found.index_rows.is_empty() {
-        let mut rows = found.index_rows;
+    let records = batch.dead.len();
+    if is_last || !batch.dead.is_empty() || !batch.index_rows.is_empty() {
+        let mut rows = batch.index_rows;
         rows.push((Table::Meta, COLLECTED_ROW, Some(state.encode())));
         shared.engine.write(WriteBatch {
-            delete_revisions: found.dead,
+            delete_revisions: batch.dead,
             rows,
             ..WriteBatch::default()
         })?;
@@ -64,7 +64,7 @@ pub(crate) fn collect_step(
         shared.report_size();
         shared.counters.count_collected(records);
     }
-    match found.next {
+    match batch.next {
         Some(next) => window.next = next,
         None => {
             garbage.window = None;
@@ -74,7 +74,6 @@ pub(crate) fn collect_step(
     Ok(!is_last || shared.compact_revision() > state.finished)
 }
 
-/// The garbage that one step found.
 #[derive(Default)]
 struct GarbageBatch {
     dead: Vec<(Revision, bool)>,
@@ -97,27 +96,27 @@ fn scan_window(
     window: &Window,
     dead_max: usize,
 ) -> Result<GarbageBatch, EngineError> {
-    let mut found = GarbageBatch::default();
+    let mut batch = GarbageBatch::default();
     let mut superseded = Vec::new();
     let mut records = 0;
     let mut failure = None;
     let to = Revision::new(window.to, i64::MAX);
     shared.engine.scan_revisions(window.next, to, &mut |revision, tombstone, record| {
-        let dead = found.dead.len() + superseded.len();
+        let dead = batch.dead.len() + superseded.len();
         if dead >= dead_max || records == dead_max.saturating_mul(READS_PER_DELETE) {
-            found.next = Some(revision);
+            batch.next = Some(revision);
             return ControlFlow::Break(());
         }
         records += 1;
         if tombstone && revision.main < window.to {
-            found.add_dead(revision, true, &record);
+            batch.add_dead(revision, true, &record);
         }
         if revision.main > window.from && !record.previous.is_none() {
             superseded.push(record.previous);
             match encoding::fields(&record.key_value) {
                 Ok(fields) => {
                     let row = history_index::row_key(fields.key, revision);
-                    found.index_rows.push((history_index::table(tombstone), row, None));
+                    batch.index_rows.push((history_index::table(tombstone), row, None));
                 }
                 Err(error) => {
                     failure = Some(error);
@@ -130,17 +129,17 @@ fn scan_window(
     if let Some(error) = failure {
         return Err(error.into());
     }
-    // Load them to get their sizes and to see whether they still exist: after a crash, a window is processed again.
+    // Load the superseded records to get their sizes. Some may be gone, because a crash restarts the window.
     superseded.sort_unstable();
     for revisions in superseded.chunks(LOADED_RECORDS_MAX) {
         let stored = shared.engine.multi_get_revisions(revisions)?;
         for (revision, stored) in revisions.iter().zip(stored) {
             // Tombstones below the compact revision are deleted when the scan reaches them.
             if let Some((false, record)) = stored {
-                found.add_dead(*revision, false, &record);
+                batch.add_dead(*revision, false, &record);
             }
         }
     }
-    found.dead.sort_unstable();
-    Ok(found)
+    batch.dead.sort_unstable();
+    Ok(batch)
 }

@@ -1,11 +1,11 @@
 //! Operation counters for metrics.
 //!
-//! They follow etcd's rules, because dashboards and tests compare exact numbers. Reads for previous pairs and compares
+//! They follow etcd's rules, because dashboards and tests compare exact numbers. Compares and `prev_kv` lookups
 //! count as ranges. A request with more than one operation counts as a transaction.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Monotonic counters. One set lives as long as the process, even if a snapshot replaces the store.
+/// Monotonic counters. They are not reset when a snapshot replaces the store.
 #[derive(Debug, Default)]
 pub struct StoreCounters {
     ranges: AtomicU64,
@@ -82,7 +82,6 @@ impl UncommittedCounts {
         finished.put_bytes += std::mem::take(put_bytes);
     }
 
-    /// Adds the counts to the shared counters.
     pub fn publish(&mut self, counters: &StoreCounters) {
         let StoreCounterValues {
             ranges,

@@ -14,7 +14,7 @@ const VERSION_TAG: u8 = 0x20;
 const VALUE_TAG: u8 = 0x2a;
 const LEASE_TAG: u8 = 0x30;
 
-/// The fields of a pair, borrowed.
+/// A borrowed `mvccpb.KeyValue`.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Fields<'a> {
     pub key: &'a [u8],
@@ -28,7 +28,7 @@ pub(crate) struct Fields<'a> {
 impl Fields<'_> {
     /// Encodes the fields in tag order, omitting zero values.
     pub fn encode(&self) -> EncodedKeyValue {
-        let number_len = |number: i64| match number {
+        let int_len = |number: i64| match number {
             0 => 0,
             _ => 1 + varint_len(number as u64),
         };
@@ -37,24 +37,24 @@ impl Fields<'_> {
             length => 1 + varint_len(length as u64) + length,
         };
         let capacity = bytes_len(self.key)
-            + number_len(self.create_revision)
-            + number_len(self.mod_revision)
-            + number_len(self.version)
+            + int_len(self.create_revision)
+            + int_len(self.mod_revision)
+            + int_len(self.version)
             + bytes_len(self.value)
-            + number_len(self.lease);
+            + int_len(self.lease);
         let mut encoded = Vec::with_capacity(capacity);
         put_bytes(&mut encoded, KEY_TAG, self.key);
-        put_number(&mut encoded, CREATE_TAG, self.create_revision);
-        put_number(&mut encoded, MOD_TAG, self.mod_revision);
-        put_number(&mut encoded, VERSION_TAG, self.version);
+        put_varint(&mut encoded, CREATE_TAG, self.create_revision);
+        put_varint(&mut encoded, MOD_TAG, self.mod_revision);
+        put_varint(&mut encoded, VERSION_TAG, self.version);
         put_bytes(&mut encoded, VALUE_TAG, self.value);
-        put_number(&mut encoded, LEASE_TAG, self.lease);
+        put_varint(&mut encoded, LEASE_TAG, self.lease);
         debug_assert_eq!(encoded.len(), capacity, "the capacity is exact");
         EncodedKeyValue(encoded.into())
     }
 }
 
-fn put_number(encoded: &mut Vec<u8>, tag: u8, number: i64) {
+fn put_varint(encoded: &mut Vec<u8>, tag: u8, number: i64) {
     if number != 0 {
         encoded.push(tag);
         encode_varint(number as u64, encoded);
@@ -70,9 +70,6 @@ fn put_bytes(encoded: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
 }
 
 /// Decodes a stored pair without copying.
-///
-/// # Errors
-/// [`RecordError`] if the pair is corrupt.
 pub(crate) fn fields(encoded: &EncodedKeyValue) -> Result<Fields<'_>, RecordError> {
     let error = || RecordError { what: "key-value pair", bytes: encoded.0.len() };
     let mut fields = Fields::default();
@@ -102,9 +99,6 @@ pub(crate) fn fields(encoded: &EncodedKeyValue) -> Result<Fields<'_>, RecordErro
 }
 
 /// The key of a stored pair, as a slice that shares its memory.
-///
-/// # Errors
-/// [`RecordError`] if the pair is corrupt.
 pub(crate) fn key(encoded: &EncodedKeyValue) -> Result<Bytes, RecordError> {
     let key = fields(encoded)?.key;
     Ok(encoded.0.slice_ref(key))
@@ -116,7 +110,7 @@ mod tests {
     use metastore_proto::KeyValue;
 
     #[test]
-    fn pairs_are_encoded_as_prost_and_etcd_encode_them() {
+    fn encoding_matches_prost() {
         for (key, value, numbers) in [
             (&b"k"[..], &b""[..], [1, 2, 3, 0]),
             (b"key", b"value", [i64::MAX, 1, 300, -5]),

@@ -15,7 +15,7 @@ use metastore_revision_model::{
 /// The auxiliary tables: all but `latest` and `revisions`. Keys and values are opaque bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
-    /// First key of a block → number of live keys in it.
+    /// The count index: first key of a block of adjacent keys → number of live keys in the block.
     KeyCounts,
     /// Lease id → granted TTL and checkpoint.
     Lease,
@@ -27,7 +27,7 @@ pub enum Table {
     Members,
     /// Member and alarm type → nothing.
     Alarms,
-    /// Names → the applied position, current and compact revisions, logical size, format version.
+    /// Named metadata rows: the applied position, current and compact revisions, logical size, format version.
     Meta,
     /// Key and revision of an overwrite → the metadata of the version that it replaced.
     Versions,
@@ -64,7 +64,7 @@ impl Table {
         }
     }
 
-    /// Whether the table is an index of the history, which can be rebuilt from it.
+    /// Whether the table is part of the history index, which can be rebuilt from `revisions`.
     pub const fn is_history_index(self) -> bool {
         matches!(self, Self::Versions | Self::DeletedKeys)
     }
@@ -132,7 +132,7 @@ impl Direction {
     }
 }
 
-/// How much of a latest row a reader needs.
+/// Which parts of a row in `latest` a reader needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowParts {
     /// `key_value` is set if the engine inlines it.
@@ -210,7 +210,7 @@ pub trait ReadView {
 /// command touches.
 ///
 /// Any thread may read at any time. A scan returns everything written before it began, and never misses a row that is
-/// overwritten concurrently. It may also return newer rows, which readers undo using the history index.
+/// overwritten concurrently. It may also return newer rows; readers then find the older version in the history index.
 pub trait Engine: Send + Sync + 'static {
     /// The newest row of a key; `None` when the key is not live.
     fn get_latest(&self, key: &[u8], parts: RowParts) -> Result<Option<LatestRow>, EngineError>;
@@ -305,7 +305,7 @@ pub trait Engine: Send + Sync + 'static {
     fn flush(&self) -> Result<(), EngineError>;
 
     /// Writes a durable, consistent copy of the state into the new directory `into`, without blocking writers. Returns
-    /// the copy's row at `key` in `table`, which tells the caller what point the copy represents.
+    /// the copy's row at `key` in `table`, from which the caller can read the copy's applied position.
     fn checkpoint(
         &self,
         into: &Path,

@@ -13,14 +13,15 @@ pub(crate) fn record_bytes(record: &RevisionRecord) -> i64 {
 
 /// The compaction in progress, if any.
 #[derive(Default)]
-pub(crate) struct Garbage {
+pub(crate) struct GcState {
     pub window: Option<Window>,
 }
 
+/// The range of revisions that one compaction scans.
 pub(crate) struct Window {
-    /// The last finished compaction, C₀.
+    /// The last finished compaction.
     pub from: i64,
-    /// The target revision, C₁.
+    /// The target revision.
     pub to: i64,
     /// The record at which the next step begins.
     pub next: Revision,

@@ -1,6 +1,6 @@
 //! HashKV, which matches etcd's for the same history, and the hash of the whole store.
 //!
-//! HashKV(R) with compact revision C is the CRC-32C of the word `key`, then of the revision key and
+//! HashKV(R) with compact revision C is the CRC-32C of the bucket name `key`, then of the revision key and
 //! the pair of these records, ascending:
 //!
 //! * every record in (C, R]
@@ -17,7 +17,6 @@ use metastore_revision_model::{RecordError, Revision, RevisionRecord};
 use crate::encoding;
 use crate::engine::{Engine, EngineError, Table};
 
-/// etcd's hash starts with the bucket name.
 const BUCKET_NAME: &[u8] = b"key";
 
 /// What a hash is for. This matters only if no key is live.
@@ -25,7 +24,7 @@ const BUCKET_NAME: &[u8] = b"key";
 pub(crate) enum Purpose {
     /// A HashKV request.
     HashKv,
-    /// The hash that etcd computes while compacting. A key deleted at exactly that revision still counts as kept.
+    /// The hash that etcd computes while compacting. A key deleted at the new compact revision still counts as live.
     Compaction,
 }
 
@@ -40,7 +39,7 @@ pub(crate) fn hash_at(
 ) -> Result<u32, EngineError> {
     let initial = crc32c::crc32c(BUCKET_NAME);
     if revision < 0 {
-        // Nothing is that old, and a negative number would sort last in a revision key.
+        // There is nothing to hash. Do not scan: an encoded negative revision would sort last.
         return Ok(initial);
     }
     let superseded = superseded(engine, revision, compacted, finished)?;
@@ -111,7 +110,7 @@ fn superseded(
 ) -> Result<SupersededRecords, EngineError> {
     let mut records = SupersededRecords::default();
     if compacted <= 0 {
-        // No record is that old, so the history need not be read twice.
+        // No record is at or below the compact revision, so skip this extra pass over the history.
         return Ok(records);
     }
     let from = Revision::new(finished.max(0), 0);
@@ -124,7 +123,7 @@ fn superseded(
         }
         records.ends_with_tombstone |= tombstone && at.main == revision;
         let created = !tombstone && encoding::fields(&record.key_value)?.version == 1;
-        // etcd stops at a deletion at the hashed revision, even if the same revision recreates the key.
+        // etcd treats a key deleted at the hashed revision as deleted, even if the same revision recreates it.
         let recreated = created && previous.main == revision;
         if !tombstone && !recreated {
             records.live_after_compaction += 1;

@@ -4,8 +4,7 @@
 //! the change's revision: in [`Table::Versions`] for an overwrite, in [`Table::DeletedKeys`] for a deletion. A key's
 //! first row after a revision therefore holds its state at that revision.
 //!
-//! Only reads before the change need its row, so the compaction that passes the change deletes it. No other cleanup is
-//! needed.
+//! A row serves only reads at earlier revisions, so it is deleted once the compact revision reaches its change.
 
 use std::ops::ControlFlow;
 
@@ -22,15 +21,12 @@ use crate::shared::{STATE_ROW, StoreState};
 /// Encodes a zero byte in a key. It sorts after [`KEY_END`], so rows sort by key, then by revision.
 const ESCAPED_ZERO: [u8; 2] = [0, 0xff];
 const KEY_END: [u8; 2] = [0, 0];
-/// Rows that a migration writes at once.
 const MIGRATION_BATCH_ROWS: usize = 4096;
 
-/// The table for a change's row.
 pub(crate) fn table(tombstone: bool) -> Table {
     if tombstone { Table::DeletedKeys } else { Table::Versions }
 }
 
-/// The key of a change's row.
 pub(crate) fn row_key(key: &[u8], change: Revision) -> Bytes {
     let mut row = escape(key);
     row.extend_from_slice(&KEY_END);
@@ -52,7 +48,7 @@ pub(crate) fn first_after(key: &[u8], main: i64) -> Bytes {
     row_key(key, Revision::new(main.saturating_add(1), 0))
 }
 
-/// Whether two row keys belong to the same key.
+/// Whether two row keys belong to the same user key.
 pub(crate) fn is_same_key(one: &[u8], other: &[u8]) -> bool {
     let key_bytes = one.len().saturating_sub(REVISION_KEY_LEN);
     one.len() == other.len() && one[..key_bytes] == other[..key_bytes]
@@ -64,13 +60,13 @@ pub(crate) fn bounds(range: &KeyRange) -> (Vec<u8>, Option<Vec<u8>>) {
 }
 
 /// The revision of the change that a row belongs to.
-pub(crate) fn change_of(row_key: &[u8]) -> Result<Revision, RecordError> {
+pub(crate) fn revision_of(row_key: &[u8]) -> Result<Revision, RecordError> {
     let revision =
         row_key.last_chunk::<REVISION_KEY_LEN>().and_then(|suffix| Revision::from_key(suffix));
     revision.map(|(revision, _)| revision).ok_or_else(|| damaged(row_key))
 }
 
-/// The key that a row belongs to.
+/// The user key that a row belongs to.
 pub(crate) fn key_of(row_key: &[u8]) -> Result<Bytes, RecordError> {
     let length = row_key.len().checked_sub(KEY_END.len() + REVISION_KEY_LEN);
     let mut escaped = row_key[..length.ok_or_else(|| damaged(row_key))?].iter();
@@ -99,8 +95,8 @@ fn escape(key: &[u8]) -> Vec<u8> {
     escaped
 }
 
-/// Migrates an engine that predates this index: indexes its history and removes the tombstone rows from `latest`,
-/// including leaked ones. Idempotent, so it can be rerun after a crash.
+/// Migrates an engine that predates this index: indexes its history and removes the tombstone rows from `latest`.
+/// Idempotent, so it can be rerun after a crash.
 ///
 /// # Errors
 /// [`EngineError`] if the engine fails or a row is corrupt. Do not open the store.
@@ -176,7 +172,7 @@ mod tests {
             for revision in revisions {
                 let row = row_key(key, revision);
                 assert_eq!(key_of(&row).unwrap(), key);
-                assert_eq!(change_of(&row).unwrap(), revision);
+                assert_eq!(revision_of(&row).unwrap(), revision);
                 rows.push((row, key));
             }
         }
@@ -191,6 +187,6 @@ mod tests {
                 }
             }
         }
-        assert!(key_of(b"short").is_err() && change_of(b"short").is_err());
+        assert!(key_of(b"short").is_err() && revision_of(b"short").is_err());
     }
 }

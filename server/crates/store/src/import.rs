@@ -61,7 +61,7 @@ impl Importer {
         self.rows.push((Table::Lease, row, Some(lease.encode())));
     }
 
-    /// Adds a row to a table that the server owns.
+    /// Adds a row to a table that the store does not interpret, such as [`Table::Auth`].
     pub fn row(&mut self, table: Table, key: Bytes, value: Bytes) {
         self.rows.push((table, key, Some(value)));
     }
@@ -79,7 +79,7 @@ impl Importer {
     ) -> Result<(), EngineError> {
         if revision <= self.last {
             return Err(EngineError::Storage(format!(
-                "revision {revision} follows revision {} in the imported data: it is damaged",
+                "revision {revision} follows revision {} in the imported data: the input is damaged",
                 self.last
             )));
         }
@@ -138,7 +138,6 @@ impl Importer {
         self.engine.write(batch)
     }
 
-    /// The engine's rows for the keys of the records.
     fn latest_rows(
         &self,
         pending: &[(Revision, bool, EncodedKeyValue)],
@@ -156,7 +155,7 @@ impl Importer {
         Ok(keys.into_iter().zip(rows).collect())
     }
 
-    /// Skips attachments to missing leases, as etcd does at startup.
+    /// Moves `key` from its previous lease to `lease`. Skips attachments to missing leases, as etcd does at startup.
     fn move_attachment(
         &self,
         rows: &mut Vec<(Table, Bytes, Option<Bytes>)>,
@@ -185,8 +184,8 @@ impl Importer {
         let StoreRevisions { revision, compact_revision, finished_compact_revision } = revisions;
         if self.last.main > revision || compact_revision != self.compact_revision {
             return Err(EngineError::Storage(format!(
-                "the import is inconsistent: its last record has revision {}, its header revision {revision} and \
-                 compact revision {compact_revision}",
+                "the import is inconsistent: its last record has revision {}, but its header has revision \
+                 {revision} and compact revision {compact_revision}",
                 self.last
             )));
         }

@@ -1,6 +1,6 @@
 //! A bounded in-memory log of recent creations and deletions.
 //!
-//! Each page of a list needs the number of keys at the list's revision. This log derives it from the current count,
+//! A paginated Range needs the key count at a past revision. This log derives that count from the current one,
 //! at a cost that does not depend on overwrites or on the size of values.
 
 use std::collections::VecDeque;
@@ -9,7 +9,7 @@ use metastore_revision_model::KeyRange;
 
 use crate::response::RevisionEvents;
 
-/// A change's memory besides its key, including spare capacity.
+/// The memory per entry, excluding the key bytes. Doubled to allow for the deque's spare capacity.
 const CHANGE_BYTES: usize = 2 * size_of::<KeyChange>();
 
 #[derive(Debug)]

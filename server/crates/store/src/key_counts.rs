@@ -1,4 +1,4 @@
-//! A counted index: counts the live keys in a range without visiting them.
+//! The count index: counts the live keys in a range without visiting them.
 //!
 //! etcd returns a range's total count with every page, and Kubernetes lists in pages of 500. Visiting a million keys
 //! per page would take 0.3 s on RocksDB, so the keyspace is split into blocks of about 128 live keys, each with a
@@ -43,7 +43,6 @@ pub(crate) struct BlockSum {
 pub(crate) type BlockChanges = BTreeMap<Bytes, Option<u64>>;
 
 impl KeyCounts {
-    /// The blocks of an empty store.
     pub fn new(revision: i64) -> Self {
         Self {
             blocks: BTreeMap::from([(Bytes::new(), 0)]),
@@ -118,7 +117,7 @@ impl KeyCounts {
         }
     }
 
-    /// Counts the live keys in a range, as far as whole blocks cover it.
+    /// Sums the blocks that lie entirely within `range`. The caller must scan the partial blocks at either end.
     pub fn sum(&self, range: &KeyRange) -> BlockSum {
         let end = match &range.end {
             RangeEnd::Single => {
@@ -130,7 +129,7 @@ impl KeyCounts {
         if range.is_empty() {
             return BlockSum::default();
         }
-        // No key is empty, so a range from "\0" on is a range from the first fence on.
+        // "\0" is the smallest valid key, so starting there is the same as starting at the first fence.
         let start = match &range.start[..] {
             b"\0" => Bytes::new(),
             _ => range.start.clone(),

@@ -26,7 +26,6 @@ impl LeaseRecord {
         Bytes::copy_from_slice(&id.to_be_bytes())
     }
 
-    /// The value of the lease's row.
     pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(21);
         bytes.push(FORMAT);
@@ -41,11 +40,11 @@ impl LeaseRecord {
         let Some((&FORMAT, mut rest)) = value.split_first() else {
             return Err(error());
         };
-        let mut number = || decode_varint(&mut rest).map_err(|_| error());
+        let mut read_varint = || decode_varint(&mut rest).map_err(|_| error());
         Ok(Self {
             id: id.map_err(|_| error())?,
-            granted_ttl: number()? as i64,
-            remaining_ttl: number()? as i64,
+            granted_ttl: read_varint()? as i64,
+            remaining_ttl: read_varint()? as i64,
         })
     }
 }

@@ -10,7 +10,8 @@
 //! request ─► Reader::range ─► rows of `latest` ≤ R, else the history index ─► response at R
 //! ```
 //!
-//! An engine only stores rows, so all engines have the same semantics.
+//! A *pair* is an `mvccpb.KeyValue`. The `revisions` table has one *record* per change, and `latest` has the newest
+//! version of each live key. An engine only stores rows, so all engines have the same semantics.
 //!
 //! ```
 //! # use metastore_store::{MemoryEngine, StoreOptions, open};
@@ -51,7 +52,7 @@ pub mod validate;
 mod view;
 
 pub use applier::Applier;
-pub use browse::{Name, Names, PrefixStats};
+pub use browse::{KeyPage, KeySize, PrefixStats};
 pub use counters::{StoreCounterValues, StoreCounters};
 pub use engine::{Engine, EngineError, SharedEngine, Table};
 pub use history_index::migrate_to_history_index;

@@ -30,10 +30,10 @@ pub struct MemoryEngine {
 }
 
 /// A point-in-time view. The tables are cloned. The records are shared: the view sees those up to `newest` that were
-/// not deleted before view `number` was opened.
+/// not deleted before it was opened.
 struct MemoryView<'a> {
     engine: &'a MemoryEngine,
-    number: u64,
+    sequence: u64,
     newest: Option<Revision>,
     tables: [BTreeMap<Bytes, Bytes>; Table::ALL.len()],
 }
@@ -79,11 +79,11 @@ impl MemoryEngine {
     fn view(&self) -> MemoryView<'_> {
         let mut rows = self.rows.write();
         rows.last_view += 1;
-        let number = rows.last_view;
-        rows.views.insert(number);
+        let sequence = rows.last_view;
+        rows.views.insert(sequence);
         MemoryView {
             engine: self,
-            number,
+            sequence,
             newest: rows.revisions.last_key_value().map(|(newest, _)| *newest),
             // The history index is too large to clone under the lock. Loading a snapshot rebuilds it.
             tables: Table::ALL.map(|table| {
@@ -96,8 +96,7 @@ impl MemoryEngine {
         }
     }
 
-    /// Alternates `copy`, under the lock, and `emit`. `copy` gets the rows and a limit, and returns whether there may
-    /// be more.
+    /// Calls `copy` with the lock held, then `emit` without it, until either returns false. `copy` gets a row limit.
     fn chunks(&self, mut copy: impl FnMut(&Rows, usize) -> bool, mut emit: impl FnMut() -> bool) {
         let mut chunk_rows = CHUNK_ROWS_FIRST;
         loop {
@@ -284,27 +283,27 @@ impl Engine for MemoryEngine {
 
     fn write(&self, batch: WriteBatch) -> Result<(), EngineError> {
         let WriteBatch { latest, put_revisions, delete_revisions, rows: table_rows } = batch;
-        let mut change = 0;
+        let mut size_delta = 0;
         let mut freed = Vec::new();
         {
             let mut rows = self.rows.write();
             for (key, row) in latest {
-                change += rows.set_latest(key, row);
+                size_delta += rows.set_latest(key, row);
             }
             for (revision, tombstone, record) in put_revisions {
-                change += record_bytes(&record);
+                size_delta += record_bytes(&record);
                 rows.revisions.insert(revision, (tombstone, record));
             }
             for (revision, _) in delete_revisions {
                 freed.extend(rows.delete_revision(revision));
             }
             for (table, key, value) in table_rows {
-                change += rows.set_row(table, key, value);
+                size_delta += rows.set_row(table, key, value);
             }
         }
         // Drop the records outside the lock: freeing memory is the slowest part.
-        change -= freed.iter().map(record_bytes).sum::<i64>();
-        self.bytes.fetch_add(change, Ordering::Relaxed);
+        size_delta -= freed.iter().map(record_bytes).sum::<i64>();
+        self.bytes.fetch_add(size_delta, Ordering::Relaxed);
         Ok(())
     }
 
@@ -357,8 +356,8 @@ impl MemoryView<'_> {
         let mut last = None;
         for (revision, (tombstone, record)) in in_range.take(CHUNK_ROWS_MAX) {
             last = Some(*revision);
-            let deleted_before = rows.deferred_deletes.get(revision);
-            if deleted_before.is_none_or(|last_view| *last_view >= self.number) {
+            let deferred = rows.deferred_deletes.get(revision);
+            if deferred.is_none_or(|last_view| *last_view >= self.sequence) {
                 chunk.push((*revision, *tombstone, record.clone()));
             }
         }
@@ -404,7 +403,7 @@ impl Drop for MemoryView<'_> {
         let mut freed = Vec::new();
         {
             let mut rows = self.engine.rows.write();
-            rows.views.remove(&self.number);
+            rows.views.remove(&self.sequence);
             let oldest = rows.views.first().copied().unwrap_or(u64::MAX);
             let unreferenced: Vec<Revision> = rows
                 .deferred_deletes

@@ -10,7 +10,6 @@ use crate::engine::Table;
 /// A row's memory overhead: the struct, its share of the tree, and allocation headers.
 const ROW_OVERHEAD_BYTES: i64 = 200;
 
-/// All tables.
 #[derive(Default)]
 pub(crate) struct Rows {
     pub latest: BTreeMap<Bytes, LatestRow>,
@@ -54,14 +53,14 @@ impl Rows {
                 None => 0,
             };
         };
-        if let Some(present) = self.latest.get_mut(&key) {
-            *present = row;
+        if let Some(existing) = self.latest.get_mut(&key) {
+            *existing = row;
             return 0;
         }
         // Copy the key: it is a slice of the pair, and would pin the first value forever.
-        let change = latest_bytes(&key);
+        let size_delta = latest_bytes(&key);
         self.latest.insert(Bytes::copy_from_slice(&key), row);
-        change
+        size_delta
     }
 
     pub fn set_row(&mut self, table: Table, key: Bytes, value: Option<Bytes>) -> i64 {

@@ -48,12 +48,12 @@ impl From<&LatestRow> for Metadata {
     }
 }
 
-/// An approximate LRU cache with two generations. A hit moves the entry to the young generation. When that fills up,
-/// it replaces the old one, whose entries are evicted.
+/// An approximate LRU cache with two generations. A hit moves the entry to the young generation. When it is full,
+/// the young generation replaces the old one, whose entries are evicted.
 ///
-/// Entries are keyed by a 128-bit SipHash of the key, with a random seed per process. That takes one cache line
-/// instead of three, and a third of the memory. The chance of a collision among a billion keys is below 1 in 10^20,
-/// and clients cannot craft one.
+/// Entries are keyed by a 128-bit SipHash of the key, with a random seed per process. Compared with storing the key,
+/// this touches one cache line instead of three and needs a third of the memory. The chance of a collision among a
+/// billion keys is below 1 in 10^20, and clients cannot craft one.
 pub(crate) struct MetadataCache {
     hasher: SipHasher13,
     young: Generation,
@@ -78,7 +78,7 @@ struct Entry {
     metadata: PackedMetadata,
 }
 
-/// [`Metadata`] in five words.
+/// [`Metadata`] packed into 40 bytes.
 #[derive(Clone, Copy)]
 struct PackedMetadata {
     main: i64,
@@ -113,7 +113,6 @@ impl From<PackedMetadata> for Metadata {
     }
 }
 
-/// An identity hasher, for keys that are already hashes.
 #[derive(Default)]
 struct IdentityHasher(u64);
 
@@ -183,7 +182,7 @@ impl MetadataCache {
     }
 }
 
-/// The capacity of a hash table that fits in `bytes`: a power of two of slots, at a load factor of 7/8.
+/// The capacity of a hash table that fits in `bytes`: a power-of-two slot count, at a load factor of 7/8.
 fn entries_in(bytes: usize) -> usize {
     match bytes / SLOT_BYTES {
         0 => 0,
@@ -211,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cache_is_bounded_and_keeps_what_is_used() {
+    fn cache_is_bounded_and_retains_hot_keys() {
         let mut cache = MetadataCache::new(2 * 64 * SLOT_BYTES);
         for number in 0..10_000i64 {
             cache.insert(format!("{number:04}").as_bytes(), metadata(number));

@@ -33,15 +33,14 @@ pub enum MirrorError {
     },
 }
 
-/// A decoded event.
 struct Change {
     is_deletion: bool,
     pair: KeyValue,
 }
 
 impl Applier {
-    /// Applies mirrored changes. Idempotent: revisions that are already here are skipped. Returns the applied
-    /// revisions, each with one of its keys, except for lease expiries, which no client caused.
+    /// Applies mirrored changes. Idempotent: already applied revisions are skipped. Returns each newly applied
+    /// revision with its first key. Omits revisions that only delete leased keys, which are presumed lease expiries.
     ///
     /// # Errors
     /// [`EngineError`] is fatal for the member. On an inner [`MirrorError`], the preceding revisions have been applied.
@@ -71,7 +70,7 @@ impl Applier {
             }
         }
         for id in &batch.revoked_leases {
-            // The deletion of its keys may still be in flight.
+            // Skip a lease that still has keys: their delete events may be in flight.
             if self.lease_keys(*id)?.is_empty() {
                 let revoke = LeaseRevokeCommand { id: *id, expired_in_term: 0 };
                 // An error means that the lease is already gone.

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::applier::Applier;
 use crate::engine::{EngineError, SharedEngine, Table};
-use crate::garbage::Garbage;
+use crate::garbage::GcState;
 use crate::key_counts::KeyCounts;
 use crate::lease_rows::LeaseRecord;
 use crate::reader::Reader;
@@ -45,7 +45,7 @@ pub fn open(engine: SharedEngine, options: StoreOptions) -> Result<(Applier, Rea
         preload_prev_kv: AtomicBool::new(false),
         bytes_added: AtomicI64::new(state.bytes_added),
         bytes_removed: AtomicI64::new(collected.bytes_removed),
-        garbage: Mutex::new(Garbage::default()),
+        garbage: Mutex::new(GcState::default()),
         counters: options.counters.clone(),
     });
     shared.report_size();
@@ -61,17 +61,17 @@ fn check_state(
     state: &StoreState,
     collected: &CollectedState,
 ) -> Result<(), EngineError> {
-    let mut newest = None;
+    let mut unexpected = None;
     let from = Revision::new(state.revision + 1, 0);
     let to = Revision::new(i64::MAX, i64::MAX);
     engine.scan_revisions(from, to, &mut |revision, _, _| {
-        newest = Some(revision);
+        unexpected = Some(revision);
         ControlFlow::Break(())
     })?;
     let corrupt = |what: String| Err(EngineError::Corrupt(format!("the store is damaged: {what}")));
-    if let Some(newest) = newest {
+    if let Some(unexpected) = unexpected {
         return corrupt(format!(
-            "it has revision {newest}, but its header ends at revision {}",
+            "the history contains revision {unexpected}, but the current revision is {}",
             state.revision
         ));
     }

@@ -16,7 +16,7 @@ use crate::view::{ScanError, View};
 
 /// A key that uncommitted commands changed.
 pub(crate) struct ChangedKey {
-    /// Its newest row. The engine gets no tombstones.
+    /// The key's newest row. On commit, a tombstone becomes a deletion from `latest`.
     pub row: LatestRow,
     /// Whether the key was live before the first of these commands.
     pub was_live: bool,
@@ -132,7 +132,6 @@ impl Overlay {
             .sum()
     }
 
-    /// Moves everything into a batch.
     pub fn take_batch(&mut self) -> WriteBatch {
         if std::mem::take(&mut self.has_spilled) {
             self.set_row(Table::Meta, SPILLED_ROW, None);

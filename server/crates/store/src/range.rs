@@ -32,10 +32,10 @@ impl RangeResult {
         self.key_values.push(live.key_value);
     }
 
-    fn sorted(ranked: Vec<RankedPair>, more: bool, count: i64) -> Self {
+    fn sorted(entries: Vec<SortEntry>, more: bool, count: i64) -> Self {
         let mut result = Self { more, count, ..Self::default() };
-        for ranked in ranked {
-            result.push(ranked.live);
+        for entry in entries {
+            result.push(entry.live);
         }
         result
     }
@@ -86,16 +86,15 @@ pub(crate) fn execute(
             let stop_at_limit = !filtered;
             collect(view, &range, direction, revision, needed, limit, stop_at_limit, request)?
         }
-        // With a sort target but no sort order, etcd applies the limit before sorting.
-        Order::FirstKeysByTarget if limit > 0 && !filtered => {
-            first_keys_by_target(view, &range, revision, needed, limit, request)?
+        Order::LimitThenSort if limit > 0 && !filtered => {
+            limit_then_sort(view, &range, revision, needed, limit, request)?
         }
-        Order::FirstKeysByTarget | Order::Target(SortDirection::Ascending) => {
+        Order::LimitThenSort | Order::Target(SortDirection::Ascending) => {
             let sort_direction = SortDirection::Ascending;
-            by_target(view, &range, revision, needed, limit, sort_direction, request)?
+            sort_then_limit(view, &range, revision, needed, limit, sort_direction, request)?
         }
         Order::Target(sort_direction) => {
-            by_target(view, &range, revision, needed, limit, sort_direction, request)?
+            sort_then_limit(view, &range, revision, needed, limit, sort_direction, request)?
         }
     };
     if result.count < 0 {
@@ -121,8 +120,8 @@ enum SortDirection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Order {
     Key(Direction),
-    /// The first keys, sorted by the target. This is what a target without an order means.
-    FirstKeysByTarget,
+    /// Applies the limit in key order, then sorts. etcd does this for a sort target without a sort order.
+    LimitThenSort,
     /// All keys, sorted by the target.
     Target(SortDirection),
 }
@@ -133,7 +132,7 @@ fn order(request: &RangeRequest) -> Order {
         // etcd fetches everything, reverses it and truncates. A reverse scan gives the same result.
         Order::Key(if descending { Direction::Backward } else { Direction::Forward })
     } else if request.sort_order == SortOrder::None as i32 {
-        Order::FirstKeysByTarget
+        Order::LimitThenSort
     } else if descending {
         Order::Target(SortDirection::Descending)
     } else {
@@ -185,7 +184,7 @@ fn collect(
 
 /// Sorts the first `limit` + 1 keys by the target and truncates to `limit`. As in etcd, this drops the last key in
 /// sort order, not in key order.
-fn first_keys_by_target(
+fn limit_then_sort(
     view: &impl View,
     range: &KeyRange,
     revision: i64,
@@ -193,22 +192,22 @@ fn first_keys_by_target(
     limit: usize,
     request: &RangeRequest,
 ) -> Result<RangeResult, ScanError> {
-    let mut ranked = Vec::new();
+    let mut entries = Vec::new();
     let fetched = limit.saturating_add(1);
     let direction = Direction::Forward;
     scan_live(view, range, direction, revision, needed, fetched, &mut |live| {
-        ranked.push(RankedPair::new(live, ranked.len(), SortDirection::Ascending, request));
-        if ranked.len() == fetched { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        entries.push(SortEntry::new(live, entries.len(), SortDirection::Ascending, request));
+        if entries.len() == fetched { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
-    ranked.sort();
-    let more = ranked.len() > limit;
-    let count = if more { -1 } else { ranked.len() as i64 };
-    ranked.truncate(limit);
-    Ok(RangeResult::sorted(ranked, more, count))
+    entries.sort();
+    let more = entries.len() > limit;
+    let count = if more { -1 } else { entries.len() as i64 };
+    entries.truncate(limit);
+    Ok(RangeResult::sorted(entries, more, count))
 }
 
 /// Sorts all keys by the target. With a limit, a top-k heap bounds memory by the response rather than the range.
-fn by_target(
+fn sort_then_limit(
     view: &impl View,
     range: &KeyRange,
     revision: i64,
@@ -224,7 +223,7 @@ fn by_target(
     scan_live(view, range, direction, revision, needed, 0, &mut |live| {
         count += 1;
         if passes_filters(&live, request) {
-            top_k.push(RankedPair::new(live, matched, sort_direction, request));
+            top_k.push(SortEntry::new(live, matched, sort_direction, request));
             matched += 1;
             if limit > 0 && top_k.len() > limit {
                 top_k.pop();
@@ -237,7 +236,7 @@ fn by_target(
 
 /// A pair with its sort key. Ties keep their key order.
 #[derive(PartialEq, Eq)]
-struct RankedPair {
+struct SortEntry {
     number: i64,
     value: Bytes,
     position: usize,
@@ -245,7 +244,7 @@ struct RankedPair {
     live: LiveKey,
 }
 
-impl RankedPair {
+impl SortEntry {
     fn new(
         live: LiveKey,
         position: usize,
@@ -267,7 +266,7 @@ impl RankedPair {
     }
 }
 
-impl Ord for RankedPair {
+impl Ord for SortEntry {
     fn cmp(&self, other: &Self) -> Ordering {
         let rank = self.number.cmp(&other.number).then_with(|| self.value.cmp(&other.value));
         match self.sort_direction {
@@ -278,7 +277,7 @@ impl Ord for RankedPair {
     }
 }
 
-impl PartialOrd for RankedPair {
+impl PartialOrd for SortEntry {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }

@@ -32,7 +32,7 @@ use crate::view::{BudgetedView, ScanError, View, count_live};
 
 /// Scanning a key costs at least as much as checking this many entries of the log of key changes.
 const CHANGES_PER_KEY: usize = 16;
-/// How often a read of the latest revision is attempted if concurrent compactions keep overtaking it, which is rare.
+/// The maximum number of attempts for a read that races with compactions, which is rare.
 const ATTEMPTS_MAX: usize = 100;
 
 /// Why a read failed.
@@ -118,8 +118,8 @@ pub struct StoreSize {
     /// The size that the quota applies to: the retained records, each with a fixed overhead, and the leases. Equal on
     /// members that have collected the same garbage. Shrinks on compaction, without a defragmentation.
     pub logical_bytes: u64,
-    /// The bytes that a defragmentation cannot free. At least `logical_bytes`, and more if the history and its index
-    /// need it, as with small incompressible values.
+    /// The bytes that a defragmentation cannot free. At least `logical_bytes`; larger if the history and its index
+    /// take more disk space than that, as with small incompressible values.
     pub used_bytes: u64,
     /// All bytes that the engine occupies. Never reported as less than `used_bytes`, despite compression.
     pub physical_bytes: u64,
@@ -462,7 +462,7 @@ impl Reader {
         Ok(StoreSize { logical_bytes, used_bytes, physical_bytes })
     }
 
-    /// Only the logical size, which costs two atomic loads.
+    /// The logical size. Much cheaper than [`Reader::size`]: two atomic loads.
     pub fn logical_bytes(&self) -> u64 {
         self.shared.logical_bytes()
     }
@@ -488,8 +488,8 @@ impl Reader {
         compaction::collect_step(&self.shared, batch_revisions, revision)
     }
 
-    /// Calls `read` with the current revision and the revision to read at. If a compaction overtakes the read, it is
-    /// retried, or fails with `Compacted` if the client requested a specific revision.
+    /// Calls `read` with the current revision and the revision to read at. If the latter is compacted meanwhile, the
+    /// read is retried, or fails with `Compacted` if the client requested a specific revision.
     fn read_at<T>(
         &self,
         requested: i64,
@@ -562,7 +562,7 @@ impl Reader {
             return count_live(view, range, revision);
         }
         // Read the counts and their revision under one lock.
-        let (sum, counted, change) = {
+        let (sum, counts_revision, change) = {
             let counts = self.shared.counts.read();
             let sum = counts.sum(range);
             let changes_max = (sum.full_block_keys as usize).saturating_mul(CHANGES_PER_KEY);
@@ -573,7 +573,7 @@ impl Reader {
         };
         let mut count = sum.full_block_keys - change;
         for partial in &sum.partial {
-            count += count_live(view, partial, counted)?;
+            count += count_live(view, partial, counts_revision)?;
         }
         Ok(count)
     }
@@ -585,19 +585,19 @@ impl Reader {
         let mut resolved: Vec<&mut StoredEvent> = Vec::new();
         for event in scan.batches.iter_mut().flat_map(|batch| &mut batch.events) {
             let main = event.revision.main;
-            // etcd reads at `main` - 1. If that is compacted, it shows nothing, even if the record is still stored.
+            // etcd reads at `main` - 1. If that revision is compacted, it omits `prev_kv`, even if the record exists.
             if event.created || main - 1 < compact_revision {
                 event.previous = Revision::NONE;
             }
             // A transaction can change a key twice. The record before its changes may be a tombstone.
-            let stepped_back = event.previous.main == main;
+            let changed_twice = event.previous.main == main;
             while event.previous.main == main {
                 event.previous = match self.shared.engine.get_revision(event.previous)? {
                     Some((_, record)) => record.previous,
                     None => Revision::NONE,
                 };
             }
-            if !event.previous.is_none() && (with_pairs || stepped_back) {
+            if !event.previous.is_none() && (with_pairs || changed_twice) {
                 resolved.push(event);
             }
         }
@@ -702,7 +702,6 @@ fn next_key(result: &range::RangeResult) -> Result<Option<Bytes>, EngineError> {
     Ok(Some(next.into()))
 }
 
-/// Why a read attempt failed.
 enum AttemptError {
     Etcd(EtcdError),
     Scan(ScanError),
@@ -734,7 +733,6 @@ fn within_budget<T>(result: Result<T, AttemptError>) -> Result<Option<T>, Attemp
     }
 }
 
-/// The revision to read at.
 fn resolve_revision(requested: i64, current: i64, compacted: i64) -> Result<i64, EtcdError> {
     match requested {
         ..=0 => Ok(current),
@@ -745,7 +743,7 @@ fn resolve_revision(requested: i64, current: i64, compacted: i64) -> Result<i64,
 }
 
 fn retries_exhausted() -> EngineError {
-    EngineError::Storage(format!("compactions overtook a read {ATTEMPTS_MAX} times in a row"))
+    EngineError::Storage(format!("a read raced with a compaction {ATTEMPTS_MAX} times in a row"))
 }
 
 /// Groups records into whole revisions.

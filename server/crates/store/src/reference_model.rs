@@ -46,7 +46,6 @@ pub struct ModelRecord {
 pub struct ReferenceModel {
     /// The records that etcd's database would hold with all compactions finished.
     records: Vec<ModelRecord>,
-    /// The live keys.
     live: BTreeMap<Bytes, KeyValue>,
     revision: i64,
     compacted: i64,
@@ -55,13 +54,13 @@ pub struct ReferenceModel {
 
 /// The changes of the current command so far.
 struct Changes {
-    begin: i64,
+    base_revision: i64,
     count: i64,
 }
 
 impl Changes {
     fn revision(&self) -> i64 {
-        if self.count > 0 { self.begin + 1 } else { self.begin }
+        if self.count > 0 { self.base_revision + 1 } else { self.base_revision }
     }
 }
 
@@ -92,7 +91,7 @@ impl ReferenceModel {
         self.revision
     }
 
-    /// The compact revision; -1: never compacted.
+    /// The compact revision, or -1 if the store was never compacted.
     pub fn compact_revision(&self) -> i64 {
         self.compacted
     }
@@ -113,7 +112,7 @@ impl ReferenceModel {
         &self.live
     }
 
-    /// The records from a revision on, in order.
+    /// The records at or after `revision`, in order.
     pub fn records_from(&self, revision: i64) -> impl Iterator<Item = &ModelRecord> {
         let is_in_range = move |record: &&ModelRecord| record.revision.0 >= revision;
         self.records.iter().filter(is_in_range)
@@ -131,7 +130,7 @@ impl ReferenceModel {
 
     /// Executes a command that has passed validation.
     pub fn execute(&mut self, command: &Command, term: u64) -> CommandResult {
-        let mut changes = Changes { begin: self.revision, count: 0 };
+        let mut changes = Changes { base_revision: self.revision, count: 0 };
         let response = match command.request.as_ref().expect("a command is set") {
             Request::Put(put) => {
                 self.check_put(put)?;
@@ -201,7 +200,7 @@ impl ReferenceModel {
         if request.revision > 0 && request.revision < self.compacted {
             return Err(EtcdError::Compacted);
         }
-        Ok(self.range_now(self.revision, request))
+        Ok(self.range_unchecked(self.revision, request))
     }
 
     /// Executes a read-only transaction.
@@ -226,11 +225,11 @@ impl ReferenceModel {
         let at = if revision == 0 { self.revision } else { revision };
         let mut newest = BTreeMap::new();
         for record in self.records.iter().filter(|r| r.revision.0 <= at) {
-            // etcd stops at a deletion at the hashed revision, even if the same revision recreates the key.
-            let is_deleted_then = newest
+            // etcd treats a key deleted at the hashed revision as deleted, even if the same revision recreates it.
+            let ends_deleted = newest
                 .get(&record.pair.key)
                 .is_some_and(|last: &&ModelRecord| last.tombstone && last.revision.0 == at);
-            if !is_deleted_then {
+            if !ends_deleted {
                 newest.insert(&record.pair.key, record);
             }
         }
@@ -337,7 +336,7 @@ impl ReferenceModel {
     }
 
     fn write(&mut self, changes: &mut Changes, key: Bytes, value: Option<(Bytes, i64)>) {
-        let main = changes.begin + 1;
+        let main = changes.base_revision + 1;
         let sub = changes.count;
         changes.count += 1;
         let tombstone = value.is_none();
@@ -363,7 +362,7 @@ impl ReferenceModel {
         self.records.push(ModelRecord { revision: (main, sub), tombstone, pair });
     }
 
-    fn range_now(&self, current: i64, request: &RangeRequest) -> RangeResponse {
+    fn range_unchecked(&self, current: i64, request: &RangeRequest) -> RangeResponse {
         let live = match request.revision {
             ..=0 => self.live.clone(),
             requested if requested == current => self.live.clone(),
@@ -453,7 +452,7 @@ impl ReferenceModel {
         for op in &txn.ops {
             let response = match op {
                 ResolvedOp::Range(range) => {
-                    OpResponse::ResponseRange(self.range_now(changes.revision(), range))
+                    OpResponse::ResponseRange(self.range_unchecked(changes.revision(), range))
                 }
                 ResolvedOp::Put(put) => OpResponse::ResponsePut(self.put(changes, put)),
                 ResolvedOp::Delete(delete) => {
@@ -481,7 +480,7 @@ enum ResolvedOp {
 }
 
 fn resolve(before: &BTreeMap<Bytes, KeyValue>, txn: &TxnRequest) -> ResolvedTxn {
-    let succeeded = txn.compare.iter().all(|compare| holds(before, compare));
+    let succeeded = txn.compare.iter().all(|compare| compare_holds(before, compare));
     let ops = if succeeded { &txn.success } else { &txn.failure };
     let resolved = |op: &RequestOp| match op.request.clone().expect("an operation is set") {
         OpRequest::RequestRange(range) => ResolvedOp::Range(range),
@@ -492,7 +491,7 @@ fn resolve(before: &BTreeMap<Bytes, KeyValue>, txn: &TxnRequest) -> ResolvedTxn 
     ResolvedTxn { succeeded, ops: ops.iter().map(resolved).collect() }
 }
 
-fn holds(before: &BTreeMap<Bytes, KeyValue>, compare: &Compare) -> bool {
+fn compare_holds(before: &BTreeMap<Bytes, KeyValue>, compare: &Compare) -> bool {
     let pairs = in_range(before, &compare.key, &compare.range_end);
     if pairs.is_empty() {
         return compare.target != CompareTarget::Value as i32

@@ -11,7 +11,7 @@ use metastore_revision_model::{KeyRange, RecordError, Revision};
 
 use crate::encoding::{self, Fields};
 
-/// The result of a command. Errors are deterministic, too: every member computes the same one, and nothing changes.
+/// The result of a command. A failed command changes nothing, and fails with the same error on every member.
 pub type CommandResult = Result<CommandResponse, EtcdError>;
 
 /// The response to a command. Its header holds the revision only; the RPC layer fills in the
@@ -100,19 +100,19 @@ impl StoredEvent {
 pub enum LeaseChange {
     /// A lease was granted.
     Granted {
-        /// Its id.
+        /// The lease id.
         id: i64,
-        /// Its time to live in seconds.
+        /// The TTL in seconds.
         ttl: i64,
     },
     /// A lease was revoked, and its keys were deleted.
     Revoked {
-        /// Its id.
+        /// The lease id.
         id: i64,
     },
     /// A lease's remaining TTL was checkpointed.
     Checkpointed {
-        /// Its id.
+        /// The lease id.
         id: i64,
         /// The remaining seconds, or 0 for the full TTL.
         remaining_ttl: i64,

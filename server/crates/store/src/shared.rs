@@ -10,7 +10,7 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use crate::counters::StoreCounters;
 use crate::engine::SharedEngine;
-use crate::garbage::Garbage;
+use crate::garbage::GcState;
 use crate::key_counts::KeyCounts;
 
 /// The `meta` row for [`StoreState`]. The apply thread writes it in every batch that changes it.
@@ -24,7 +24,7 @@ pub(crate) const SERVER_META_PREFIX: &[u8] = b"server/";
 const FIRST_REVISION: i64 = 1;
 /// The compact revision of a store that was never compacted. As in etcd, `Compact(0)` succeeds once.
 const NEVER_COMPACTED: i64 = -1;
-/// The format version, stored as the first byte of both rows.
+/// The format version, stored as the first byte of [`STATE_ROW`] and [`COLLECTED_ROW`].
 const FORMAT: u8 = 1;
 
 /// Options for opening a store.
@@ -33,8 +33,8 @@ pub struct StoreOptions {
     /// The size of the apply thread's key metadata cache in bytes. The default of 16 MiB holds at least 114,000 keys.
     /// 0 disables it. The log of recent creations and deletions takes another quarter of this, up to 8 MiB.
     pub metadata_cache_bytes: usize,
-    /// The memory for the deletions of one batch, in bytes. Further ones are spilled to a persistent engine, and their
-    /// events are [omitted](crate::RevisionEvents::omitted). The default of 16 MiB holds about 12,000.
+    /// The memory limit for one batch's deletions, in bytes. Beyond it, deletions spill to a persistent engine and
+    /// their events are [omitted](crate::RevisionEvents::omitted). The default of 16 MiB holds about 12,000 deletions.
     pub deletion_bytes_max: usize,
     /// The operation counters to update. Defaults to a fresh set.
     pub counters: Arc<StoreCounters>,
@@ -70,10 +70,9 @@ pub(crate) struct CollectedState {
     pub bytes_removed: i64,
 }
 
-/// State that the apply thread publishes.
 pub(crate) struct Shared {
     pub engine: SharedEngine,
-    /// Changed together with `revision`, under its lock.
+    /// `revision` is updated while this lock is held, so that the two stay consistent.
     pub counts: RwLock<KeyCounts>,
     pub revision: AtomicI64,
     pub compact_revision: AtomicI64,
@@ -84,7 +83,7 @@ pub(crate) struct Shared {
     pub preload_prev_kv: AtomicBool,
     pub bytes_added: AtomicI64,
     pub bytes_removed: AtomicI64,
-    pub garbage: Mutex<Garbage>,
+    pub garbage: Mutex<GcState>,
     pub counters: Arc<StoreCounters>,
 }
 
@@ -117,11 +116,11 @@ impl StoreState {
 
     pub fn encode(&self) -> Bytes {
         let Self { revision, compact_revision, bytes_added } = *self;
-        encode_numbers(&[revision, compact_revision, bytes_added])
+        encode_varints(&[revision, compact_revision, bytes_added])
     }
 
     pub fn decode(stored: &[u8]) -> Result<Self, RecordError> {
-        let [revision, compact_revision, bytes_added] = decode_numbers("state row", stored)?;
+        let [revision, compact_revision, bytes_added] = decode_varints("state row", stored)?;
         Ok(Self { revision, compact_revision, bytes_added })
     }
 }
@@ -134,16 +133,16 @@ impl CollectedState {
 
     pub fn encode(&self) -> Bytes {
         let Self { finished, bytes_removed } = *self;
-        encode_numbers(&[finished, bytes_removed])
+        encode_varints(&[finished, bytes_removed])
     }
 
     pub fn decode(stored: &[u8]) -> Result<Self, RecordError> {
-        let [finished, bytes_removed] = decode_numbers("collector row", stored)?;
+        let [finished, bytes_removed] = decode_varints("collector row", stored)?;
         Ok(Self { finished, bytes_removed })
     }
 }
 
-fn encode_numbers(numbers: &[i64]) -> Bytes {
+fn encode_varints(numbers: &[i64]) -> Bytes {
     let mut bytes = Vec::with_capacity(1 + 10 * numbers.len());
     bytes.push(FORMAT);
     for number in numbers {
@@ -152,7 +151,7 @@ fn encode_numbers(numbers: &[i64]) -> Bytes {
     bytes.into()
 }
 
-fn decode_numbers<const N: usize>(
+fn decode_varints<const N: usize>(
     what: &'static str,
     stored: &[u8],
 ) -> Result<[i64; N], RecordError> {

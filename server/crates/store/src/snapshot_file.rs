@@ -5,7 +5,7 @@
 //! frame  = length of the payload u32 ‖ crc32c of the payload u32 ‖ payload      (little endian)
 //! payload = 0 ‖ { main varint ‖ sub varint ‖ tombstone u8 ‖ length varint ‖ record }*
 //!         | 1 ‖ table u8 ‖ { length varint ‖ key ‖ length varint ‖ value }*
-//!         | 2 ‖ number of records varint ‖ number of rows varint                 the end
+//!         | 2 ‖ number of records varint ‖ number of rows varint                 (end-frame)
 //! ```
 //!
 //! `latest` and the history index are not stored. They are rebuilt from the records.
@@ -38,8 +38,7 @@ const FRAME_BYTES: usize = 1 << 20;
 /// Sync after this many frames, so that a concurrent fsync of the Raft log waits for a few megabytes rather than for
 /// the whole file.
 const FRAMES_PER_SYNC: u32 = 4;
-/// The largest valid frame: a full frame plus the largest record. A longer length is corruption, so do not allocate
-/// it.
+/// An upper bound on valid frames, so that a corrupt length cannot cause a larger allocation.
 const FRAME_BYTES_MAX: usize = 1 << 30;
 
 /// A record with its revision and tombstone flag.
@@ -116,7 +115,7 @@ pub(crate) fn read(
     if magic != *MAGIC && magic != *OLD_MAGIC {
         if magic[..7] == MAGIC[..7] && magic[7] > MAGIC[7] {
             return Err(EngineError::Storage(format!(
-                "the snapshot file {} is damaged or of a newer version: start that version, or replace this member",
+                "the snapshot file {} is damaged or from a newer MetaStore version: upgrade, or replace this member",
                 path.display()
             )));
         }
@@ -178,7 +177,7 @@ fn read_entries(mut payload: Bytes, rows: &mut Rows) -> Option<u64> {
             rows.revisions.insert(revision, (tombstone, record));
             continue;
         }
-        // Records ascend, so the last one of a key is its newest.
+        // Records are in revision order, so the last record of each key wins.
         let replaced = if tombstone {
             rows.latest.remove(fields.key)
         } else {
@@ -237,7 +236,6 @@ struct FrameWriter<'a> {
     out: BufWriter<File>,
     path: &'a PathBuf,
     payload: Vec<u8>,
-    /// Frames since the last sync.
     unsynced: u32,
 }
 
@@ -259,7 +257,7 @@ impl FrameWriter<'_> {
             return Ok(());
         }
         let payload = std::mem::take(&mut self.payload);
-        assert!(payload.len() <= FRAME_BYTES_MAX, "a frame holds a MiB and one record");
+        assert!(payload.len() <= FRAME_BYTES_MAX, "frame exceeds the maximum length");
         self.write_all(&(payload.len() as u32).to_le_bytes())?;
         self.write_all(&crc32c::crc32c(&payload).to_le_bytes())?;
         self.write_all(&payload)?;

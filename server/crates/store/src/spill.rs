@@ -19,7 +19,7 @@ use crate::history_index;
 use crate::metadata_cache::Metadata;
 use crate::view::ScanError;
 
-/// This row of `meta` exists while the engine has uncommitted deletions. Without it, such records are corruption.
+/// This row of `meta` exists while the engine has uncommitted deletions. Otherwise uncommitted records are corrupt.
 pub(crate) const SPILLED_ROW: Bytes = Bytes::from_static(b"store/spilled");
 
 /// Deletions are scanned, spilled and rolled back in chunks of about this much memory.
@@ -60,14 +60,14 @@ pub(crate) fn find(
         Some(&upper),
         Direction::Forward,
         &mut |row, _| {
-            found = Some(history_index::change_of(row));
+            found = Some(history_index::revision_of(row));
             ControlFlow::Break(())
         },
     )?;
     Ok(found.transpose()?)
 }
 
-/// Visits the key, the revision and the deleted version's revision of each spilled deletion in `(after, up_to]`.
+/// Calls `visit(key, deletion_revision, previous_revision)` for each spilled deletion in `(after, up_to]`.
 pub(crate) fn scan(
     engine: &dyn Engine,
     after: i64,

@@ -29,10 +29,8 @@ pub(crate) trait CompareState {
     /// Counts a compare's read for the metrics.
     fn count_read(&mut self);
 
-    /// Reads one key.
     fn get(&mut self, key: &[u8], needed: NeededData) -> Result<Option<LiveKey>, ScanError>;
 
-    /// Visits the keys of a range.
     fn scan(
         &mut self,
         range: &KeyRange,
@@ -63,8 +61,8 @@ pub(crate) fn choose_path(
     Ok(())
 }
 
-/// Checks that a range's revision is readable. As in etcd, a negative revision inside a transaction means an old one,
-/// not the current one.
+/// Checks that a range's revision is readable. As in etcd, a transaction also compares a negative revision with the
+/// compact revision, although a plain Range treats it as the current revision.
 pub(crate) fn check_range(
     request: &RangeRequest,
     current: i64,

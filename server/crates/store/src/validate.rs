@@ -1,6 +1,6 @@
 //! Stateless request validation: etcd's checks, in etcd's order.
 //!
-//! The RPC layer calls these before proposing a command, and returns any error to the client. The store relies on it.
+//! The RPC layer calls these before proposing a command and returns any error. The store assumes valid requests.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -91,8 +91,8 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), EtcdError> {
     if request.key.is_empty() { Err(EtcdError::EmptyKey) } else { Ok(()) }
 }
 
-/// Checks a Txn. `max_ops` limits the compares and the operations per branch. Nested transactions get what the outer
-/// one leaves.
+/// Checks a Txn. `max_ops` limits the compares and the operations per branch. A nested transaction's limit is
+/// reduced by the size of its parent.
 ///
 /// # Errors
 /// [`EtcdError::TooManyOps`], [`EtcdError::DuplicateKey`], or the error of an invalid operation.
@@ -179,20 +179,20 @@ fn check_overlaps(ops: &[RequestOp]) -> Result<TouchedKeys, EtcdError> {
 
 impl TouchedKeys {
     fn add_nested(&mut self, nested: &TxnRequest) -> Result<(), EtcdError> {
-        let then = check_overlaps(&nested.success)?;
-        let otherwise = check_overlaps(&nested.failure)?;
-        for key in &then.puts {
+        let success = check_overlaps(&nested.success)?;
+        let failure = check_overlaps(&nested.failure)?;
+        for key in &success.puts {
             self.add_put(key)?;
         }
-        for key in &otherwise.puts {
+        for key in &failure.puts {
             // Only one of the two branches runs, so both may put the key.
-            match then.puts.contains(key) {
+            match success.puts.contains(key) {
                 true if self.deletes.contains(key) => return Err(EtcdError::DuplicateKey),
                 true => {}
                 false => self.add_put(key)?,
             }
         }
-        for interval in then.deletes.0.into_iter().chain(otherwise.deletes.0) {
+        for interval in success.deletes.0.into_iter().chain(failure.deletes.0) {
             self.deletes.insert(interval);
         }
         Ok(())
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn the_checks_come_in_etcds_order() {
+    fn error_precedence_matches_etcd() {
         let empty_compare = Compare::default();
         let many = TxnRequest { compare: vec![empty_compare.clone(); 3], ..TxnRequest::default() };
         assert_eq!(txn(&many, 2), Err(EtcdError::TooManyOps));
@@ -331,7 +331,7 @@ mod tests {
             ..TxnRequest::default()
         };
         assert_eq!(txn(&no_request, 3), Err(EtcdError::KeyNotFound));
-        // The nested transaction gets what is left: 3 - 2.
+        // The nested transaction's limit is 3 - 2 = 1.
         let two = || vec![put_op("a"), put_op("b")];
         let outer = TxnRequest {
             success: vec![nested(two(), vec![]), put_op("c")],

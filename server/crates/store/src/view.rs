@@ -1,8 +1,8 @@
 //! Reads the store at a revision, from rows that may be newer.
 //!
-//! A row in `latest` that is not newer than the revision is the result. Versions overwritten or deleted since then are
+//! A row in `latest` at or below the read revision is used as is. Versions overwritten or deleted since then are
 //! in the history index. Readers take no engine snapshot: they read `latest` first and the index second, so whatever a
-//! concurrent batch removes from the first is found in the second.
+//! concurrent batch removes from `latest` is found in the index.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -21,7 +21,6 @@ use crate::shared::Shared;
 
 /// How many keys a scan collects before resolving them. Bounds the memory of a long scan.
 const SCAN_CHUNK_KEYS: usize = 1024;
-/// Records per multi-get.
 const MULTI_GET_RECORDS: usize = 16;
 
 /// The budget of a [`BudgetedView`], in scanned rows: about a millisecond.
@@ -33,7 +32,7 @@ const BYTES_PER_ROW: usize = 256;
 
 /// A source of rows: the engine, with or without uncommitted changes on top.
 pub(crate) trait View {
-    /// No key was deleted after this revision, as far as earlier calls could see.
+    /// An upper bound on the revision of any deletion that earlier reads of this view may have observed.
     fn last_deletion(&self) -> i64;
 
     fn latest(&self, key: &[u8], parts: RowParts) -> Result<Option<LatestRow>, EngineError>;
@@ -184,7 +183,7 @@ impl View for BudgetedView<'_> {
 /// Why a scan failed.
 #[derive(Debug)]
 pub(crate) enum ScanError {
-    /// A record or its index row is missing. Either a compaction overtook the scan, or the history is corrupt.
+    /// A record or its index row is missing. Either the scan raced with a compaction, or the history is corrupt.
     MissingRecord(Revision),
     /// The read needs more work than a [`BudgetedView`] allows.
     OverBudget,
@@ -225,7 +224,7 @@ pub(crate) enum NeededData {
     Metadata,
     /// Metadata, and a pair without value and lease, as etcd returns `keys_only` from its index.
     KeyOnlyPair,
-    /// Metadata, and the stored pair if that needs no lookup. [`load_pairs`] gets the others.
+    /// Metadata, and the pair if it is inlined in `latest`. Otherwise, fetch it with [`load_pairs`].
     InlinePair,
     /// Metadata and the stored pair.
     Pair,
@@ -239,7 +238,7 @@ pub(crate) struct LiveKey {
     pub revision: Revision,
     pub version: i64,
     pub lease: i64,
-    /// Empty if it was not needed.
+    /// Empty if the pair was not loaded; see [`NeededData`].
     pub key_value: EncodedKeyValue,
 }
 
@@ -260,7 +259,7 @@ pub(crate) fn get_live(
     revision: i64,
     needed: NeededData,
 ) -> Result<Option<LiveKey>, ScanError> {
-    let mut row = view.latest(key, parts(needed))?.filter(|row| existed(row, revision));
+    let mut row = view.latest(key, parts(needed))?.filter(|row| existed_at(row, revision));
     if row.is_none() && view.last_deletion() > revision {
         // Only the first deletion after `revision` can have removed the key that existed then.
         view.charge(ROWS_PER_LOOKUP)?;
@@ -271,7 +270,7 @@ pub(crate) fn get_live(
             first = Some(LatestRow::decode_metadata(value));
             ControlFlow::Break(())
         })?;
-        row = first.transpose()?.filter(|row| existed(row, revision));
+        row = first.transpose()?.filter(|row| existed_at(row, revision));
     }
     let Some(row) = row else { return Ok(None) };
     Ok(resolve(view, vec![(key, row)], revision, needed)?.pop())
@@ -305,7 +304,7 @@ pub(crate) fn scan_live(
         let mut rows = Vec::new();
         let mut covered = range.clone();
         view.scan(&range, direction, parts(needed), &mut |key, row| {
-            if existed(&row, revision) {
+            if existed_at(&row, revision) {
                 rows.push((keys.len()..keys.len() + key.len(), row));
                 keys.extend_from_slice(key);
             }
@@ -316,7 +315,7 @@ pub(crate) fn scan_live(
             (covered, rest) = (up_to, Some(after));
             ControlFlow::Break(())
         })?;
-        let mut present = rows.into_iter().map(|(key, row)| (&keys[key], row)).peekable();
+        let mut latest = rows.into_iter().map(|(key, row)| (&keys[key], row)).peekable();
         let mut unsearched = (view.last_deletion() > revision).then_some(covered);
         loop {
             let mut deleted = Vec::new();
@@ -325,19 +324,19 @@ pub(crate) fn scan_live(
                 let last = deleted.get(chunk_keys - 1);
                 unsearched = last.map(|(key, _)| split_after(&range, direction, key).1);
             }
-            let mut merged = Vec::with_capacity(present.len() + deleted.len());
+            let mut merged = Vec::with_capacity(latest.len() + deleted.len());
             for (key, row) in &deleted {
                 while let Some(before) =
-                    present.next_if(|(candidate, _)| direction.precedes(candidate, key))
+                    latest.next_if(|(candidate, _)| direction.precedes(candidate, key))
                 {
                     merged.push(before);
                 }
                 // A key that was deleted between the two scans is in both.
-                present.next_if(|(same, _)| *same == &key[..]);
+                latest.next_if(|(same, _)| *same == &key[..]);
                 merged.push((&key[..], row.clone()));
             }
             if unsearched.is_none() {
-                present.by_ref().for_each(|row| merged.push(row));
+                latest.by_ref().for_each(|row| merged.push(row));
             }
             let live = resolve(view, merged, revision, needed)?;
             if live.into_iter().try_for_each(&mut *visit).is_break() {
@@ -351,7 +350,7 @@ pub(crate) fn scan_live(
     Ok(())
 }
 
-/// The first keys of a range that were live at `revision` and have been deleted since, with their last versions.
+/// Up to `keys_max` keys in a range that were live at `revision` and have been deleted since, with their last versions.
 fn deleted_since(
     view: &impl View,
     range: &KeyRange,
@@ -363,7 +362,7 @@ fn deleted_since(
     view.charge(usize::MAX)?;
     let decode = |row_key: &[u8], value: &[u8]| -> Result<_, RecordError> {
         let row = LatestRow::decode_metadata(value)?;
-        if history_index::change_of(row_key)?.main <= revision || !existed(&row, revision) {
+        if history_index::revision_of(row_key)?.main <= revision || !existed_at(&row, revision) {
             return Ok(None);
         }
         Ok(Some((history_index::key_of(row_key)?, row)))
@@ -421,7 +420,7 @@ fn parts(needed: NeededData) -> RowParts {
 }
 
 /// Whether the key of this version had been created by `revision`.
-fn existed(row: &LatestRow, revision: i64) -> bool {
+fn existed_at(row: &LatestRow, revision: i64) -> bool {
     !row.tombstone && row.create_revision.min(row.revision.main) <= revision
 }
 
@@ -456,7 +455,7 @@ fn resolve(
     Ok(live)
 }
 
-/// Replaces each row that is newer than `revision` with its version at that time, at one seek each.
+/// Replaces each row that is newer than `revision` with its version at `revision`. Costs one seek per row.
 fn undo_overwrites(
     view: &impl View,
     rows: &mut Vec<(&[u8], LatestRow)>,
@@ -493,8 +492,7 @@ pub(crate) fn load_pairs(
     view.charge(lookups.len() * ROWS_PER_LOOKUP)?;
     let mut bytes = 0;
     for lookups in lookups.chunks(MULTI_GET_RECORDS) {
-        // Charge for the previous chunk: sizes are known only afterwards, and failing after the last one saves
-        // nothing.
+        // Sizes are known only after a read, so charge for the previous chunk. The last chunk is never charged.
         view.charge(std::mem::take(&mut bytes) / BYTES_PER_ROW)?;
         let revisions: Vec<Revision> = lookups.iter().map(|(_, revision)| *revision).collect();
         for ((index, revision), record) in lookups.iter().zip(view.revisions(&revisions)?) {

@@ -13,9 +13,9 @@ use metastore_proto::internal::command::Request;
 use metastore_store::{Applier, MemoryEngine, ReadError, Reader, StoreOptions, open};
 
 /// The number of live keys is constant: each transaction deletes one and creates another.
-const LIVE: i64 = 2500;
+const LIVE_KEYS: i64 = 2500;
 /// The number of distinct keys.
-const KEYS: i64 = 2 * LIVE;
+const KEYS: i64 = 2 * LIVE_KEYS;
 const TRANSACTIONS: i64 = 20_000;
 
 fn key(number: i64) -> String {
@@ -47,8 +47,10 @@ fn write(applier: &mut Applier) {
                 ..DeleteRangeRequest::default()
             })),
         };
-        let txn =
-            TxnRequest { success: vec![delete, put_op(number + LIVE)], ..TxnRequest::default() };
+        let txn = TxnRequest {
+            success: vec![delete, put_op(number + LIVE_KEYS)],
+            ..TxnRequest::default()
+        };
         execute(applier, Request::Txn(txn));
         if number % 100 == 99 {
             let compaction =
@@ -76,11 +78,11 @@ fn read(reader: &Reader, round: i64) {
     };
     let response = match reader.range(&request) {
         Err(ReadError::Etcd(EtcdError::Compacted)) if is_historical => return,
-        response => response.expect("it is readable"),
+        response => response.expect("read succeeds"),
     };
-    assert_eq!(response.count, LIVE, "{request:?}");
+    assert_eq!(response.count, LIVE_KEYS, "{request:?}");
     if limit == 0 && !request.count_only {
-        assert_eq!(response.kvs.len() as i64, LIVE);
+        assert_eq!(response.kvs.len() as i64, LIVE_KEYS);
         let current = response.header.expect("a header").revision;
         let at = if is_historical { revision } else { current };
         for pair in &response.kvs {
@@ -95,7 +97,7 @@ fn reads_are_consistent_during_writes_and_compaction() {
     let engine = Arc::new(MemoryEngine::new());
     let (mut applier, reader) =
         open(engine, StoreOptions::default()).expect("an empty store opens");
-    let all = TxnRequest { success: (0..LIVE).map(put_op).collect(), ..TxnRequest::default() };
+    let all = TxnRequest { success: (0..LIVE_KEYS).map(put_op).collect(), ..TxnRequest::default() };
     execute(&mut applier, Request::Txn(all));
     applier.commit().expect("the engine works");
     let done = AtomicBool::new(false);
@@ -121,12 +123,12 @@ fn reads_are_consistent_during_writes_and_compaction() {
             }
         });
         // Set the flag even if the writer panics, or the readers never exit.
-        let written = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             write(&mut applier);
         }));
         done.store(true, Ordering::Release);
-        written.expect("the writer does not panic");
+        result.expect("the writer does not panic");
     });
     read(&reader, 0);
-    reader.hash_kv(0).expect("it is readable");
+    reader.hash_kv(0).expect("read succeeds");
 }

@@ -59,7 +59,7 @@ fn a_checkpoint_restores_the_same_store() {
     let directory = tempfile::tempdir().expect("the disk works");
     let before = checkpoint_into(&directory.path().join("new"));
     let engine =
-        MemoryEngine::open_checkpoint(&directory.path().join("new")).expect("it was written");
+        MemoryEngine::open_checkpoint(&directory.path().join("new")).expect("checkpoint exists");
     let (_, mut applier, after) = store(engine);
     assert_eq!(after.revision(), 3001);
     assert_eq!(after.hash().expect("hash"), before.hash().expect("hash"));
@@ -88,7 +88,7 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
         let path = directory.path().join(format!("{round}"));
         let (revision, hash) = (reader.revision(), reader.hash_kv(0).expect("hash"));
         std::thread::scope(|scope| {
-            let written =
+            let writer =
                 scope.spawn(|| engine.checkpoint(&path, Table::Meta, b"").expect("the disk works"));
             compact(&mut applier, revision - 50);
             put(&mut applier, "later".to_string(), "value");
@@ -96,18 +96,18 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
             while reader.collect_garbage_step(100).expect("the engine works") {}
             // A deleted record must be invisible, even while the checkpoint still needs it.
             reader.hash_kv(0).expect("hash");
-            written.join().expect("the checkpoint was written");
+            writer.join().expect("the checkpoint was written");
         });
-        let restored = MemoryEngine::open_checkpoint(&path).expect("it was written");
+        let restored = MemoryEngine::open_checkpoint(&path).expect("checkpoint exists");
         let (_, _, restored) = store(restored);
         // The checkpoint may have started before, between or after the writes.
-        let now = restored.hash_kv(revision).expect("hash");
+        let actual = restored.hash_kv(revision).expect("hash");
         let expected = if restored.compact_revision() == hash.compact_revision {
             hash
         } else {
             reader.hash_kv(revision).expect("hash")
         };
-        assert_eq!(now.hash, expected.hash);
+        assert_eq!(actual.hash, expected.hash);
         let live = restored.hash_kv(0).expect("hash");
         assert!(live.revision == revision || live.revision == revision + 1);
     }
@@ -119,8 +119,8 @@ fn a_corrupt_snapshot_is_rejected_with_advice() {
     let path = directory.path().join("new");
     checkpoint_into(&path);
     let file = path.join(FILE);
-    let whole = std::fs::read(&file).expect("it was written");
-    let rejected = |bytes: &[u8], reason: &str| {
+    let intact = std::fs::read(&file).expect("checkpoint exists");
+    let assert_rejected = |bytes: &[u8], reason: &str| {
         std::fs::write(&file, bytes).expect("the disk works");
         let error = MemoryEngine::open_checkpoint(&path)
             .err()
@@ -128,16 +128,16 @@ fn a_corrupt_snapshot_is_rejected_with_advice() {
         let text = error.to_string();
         assert!(text.contains("replace this member"), "{reason}: {text}");
     };
-    for position in (0..whole.len()).step_by(whole.len() / 97) {
-        let mut bytes = whole.clone();
+    for position in (0..intact.len()).step_by(intact.len() / 97) {
+        let mut bytes = intact.clone();
         bytes[position] ^= 0x40;
-        rejected(&bytes, &format!("byte {position} was changed"));
-        rejected(&whole[..position], &format!("it ends at {position}"));
+        assert_rejected(&bytes, &format!("byte {position} was changed"));
+        assert_rejected(&intact[..position], &format!("truncated at {position}"));
     }
-    let mut longer = whole.clone();
+    let mut longer = intact.clone();
     longer.push(0);
-    rejected(&longer, "it is too long");
-    std::fs::write(&file, &whole).expect("the disk works");
+    assert_rejected(&longer, "a byte was appended");
+    std::fs::write(&file, &intact).expect("the disk works");
     assert!(MemoryEngine::open_checkpoint(&path).is_ok());
 }
 

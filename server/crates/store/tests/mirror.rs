@@ -13,7 +13,7 @@ use metastore_store::{
     Applier, Committed, LeaseChange, MemoryEngine, MirrorError, Reader, StoreOptions, open,
 };
 
-fn empty() -> (Applier, Reader) {
+fn empty_store() -> (Applier, Reader) {
     open(Arc::new(MemoryEngine::new()), StoreOptions::default()).expect("the engine is empty")
 }
 
@@ -50,20 +50,20 @@ fn to_batch(committed: &Committed) -> MirrorBatch {
 fn a_mirror_has_the_same_history_at_every_revision() {
     for seed in metastore_mutations::seeds(20) {
         let mut random = RandomCommands::new(seed, Shape::Narrow);
-        let (mut source, source_reader) = empty();
-        let (mut mirror, mirror_reader) = empty();
+        let (mut source, source_reader) = empty_store();
+        let (mut mirror, mirror_reader) = empty_store();
         for _ in 0..300 {
             let command = random.command(source.revision());
             // A rejected command changes nothing.
-            let _ = source.execute(&command, 1).expect("memory does not fail");
-            let committed = source.commit().expect("memory does not fail");
+            let _ = source.execute(&command, 1).expect("the engine works");
+            let committed = source.commit().expect("the engine works");
             let mut batch = to_batch(&committed);
             batch.compact_revision = source.compact_revision().max(0);
             // A new leader may resend changes.
             for _ in 0..=random.below(2) {
-                let outcome = mirror.apply_mirrored(&batch).expect("memory does not fail");
+                let outcome = mirror.apply_mirrored(&batch).expect("the engine works");
                 assert!(outcome.is_ok(), "{command:?}: {outcome:?}");
-                mirror.commit().expect("memory does not fail");
+                mirror.commit().expect("the engine works");
             }
             let hash = |reader: &Reader| {
                 let hash = reader.hash_kv(0).expect("the current revision");
@@ -76,26 +76,26 @@ fn a_mirror_has_the_same_history_at_every_revision() {
 
 #[test]
 fn gaps_and_divergence_are_rejected_without_side_effects() {
-    let (mut source, _) = empty();
-    let (mut mirror, mirror_reader) = empty();
+    let (mut source, _) = empty_store();
+    let (mut mirror, mirror_reader) = empty_store();
     let mut changes = ["a", "a", "b"].map(|key| {
         let put = PutRequest { key: key.into(), ..PutRequest::default() };
         let command = Command { request: Some(Request::Put(put)), ..Command::default() };
-        source.execute(&command, 1).expect("memory does not fail").expect("a plain put");
-        to_batch(&source.commit().expect("memory does not fail"))
+        source.execute(&command, 1).expect("the engine works").expect("a plain put");
+        to_batch(&source.commit().expect("the engine works"))
     });
     let gap = MirrorError::Gap { current: 1, received: 3 };
-    assert_eq!(mirror.apply_mirrored(&changes[1]).expect("memory does not fail"), Err(gap));
+    assert_eq!(mirror.apply_mirrored(&changes[1]).expect("the engine works"), Err(gap));
     mirror
         .apply_mirrored(&changes[0])
-        .expect("memory does not fail")
+        .expect("the engine works")
         .expect("the first change applies");
     // Version 2 cannot apply to a key that never existed.
     let pair = changes[1].events[0].kv.take().expect("a put").decode().expect("a pair");
     let pair = metastore_proto::KeyValue { key: "other".into(), ..pair };
     changes[1].events[0].kv = Some((&pair).into());
-    let rejected = mirror.apply_mirrored(&changes[1]).expect("memory does not fail");
+    let rejected = mirror.apply_mirrored(&changes[1]).expect("the engine works");
     assert!(matches!(rejected, Err(MirrorError::Diverged { revision: 3, .. })), "{rejected:?}");
-    mirror.commit().expect("memory does not fail");
+    mirror.commit().expect("the engine works");
     assert_eq!(mirror_reader.revision(), 2);
 }

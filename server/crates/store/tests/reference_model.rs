@@ -32,7 +32,7 @@ fn the_memory_engine_agrees_with_the_model_on_many_keys() {
 }
 
 #[test]
-fn a_read_between_write_and_publication_sees_the_state_before() {
+fn unpublished_writes_are_invisible() {
     check_read_before_publication(Arc::new(MemoryEngine::new()));
 }
 

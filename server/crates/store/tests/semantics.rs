@@ -1,4 +1,4 @@
-//! Semantics of commands and reads, rule by rule.
+//! Semantics of commands and reads, one rule per test. The `script` module defines the notation.
 
 mod script;
 
@@ -37,7 +37,7 @@ fn prev_kv_is_the_pair_before_the_change() {
 }
 
 #[test]
-fn ignoring_the_value_or_the_lease_needs_the_key() {
+fn ignore_value_and_ignore_lease_require_an_existing_key() {
     check(
         r"
         put a ignore_value       -> KeyNotFound
@@ -123,7 +123,7 @@ fn keys_only_comes_from_the_index_unless_values_are_sorted() {
 }
 
 #[test]
-fn only_revisions_from_the_compact_to_the_current_one_are_readable() {
+fn compacted_and_future_revisions_are_unreadable() {
     check(
         r"
         put a 1
@@ -224,7 +224,7 @@ fn a_transaction_that_fails_writes_nothing() {
 }
 
 #[test]
-fn a_key_may_be_put_and_deleted_by_siblings() {
+fn sibling_transactions_may_put_and_delete_the_same_key() {
     check(
         r"
         put a 0
@@ -291,7 +291,7 @@ fn revoking_a_lease_deletes_its_attached_keys() {
 }
 
 #[test]
-fn only_the_leader_of_the_entrys_term_expires_a_lease() {
+fn lease_expiry_from_a_stale_term_is_rejected() {
     // etcd #15247: a deposed leader revoked leases that its successor had renewed.
     check(
         r"
@@ -338,7 +338,7 @@ fn key_search_paginates_and_filters_by_words() {
 }
 
 #[test]
-fn a_deletion_is_found_until_it_is_compacted() {
+fn tombstones_are_visible_until_compacted() {
     check(
         r"
         deletion a               -> none

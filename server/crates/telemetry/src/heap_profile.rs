@@ -24,12 +24,12 @@ const SAMPLE_BYTES: u64 = 512 << 10;
 const FRAMES_MAX: usize = 64;
 /// Maximum distinct stacks. Later ones are lumped together to keep the profile small.
 const STACKS_MAX: usize = 16 << 10;
-/// Slots of [`FILTER`]. A store of 4 GiB has 8000 live samples, so nearly every other address finds its slot empty.
+/// The size of [`FILTER`]. A 4 GiB heap has about 8000 live samples, so false positives are rare.
 const FILTER_SLOTS: usize = 1 << 18;
 
 static ENABLED: AtomicBool = AtomicBool::new(false);
-/// A counting filter of live sample addresses. It lets the free of an unsampled address, the usual case, skip the
-/// lock. A saturated count stays saturated.
+/// A counting filter of live sample addresses. With it, freeing an unsampled address rarely takes the lock. A saturated
+/// count stays saturated.
 static FILTER: [AtomicU8; FILTER_SLOTS] = [const { AtomicU8::new(0) }; FILTER_SLOTS];
 /// The standard library's mutex, because it does not allocate.
 static SAMPLES: Mutex<Option<Samples>> = Mutex::new(None);
@@ -95,16 +95,15 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for SamplingAllocator<A> {
 
 /// Starts sampling for the rest of the process's lifetime.
 pub fn start() {
-    SAMPLES.lock().expect("nothing panics while it holds the samples").get_or_insert_default();
+    SAMPLES.lock().expect("the lock is not poisoned").get_or_insert_default();
     ENABLED.store(true, Ordering::Relaxed);
 }
 
-/// The samples and their stacks.
 #[derive(Default)]
 struct Samples {
     /// Stack ids by their code addresses, innermost first.
     stack_ids: HashMap<Box<[usize]>, usize>,
-    /// Totals by stack id. The first is for all stacks beyond the limit.
+    /// Totals by stack id. Id 0 aggregates all stacks beyond `STACKS_MAX`.
     totals: Vec<Total>,
     /// Sizes and stacks of live samples by their addresses.
     live: HashMap<usize, (u64, usize)>,
@@ -193,7 +192,7 @@ fn without_sampling<R>(work: impl FnOnce() -> R) -> Option<R> {
     Some(result)
 }
 
-/// Runs `work` with the samples locked. It may allocate, but must not take other locks.
+/// Runs `work` with the samples locked. `work` may allocate, but must not take other locks.
 fn with_samples<R>(work: impl FnOnce(&mut Samples) -> R) -> Option<R> {
     let locked = || match SAMPLES.lock() {
         Ok(mut samples) => samples.as_mut().map(work),
@@ -382,7 +381,7 @@ mod tests {
         unsafe {
             let address = allocator.alloc(layout);
             assert_eq!(live(), 1);
-            let profile = heap_profile(View::Live).expect("it was started");
+            let profile = heap_profile(View::Live).expect("sampling is enabled");
             let text = String::from_utf8_lossy(&profile).into_owned();
             for expected in
                 ["inuse_space", "alloc_objects", "an_allocation_is_live_until_it_is_freed"]

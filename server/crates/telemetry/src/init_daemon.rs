@@ -7,7 +7,6 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// The variable in which systemd passes its socket.
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 const READY: &[u8] = b"READY=1";
 
@@ -61,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_daemon_nothing_happens() {
+    fn notify_is_a_no_op_without_a_socket() {
         notify(None).expect("there is no daemon");
         notify(Some(OsString::new())).expect("there is no daemon");
         notify(Some("/no/listener/here".into())).expect_err("there is no listener");

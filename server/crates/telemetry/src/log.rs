@@ -115,7 +115,7 @@ pub enum LogOutput {
 }
 
 impl LogOutput {
-    /// Reads one element.
+    /// Parses one element of `--log-outputs`.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         match text {
@@ -152,11 +152,11 @@ impl Default for LogOptions {
 
 static SINK: OnceLock<Arc<Sink>> = OnceLock::new();
 
-/// Opens the outputs and routes all of the process's events to them. Only the first call has an effect. Before it,
+/// Opens the outputs and routes all of the process's events to them. Only the first call has an effect. Until then,
 /// [`record`] writes JSON to standard error.
 ///
 /// # Errors
-/// An I/O error that names the log file that cannot be opened. Treat it as fatal.
+/// An I/O error, including the path, if a log file cannot be opened. Treat it as fatal.
 pub fn init(options: &LogOptions) -> Result<(), std::io::Error> {
     let sink = Arc::new(Sink::open(options)?);
     if SINK.set(Arc::clone(&sink)).is_ok() {
@@ -445,7 +445,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_lines_have_the_shape_of_zap() {
+    fn json_lines_match_the_zap_format() {
         let fields = [("data-dir", Value::from("a\"b")), ("count", Value::from(3))];
         let line = format_line(
             Format::Json,
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn thresholds_are_those_of_zap() {
+    fn zap_level_names_are_parsed() {
         let threshold = |text| Threshold::parse(text).expect(text);
         assert!(threshold("debug").allows(Level::Debug));
         assert!(!threshold("info").allows(Level::Debug));
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn events_become_lines_of_a_file() {
+    fn events_are_written_to_the_log_file() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("log");
         let options = LogOptions {

@@ -31,8 +31,7 @@ pub enum RotationError {
 const DEFAULT_MAX_SIZE_MEGABYTES: u64 = 100;
 const MEGABYTE: u64 = 1024 * 1024;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// Suffix of compressed files.
-const COMPRESSED: &str = ".gz";
+const GZIP_SUFFIX: &str = ".gz";
 /// Length of the timestamp in a backup's name: `2006-01-02T15-04-05.000`.
 const TIME_LENGTH: usize = 23;
 
@@ -40,16 +39,16 @@ const TIME_LENGTH: usize = 23;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct RotationOptions {
-    /// Size in megabytes at which the file is rotated. 0: 100.
+    /// Size in megabytes at which the file is rotated. 0 selects the default of 100.
     #[serde(rename = "maxsize")]
     pub max_size_megabytes: u64,
-    /// Days after which backups are removed. 0: never.
+    /// Days after which backups are removed. 0 disables the age limit.
     #[serde(rename = "maxage")]
     pub max_age_days: u64,
-    /// Backups to keep. 0: all.
+    /// Backups to keep. 0 keeps all of them.
     #[serde(rename = "maxbackups")]
     pub max_backups: usize,
-    /// Accepted; times in names are UTC either way.
+    /// Accepted for compatibility but ignored: timestamps in file names are always UTC.
     pub localtime: bool,
     /// Whether backups are compressed.
     pub compress: bool,
@@ -127,7 +126,7 @@ impl RotatingFile {
                 _ => {}
             }
             let before = std::mem::replace(&mut *current, Current::open(path)?);
-            // The umask is stricter by now, so copy the old mode. Not every file system supports that.
+            // Preserve the file mode (best effort), since the umask is tightened after the log is first opened.
             let _ =
                 before.file.metadata().and_then(|old| fs::set_permissions(path, old.permissions()));
             self.files.start_clean_up();
@@ -161,7 +160,7 @@ impl LogFiles {
         self.path.with_file_name(format!("{stem}-{time}{extension}"))
     }
 
-    /// Newest first.
+    /// Lists the backups, newest first.
     fn backups(&self) -> Vec<PathBuf> {
         let (stem, extension) = self.name_parts();
         let directory = match self.path.parent() {
@@ -174,7 +173,7 @@ impl LogFiles {
             .flatten()
             .filter(|entry| {
                 let name = entry.file_name().to_string_lossy().into_owned();
-                let plain = name.strip_suffix(COMPRESSED).unwrap_or(&name);
+                let plain = name.strip_suffix(GZIP_SUFFIX).unwrap_or(&name);
                 plain
                     .strip_prefix(&format!("{stem}-"))
                     .and_then(|rest| rest.strip_suffix(&extension))
@@ -212,7 +211,7 @@ impl LogFiles {
                     .is_ok_and(|changed| cutoff.is_some_and(|cutoff| changed < cutoff));
             if too_many || too_old {
                 let _ = fs::remove_file(&path);
-            } else if self.options.compress && !path.to_string_lossy().ends_with(COMPRESSED) {
+            } else if self.options.compress && !path.to_string_lossy().ends_with(GZIP_SUFFIX) {
                 let _ = compress(&path);
             }
         }
@@ -229,7 +228,7 @@ impl Current {
 
 fn compress(path: &Path) -> io::Result<()> {
     let mut target = path.as_os_str().to_owned();
-    target.push(COMPRESSED);
+    target.push(GZIP_SUFFIX);
     let mut encoder = GzEncoder::new(File::create(&target)?, Compression::default());
     io::copy(&mut File::open(path)?, &mut encoder)?;
     encoder.finish()?.sync_all()?;
@@ -264,17 +263,17 @@ mod tests {
             backups.iter().all(|path| path.to_string_lossy().ends_with(".log.gz")),
             "{backups:?}"
         );
-        let current = fs::metadata(&path).expect("it is there").len();
+        let current = fs::metadata(&path).expect("the log exists").len();
         assert_eq!(current, line.len() as u64);
-        fs::remove_file(&path).expect("it exists");
+        fs::remove_file(&path).expect("the log exists");
         file.write(&line).expect("a deleted file is recreated");
         drop(file);
-        let reopened = RotatingFile::open(&path, RotationOptions::default()).expect("as before");
-        assert_eq!(reopened.current.lock().bytes, current, "it appends to the file");
+        let reopened = RotatingFile::open(&path, RotationOptions::default()).expect("reopen");
+        assert_eq!(reopened.current.lock().bytes, current, "reopening does not truncate");
     }
 
     #[test]
-    fn the_option_is_read_as_etcd_reads_it() {
+    fn config_parsing_matches_etcd() {
         let parsed = RotationOptions::parse(r#"{"maxsize": 7, "maxbackups": 3}"#);
         assert_eq!(
             parsed.ok(),
@@ -284,9 +283,9 @@ mod tests {
                 ..RotationOptions::default()
             })
         );
-        let wrong_type = RotationOptions::parse(r#"{"maxsize": true}"#).expect_err("no number");
+        let wrong_type = RotationOptions::parse(r#"{"maxsize": true}"#).expect_err("wrong type");
         assert!(wrong_type.to_string().starts_with("invalid log rotation config"), "{wrong_type}");
-        let malformed = RotationOptions::parse("{\"maxsize\"").expect_err("no JSON");
+        let malformed = RotationOptions::parse("{\"maxsize\"").expect_err("invalid JSON");
         assert!(malformed.to_string().starts_with("improperly formatted"), "{malformed}");
     }
 }

@@ -11,7 +11,7 @@ const FREQUENCY_HZ: i32 = 100;
 /// Libraries in which the signal handler must not unwind, because they may hold the loader's lock.
 const UNWIND_BLOCKLIST: [&str; 4] = ["libc", "libgcc", "pthread", "vdso"];
 
-/// Why there is no profile.
+/// A CPU profiling failure.
 #[derive(Debug, thiserror::Error)]
 pub enum ProfileError {
     /// Another profile is in progress, or no timer is available.
@@ -163,7 +163,7 @@ impl Tables {
         id
     }
 
-    /// One address: the function in it and those that were inlined there.
+    /// Interns the location of one stack frame, including its inlined functions.
     fn symbols(&mut self, symbols: &[pprof::Symbol]) -> u64 {
         let lines = symbols
             .iter()

@@ -28,7 +28,7 @@ impl Latencies {
     /// Records a duration.
     pub fn observe(&self, seconds: f64) {
         let bucket = (2.0 * (seconds / FIRST_BOUND_SECONDS).log2()).ceil();
-        // A duration of 0 has the logarithm −∞, which becomes 0.
+        // The cast saturates, so a zero duration (logarithm −∞) lands in bucket 0.
         let bucket = (bucket as usize).min(BUCKETS - 1);
         self.0[bucket].fetch_add(1, Ordering::Relaxed);
     }
@@ -66,7 +66,7 @@ impl Distribution {
     }
 }
 
-/// Log sync durations.
+/// WAL fsync durations.
 pub static LOG_SYNCS: LazyLock<Latencies> = LazyLock::new(Latencies::default);
 
 const EVENTS_MAX: usize = 200;
@@ -78,7 +78,7 @@ pub struct Event {
     pub time: f64,
     /// `info`, `warn` or `error`.
     pub level: &'static str,
-    /// A sentence. It names members by their id.
+    /// A human-readable description, which refers to members by id.
     pub text: String,
 }
 
@@ -122,7 +122,7 @@ mod tests {
             let ratio = actual / expected;
             assert!((0.75..1.42).contains(&ratio), "{fraction}: {actual}");
         }
-        assert_eq!(latencies.take().count(), 0, "they are taken once");
+        assert_eq!(latencies.take().count(), 0, "take resets the counts");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// UTC in the layout `2006-01-02T15:04:05.000000Z`, which etcd's parsers read.
+/// Formats a time like etcd's log timestamps: RFC 3339 with microseconds, in UTC.
 ///
 /// ```
 /// let text = metastore_telemetry::timestamp::timestamp(std::time::UNIX_EPOCH);

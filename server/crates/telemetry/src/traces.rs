@@ -1,6 +1,6 @@
 //! OpenTelemetry request tracing: `--enable-distributed-tracing`.
 //!
-//! Each call has a span named as by OpenTelemetry's gRPC instrumentation, with a child span that has etcd's name and
+//! Each RPC has a span that follows OpenTelemetry's gRPC conventions, and a child span that has etcd's name and
 //! attributes. While tracing is disabled, the cost is one relaxed load.
 
 use std::sync::OnceLock;
@@ -26,13 +26,12 @@ pub struct TraceOptions {
     pub address: String,
     /// Name of the service in traces.
     pub service_name: String,
-    /// Id of this member in traces; empty: none.
+    /// The `service.instance.id` attribute. Omitted if empty.
     pub instance_id: String,
     /// The sampling rate for requests whose caller has made no sampling decision.
     pub samples_per_million: u32,
 }
 
-/// The sampling rate is given in millionths.
 const MILLION: f64 = 1_000_000.0;
 /// How long a stopping member waits for the collector.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
@@ -48,8 +47,8 @@ struct State {
     propagator: TraceContextPropagator,
 }
 
-/// Starts exporting traces. Call it once, on the runtime that should own the collector connection. An unreachable
-/// collector only loses traces.
+/// Starts exporting traces. Call it once, on the runtime that should own the collector connection. Traces are dropped
+/// while the collector is unreachable.
 ///
 /// # Errors
 /// [`ExporterBuildError`] if the address is invalid. Fix the option.
@@ -113,7 +112,7 @@ impl Extractor for Headers<'_> {
 pub struct CallSpan(Context);
 
 impl CallSpan {
-    /// Starts a call's span, as a child of the caller's if it sent one. `None` while tracing is disabled.
+    /// Starts a call's span, continuing any trace context in `headers`. Returns `None` while tracing is disabled.
     pub fn start(path: &'static str, headers: &HeaderMap) -> Option<Self> {
         if !is_enabled() {
             return None;

@@ -57,6 +57,26 @@ enum Method {
     Hmac(hmac::Algorithm),
 }
 
+#[derive(Debug, thiserror::Error)]
+enum JwtError {
+    #[error("token has no signature")]
+    NoSignature,
+    #[error("token has no claims")]
+    NoClaims,
+    #[error("invalid signature")]
+    Signature,
+    #[error("token has expired")]
+    Expired,
+    #[error("token is not valid yet")]
+    NotYetValid,
+    #[error("unexpected alg {0:?}")]
+    Algorithm(String),
+    #[error("{0}")]
+    Base64(base64::DecodeError),
+    #[error("{0}")]
+    Json(#[from] serde_json::Error),
+}
+
 /// Signs and verifies tokens.
 pub struct JwtProvider {
     /// The `alg` header value.
@@ -111,7 +131,7 @@ impl Keys {
             Method::Hmac(algorithm) => {
                 let secret = private.filter(|secret| !secret.is_empty());
                 let secret =
-                    secret.ok_or_else(|| missing_key("an HMAC secret is given with priv-key"))?;
+                    secret.ok_or_else(|| missing_key("set priv-key to the HMAC secret file"))?;
                 return Ok(Self::Hmac(hmac::Key::new(algorithm, &secret)));
             }
         };
@@ -236,38 +256,36 @@ impl JwtProvider {
         match self.claims(token) {
             Ok(claims) => Some(Identity {
                 username: claims.username.into(),
-                // Go truncates the fraction, too.
+                // etcd truncates the fraction, too.
                 revision: claims.revision as u64,
             }),
             Err(error) => {
-                tracing::warn!(error, "failed to parse a JWT token");
+                tracing::warn!(%error, "failed to parse a JWT token");
                 None
             }
         }
     }
 
     /// Verifies a token's signature and validity period, and returns its claims.
-    fn claims(&self, token: &str) -> Result<Claims, String> {
-        let (text, signature) = token.rsplit_once('.').ok_or("it has no signature")?;
-        let (header, claims) = text.split_once('.').ok_or("it has no claims")?;
-        let decode = |part: &str| BASE64.decode(part).map_err(|error| error.to_string());
-        let header: Header =
-            serde_json::from_slice(&decode(header)?).map_err(|error| error.to_string())?;
+    fn claims(&self, token: &str) -> Result<Claims, JwtError> {
+        let (text, signature) = token.rsplit_once('.').ok_or(JwtError::NoSignature)?;
+        let (header, claims) = text.split_once('.').ok_or(JwtError::NoClaims)?;
+        let decode = |part: &str| BASE64.decode(part).map_err(JwtError::Base64);
+        let header: Header = serde_json::from_slice(&decode(header)?)?;
         if header.alg != self.method {
-            return Err(format!("it is signed with {:?}", header.alg));
+            return Err(JwtError::Algorithm(header.alg));
         }
         if !self.keys.verify(text, &decode(signature)?) {
-            return Err("its signature is invalid".to_owned());
+            return Err(JwtError::Signature);
         }
-        let claims: Claims =
-            serde_json::from_slice(&decode(claims)?).map_err(|error| error.to_string())?;
+        let claims: Claims = serde_json::from_slice(&decode(claims)?)?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
-        // As in Go's library, `exp` is exclusive.
+        // As in golang-jwt, `exp` is exclusive.
         if claims.exp.is_some_and(|end| now >= end) {
-            return Err("it has expired".to_owned());
+            return Err(JwtError::Expired);
         }
         if claims.nbf.is_some_and(|start| now < start) {
-            return Err("it is not valid yet".to_owned());
+            return Err(JwtError::NotYetValid);
         }
         Ok(claims)
     }
@@ -393,7 +411,7 @@ mod tests {
                 "{method}"
             );
         }
-        // A key of another kind.
+        // The key type does not match the signing method.
         let key = file("own-rsa.key");
         assert!(provider(&[("sign-method", "ES256"), ("priv-key", &key)]).is_err());
         for method in ["RS256", "ES256", "EdDSA", "HS256"] {
@@ -449,14 +467,14 @@ mod tests {
             all.extend(times.as_object().unwrap().clone());
             let token = provider.sign_claims(&claims).unwrap();
             assert_eq!(provider.verify(&token).is_some(), is_valid, "{claims}");
-            // Every part is signed.
+            // A tampered token is rejected.
             let mut other = token.into_bytes();
             let middle = other.len() / 3;
             other[middle] = if other[middle] == b'a' { b'b' } else { b'a' };
             assert!(provider.verify(std::str::from_utf8(&other).unwrap()).is_none());
         }
         let unsigned = "eyJhbGciOiJub25lIn0.e30.";
-        assert_eq!(provider.claims(unsigned).err().as_deref(), Some("it is signed with \"none\""));
+        assert_eq!(provider.claims(unsigned).err().unwrap().to_string(), "unexpected alg \"none\"");
     }
 
     #[test]

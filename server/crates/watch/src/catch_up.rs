@@ -14,8 +14,8 @@ use crate::history::{History, HistoryError};
 use crate::index::Index;
 use crate::selector::Selector;
 
-/// Up to this many revisions from the ring are processed without releasing the lock, so that new changes cannot keep a
-/// watcher from syncing forever.
+/// Up to this many revisions from the ring are processed without releasing the lock, so that new changes cannot
+/// indefinitely prevent a watcher from syncing.
 const LOCKED_REVISIONS_MAX: usize = 64;
 
 /// The maximum number of revisions scanned per turn, so that a watcher on rarely changing keys cannot starve others.
@@ -119,7 +119,7 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
     }
 }
 
-/// Plans the next scan. Syncs or cancels any watchers on the way that need none.
+/// Plans the next scan. Watchers at the head of the queue that need no scan are synced or canceled first.
 fn plan(core: &mut Core) -> Option<Plan> {
     let from = loop {
         let first = core.catch_up.first()?;
@@ -184,8 +184,8 @@ impl Plan {
 
     fn should_continue(&self) -> bool {
         // Do not scan across a long gap that no watcher needs.
-        let near = self.next + RESPONSE_REVISIONS_MAX as i64;
-        let is_waiting = |group: &PlanGroup| group.next.is_none() && group.from <= near;
+        let horizon = self.next + RESPONSE_REVISIONS_MAX as i64;
+        let is_waiting = |group: &PlanGroup| group.next.is_none() && group.from <= horizon;
         self.next <= self.to && !self.full && self.groups.iter().any(is_waiting)
     }
 

@@ -13,7 +13,7 @@ pub(crate) struct CatchUpQueue {
     order: BTreeMap<u64, WatcherKey>,
     by_next: BTreeSet<(i64, u64)>,
     next_ticket: u64,
-    /// Whether the turn goes to the watcher that is furthest behind.
+    /// Whether the next scan starts at the watcher that is furthest behind.
     furthest_behind_first: bool,
 }
 

@@ -75,18 +75,18 @@ pub(crate) struct LargeChunks {
 }
 
 /// A large chunk's bytes, subtracted from the total on drop.
-struct Counted {
+struct TrackedBytes {
     content: Bytes,
     bytes: Arc<AtomicUsize>,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for TrackedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.content
     }
 }
 
-impl Drop for Counted {
+impl Drop for TrackedBytes {
     fn drop(&mut self) {
         self.bytes.fetch_sub(self.content.len(), Ordering::Relaxed);
     }
@@ -97,17 +97,18 @@ impl LargeChunks {
         Self { bytes: Arc::default(), threshold_bytes }
     }
 
-    /// The bytes currently held.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Counts a chunk if it is large.
+    /// Adds an oversized chunk to the total until its last reference is dropped.
     pub(crate) fn track(&self, mut chunk: Chunk) -> Chunk {
         if chunk.bytes.len() > self.threshold_bytes {
             self.bytes.fetch_add(chunk.bytes.len(), Ordering::Relaxed);
-            chunk.bytes =
-                Bytes::from_owner(Counted { content: chunk.bytes, bytes: Arc::clone(&self.bytes) });
+            chunk.bytes = Bytes::from_owner(TrackedBytes {
+                content: chunk.bytes,
+                bytes: Arc::clone(&self.bytes),
+            });
         }
         chunk
     }
@@ -148,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chunk_gives_whole_revisions_from_any_start() {
+    fn chunks_are_sliced_at_revision_boundaries() {
         let mut builder = ChunkBuilder::default();
         for (revision, part) in [(3, "a"), (3, "bc"), (5, "d"), (9, "e")] {
             builder.push(revision, part.into());

@@ -37,15 +37,14 @@ pub const REASON_DUPLICATE_WATCH_ID: &str = "mvcc: duplicate watch ID provided o
 pub(crate) const RESPONSE_REVISIONS_MAX: usize = 1000;
 
 /// Up to this many revisions that are published together are still sent as separate responses. etcd sends one response
-/// per revision to a synced watcher, and clients that read a response after each write rely on that. Under heavier
-/// load, they cannot.
+/// per revision to a synced watcher, and clients that read a response after each write rely on that.
 const UNBATCHED_REVISIONS_MAX: usize = 16;
 
 /// The total budget for oversized catch-up responses that clients have not read yet. Beyond it, responses are small,
 /// so that stalled clients cannot exhaust memory.
 const LARGE_CHUNK_BYTES_MAX: usize = 64 << 20;
 
-/// A stream with more queued bytes gets no periodic progress: its client is not reading, so it would only pile up.
+/// Periodic progress notifications are skipped above this backlog, because the client is not reading.
 const PROGRESS_BACKLOG_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) type StreamId = u64;
@@ -58,7 +57,7 @@ pub(crate) enum WatcherState {
     Synced { position: usize },
     /// Waiting to read the history from `next` on.
     Queued { next: i64, ticket: u64 },
-    /// A catch-up scan is reading the history for it. The ticket identifies the turn.
+    /// A catch-up scan is reading the history for this watcher. `ticket` is its queue sequence number.
     Reading { next: i64, ticket: u64 },
     /// Its stream is full (backpressure). Becomes `Queued` once the client reads.
     Paused { next: i64 },
@@ -420,7 +419,7 @@ impl Core {
         let taken = self.inbox.take(self.processed, bytes_max, RESPONSE_REVISIONS_MAX);
         let made_progress = !taken.revisions.is_empty() || taken.resume_at.is_some();
         let first = self.processed + 1;
-        // Events are omitted only if they have no watcher, but one may have been created since.
+        // The store omits unwatched events of a large deletion, but a watcher may have been created since.
         for omitted in taken.revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
             self.unsync_where(|selector| selector.overlaps(omitted));
         }
@@ -584,7 +583,7 @@ impl Core {
         }
     }
 
-    /// Syncs a watcher: it receives changes from `min_revision` on live. It must have received all processed changes.
+    /// Syncs a watcher: live delivery starts at `min_revision`. The watcher must already have all processed changes.
     pub(crate) fn sync(&mut self, key: WatcherKey, min_revision: i64) {
         debug_assert!(min_revision > self.processed);
         let watcher = &mut self.watchers[key];
@@ -813,8 +812,8 @@ impl<'a> EventEncoder<'a> {
 /// stream id, to stay deterministic.
 fn with_jitter(interval: Duration, stream: StreamId) -> Duration {
     let mixed = (stream + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-    let share = mixed as f64 / f64::from(u32::MAX);
-    interval + interval.mul_f64(share / 10.0)
+    let fraction = mixed as f64 / f64::from(u32::MAX);
+    interval + interval.mul_f64(fraction / 10.0)
 }
 
 #[cfg(test)]
@@ -822,7 +821,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jitter_is_at_most_a_tenth_and_differs() {
+    fn jitter_is_bounded_and_varies_by_stream() {
         let interval = Duration::from_secs(600);
         let all: HashSet<Duration> = (0..100).map(|id| with_jitter(interval, id)).collect();
         assert!(all.len() > 90);

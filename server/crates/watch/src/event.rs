@@ -30,7 +30,7 @@ const KEY_VALUE_FIELD_KEY: u8 = (2 << 3) | 2;
 const PREVIOUS_FIELD_KEY: u8 = (3 << 3) | 2;
 const TYPE_DELETE: u8 = 1;
 
-/// Encodes an event as one entry of `WatchResponse.events`, including key and length, so that a response can be built
+/// Encodes an event as one entry of `WatchResponse.events`, including tag and length, so that a response can be built
 /// by concatenation.
 pub(crate) fn encode(event: &StoredEvent, previous: Option<&EncodedKeyValue>) -> Bytes {
     let field_len = |pair: &EncodedKeyValue| 1 + varint_len(pair.0.len() as u64) + pair.0.len();
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn an_encoded_event_is_an_entry_of_the_events_of_a_response() {
+    fn an_encoded_event_decodes_as_a_watch_response() {
         for (tombstone, previous) in [
             (false, None),
             (false, Some(pair("old", 4))),

@@ -17,7 +17,7 @@ pub enum HistoryError {
 
 /// The store's history of changes. A trait, so that tests can substitute their own.
 pub trait History: Send + Sync + 'static {
-    /// The published revision.
+    /// The latest revision visible to readers.
     fn revision(&self) -> i64;
 
     /// The compact revision. Events below it are unreadable, even if they are not deleted yet.

@@ -162,8 +162,8 @@ impl Hub {
         self.shared.with_core(Core::close);
     }
 
-    /// Switches to the history of an installed snapshot, whose revision must not be lower. Watchers catch up from it.
-    /// Call this from the publishing thread.
+    /// Switches to the history of an installed snapshot, from which watchers then catch up. The revision must not
+    /// decrease. Call this from the publishing thread.
     pub fn replace_reader(&self, history: impl History) {
         let history: Arc<dyn History> = Arc::new(history);
         self.shared.with_core(|core| core.replace_history(history));
@@ -184,7 +184,7 @@ impl Hub {
         Stream::new(Arc::clone(&self.shared), id, queue)
     }
 
-    /// The current statistics. Takes time proportional to everything queued.
+    /// The current statistics. Takes time linear in the number of queued events.
     pub fn statistics(&self) -> HubStatistics {
         let core = self.shared.core.lock();
         HubStatistics {

@@ -89,8 +89,7 @@ impl Inbox {
         }
     }
 
-    /// Takes revisions up to the limits, and at least one if any are pending. `processed` is the hub's progress so
-    /// far.
+    /// Takes revisions up to the limits, and at least one if any are pending. `processed` is the last one dispatched.
     pub(crate) fn take(
         &self,
         processed: i64,
@@ -147,7 +146,7 @@ impl Inbox {
         state.watchers -= 1;
         state.batched_watchers -= usize::from(is_batched);
         if state.watchers == 0 && is_batched {
-            // End the batching delay, which the next watcher may not accept.
+            // End the batching delay, since the next watcher may be unbatched.
             self.wake.notify_one();
         }
     }

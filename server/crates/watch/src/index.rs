@@ -17,7 +17,7 @@ enum Bound {
     Infinity,
 }
 
-/// The values for one range, of which there is almost always one.
+/// The values stored for a range: almost always a single one.
 type Values<T> = SmallVec<[T; 1]>;
 
 /// Maps key ranges to values. A lookup costs one hash probe for the key, one per distinct prefix length, and O(log n)

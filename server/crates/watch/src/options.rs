@@ -22,7 +22,7 @@ pub struct HubOptions {
     /// The interval between progress notifications for an idle watcher, plus up to 10% of jitter. Default 10 min,
     /// minimum 100 ms.
     pub progress_interval: Duration,
-    /// How long changes accumulate if all watchers accept batching. Waking threads for every change would add a tenth
+    /// How long changes accumulate if all watchers accept batching. Waking threads for every change would add 10%
     /// to the cost of a put. Default 100 ms.
     pub batch_delay: Duration,
 }

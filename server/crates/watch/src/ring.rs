@@ -8,7 +8,7 @@ use crate::event::{RevisionEvents, memory_bytes};
 /// A contiguous run of recent revisions, bounded in events and bytes.
 #[derive(Debug)]
 pub(crate) struct Ring {
-    /// Each with its size. Revisions without events are omitted.
+    /// Revisions and their sizes in bytes. Revisions without events are omitted.
     revisions: VecDeque<(Arc<RevisionEvents>, usize)>,
     /// The first revision that the ring covers.
     first: i64,
@@ -57,7 +57,7 @@ impl Ring {
     }
 
     /// Reads about `bytes_max` of the revisions in `from..=to`, and at least one if there are any. Also returns the
-    /// first revision not covered.
+    /// revision at which to resume.
     pub(crate) fn read(
         &self,
         from: i64,

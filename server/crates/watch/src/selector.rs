@@ -6,8 +6,8 @@ use metastore_revision_model::{KeyRange, RangeEnd};
 
 use crate::event::StoredEvent;
 
-/// The options that determine a watcher's bytes. Watchers with equal selectors form a group, whose events are matched
-/// and encoded once.
+/// The options that determine a watcher's encoded events. Watchers with equal selectors form a group, whose events are
+/// matched and encoded once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Selector {
     pub(crate) range: KeyRange,
@@ -46,7 +46,7 @@ impl Selector {
 pub(crate) fn prefix_of(range: &KeyRange) -> Option<&[u8]> {
     match &range.end {
         RangeEnd::Single => None,
-        // No key is empty, so everything from "\0" on is everything.
+        // Keys are never empty, so an open range from "\0" covers the whole keyspace.
         RangeEnd::Open => (range.start.as_ref() == b"\0").then_some(&[]),
         RangeEnd::Before(end) => {
             let (last, head) = end.split_last()?;

@@ -27,12 +27,12 @@ impl Shared {
         let mut core = self.core.lock();
         let result = action(&mut core);
         let wakers = std::mem::take(&mut core.wakers);
-        let behind = !core.catch_up.is_empty();
+        let needs_catch_up = !core.catch_up.is_empty();
         drop(core);
         for waker in wakers {
             waker.wake();
         }
-        if behind {
+        if needs_catch_up {
             self.catch_up.lock().work = true;
             self.catch_up_wake.notify_one();
         }

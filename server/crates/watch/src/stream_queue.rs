@@ -59,7 +59,7 @@ impl StreamQueue {
         }
     }
 
-    /// Queues a control response regardless of the limit. These are bounded by not reading further requests.
+    /// Queues a control response regardless of the limit. Backpressure on requests bounds their number.
     pub(crate) fn push_control(&self, output: WatchOutput, wakers: &mut Vec<Waker>) {
         let mut state = self.state.lock();
         // Coalesce unread progress notifications, so that a client that never reads cannot exhaust memory.
@@ -113,8 +113,7 @@ impl StreamQueue {
         wakers.extend(state.waker.take());
     }
 
-    /// Asks [`take_next`](Self::take_next) to report, once, when there is room again. Returns true if there already
-    /// is.
+    /// Requests a one-shot drain notification from [`Self::take_next`]. Returns true if the queue already has room.
     pub(crate) fn pause(&self) -> bool {
         self.paused.store(true, Ordering::SeqCst);
         // The consumer decrements `bytes` and then reads `paused`. We do the reverse, so no wakeup is lost.
@@ -153,7 +152,7 @@ impl StreamQueue {
             taken.shrink_to(RETAINED_CAPACITY);
             std::mem::swap(taken, &mut state.outputs);
         }
-        let next = taken.pop_front().expect("it was just filled");
+        let next = taken.pop_front().expect("the buffer is not empty");
         if !next.output.has_events() {
             self.control.fetch_sub(1, Ordering::Relaxed);
         }
@@ -171,7 +170,6 @@ impl StreamQueue {
         wakers.extend(state.waker.take());
     }
 
-    /// The bytes currently charged.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::SeqCst)
     }
@@ -211,14 +209,14 @@ mod tests {
         assert!(!push(&queue, 5_000));
         assert!(!queue.pause());
         assert!(!queue.pause());
-        assert!(!take(&queue, &mut taken), "5 128 bytes are above half");
+        assert!(!take(&queue, &mut taken), "still above the low watermark");
         assert!(take(&queue, &mut taken));
         assert_eq!(queue.bytes(), 0);
         assert!(queue.pause(), "there is room");
     }
 
     #[test]
-    fn a_revision_above_the_bound_gets_through_when_half_is_free() {
+    fn an_oversized_revision_is_accepted_below_the_low_watermark() {
         let queue = StreamQueue::new(1_000);
         assert!(push(&queue, 300));
         assert!(push(&queue, 50_000));
@@ -250,7 +248,7 @@ mod tests {
         let mut context = Context::from_waker(Waker::noop());
         let Poll::Ready(Some((output, _))) = queue.take_next(&mut VecDeque::new(), &mut context)
         else {
-            panic!("there is a response");
+            panic!("expected a response");
         };
         assert_eq!(output, WatchOutput::progress(-1, 999));
     }

@@ -19,7 +19,7 @@ fn from(request: WatchCreateRequest, start_revision: i64) -> WatchCreateRequest 
     WatchCreateRequest { start_revision, ..request }
 }
 
-fn with_previous(request: WatchCreateRequest) -> WatchCreateRequest {
+fn with_prev_kv(request: WatchCreateRequest) -> WatchCreateRequest {
     WatchCreateRequest { prev_kv: true, ..request }
 }
 
@@ -28,7 +28,7 @@ fn with_id(request: WatchCreateRequest, watch_id: i64) -> WatchCreateRequest {
 }
 
 #[test]
-fn created_comes_first_and_then_events_as_they_happen() {
+fn the_created_response_precedes_live_events() {
     let mut store = Fixture::new();
     store.put("k", "old");
     let mut client = store.client();
@@ -54,7 +54,7 @@ fn separate_changes_get_separate_responses() {
     assert_eq!(client.all(), ["0 @2: PUT k1=a (2)", "0 @3: PUT k2=b (3)"]);
 }
 
-/// etcd does this for synced watchers, and clients read one response per write.
+/// etcd sends a synced watcher one response per revision, and clients rely on that.
 #[test]
 fn changes_published_together_are_batched_only_if_many() {
     for (changes, separate) in [(1, true), (16, true), (17, false), (100, false)] {
@@ -236,7 +236,7 @@ fn a_watch_may_start_at_the_compact_revision_even_if_it_is_a_delete() {
     store.compact(deleted);
     store.collect_garbage();
     let mut client = store.client();
-    client.stream.create(&with_previous(from(watch("k"), deleted)));
+    client.stream.create(&with_prev_kv(from(watch("k"), deleted)));
     store.run_until_idle();
     assert_eq!(client.all(), ["0 @4: created", "0 @4: DELETE k (3) PUT k=4 (4)"]);
 }
@@ -259,7 +259,7 @@ fn a_past_start_replays_the_history_and_continues_live() {
 }
 
 #[test]
-fn a_start_in_the_future_is_quiet_until_then() {
+fn a_future_start_revision_skips_earlier_events() {
     let mut store = Fixture::new();
     let mut client = store.client();
     client.create(&from(watch("k"), 4));
@@ -289,7 +289,7 @@ fn a_future_start_gets_no_progress_before_it_is_reached() {
 }
 
 #[test]
-fn nothing_comes_after_canceled_and_unknown_ids_are_ignored() {
+fn cancel_stops_delivery_and_ignores_unknown_ids() {
     let mut store = Fixture::new();
     store.put("k", "2");
     let mut client = store.client();
@@ -317,7 +317,7 @@ fn stream_progress_is_sent_only_when_all_watchers_are_synced() {
     assert_eq!(client.all(), ["-1 @2: progress"]);
     client.create(&from(watch("k"), 2));
     client.stream.request_progress();
-    assert_eq!(client.all(), Vec::<String>::new(), "one is behind");
+    assert_eq!(client.all(), Vec::<String>::new(), "one watcher is unsynced");
     store.run_until_idle();
     client.stream.request_progress();
     assert_eq!(client.all(), ["1 @2: PUT k=2 (2)", "-1 @2: progress"]);
@@ -368,7 +368,7 @@ fn periodic_progress_goes_to_idle_watchers_with_progress_notify() {
     client.all();
     store.hub.tick(Duration::from_millis(9_999));
     assert_eq!(client.all(), Vec::<String>::new());
-    // The interval is at most a tenth longer.
+    // Jitter adds at most 10% to the interval.
     store.hub.tick(Duration::from_secs(11));
     assert_eq!(client.all(), ["1 @2: progress"]);
     store.hub.tick(Duration::from_secs(22));
@@ -440,7 +440,7 @@ fn fragmentation_is_opt_in_and_respects_the_limit() {
 }
 
 #[test]
-fn filters_drop_events_and_send_nothing_when_nothing_is_left() {
+fn filters_drop_events_without_sending_empty_responses() {
     let mut store = Fixture::new();
     let mut client = store.client();
     client.create(&filtered(watch("k"), &[FilterType::Noput]));
@@ -458,7 +458,7 @@ fn prev_kv_is_sent_on_request_except_for_creations() {
     let mut store = Fixture::new();
     let mut client = store.client();
     client.create(&watch("k"));
-    client.create(&with_previous(watch("k")));
+    client.create(&with_prev_kv(watch("k")));
     for step in 0..5 {
         match step {
             2 | 4 => store.delete("k"),
@@ -481,9 +481,9 @@ fn prev_kv_is_sent_on_request_except_for_creations() {
             "1 @6: DELETE k (6) prev 3"
         ]
     );
-    // The same from the history.
+    // A replay from the history yields the same events.
     let mut client = store.client();
-    client.create(&with_previous(from(watch("k"), 1)));
+    client.create(&with_prev_kv(from(watch("k"), 1)));
     store.run_until_idle();
     assert_eq!(
         client.all(),
@@ -503,7 +503,7 @@ fn previous_values_that_are_compacted_are_left_out() {
     // The result is the same before and after garbage collection.
     for _ in 0..2 {
         let mut client = store.client();
-        client.create(&with_previous(from(watch("k"), 3)));
+        client.create(&with_prev_kv(from(watch("k"), 3)));
         store.run_until_idle();
         assert_eq!(client.all(), ["0 @4: PUT k=3 (3) PUT k=4 (4) prev 3"]);
         store.collect_garbage();
@@ -515,7 +515,7 @@ fn dropping_a_stream_removes_its_watchers() {
     let mut store = Fixture::new();
     store.put("k", "2");
     let mut client = store.client();
-    client.create(&with_previous(watch("k")));
+    client.create(&with_prev_kv(watch("k")));
     client.create(&from(watch("k"), 1));
     let control = client.stream.control();
     drop(client);
@@ -544,7 +544,7 @@ fn a_closed_hub_ends_its_streams_and_threads() {
 }
 
 #[test]
-fn a_slow_client_costs_no_memory_and_misses_nothing() {
+fn a_slow_client_gets_all_events_with_bounded_memory() {
     let mut store = Fixture::with(HubOptions {
         stream_queue_bytes_max: 20_000,
         recent_bytes_max: 50_000,
@@ -552,15 +552,15 @@ fn a_slow_client_costs_no_memory_and_misses_nothing() {
     });
     let mut client = store.client();
     client.create(&watch_prefix("k"));
-    client.create(&with_previous(watch("k")));
+    client.create(&with_prev_kv(watch("k")));
     let value = "v".repeat(500);
     for _ in 0..2_000 {
         store.put("k", &value);
         store.run_until_idle();
-        let now = store.hub.statistics();
-        assert!(now.queued_bytes <= 20_000, "{now:?}");
-        assert!(now.recent_bytes <= 50_000, "{now:?}");
-        assert!(now.inbox_bytes <= 10_000, "{now:?}");
+        let statistics = store.hub.statistics();
+        assert!(statistics.queued_bytes <= 20_000, "{statistics:?}");
+        assert!(statistics.recent_bytes <= 50_000, "{statistics:?}");
+        assert!(statistics.inbox_bytes <= 10_000, "{statistics:?}");
     }
     assert_eq!(store.hub.statistics().slow_watchers, 2);
     let mut revisions = [Vec::new(), Vec::new()];
@@ -568,19 +568,19 @@ fn a_slow_client_costs_no_memory_and_misses_nothing() {
         let Some(response) = client.next() else {
             store.run_until_idle();
             match client.next() {
-                Some(response) => track(&mut revisions, &response),
+                Some(response) => record(&mut revisions, &response),
                 None => break,
             }
             continue;
         };
-        track(&mut revisions, &response);
+        record(&mut revisions, &response);
     }
     let expected: Vec<i64> = (2..2_002).collect();
     assert_eq!(revisions, [expected.clone(), expected]);
     assert_eq!(store.hub.statistics().slow_watchers, 0);
 }
 
-fn track(revisions: &mut [Vec<i64>; 2], response: &metastore_proto::etcdserverpb::WatchResponse) {
+fn record(revisions: &mut [Vec<i64>; 2], response: &metastore_proto::etcdserverpb::WatchResponse) {
     for event in &response.events {
         let pair = event.kv.as_ref().unwrap().decode().unwrap();
         revisions[response.watch_id as usize].push(pair.mod_revision);
@@ -627,7 +627,7 @@ fn an_inbox_overflow_makes_all_watchers_catch_up() {
     store.run_until_idle();
     let mut revisions = [Vec::new(), Vec::new()];
     while let Some(response) = client.next() {
-        track(&mut revisions, &response);
+        record(&mut revisions, &response);
     }
     assert_eq!(revisions[0], (2..102).collect::<Vec<i64>>());
     assert_eq!(revisions[1], (30..102).collect::<Vec<i64>>());
@@ -674,7 +674,7 @@ fn watchers_resume_at_their_revision_after_a_snapshot_install() {
 }
 
 #[test]
-fn an_installed_snapshot_beyond_compaction_cancels() {
+fn a_snapshot_install_cancels_watchers_below_its_compact_revision() {
     let mut store = Fixture::new();
     let mut client = store.client();
     client.create(&watch("k"));
@@ -713,7 +713,7 @@ fn identical_watchers_share_their_events() {
     for client in &mut clients {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         let std::task::Poll::Ready(Some(output)) = client.stream.poll_next(&mut context) else {
-            panic!("there are events");
+            panic!("expected events");
         };
         pointers.insert(output.events.as_ptr());
         assert_eq!(output.to_response(0, 0, 0).events.len(), 2);

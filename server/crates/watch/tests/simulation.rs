@@ -121,7 +121,7 @@ struct Watcher {
     cursor: i64,
     /// Its start revision was already compacted, so it must only get the cancellation.
     compacted: bool,
-    parts: Vec<Event>,
+    fragments: Vec<Event>,
 }
 
 struct SimulatedClient {
@@ -137,8 +137,7 @@ struct Simulation {
     clients: Vec<SimulatedClient>,
     /// By revision.
     expected: BTreeMap<i64, Vec<Expected>>,
-    /// The current pairs.
-    pairs: HashMap<Bytes, EncodedKeyValue>,
+    current_kvs: HashMap<Bytes, EncodedKeyValue>,
     now: Duration,
     /// A client that reads nothing until the end.
     stalled_client: Option<usize>,
@@ -175,7 +174,7 @@ impl Simulation {
             interruptions,
             clients: Vec::new(),
             expected: BTreeMap::new(),
-            pairs: HashMap::new(),
+            current_kvs: HashMap::new(),
             now: Duration::ZERO,
             stalled_client,
             queue_bytes,
@@ -274,9 +273,9 @@ impl Simulation {
             let mut bytes = 0;
             for event in &events.events {
                 let previous = if event.tombstone {
-                    self.pairs.remove(&event.key)
+                    self.current_kvs.remove(&event.key)
                 } else {
-                    self.pairs.insert(event.key.clone(), event.key_value.clone())
+                    self.current_kvs.insert(event.key.clone(), event.key_value.clone())
                 };
                 bytes += 500 + event.key_value.0.len();
                 bytes += previous.as_ref().map_or(0, |pair| pair.0.len());
@@ -318,7 +317,7 @@ impl Simulation {
                         list.push(Box::new(move |hub| hub.publish(events, revision)));
                     }
                 }
-                // A snapshot in the middle of a scan; it holds what is committed so far.
+                // Install a snapshot of all committed changes in the middle of a scan.
                 3 if self.random.chance(20) => {
                     self.store.unpublished.clear();
                     let history = self.interrupted_reader();
@@ -334,7 +333,7 @@ impl Simulation {
         }
         self.interruptions.list.lock().unwrap().extend(list);
         self.store.hub.catch_up_step().unwrap();
-        // If there was no scan, run them now.
+        // If there was no scan, run the interruptions now.
         self.interruptions.run_some(true);
     }
 
@@ -438,7 +437,7 @@ impl Simulation {
                 request,
                 range,
                 cursor,
-                parts: Vec::new(),
+                fragments: Vec::new(),
             };
             let replaced = client.watchers.insert(response.watch_id, watcher);
             assert!(replaced.is_none(), "the id was in use");
@@ -449,21 +448,21 @@ impl Simulation {
             if response.compact_revision != 0 {
                 let watcher = watcher.expect("a compacted watcher existed");
                 assert_eq!(revision, 0);
-                assert!(watcher.parts.is_empty());
+                assert!(watcher.fragments.is_empty());
                 assert!(watcher.cursor < response.compact_revision);
                 assert!(response.compact_revision <= self.store.reader.compact_revision());
             }
             return;
         }
         if response.events.is_empty() {
-            let announced: Vec<&Watcher> = match response.watch_id {
+            let notified: Vec<&Watcher> = match response.watch_id {
                 -1 => client.watchers.values().collect(),
                 id => vec![&client.watchers[&id]],
             };
-            assert!(!announced.is_empty());
-            for watcher in announced {
+            assert!(!notified.is_empty());
+            for watcher in notified {
                 assert!(watcher.request.start_revision <= revision);
-                assert!(watcher.parts.is_empty());
+                assert!(watcher.fragments.is_empty());
                 let missing = expected_events(&self.expected, watcher, revision).count();
                 assert_eq!(missing, 0, "progress {revision} overtook events");
             }
@@ -474,12 +473,12 @@ impl Simulation {
             .get_mut(&response.watch_id)
             .expect("events come between created and canceled");
         assert!(!watcher.compacted);
-        watcher.parts.extend(response.events);
+        watcher.fragments.extend(response.events);
         if response.fragment {
             assert!(watcher.request.fragment);
             return;
         }
-        let events = std::mem::take(&mut watcher.parts);
+        let events = std::mem::take(&mut watcher.fragments);
         let last = mod_revision(events.last().unwrap());
         assert!(last <= revision);
         let compact_revision = self.store.reader.compact_revision();

@@ -21,7 +21,7 @@ use crate::timeline::Timeline;
 /// Maximum size of a merged file, before compression.
 const MERGED_BYTES: usize = 64 << 20;
 /// A snapshot is due when the changes since the last one reach this multiple of its size.
-const CHANGES_PER_SNAPSHOT: u64 = 4;
+const SNAPSHOT_SIZE_RATIO: u64 = 4;
 /// If anything has changed, a snapshot is due after this many merge intervals: a day by default.
 const MERGES_PER_SNAPSHOT: u32 = 24;
 /// A standby waits this many intervals for the other archiver to take a due snapshot: ten minutes by default.
@@ -70,7 +70,7 @@ pub async fn run(archiver: &Archiver) {
                     &access_version,
                 )
             };
-            // The other archiver may have taken it.
+            // The other archiver may have taken the snapshot already, so refresh the listing.
             if listed.as_ref().is_none_or(is_due) {
                 listed = Some(list(archiver, number).await?);
             }
@@ -117,7 +117,7 @@ pub async fn run(archiver: &Archiver) {
     }
 }
 
-/// Lists the bucket. Returns a timeline, and how much this archiver had uploaded by then.
+/// Lists the bucket. Returns timeline `number` and the total bytes that this archiver has uploaded so far.
 async fn list(archiver: &Archiver, number: u32) -> anyhow::Result<(Timeline, u64)> {
     let timelines = Timeline::all(&archiver.bucket).await?;
     let mut progress = archiver.progress.lock();
@@ -140,12 +140,12 @@ fn is_snapshot_due(
     let Some(last) = timeline.snapshots.last() else { return true };
     let later = timeline.changes.iter().filter(|file| file.first_revision > last.revision);
     let bytes = later.map(|file| file.bytes).sum::<u64>() + newer_bytes;
-    let merges = if bytes >= last.bytes * CHANGES_PER_SNAPSHOT { 1 } else { MERGES_PER_SNAPSHOT };
-    // A change of users needs a snapshot, because only snapshots contain them. So does a change of age keys, so that the old keys
-    // can be retired.
+    let merges = if bytes >= last.bytes * SNAPSHOT_SIZE_RATIO { 1 } else { MERGES_PER_SNAPSHOT };
+    // An auth change requires a snapshot, because change files contain no auth data. Rotating the encryption keys also
+    // requires one, so that the old keys can be retired.
     last.access_version != access_version
         || revision > last.revision
-            // The last snapshot may be from a clock that was ahead.
+            // Clock skew can put the last snapshot's timestamp in the future.
             && (now_ms() - last.time_ms).abs() >= milliseconds(archiver.merge_interval * merges)
 }
 
@@ -162,14 +162,14 @@ async fn take_snapshot(
     // The cluster's revision can advance before the snapshot begins, so the revision is read from the file.
     let revision = tokio::task::block_in_place(|| Snapshot::open(&path_of(&file)))?.revision;
     ensure!(revision >= oldest_revision, "the member is behind the start of the timeline");
-    // The cluster may have been restored. This check also fails if the bucket was unreachable for so long that its end is
-    // compacted.
+    // The cluster may have been restored. This check also fails if the bucket was unreachable for so long that the last
+    // archived revision has been compacted.
     let stored = archiver.progress.lock().stored.filter(|(number, _)| *number == timeline);
     let is_same_history = match stored {
         Some((_, end)) => cluster.has_position(end.position).await?,
         None => false,
     };
-    ensure!(is_same_history, "the cluster does not have the end of timeline {timeline}");
+    ensure!(is_same_history, "the cluster lacks the last revision of timeline {timeline}");
     let name = bucket.snapshot_name(timeline, revision, time_ms, access_version)?;
     let (bytes, _) = artifact::upload(
         bucket.store.clone(),
@@ -182,8 +182,8 @@ async fn take_snapshot(
     Ok(())
 }
 
-/// Returns the retention in force, and stores it with the archive. A rejected `--retention` is reported, but does not stop the
-/// archiver: that would lose changes.
+/// Returns the effective retention, and stores it with the archive. A rejected `--retention` is reported, but does not
+/// stop the archiver: that would lose changes.
 async fn retention_ms(archiver: &Archiver) -> anyhow::Result<i64> {
     let stored = archiver.bucket.retention_ms().await?;
     let requested_ms =
@@ -230,7 +230,7 @@ async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> 
     merged
 }
 
-/// Deletes files. Under S3 Object Lock that fails, and is retried after the merge interval.
+/// Deletes files. Under S3 Object Lock, deletion fails and is retried after the merge interval.
 async fn delete(bucket: &Bucket, names: Vec<String>, log: impl Fn(&str)) -> anyhow::Result<()> {
     let log = &log;
     let deletions = stream::iter(names)
@@ -238,7 +238,7 @@ async fn delete(bucket: &Bucket, names: Vec<String>, log: impl Fn(&str)) -> anyh
     deletions.buffered(MAX_CONCURRENT_CALLS).try_collect().await
 }
 
-/// Merges the small files that were written before a time. A damaged one stays, and a new merged file begins after it.
+/// Merges the small files written before `before_ms`. A corrupt file is kept, and a new merged file starts after it.
 async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
     let bucket = &timeline.bucket;
     let small: Vec<_> = timeline
@@ -257,7 +257,7 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
     let (mut merged, mut bytes, mut names): (Option<History>, _, _) = (None, 0, Vec::new());
     for file in small {
         let Some(mut history) = read_if_intact(bucket, &file.name).await? else { continue };
-        // An earlier file may fill a gap between merged files, so it stays until the retention ends.
+        // A file that begins before `start` may fill a gap between merged files, so it is kept until it expires.
         let is_covered = history.base.revision >= start;
         if history.last_revision() > end {
             if history.base.revision > end {
@@ -334,17 +334,18 @@ fn cutoff_ms(mut snapshots_ms: Vec<i64>, now_ms: i64, retention_ms: i64, gap_max
     later_ms.saturating_sub(remaining_ms)
 }
 
-/// Returns the files that are not needed for any restore point after `cutoff_ms`, in steps. Each step leaves a valid history.
+/// Returns the files that are not needed for any restore point after `cutoff_ms`, in batches. The archive remains valid
+/// after each batch is deleted.
 fn expired(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec<String>> {
-    let mut steps = Vec::new();
+    let mut batches = Vec::new();
     for (position, timeline) in timelines.iter().enumerate() {
         let Timeline { number, changes, snapshots, .. } = timeline;
-        let replaces =
+        let supersedes =
             |later: &Timeline| later.start.time_ms <= cutoff_ms && !later.snapshots.is_empty();
-        // An old date after a recent one is from a clock that was behind, and must not expire anything.
+        // An old timestamp that follows a recent snapshot indicates clock skew, and must not expire any files.
         let recent =
             snapshots.iter().position(|file| cutoff_ms < file.time_ms && file.time_ms <= now_ms);
-        let is_expired = recent.is_none() && timelines[position + 1..].iter().any(replaces);
+        let is_expired = recent.is_none() && timelines[position + 1..].iter().any(supersedes);
         let base = (0..recent.unwrap_or(snapshots.len()))
             .filter(|index| snapshots[*index].time_ms <= cutoff_ms)
             .max_by_key(|index| snapshots[*index].time_ms);
@@ -368,13 +369,13 @@ fn expired(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec<Strin
             }
             None => (0, 0),
         };
-        steps.push(snapshots[..old_snapshots].iter().map(|file| file.name.clone()).collect());
-        steps.push(changes[..old_changes].iter().map(|file| file.name.clone()).collect());
+        batches.push(snapshots[..old_snapshots].iter().map(|file| file.name.clone()).collect());
+        batches.push(changes[..old_changes].iter().map(|file| file.name.clone()).collect());
         if is_expired {
-            steps.extend(
+            batches.extend(
                 ["heartbeat.json", "timeline.json"].map(|name| vec![format!("{number:06}/{name}")]),
             );
         }
     }
-    steps
+    batches
 }

@@ -1,7 +1,7 @@
 //! Adds previous values to the events of a watch, so that the member need not read and send them.
 //!
-//! The first watch asks the member for previous values. Meanwhile the archiver reads all keys into a cache. Then a watch without
-//! previous values takes over. If the cache outgrows its limit, a watch with them takes over again.
+//! The first watch sets `prev_kv`, while the archiver reads all keys into a cache. The archiver then switches to a
+//! watch without `prev_kv`, and switches back if the cache outgrows its limit.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use crate::selection::detached;
 
 /// Memory that a cached pair needs in addition to its key and value.
 const PAIR_OVERHEAD_BYTES: usize = 256;
-/// With values of the usual maximum size, a page of the scan is then about a third of the cache's limit.
+/// Derives the scan's page size from the cache limit, so that a page of 1.5 MiB values is about a third of the limit.
 const CACHE_BYTES_PER_PAGE_KEY: usize = 4 << 20;
 /// Page size of the keys-only scan. etcd reads the values anyway.
 const KEYS_PAGE: usize = 1000;
 
-/// The newest pair of each key.
+/// The latest key-value pair of each key.
 struct Cache {
     pairs: HashMap<Bytes, KeyValue>,
     bytes: usize,
@@ -86,9 +86,9 @@ impl Cache {
             }
             for event in &*revision {
                 let version = self.pairs.get(&event.pair.key).map_or(0, |cached| cached.version);
-                let continues =
+                let is_next_version =
                     if event.is_deletion { version > 0 } else { version + 1 == event.pair.version };
-                continues.then(|| self.apply(event))?;
+                is_next_version.then(|| self.apply(event))?;
             }
         }
         Some(())
@@ -100,11 +100,11 @@ enum Step {
     /// The cache has all keys once the watch has reached this revision.
     Scanned(i64),
     TooLarge,
-    /// The new watch has sent events. It takes over only once it has caught up, because a compaction cancels a lagging watch.
+    /// The new watch delivered events. It must catch up before the switch, because compaction cancels a lagging watch.
     Received {
         watch: Box<Watch>,
         events: Vec<Event>,
-        /// The revision that the current watch had reached at the new watch's previous response.
+        /// The catch-up target: the current watch's revision when the new watch last responded.
         target_revision: i64,
     },
 }
@@ -187,7 +187,7 @@ impl<'a> Events<'a> {
         self.watch.received
     }
 
-    /// Waits for the next events, which are whole revisions. Cancelling the call loses no events.
+    /// Waits for the next events. Never splits a revision. Cancel safe.
     pub async fn next(&mut self) -> anyhow::Result<Vec<Event>> {
         loop {
             if self.switch_revision.take_if(|revision| *revision <= self.revision).is_some() {
@@ -195,7 +195,7 @@ impl<'a> Events<'a> {
             }
             let mut events = tokio::select! {
                 events = self.watch.next() => events?,
-                Some(step) = OptionFuture::from(self.step.as_mut()) => self.finish(step)?,
+                Some(step) = OptionFuture::from(self.step.as_mut()) => self.handle_step(step)?,
             };
             // A new watch repeats what the old one has sent meanwhile.
             let repeated = events.partition_point(|event| event.revision() <= self.revision);
@@ -218,8 +218,7 @@ impl<'a> Events<'a> {
         }));
     }
 
-    /// Handles the result of a step, and returns its events.
-    fn finish(&mut self, step: anyhow::Result<Step>) -> anyhow::Result<Vec<Event>> {
+    fn handle_step(&mut self, step: anyhow::Result<Step>) -> anyhow::Result<Vec<Event>> {
         self.step = None;
         match step {
             Ok(Step::Scanned(revision)) => self.switch_revision = Some(revision),
@@ -301,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_comes_after_newer_events_changes_nothing() {
+    fn stale_scan_result_is_ignored() {
         let mut cache = Cache::new();
         for (key, version) in [("changed", 2), ("deleted", 0)] {
             cache.apply(&event(key, version, 5));
@@ -313,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_that_does_not_continue_the_cache_is_rejected() {
+    fn version_mismatch_is_rejected() {
         for wrong in [event("a", 3, 5), event("a", 1, 5), event("b", 2, 5), event("b", 0, 5)] {
             let mut cache = Cache::new();
             cache.add_scanned(&event("a", 1, 4).pair);

@@ -1,4 +1,4 @@
-//! Watches the cluster, and writes its changes into the spool. This works without the bucket.
+//! Watches the cluster and writes its changes to the spool, even while the bucket is unreachable.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::pin::pin;
@@ -24,8 +24,7 @@ const FILE_BYTES: usize = 16 << 20;
 /// How often the archiver polls the newest revision, and how many results it holds while its watch lags.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLLS_MAX: usize = 3600;
-/// How long a watch may be idle although the cluster has changes. It doubles after each timeout, because a large revision can
-/// take longer.
+/// Initial timeout for a lagging watch that receives nothing. It doubles on expiry, since large revisions take longer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Timeout for looking up the TTLs of a file's leases, and the maximum number of cached TTLs.
@@ -92,7 +91,7 @@ impl Recorder<'_> {
         if !continues {
             let complete_ms = now_ms();
             let base = cluster.position(cluster.header(&all).await?.revision).await?;
-            let base = base.context("the newest revision was compacted at once")?;
+            let base = base.context("the newest revision was compacted before it could be read")?;
             self.file = Some(History { base, complete_ms, is_restart: true, ..History::default() });
         }
         let start = self.file.get_or_insert_default().base;

@@ -1,5 +1,5 @@
-//! The archiver's side of the web UI: reports the archive's lag to each MetaStore member, and serves its key lookups. It never
-//! writes keys: the browser does, with its user's permissions.
+//! Backend for the web UI: reports the archive's lag to each MetaStore member and serves key lookups. It is read-only;
+//! the browser performs any writes, with the user's permissions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const VERSIONS_MAX: usize = 13;
 const VERSIONS_BYTES_MAX: usize = 1 << 20;
 
-/// Connects to the endpoints and to all members behind them. Never returns.
+/// Serves the configured endpoints and every member in the member list. Never returns.
 pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOptions) {
     let members = async || {
         let list: MemberListResponse =
@@ -104,10 +104,10 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
         .await
     };
     // The clients of another cluster must not read this history.
-    let (_, end) = archiver.progress.lock().stored.context("nothing is stored yet")?;
+    let (_, end) = archiver.progress.lock().stored.context("nothing has been archived yet")?;
     anyhow::ensure!(
         member.has_position(end.position).await?,
-        "the member does not continue the history"
+        "the member's history does not include the last archived revision"
     );
     report_state().await?;
     let reports = async {

@@ -1,7 +1,6 @@
 //! The spool: a directory that buffers change files until they are uploaded. They are compressed and encrypted as in the bucket.
 //!
-//! Nothing here is synced to disk: after a crash the archiver reads a damaged file's changes from the cluster again, or reports a
-//! gap.
+//! Files are not fsynced. If a crash corrupts one, the archiver rereads its changes from the cluster or reports a gap.
 
 use std::collections::VecDeque;
 use std::fs::{self, DirBuilder, File};
@@ -24,7 +23,7 @@ pub struct SpooledFile {
     pub written: Instant,
 }
 
-/// The queue of spooled files.
+/// The upload queue.
 pub struct Spool {
     pub directory: PathBuf,
     /// Identifies this archiver across restarts.
@@ -82,7 +81,7 @@ impl Spool {
         self.files.lock().iter().map(|file| file.bytes).sum()
     }
 
-    /// Adds a file at the end. Only one task may do so.
+    /// Enqueues a file. Must not be called concurrently.
     pub fn push(&self, extension: &str, content: &[u8]) -> anyhow::Result<()> {
         let (bytes, used) = (content.len() as u64, self.bytes());
         ensure!(

@@ -12,18 +12,17 @@ use crate::format::Position;
 use crate::status::{Status, seconds_since};
 use crate::timeline::End;
 
-/// Upload intervals between two heartbeats (`heartbeat.json`), and until a heartbeat expires.
+/// The period and the TTL of `heartbeat.json`, in upload intervals.
 pub const HEARTBEAT_INTERVALS: u32 = 12;
 pub const EXPIRY_INTERVALS: u32 = 2 * HEARTBEAT_INTERVALS;
 
-/// An archiver.
 pub struct Archiver {
     pub cluster: Cluster,
     pub bucket: Bucket,
     pub spool: Spool,
-    /// Time between two files.
+    /// The upload interval.
     pub interval: Duration,
-    /// Time between two merges of small files. Also the minimum time between two snapshots that are due to changes.
+    /// Interval between merges of small files, and minimum interval between snapshots triggered by write volume.
     pub merge_interval: Duration,
     /// `None` means the retention that is stored with the archive.
     pub retention: Option<Duration>,
@@ -35,14 +34,14 @@ pub struct Archiver {
     pub progress: Mutex<Progress>,
 }
 
-/// The state of an archiver.
+/// Mutable state shared by the archiver's tasks.
 #[derive(Default)]
 pub struct Progress {
-    /// The newest timeline and its end, once it has this cluster's changes.
+    /// The number and end of the newest timeline. `None` until that timeline contains this cluster's changes.
     pub stored: Option<(u32, End)>,
     /// According to the uploaded files, the archive is complete up to this time. The time in `stored` can be later.
     pub uploaded_ms: i64,
-    /// The start of the newest watch, until the changes before it have been compared with the cluster's.
+    /// Where the latest watch started. Cleared once the archive up to there has been checked against the cluster.
     pub unchecked_start: Option<Position>,
     /// Whether another archiver has written the last file.
     pub is_standby: bool,
@@ -50,7 +49,7 @@ pub struct Progress {
     pub uploaded_bytes: u64,
     /// How many timelines this process has started. A timeline's number is not enough: it is reused after the bucket is emptied.
     pub timelines_started: u32,
-    /// Whether the keys have outgrown the cache of previous values. Later watches then do not read them again.
+    /// Whether the cache of previous values exceeded its limit. If so, later watches do not try to fill it.
     pub has_outgrown_cache: bool,
     /// The status from the last listing of the bucket.
     pub listed: Status,
@@ -68,7 +67,7 @@ impl Archiver {
         }
     }
 
-    /// Records the outcome of a task's attempt, and logs it if it differs from the last one. `task` completes "cannot …".
+    /// Records a task's result, and logs it if it changed. `task` is a verb phrase, such as "watch the cluster".
     pub fn report(&self, task: &'static str, error: Option<&anyhow::Error>) {
         let errors = &mut self.progress.lock().errors;
         match error {

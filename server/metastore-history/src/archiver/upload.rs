@@ -25,20 +25,19 @@ const UPLOAD: &str = "write to the bucket";
 
 /// The newest timeline of the bucket.
 #[derive(Clone, Debug)]
-struct Newest {
+struct NewestTimeline {
     /// 0 if there is none.
     number: u32,
-    /// The error is the reason why it cannot be continued.
+    /// `Err` explains why the timeline cannot be appended to.
     end: Result<End, String>,
 }
 
-/// The upload task.
 pub struct Uploader<'a> {
     archiver: &'a Archiver,
-    /// The last file of another archiver that was read.
+    /// Caches the change file last read from the bucket, usually one that another archiver wrote.
     other: Option<History>,
     /// `None` if the bucket must be listed.
-    newest: Option<Newest>,
+    newest: Option<NewestTimeline>,
     /// When the last file was processed. After a long pause the archiver lists the bucket again: another one may have added and
     /// merged files.
     last_processed_ms: i64,
@@ -67,7 +66,7 @@ impl<'a> Uploader<'a> {
         Ok(self.list().await?.end.ok())
     }
 
-    async fn list(&mut self) -> anyhow::Result<Newest> {
+    async fn list(&mut self) -> anyhow::Result<NewestTimeline> {
         let bucket = &self.archiver.bucket;
         let mut numbers = bucket.timeline_numbers().await?;
         // On a file system, the directory of another archiver's new timeline exists before its first file does.
@@ -89,11 +88,11 @@ impl<'a> Uploader<'a> {
             _ => Err(format!("timeline {number} has no readable timeline.json")),
         };
         self.other = None;
-        Ok(self.newest.insert(Newest { number, end }).clone())
+        Ok(self.newest.insert(NewestTimeline { number, end }).clone())
     }
 
-    /// Uploads files. Returns only if the next file does not continue the archive, but the cluster still has the archive's end. The
-    /// caller must then record again from the returned end.
+    /// Uploads spooled files. Returns the archive's end if the next file is not contiguous with it but the cluster can
+    /// still fill the gap. The caller must then restart recording from there.
     pub async fn run(&mut self) -> End {
         let Archiver { spool, bucket, interval, .. } = self.archiver;
         let mut backoff = RETRY_DELAY;
@@ -139,8 +138,7 @@ impl<'a> Uploader<'a> {
         }
     }
 
-    /// Ensures that the bucket has the changes of `file`; `stored` is its encoded form. Returns the end of the archive if the caller
-    /// must record again from there.
+    /// Archives the changes in `file`, whose encoded form is `stored`. Returns `Some` if recording must restart there.
     async fn upload(
         &mut self,
         mut file: History,
@@ -153,14 +151,14 @@ impl<'a> Uploader<'a> {
         }
         let mut is_listed = self.newest.is_none();
         loop {
-            let Newest { number, end } = match self.newest.clone() {
+            let NewestTimeline { number, end } = match self.newest.clone() {
                 Some(newest) => newest,
                 None => self.list().await?,
             };
             if !self.has_conditional_create().await? {
                 self.ensure_single_writer(
                     number,
-                    "the store ignores If-None-Match; run only one archiver",
+                    "the object store ignores If-None-Match; run only one archiver",
                 )
                 .await?;
             }
@@ -184,7 +182,7 @@ impl<'a> Uploader<'a> {
                     }
                     let stored = stored.take().map_or_else(|| bucket.encode(&file), Ok)?;
                     let end = self.write(number, &file, stored).await?;
-                    self.newest = Some(Newest { number, end: Ok(end) });
+                    self.newest = Some(NewestTimeline { number, end: Ok(end) });
                     // If the other archiver wrote this name first, its next file will have the remaining changes.
                     self.wait_if_standby(written).await;
                     continue;
@@ -202,7 +200,7 @@ impl<'a> Uploader<'a> {
             }
             let reason = match end {
                 Ok(end) if cluster.has_position(end.position).await? => return Ok(Some(end)),
-                Ok(end) => self.reason(end, &file).await?,
+                Ok(end) => self.gap_reason(end, &file).await?,
                 Err(reason) => reason,
             };
             let problem =
@@ -245,7 +243,7 @@ impl<'a> Uploader<'a> {
         Ok(false)
     }
 
-    /// Whether a timeline has a position. Two clusters can have the same id and revisions.
+    /// Whether a timeline contains `position`. Compares digests, since two clusters can share an id and revisions.
     async fn bucket_has(&mut self, timeline: u32, position: Position) -> anyhow::Result<bool> {
         let archived = |file: &Option<History>| file.as_ref()?.position(position.revision);
         if archived(&self.other).is_none()
@@ -325,7 +323,7 @@ impl<'a> Uploader<'a> {
                 .await?;
             self.heartbeat_ms = now_ms();
         }
-        self.newest = Some(Newest { number: timeline, end: Ok(end) });
+        self.newest = Some(NewestTimeline { number: timeline, end: Ok(end) });
         let Progress { stored, uploaded_ms, .. } = &mut *self.archiver.progress.lock();
         *uploaded_ms = later(*uploaded_ms, end.complete_ms);
         let confirmed_ms = stored.map_or(0, |(_, before)| before.complete_ms);
@@ -356,7 +354,7 @@ impl<'a> Uploader<'a> {
     }
 
     /// Explains a gap: why neither the file nor the cluster continues the archive from `end`.
-    async fn reason(&self, end: End, file: &History) -> anyhow::Result<String> {
+    async fn gap_reason(&self, end: End, file: &History) -> anyhow::Result<String> {
         let (archived, next) = (end.position, file.base);
         let is_compacted = self
             .archiver

@@ -47,10 +47,10 @@ static MESSAGES: LazyLock<HashMap<&str, HashMap<u32, Field>>> = LazyLock::new(||
     TABLE.lines().map(message).collect()
 });
 
-/// A field as it is encoded.
+/// A field's wire-format value.
 #[derive(Clone, Copy)]
 enum Raw<'a> {
-    Number(u64),
+    Varint(u64),
     Bytes(&'a [u8]),
 }
 
@@ -60,7 +60,7 @@ fn fields(mut bytes: &[u8]) -> Option<Vec<(u32, Raw<'_>)>> {
         let (number, wire_type) = decode_key(&mut bytes).ok()?;
         let length = match wire_type {
             WireType::Varint => {
-                fields.push((number, Raw::Number(decode_varint(&mut bytes).ok()?)));
+                fields.push((number, Raw::Varint(decode_varint(&mut bytes).ok()?)));
                 continue;
             }
             WireType::LengthDelimited => usize::try_from(decode_varint(&mut bytes).ok()?).ok()?,
@@ -75,7 +75,7 @@ fn fields(mut bytes: &[u8]) -> Option<Vec<(u32, Raw<'_>)>> {
     Some(fields)
 }
 
-/// Converts an object. Fields that the table lacks appear under their numbers.
+/// Converts an object to JSON. Unknown fields are keyed by field number.
 pub fn to_json(api_version: &str, kind: &str, bytes: &[u8]) -> Option<Value> {
     let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
     let group = group.split('.').next()?;
@@ -126,7 +126,7 @@ fn add_fields(
             }
             (None, _) => {
                 let value = convert(raw, &field.kind, depth)?;
-                let is_zero = matches!(raw, Raw::Number(0)) && !field.keeps_zero;
+                let is_zero = matches!(raw, Raw::Varint(0)) && !field.keeps_zero;
                 if !is_zero && !value.is_null() && value != "" {
                     object.insert(field.name.into(), value);
                 }
@@ -138,13 +138,13 @@ fn add_fields(
 
 fn convert(raw: Raw, kind: &str, depth: usize) -> Option<Value> {
     let bytes = match raw {
-        Raw::Number(number) if kind == "?" => return Some(json!(number != 0)),
-        Raw::Number(number) => return Some(json!(number as i64)),
+        Raw::Varint(number) if kind == "?" => return Some(json!(number != 0)),
+        Raw::Varint(number) => return Some(json!(number as i64)),
         Raw::Bytes(bytes) => bytes,
     };
     let part = |number| encoded_field_bytes(bytes, number).unwrap_or_default();
     let number = |tag| match fields(bytes)?.into_iter().find(|(number, _)| *number == tag) {
-        Some((_, Raw::Number(number))) => Some(number as i64),
+        Some((_, Raw::Varint(number))) => Some(number as i64),
         _ => Some(0),
     };
     Some(match kind {
@@ -171,7 +171,7 @@ fn convert(raw: Raw, kind: &str, depth: usize) -> Option<Value> {
     })
 }
 
-/// Removes a nested field from a message. `path` has its number and those of the messages around it, outermost first.
+/// Removes a nested field from a message. `path` lists field numbers, outermost first.
 pub fn without_field(mut message: &[u8], path: &[u32]) -> Option<Vec<u8>> {
     let mut output = Vec::new();
     while !message.is_empty() {
@@ -195,7 +195,7 @@ pub fn without_field(mut message: &[u8], path: &[u32]) -> Option<Vec<u8>> {
 #[derive(Message)]
 struct Envelope {
     #[prost(bytes = "vec", tag = "1")]
-    types: Vec<u8>,
+    type_meta: Vec<u8>,
     #[prost(message, required, tag = "2")]
     allocation: RangeAllocation,
 }
@@ -212,7 +212,7 @@ struct RangeAllocation {
     bitmap: Vec<u8>,
 }
 
-/// Returns the stored bitmap with these ports allocated. `None` if it is unreadable, or has them already.
+/// Marks `ports` as allocated in a stored bitmap. Returns `None` if it cannot be decoded or would not change.
 pub fn reserve_node_ports(value: &[u8], ports: &[u64]) -> Option<Vec<u8>> {
     let mut envelope =
         Envelope::decode(super::inflate(value)?.strip_prefix(super::PROTOBUF)?).ok()?;

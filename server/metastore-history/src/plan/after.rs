@@ -11,7 +11,7 @@ use super::{Action, Planner, Write, Writes};
 use crate::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, Object, SERVICES, VOLUMES};
 use crate::selection::{State, detached, prefixed};
 
-/// The relations between all current objects. It is read only for a plan that deletes objects.
+/// An index of ownership and containment for all current objects. Built only if the plan deletes objects.
 #[derive(Default)]
 pub struct Inventory {
     /// The keys and the UIDs of dependents, by the UID of their owner.
@@ -26,14 +26,14 @@ pub struct Inventory {
 #[derive(Default)]
 struct Holders {
     by_name: HashMap<String, Vec<Bytes>>,
-    /// Whether an encrypted object may hold more.
+    /// Whether some objects could not be decoded, so that `by_name` may be incomplete.
     is_partial: bool,
 }
 
 type Verdict = anyhow::Result<Option<Reason>>;
 
 impl Planner<'_> {
-    /// Returns the writes that are unsafe if all others happen.
+    /// Returns the writes that would be unsafe if the whole plan were applied.
     pub(super) async fn check_after(
         &mut self,
         writes: &Writes,
@@ -42,22 +42,24 @@ impl Planner<'_> {
         let mut holders = HashMap::new();
         let mut rejected = Vec::new();
         for write in writes.values() {
-            let [old, new] =
-                [&write.pair, &write.present].map(|pair| registry.object(pair.as_ref()?));
+            let [restored, existing] =
+                [&write.pair, &write.current].map(|pair| registry.object(pair.as_ref()?));
             let mut reason = None;
-            if let Some(new) =
-                new.as_ref().filter(|_| matches!(write.action, Action::Delete | Action::Replace))
+            if let Some(existing) = existing
+                .as_ref()
+                .filter(|_| matches!(write.action, Action::Delete | Action::Replace))
             {
-                reason = self.check_removal(write, new, writes).await?;
+                reason = self.check_removal(write, existing, writes).await?;
             }
-            if let Some(old) = old.as_ref().filter(|_| reason.is_none()) {
-                reason = self.check_object(write, old, new.as_ref(), writes).await?;
-                let resource = old.name.resource;
+            if let Some(restored) = restored.as_ref().filter(|_| reason.is_none()) {
+                reason = self.check_object(write, restored, existing.as_ref(), writes).await?;
+                let resource = restored.name.resource;
                 if reason.is_none() && [SERVICES, VOLUMES].contains(&resource) {
                     if !holders.contains_key(resource) {
                         holders.insert(resource, self.holders(resource, writes).await?);
                     }
-                    reason = self.check_unique(write, old, new.as_ref(), &holders[resource]);
+                    reason =
+                        self.check_unique(write, restored, existing.as_ref(), &holders[resource]);
                 }
             }
             rejected.extend(reason.map(|reason| (write.key.clone(), reason)));
@@ -90,12 +92,12 @@ impl Planner<'_> {
         Ok(state)
     }
 
-    /// Checks an object that is written. `present` is the one that it overwrites.
+    /// Checks an object that is written. `current` is the one that it overwrites.
     async fn check_object(
         &mut self,
         write: &Write,
         object: &Object<'_>,
-        present: Option<&Object<'_>>,
+        current: Option<&Object<'_>>,
         writes: &Writes,
     ) -> Verdict {
         let (registry, name) = (self.registry, object.name);
@@ -111,8 +113,8 @@ impl Planner<'_> {
                 return Ok(reason);
             }
         }
-        if !object.is_readable() || present.is_some_and(|present| !present.is_readable()) {
-            // An encrypted Namespace may be marked for deletion, and would take its claims with it.
+        if !object.is_readable() || current.is_some_and(|current| !current.is_readable()) {
+            // An encrypted Namespace may be terminating, in which case its claims would be deleted.
             let is_risky = name.is_container()
                 || name.is_claim()
                 || [SERVICES, "statefulsets"].contains(&name.resource);
@@ -122,17 +124,17 @@ impl Planner<'_> {
                 self.unchecked().filter(|_| is_risky)
             });
         }
-        let same = present.filter(|present| present.uid() == object.uid());
+        let same = current.filter(|current| current.uid() == object.uid());
         if name.is_volume() {
             self.check_volume(write, object, same, writes).await
         } else if name.is_claim() {
             self.check_claim(object, same, writes).await
         } else if name.resource == "statefulsets" {
             self.check_stateful_set(object, writes).await
-        } else if let Some(present) = present.filter(|_| name.resource == DEFINITIONS) {
-            let (old, new) = (object.json(), present.json());
-            let mut stored = new["status"]["storedVersions"].as_array().into_iter().flatten();
-            Ok(stored.any(|name| version(&old, name).is_none()).then_some(VERSION_IN_USE))
+        } else if let Some(current) = current.filter(|_| name.resource == DEFINITIONS) {
+            let (restored, existing) = (object.json(), current.json());
+            let mut stored = existing["status"]["storedVersions"].as_array().into_iter().flatten();
+            Ok(stored.any(|name| version(&restored, name).is_none()).then_some(VERSION_IN_USE))
         } else {
             Ok(None)
         }
@@ -152,7 +154,7 @@ impl Planner<'_> {
                     .past
                     .state
                     .get(&definition.key)
-                    .is_some_and(|then| then.value == definition.value)
+                    .is_some_and(|past| past.value == definition.value)
                 || !self.past.is_foreign && definition.mod_revision <= self.past.revision;
             return Ok(self.unchecked().filter(|_| !is_unchanged));
         }
@@ -185,20 +187,20 @@ impl Planner<'_> {
         Ok(None)
     }
 
-    /// Checks a volume that is written. Its controller deletes the data unless the claim exists and names this volume.
+    /// Checks a volume to be restored. It would be reclaimed unless its claim exists and is not bound elsewhere.
     async fn check_volume(
         &mut self,
         write: &Write,
         object: &Object<'_>,
-        present: Option<&Object<'_>>,
+        current: Option<&Object<'_>>,
         writes: &Writes,
     ) -> Verdict {
         let registry = self.registry;
         let Some(volume) = registry.volume(object) else { return Ok(Some(UNCHECKED_STORAGE)) };
-        let now = present.and_then(|present| registry.volume(present));
+        let live = current.and_then(|current| registry.volume(current));
         let is_reclaimed = object.uid().is_some_and(|uid| self.past.reclaimed.contains(uid));
         if is_reclaimed
-            || [Some(&volume), now.as_ref()]
+            || [Some(&volume), live.as_ref()]
                 .iter()
                 .flatten()
                 .any(|volume| volume.deletes_data && volume.is_released)
@@ -208,13 +210,13 @@ impl Planner<'_> {
         let is_traced = self.past.has_volume_history
             || self.past.is_revert()
             || object.uid().is_some_and(|uid| self.past.observed_deletions.contains(uid));
-        if volume.deletes_data && present.is_none() && !is_traced && !self.options.with_unchecked {
+        if volume.deletes_data && current.is_none() && !is_traced && !self.options.with_unchecked {
             return Ok(Some(MAYBE_RECLAIMED));
         }
         let size = |object: &Object| object.json()["spec"]["capacity"].take();
-        if now.is_some_and(|now| {
-            now.claim != volume.claim || volume.deletes_data && !now.deletes_data
-        }) || present.is_some_and(|present| size(present) != size(object))
+        if live.is_some_and(|live| {
+            live.claim != volume.claim || volume.deletes_data && !live.deletes_data
+        }) || current.is_some_and(|current| size(current) != size(object))
         {
             return Ok(Some(STORAGE_CHANGE));
         }
@@ -246,12 +248,12 @@ impl Planner<'_> {
     async fn check_claim(
         &mut self,
         claim: &Object<'_>,
-        present: Option<&Object<'_>>,
+        current: Option<&Object<'_>>,
         writes: &Writes,
     ) -> Verdict {
         let registry = self.registry;
         let spec = |object: &Object| object.json()["spec"].take();
-        if present.is_some_and(|present| spec(present) != spec(claim)) {
+        if current.is_some_and(|current| spec(current) != spec(claim)) {
             return Ok(Some(STORAGE_CHANGE));
         }
         let Some(key) = registry.volume_of(claim) else { return Ok(None) };
@@ -282,7 +284,7 @@ impl Planner<'_> {
         Ok(has_surplus.then_some(WOULD_SCALE_DOWN))
     }
 
-    fn unique_names(&self, object: &Object) -> Vec<String> {
+    fn unique_values(&self, object: &Object) -> Vec<String> {
         if object.name.resource != SERVICES {
             return self
                 .registry
@@ -300,7 +302,7 @@ impl Planner<'_> {
         for pair in self.resource_after(resource, writes).await?.values() {
             let Some(object) = self.registry.object(pair) else { continue };
             holders.is_partial |= !object.is_readable();
-            for name in self.unique_names(&object) {
+            for name in self.unique_values(&object) {
                 holders.by_name.entry(name).or_default().push(pair.key.clone());
             }
         }
@@ -311,11 +313,11 @@ impl Planner<'_> {
         &self,
         write: &Write,
         object: &Object,
-        present: Option<&Object>,
+        current: Option<&Object>,
         holders: &Holders,
     ) -> Option<Reason> {
-        let held = present.map(|present| self.unique_names(present)).unwrap_or_default();
-        let mut names = self.unique_names(object);
+        let held = current.map(|current| self.unique_values(current)).unwrap_or_default();
+        let mut names = self.unique_values(object);
         names.retain(|name| !held.contains(name));
         let is_service = object.name.resource == SERVICES;
         // Two volumes may have shared a disk all along.
@@ -339,7 +341,7 @@ impl Planner<'_> {
             return Ok(Some(UNCHECKED_STORAGE));
         }
         if name.is_claim() {
-            // A volume names its claim before the claim names the volume.
+            // Scan the volumes, because binding sets the volume's `claimRef` before the claim's `volumeName`.
             let resource =
                 if name.resource == CLAIMS { VOLUMES } else { crate::kubernetes::SNAPSHOT_VOLUMES };
             for pair in self.resource_after(resource, writes).await?.values() {
@@ -382,8 +384,9 @@ impl Planner<'_> {
                 owners.extend(visited.insert(key).then_some(&uid[..]));
             }
         }
-        // Operators keep Secrets for their objects. A dependent was written after its owner was created.
-        let created = write.present.as_ref().map_or(0, |pair| pair.create_revision);
+        // Custom resources often own encrypted Secrets. Only objects written since the owner's creation can be
+        // dependents.
+        let created = write.current.as_ref().map_or(0, |pair| pair.create_revision);
         let may_depend = |(key, revision): &(Bytes, i64)| {
             let namespace = registry.name(key).and_then(|name| name.namespace);
             *revision >= created
@@ -444,7 +447,7 @@ impl Planner<'_> {
         let keys: Vec<_> =
             contents.map(|(key, _)| key.clone()).filter(|key| !writes.contains_key(key)).collect();
         for key in keys {
-            if let Some(pair) = self.current(&key).await? {
+            if let Some(pair) = self.read_current(&key).await? {
                 writes.insert(
                     key,
                     Write::new(self.past, Action::Delete, Some(&detached(&pair)), None),
@@ -455,7 +458,6 @@ impl Planner<'_> {
     }
 }
 
-/// Returns a version of a CRD.
 fn version<'a>(crd: &'a Value, name: &Value) -> Option<&'a Value> {
     crd["spec"]["versions"].as_array()?.iter().find(|version| version["name"] == *name)
 }

@@ -1,4 +1,4 @@
-//! Checks that the running API server can decode a value. One that it cannot decode breaks every list of its resource.
+//! Checks that the running API server can decode a value. One undecodable value fails every LIST of its resource.
 //!
 //! The API server's configuration is not in the store, so the current values serve as evidence of it.
 
@@ -11,7 +11,7 @@ use super::reason::*;
 use crate::kubernetes::{API_SERVER_LEASES, Encoding, NAMESPACES, Object, has_magic};
 use crate::selection::prefixed;
 
-/// The current values of one resource.
+/// The encodings and API versions that a resource's stored objects currently use.
 #[derive(Clone, Default)]
 struct Usage {
     encodings: HashSet<Encoding>,
@@ -30,7 +30,7 @@ impl Usage {
     }
 }
 
-/// The evidence that was read so far.
+/// Cached observations from which the API server's configuration is inferred.
 #[derive(Default)]
 pub struct Evidence {
     resources: HashMap<String, Usage>,
@@ -54,7 +54,8 @@ impl Planner<'_> {
             );
         };
         let encoding = Encoding::of(&pair.value);
-        // Kubernetes removes only alpha and beta versions. The CRD lists those of a custom resource, and is itself stored as v1beta1.
+        // Only alpha and beta versions get removed. Custom resources are checked against their CRD instead, and CRDs
+        // themselves are stored as v1beta1.
         let version = &object.api_version;
         let may_be_removed =
             !name.is_extension() && (version.contains("alpha") || version.contains("beta"));
@@ -71,10 +72,15 @@ impl Planner<'_> {
             return Ok(None);
         }
 
-        // If the API servers have not restarted, they can still read the value. They can reload their keys, but newer values would show it.
-        let (then, now) = self.api_servers().await?;
+        // API servers that have not restarted can still decode the value, unless they reloaded their encryption
+        // configuration. Values written since the restore point would reveal a reload.
+        let (past_ids, live_ids) = self.api_servers().await?;
         let is_same_process = !is_foreign
-            && if now.is_empty() { self.past.has_same_api_servers } else { now.is_subset(&then) };
+            && if live_ids.is_empty() {
+                self.past.has_same_api_servers
+            } else {
+                live_ids.is_subset(&past_ids)
+            };
         let reason = if is_encrypted {
             (!is_same_process || !usage.newer.is_empty()).then_some(UNKNOWN_KEY)
         } else if usage.encodings.iter().any(|other| !matches!(other, Encoding::Encrypted(_))) {
@@ -87,7 +93,7 @@ impl Planner<'_> {
             // The resource has no values to compare with. Secrets are usually encrypted, and encrypted Namespaces indicate a wildcard rule.
             let namespaces = self.usage(NAMESPACES, |usage| !usage.encodings.is_empty()).await?;
             let may_be_encrypted =
-                name.resource == "secrets" && !(then.is_empty() && now.is_empty());
+                name.resource == "secrets" && !(past_ids.is_empty() && live_ids.is_empty());
             (may_be_encrypted || Usage::is_encrypted(&namespaces.encodings))
                 .then_some(NOT_ENCRYPTED)
         };
@@ -132,17 +138,17 @@ impl Planner<'_> {
         let registry = self.registry;
         let identity = |pair: &KeyValue| registry.lease_holder(pair);
         if self.evidence.api_servers.is_none() {
-            let mut now = BTreeSet::new();
+            let mut live_ids = BTreeSet::new();
             let collect = |pair: KeyValue| {
-                now.insert(identity(&pair).unwrap_or_default());
+                live_ids.insert(identity(&pair).unwrap_or_default());
                 true
             };
             self.cluster
                 .scan(&prefixed(&registry.key("leases", API_SERVER_LEASES)), 0, false, collect)
                 .await?;
-            self.evidence.api_servers = Some(now);
+            self.evidence.api_servers = Some(live_ids);
         }
-        let then = self.past.api_servers.values().filter_map(identity).collect();
-        Ok((then, self.evidence.api_servers.clone().unwrap_or_default()))
+        let past_ids = self.past.api_servers.values().filter_map(identity).collect();
+        Ok((past_ids, self.evidence.api_servers.clone().unwrap_or_default()))
     }
 }

@@ -11,11 +11,10 @@ use crate::kubernetes::{CLAIMS, Object, Owner, SERVICES};
 use crate::selection::prefixed;
 
 /// Resources that workloads depend on, and for which no controller creates further objects.
-const PASSIVE: [&str; 5] = ["configmaps", "secrets", "serviceaccounts", CLAIMS, SERVICES];
+const DEPENDENCIES: [&str; 5] = ["configmaps", "secrets", "serviceaccounts", CLAIMS, SERVICES];
 
 impl Planner<'_> {
-    /// Whether this owner exists after the plan and is not being deleted. An encrypted object has no readable UID, so its name is
-    /// enough.
+    /// Whether `owner` exists after the plan and is not terminating. Encrypted objects are matched by name, not UID.
     async fn has_owner(
         &mut self,
         owner: &Owner,
@@ -43,7 +42,7 @@ impl Planner<'_> {
                 && let Some(object) = registry.object(&pair)
                 && match object.uid() {
                     Some(uid) => uid == owner.uid && object.deletion_ms().is_none(),
-                    // The object must be older than the restore point, or it has another UID.
+                    // An object created after the restore point would have a different UID.
                     None => {
                         object.matches_resource(&owner.kind)
                             && (writes.contains_key(&key)
@@ -117,7 +116,7 @@ impl Planner<'_> {
             }
             pending.insert(*key, owners);
         }
-        let mut generations: HashMap<&Bytes, usize> = HashMap::new();
+        let mut depths: HashMap<&Bytes, usize> = HashMap::new();
         while !pending.is_empty() && rejected.is_empty() {
             let is_ready =
                 |owners: &Vec<&Bytes>| owners.iter().all(|owner| !pending.contains_key(owner));
@@ -126,7 +125,7 @@ impl Planner<'_> {
                 .filter(|(_, owners)| is_ready(owners))
                 .map(|(key, _)| *key)
                 .collect();
-            // Objects that own each other.
+            // Break an ownership cycle.
             if ready.is_empty() {
                 ready.extend(pending.keys());
             }
@@ -150,18 +149,16 @@ impl Planner<'_> {
                     owner.map(|owner| ((*owner).clone(), objects[*owner].uid().map(str::to_owned)));
                 let owners = owners.into_iter();
                 let deepest = owners
-                    .filter_map(|owner| {
-                        Some((*generations.get(owner)?, writes[owner].family.clone()))
-                    })
+                    .filter_map(|owner| Some((*depths.get(owner)?, writes[owner].family.clone())))
                     .max();
-                let (generation, family) = deepest
-                    .map_or((0, key.clone()), |(generation, family)| (generation + 1, family));
+                let (depth, family) =
+                    deepest.map_or((0, key.clone()), |(depth, family)| (depth + 1, family));
                 if let Some(write) = writes.get_mut(key) {
                     (write.wave, write.family, write.owner) =
-                        (generation.saturating_sub(1), family, owner);
+                        (depth.saturating_sub(1), family, owner);
                     write.prerequisites = prerequisites;
                 }
-                generations.insert(key, generation);
+                depths.insert(key, depth);
             }
         }
         Ok(rejected)
@@ -181,7 +178,7 @@ impl Planner<'_> {
                 Some(object) if object.name.is_container() => 0,
                 Some(object) if object.name.is_namespace_default() => 1,
                 Some(object) if !object.is_readable() => 4,
-                Some(object) if PASSIVE.contains(&object.name.resource) => 2,
+                Some(object) if DEPENDENCIES.contains(&object.name.resource) => 2,
                 _ => 3,
             }
         };
@@ -193,14 +190,14 @@ impl Planner<'_> {
         let mut volumes: HashMap<Bytes, Vec<Write>> = HashMap::new();
         let mut moved = BTreeSet::new();
         for write in &mut sorted {
-            let objects = [&write.pair, &write.present]
+            let objects = [&write.pair, &write.current]
                 .map(|pair| registry.volume(&registry.object(pair.as_ref()?)?)?.claim);
             let Some((claim, _)) = objects.into_iter().flatten().next() else { continue };
             if writes.contains_key(&claim) {
                 moved.insert(write.key.clone());
                 volumes.entry(claim).or_default().push(write.clone());
             } else {
-                let revision = self.current(&claim).await?.map_or(0, |pair| pair.mod_revision);
+                let revision = self.read_current(&claim).await?.map_or(0, |pair| pair.mod_revision);
                 write.guards.push((claim, revision));
             }
         }

@@ -1,6 +1,6 @@
 //! The reasons why a plan skips a key.
 
-/// A reason, worded to follow a list of keys.
+/// Why keys are skipped. The text is printed after the list of keys, which it refers to as "they".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reason {
     /// Whether skipping means that the undo restores less than was requested.
@@ -26,14 +26,15 @@ pub const OWNED_BY_POD: Reason = harmless("they belong to Pods that are gone");
 
 pub const BARE_POD: Reason = loss("no controller recreates them; --with=pods restores them");
 pub const NO_LABELS: Reason = loss("their labels are encrypted, so --selector cannot be applied");
-pub const LEASED: Reason = loss("they have leases, as locks do; --with-leases includes them");
+pub const LEASED: Reason = loss("they have leases and may be locks; --with-leases includes them");
 pub const REPLACED: Reason = loss("other objects with the same names exist now");
 pub const REWRITTEN: Reason =
     loss("they were recreated with other values; --overwrite reverts them");
 pub const CHANGED_AGAIN: Reason =
     loss("they have changed again since; --overwrite discards those changes, too");
-pub const WOULD_TERMINATE: Reason =
-    loss("they were being deleted, and an undo starts no deletion; use kubectl delete");
+pub const WOULD_TERMINATE: Reason = loss(
+    "they were being deleted, and an undo never marks objects for deletion; use kubectl delete",
+);
 
 pub const NO_OWNER: Reason =
     loss("their owners are gone, so the garbage collector would delete them");
@@ -58,7 +59,7 @@ pub const SCALED_DOWN: Reason =
 pub const DISK_IN_USE: Reason = loss("other volumes now use their disks");
 pub const VOLUME_TAKEN: Reason = loss("their volumes belong to other claims now");
 pub const WOULD_RECLAIM: Reason = loss("a controller would delete the data of their volumes");
-pub const STILL_CLAIMED: Reason = loss("their claims stay");
+pub const STILL_CLAIMED: Reason = loss("their claims will still exist");
 pub const STORAGE_CHANGE: Reason = loss(
     "that would change their binding, their size, or their reclaim policy to Delete; use kubectl",
 );
@@ -71,7 +72,7 @@ pub const UNKNOWN_KEY: Reason = loss(
     "the API server may lack their encryption key, and could then not list their resource; check its --encryption-provider-config, and use --trust-encryption-keys",
 );
 pub const NOT_ENCRYPTED: Reason = loss(
-    "they are not encrypted, and an API server without the provider identity could not list their resource; check its --encryption-provider-config, and use --trust-encryption-keys",
+    "they are not encrypted, and an API server without the `identity` provider could not list their resource; check its --encryption-provider-config, and use --trust-encryption-keys",
 );
 pub const UNKNOWN_FORMAT: Reason = loss(
     "no current object has their storage format or API version, so the API server may not decode them; --with-unchecked includes them",

@@ -15,21 +15,19 @@ use super::DiscoveryError;
 /// # Errors
 /// [`DiscoveryError::Dns`] if there are no records or none of them is this member. Fix the SRV records, and start again.
 pub async fn find(config: &Config, domain: &str) -> Result<String, DiscoveryError> {
-    let local_urls = advertised_addresses(&config.initial_advertise_peer_urls)
-        .await
-        .map_err(DiscoveryError::Dns)?;
+    let local_urls = advertised_addresses(&config.initial_advertise_peer_urls).await?;
     let mut members = Vec::new();
     let mut errors = Vec::new();
     for (scheme, base) in [("https", "etcd-server-ssl"), ("http", "etcd-server")] {
         let service = service(base, &config.discovery_srv_name);
-        let discovered = lookup(&service, domain)
-            .await
-            .map_err(|error| format!("error querying DNS SRV records for _{service} {error}"));
+        let discovered = lookup(&service, domain).await.map_err(|error| {
+            DiscoveryError::Dns(format!("error querying DNS SRV records for _{service} {error}"))
+        });
         let discovered = match discovered {
             Ok(targets) => name_members(&config.name, scheme, &resolve(targets).await, &local_urls),
             Err(error) => Err(error),
         };
-        let error = discovered.as_ref().err().cloned().unwrap_or_default();
+        let error = discovered.as_ref().err().map(ToString::to_string).unwrap_or_default();
         let discovered = discovered.unwrap_or_default();
         tracing::info!(
             "service-scheme" = scheme,
@@ -59,17 +57,17 @@ pub async fn find(config: &Config, domain: &str) -> Result<String, DiscoveryErro
     Ok(members.join(","))
 }
 
-async fn address_of(host: &str, port: u16) -> Result<SocketAddr, String> {
+async fn address_of(host: &str, port: u16) -> Result<SocketAddr, DiscoveryError> {
     let mut addresses = tokio::net::lookup_host((host, port))
         .await
-        .map_err(|error| format!("lookup {host}: {error}"))?;
-    addresses.next().ok_or_else(|| format!("lookup {host}: no address"))
+        .map_err(|error| DiscoveryError::Dns(format!("lookup {host}: {error}")))?;
+    addresses.next().ok_or_else(|| DiscoveryError::Dns(format!("lookup {host}: no address")))
 }
 
 /// The advertised URLs, keyed by resolved address.
 async fn advertised_addresses(
     urls: &[ListenUrl],
-) -> Result<BTreeMap<SocketAddr, ListenUrl>, String> {
+) -> Result<BTreeMap<SocketAddr, ListenUrl>, DiscoveryError> {
     let mut local_urls = BTreeMap::new();
     for url in urls {
         let host = url.host.trim_matches(['[', ']']);
@@ -84,7 +82,7 @@ async fn resolve(targets: Vec<Target>) -> Vec<(Target, SocketAddr)> {
     for target in targets {
         match address_of(&target.host, target.port).await {
             Ok(address) => resolved.push((target, address)),
-            Err(error) => tracing::warn!(error, "the target of an SRV record cannot be resolved"),
+            Err(error) => tracing::warn!(%error, "the target of an SRV record cannot be resolved"),
         }
     }
     resolved
@@ -97,7 +95,7 @@ fn name_members(
     scheme: &str,
     targets: &[(Target, SocketAddr)],
     local_urls: &BTreeMap<SocketAddr, ListenUrl>,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, DiscoveryError> {
     let mut members = Vec::new();
     let mut mismatch = None;
     let mut next_number = 0;
@@ -119,7 +117,7 @@ fn name_members(
         members.push(format!("{name}={url}"));
     }
     match mismatch {
-        Some(mismatch) if members.is_empty() => Err(mismatch),
+        Some(mismatch) if members.is_empty() => Err(DiscoveryError::Dns(mismatch)),
         _ => Ok(members),
     }
 }
@@ -135,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn this_member_has_its_name_and_others_have_numbers() {
+    fn local_member_is_named_and_peers_are_numbered() {
         let local_urls = ListenUrl::parse("https://b.example:2380").expect("a URL");
         let local_urls =
             BTreeMap::from([("10.0.0.2:2380".parse().expect("an address"), local_urls)]);
@@ -145,15 +143,13 @@ mod tests {
             target("c.example", "10.0.0.3:2380"),
         ];
         assert_eq!(
-            name_members("b", "https", &targets, &local_urls),
-            Ok(vec![
-                "0=https://a.example:2380".to_owned(),
-                "b=https://b.example:2380".to_owned(),
-                "1=https://c.example:2380".to_owned(),
-            ])
+            name_members("b", "https", &targets, &local_urls).expect("members"),
+            ["0=https://a.example:2380", "b=https://b.example:2380", "1=https://c.example:2380",]
         );
-        // The plain records of the same hosts are not this member's.
+        // A record with this member's address but a different scheme is rejected.
         let error = name_members("b", "http", &targets[1..2], &local_urls).expect_err("a mismatch");
-        assert!(error.contains("scheme mismatch with expected peer https://b.example:2380"));
+        assert!(
+            error.to_string().contains("scheme mismatch with expected peer https://b.example:2380")
+        );
     }
 }

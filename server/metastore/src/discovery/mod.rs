@@ -7,10 +7,10 @@ pub mod registry;
 /// Why discovery failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
-    /// Registration failed. The text is etcd's.
+    /// Registration with the discovery service failed. The message matches etcd's.
     #[error("failed to join discovery cluster ({0})")]
     Join(String),
-    /// No SRV record led to this member.
+    /// The DNS lookup failed, or no SRV record matches this member.
     #[error("{0}")]
     Dns(String),
 }

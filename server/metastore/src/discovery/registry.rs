@@ -26,11 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Caps the exponential backoff, as in etcd.
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
 
-const SIZE_NOT_FOUND: &str = "discovery: size key not found";
-const BAD_SIZE: &str = "discovery: size key is bad";
-const FULL_CLUSTER: &str = "discovery: cluster is full";
-const INVALID_URL: &str = "discovery: invalid peer URL";
-
 /// Registers this member (`name=url[,name=url]`), waits for the others, and returns a value for `--initial-cluster`.
 /// As in etcd, an unresponsive registry is retried forever.
 ///
@@ -41,13 +36,13 @@ pub async fn join(
     member_id: MemberId,
     member_info: &str,
 ) -> Result<String, DiscoveryError> {
-    let registry = Registry::new(settings, member_id).map_err(DiscoveryError::Join)?;
+    let registry = Registry::new(settings, member_id)?;
     let result = registry.join(member_info).await;
     match &result {
         Ok(cluster) => tracing::info!(cluster, "discovery joined cluster successfully"),
-        Err(error) => tracing::error!(error, "discovery failed to join cluster"),
+        Err(error) => tracing::error!(%error, "discovery failed to join cluster"),
     }
-    result.map_err(DiscoveryError::Join)
+    result.map_err(|error| DiscoveryError::Join(error.to_string()))
 }
 
 struct Registry<'a> {
@@ -64,19 +59,26 @@ struct Entry {
     create_revision: i64,
 }
 
-/// Why a registry read failed.
-enum Failure {
-    /// A retry may succeed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum RegistryError {
+    #[error("{0}")]
     Transient(String),
-    Permanent(&'static str),
+    #[error("discovery: size key not found")]
+    SizeNotFound,
+    #[error("discovery: size key is bad")]
+    BadSize,
+    #[error("discovery: cluster is full")]
+    FullCluster,
+    #[error("discovery: invalid peer URL")]
+    InvalidUrl,
 }
 
 impl<'a> Registry<'a> {
-    fn new(settings: &'a DiscoverySettings, member_id: MemberId) -> Result<Self, String> {
+    fn new(settings: &'a DiscoverySettings, member_id: MemberId) -> Result<Self, DiscoveryError> {
         let tls = settings.tls.as_ref().map(ClientTls::open).transpose();
         let credentials = settings.user.clone();
         let options = DialOptions {
-            tls: tls.map_err(|error| error.to_string())?,
+            tls: tls.map_err(|error| DiscoveryError::Join(error.to_string()))?,
             credentials: credentials
                 .map(|(user, password)| Credentials::Password { user, password }),
             dial_timeout: settings.dial_timeout,
@@ -86,7 +88,8 @@ impl<'a> Registry<'a> {
             ..DialOptions::default()
         };
         let etcd = Cluster::new(&settings.endpoints, options);
-        Ok(Self { settings, etcd: etcd.map_err(|error| format!("discovery: {error}"))?, member_id })
+        let etcd = etcd.map_err(|error| DiscoveryError::Join(format!("discovery: {error}")))?;
+        Ok(Self { settings, etcd, member_id })
     }
 
     fn prefix(&self) -> String {
@@ -101,10 +104,10 @@ impl<'a> Registry<'a> {
         format!("{}{:x}", self.members_prefix(), self.member_id)
     }
 
-    async fn join(&self, member_info: &str) -> Result<String, String> {
-        self.check().await?;
+    async fn join(&self, member_info: &str) -> Result<String, RegistryError> {
+        self.check_cluster().await?;
         self.register(member_info).await;
-        let (size, mut entries) = self.check().await?;
+        let (size, mut entries) = self.check_cluster().await?;
         tracing::info!(
             "clusterSize" = size,
             "found-peers" = entries.len(),
@@ -112,7 +115,7 @@ impl<'a> Registry<'a> {
         );
         while entries.len() < size {
             tokio::time::sleep(POLL_INTERVAL).await;
-            entries = self.check().await?.1;
+            entries = self.check_cluster().await?.1;
         }
         tracing::info!(
             "clusterSize" = size,
@@ -122,8 +125,8 @@ impl<'a> Registry<'a> {
         initial_cluster(&entries, size)
     }
 
-    /// Returns the cluster size and the registered members, or an error if the cluster is full without this one.
-    async fn check(&self) -> Result<(usize, Vec<Entry>), String> {
+    /// Returns the cluster size and the registered members. Fails if other members have taken all slots.
+    async fn check_cluster(&self) -> Result<(usize, Vec<Entry>), RegistryError> {
         let mut failures = 0;
         loop {
             let read = async { Ok((self.size().await?, self.entries().await?)) };
@@ -131,14 +134,14 @@ impl<'a> Registry<'a> {
                 Ok((size, entries)) => {
                     let position = entries.iter().position(|entry| entry.key == self.member_key());
                     if position.unwrap_or(entries.len()) >= size {
-                        return Err(FULL_CLUSTER.to_owned());
+                        return Err(RegistryError::FullCluster);
                     }
                     return Ok((size, entries));
                 }
-                Err(Failure::Permanent(text)) => return Err(text.to_owned()),
-                Err(Failure::Transient(error)) => {
+                Err(error @ RegistryError::Transient(_)) => {
                     back_off("cluster status check", &error, &mut failures).await;
                 }
+                Err(error) => return Err(error),
             }
         }
     }
@@ -166,21 +169,21 @@ impl<'a> Registry<'a> {
         }
     }
 
-    async fn size(&self) -> Result<usize, Failure> {
+    async fn size(&self) -> Result<usize, RegistryError> {
         let key = format!("{}/_config/size", self.prefix());
         let response = self.range(key.into(), Bytes::new()).await?;
         let Some(pair) = response.kvs.first() else {
-            return Err(Failure::Permanent(SIZE_NOT_FOUND));
+            return Err(RegistryError::SizeNotFound);
         };
         pair.decode()
             .ok()
             .and_then(|pair| std::str::from_utf8(&pair.value).ok()?.parse().ok())
             .filter(|size| *size > 0)
-            .ok_or(Failure::Permanent(BAD_SIZE))
+            .ok_or(RegistryError::BadSize)
     }
 
     /// The entries in registration order.
-    async fn entries(&self) -> Result<Vec<Entry>, Failure> {
+    async fn entries(&self) -> Result<Vec<Entry>, RegistryError> {
         let prefix = self.members_prefix();
         let end = prefix_end(prefix.as_bytes());
         let response = self.range(prefix.into(), end).await?;
@@ -208,40 +211,41 @@ impl<'a> Registry<'a> {
         Ok(entries)
     }
 
-    async fn range(&self, key: Bytes, range_end: Bytes) -> Result<RangeResponse, Failure> {
+    async fn range(&self, key: Bytes, range_end: Bytes) -> Result<RangeResponse, RegistryError> {
         let request = RangeRequest { key, range_end, ..RangeRequest::default() };
-        let response = self.invoke(&rpc::RANGE, &request).await;
-        response.map_err(Failure::Transient)
+        self.invoke(&rpc::RANGE, &request).await
     }
 
-    async fn invoke<A: Message + Default>(
+    async fn invoke<R: Message + Default>(
         &self,
         rpc: &Rpc,
         request: &impl Message,
-    ) -> Result<A, String> {
+    ) -> Result<R, RegistryError> {
         let timeout = self.settings.dial_timeout + self.settings.request_timeout;
         let response = self.etcd.invoke(rpc.path(), request);
         match tokio::time::timeout(timeout, response).await {
-            Ok(response) => response.map_err(|status| status.message().to_owned()),
-            Err(_) => Err("context deadline exceeded".to_owned()),
+            Ok(response) => {
+                response.map_err(|status| RegistryError::Transient(status.message().to_owned()))
+            }
+            Err(_) => Err(RegistryError::Transient("context deadline exceeded".to_owned())),
         }
     }
 }
 
-async fn back_off(step: &str, error: &str, failures: &mut u32) {
+async fn back_off(step: &str, error: &RegistryError, failures: &mut u32) {
     *failures = (*failures + 1).min(BACKOFF_DOUBLINGS_MAX);
     let backoff = Duration::from_secs(1 << *failures);
-    tracing::warn!(reason = step, error, ?backoff, "retry connecting to discovery service");
+    tracing::warn!(reason = step, %error, ?backoff, "retry connecting to discovery service");
     tokio::time::sleep(backoff).await;
 }
 
 /// Builds `--initial-cluster` from the first `size` entries.
-fn initial_cluster(entries: &[Entry], size: usize) -> Result<String, String> {
+fn initial_cluster(entries: &[Entry], size: usize) -> Result<String, RegistryError> {
     let urls: Vec<&str> = entries.iter().take(size).map(|entry| entry.urls.as_str()).collect();
     let text = urls.join(",");
     match InitialCluster::parse(&text) {
         Ok(_) => Ok(text),
-        Err(_) => Err(INVALID_URL.to_owned()),
+        Err(_) => Err(RegistryError::InvalidUrl),
     }
 }
 
@@ -265,6 +269,6 @@ mod tests {
             initial_cluster(&entries, 2).as_deref(),
             Ok("a=http://10.0.0.1:1,a=http://10.0.0.1:2,b=http://10.0.0.2:1")
         );
-        assert_eq!(initial_cluster(&[entry("a=b", 1)], 1), Err(INVALID_URL.to_owned()));
+        assert_eq!(initial_cluster(&[entry("a=b", 1)], 1), Err(RegistryError::InvalidUrl));
     }
 }

@@ -1,4 +1,4 @@
-//! auth, user, role.
+//! The `auth`, `user` and `role` commands.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -118,8 +118,7 @@ pub(super) const COMMANDS: &[Command] = &[
     ),
 ];
 
-/// Returns exactly `N` string arguments.
-fn exactly<'a, const N: usize>(
+fn exact_args<'a, const N: usize>(
     context: &'a Context,
     usage_error: &str,
 ) -> Result<[&'a str; N], Failure> {
@@ -129,7 +128,7 @@ fn exactly<'a, const N: usize>(
 }
 
 async fn enable(context: Context) -> Result<(), Failure> {
-    exactly::<0>(&context, "auth enable takes no arguments")?;
+    exact_args::<0>(&context, "auth enable takes no arguments")?;
     const ROOT: &str = "root";
     let client = context.client().await?;
     loop {
@@ -151,7 +150,7 @@ async fn enable(context: Context) -> Result<(), Failure> {
 }
 
 async fn disable(context: Context) -> Result<(), Failure> {
-    exactly::<0>(&context, "auth disable takes no arguments")?;
+    exact_args::<0>(&context, "auth disable takes no arguments")?;
     let client = context.client().await?;
     client.with_timeout(client.auth().auth_disable(pb::AuthDisableRequest {})).await?;
     print_line("Authentication Disabled");
@@ -159,7 +158,7 @@ async fn disable(context: Context) -> Result<(), Failure> {
 }
 
 async fn status(context: Context) -> Result<(), Failure> {
-    exactly::<0>(&context, "auth status takes no arguments")?;
+    exact_args::<0>(&context, "auth status takes no arguments")?;
     let client = context.client().await?;
     let response = client.with_timeout(client.auth().auth_status(pb::AuthStatusRequest {})).await?;
     context.printer.auth_status(&response)
@@ -176,14 +175,15 @@ async fn new_password(user: &str, interactive: bool) -> Result<String, Failure> 
 }
 
 async fn user_add(context: Context) -> Result<(), Failure> {
-    let [argument] = exactly(&context, "user add needs one argument: the name, or name:password")?;
+    let [argument] =
+        exact_args(&context, "user add needs one argument: the name, or name:password")?;
     let no_password = context.arguments.boolean("no-password");
-    let given = context.arguments.text("new-user-password");
+    let flag_password = context.arguments.text("new-user-password");
     let interactive = context.arguments.boolean("interactive");
     let (name, password) = if no_password {
         (argument, String::new())
-    } else if !given.is_empty() {
-        (argument, given.to_owned())
+    } else if !flag_password.is_empty() {
+        (argument, flag_password.to_owned())
     } else {
         match argument.split_once(':') {
             Some(("", _)) => {
@@ -205,7 +205,7 @@ async fn user_add(context: Context) -> Result<(), Failure> {
 }
 
 async fn user_delete(context: Context) -> Result<(), Failure> {
-    let [name] = exactly(&context, "user delete needs one argument: the name")?;
+    let [name] = exact_args(&context, "user delete needs one argument: the name")?;
     let client = context.client().await?;
     let request = pb::AuthUserDeleteRequest { name: name.into() };
     let response = client.auth().user_delete(request).await?.into_inner();
@@ -213,7 +213,7 @@ async fn user_delete(context: Context) -> Result<(), Failure> {
 }
 
 async fn user_get(context: Context) -> Result<(), Failure> {
-    let [name] = exactly(&context, "user get needs one argument: the name")?;
+    let [name] = exact_args(&context, "user get needs one argument: the name")?;
     let client = context.client().await?;
     let request = pb::AuthUserGetRequest { name: name.into() };
     let response = client.auth().user_get(request).await?.into_inner();
@@ -231,14 +231,14 @@ async fn user_get(context: Context) -> Result<(), Failure> {
 }
 
 async fn user_list(context: Context) -> Result<(), Failure> {
-    exactly::<0>(&context, "user list takes no arguments")?;
+    exact_args::<0>(&context, "user list takes no arguments")?;
     let client = context.client().await?;
     let response = client.auth().user_list(pb::AuthUserListRequest {}).await?.into_inner();
     context.printer.names("users", &response.users, response.header.as_ref(), &response)
 }
 
 async fn user_password(context: Context) -> Result<(), Failure> {
-    let [name] = exactly(&context, "user passwd needs one argument: the name")?;
+    let [name] = exact_args(&context, "user passwd needs one argument: the name")?;
     let password = new_password(name, context.arguments.boolean("interactive")).await?;
     let client = context.client().await?;
     let request =
@@ -248,7 +248,7 @@ async fn user_password(context: Context) -> Result<(), Failure> {
 }
 
 async fn user_grant_role(context: Context) -> Result<(), Failure> {
-    let [user, role] = exactly(&context, "user grant-role needs two arguments: user and role")?;
+    let [user, role] = exact_args(&context, "user grant-role needs two arguments: user and role")?;
     let client = context.client().await?;
     let request = pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
     let response = client.auth().user_grant_role(request).await?.into_inner();
@@ -256,7 +256,7 @@ async fn user_grant_role(context: Context) -> Result<(), Failure> {
 }
 
 async fn user_revoke_role(context: Context) -> Result<(), Failure> {
-    let [user, role] = exactly(&context, "user revoke-role needs two arguments: user and role")?;
+    let [user, role] = exact_args(&context, "user revoke-role needs two arguments: user and role")?;
     let client = context.client().await?;
     let request = pb::AuthUserRevokeRoleRequest { name: user.into(), role: role.into() };
     let response = client.auth().user_revoke_role(request).await?.into_inner();
@@ -264,7 +264,7 @@ async fn user_revoke_role(context: Context) -> Result<(), Failure> {
 }
 
 async fn role_add(context: Context) -> Result<(), Failure> {
-    let [name] = exactly(&context, "role add needs one argument: the name")?;
+    let [name] = exact_args(&context, "role add needs one argument: the name")?;
     let client = context.client().await?;
     let request = pb::AuthRoleAddRequest { name: name.into() };
     let response = client.auth().role_add(request).await?.into_inner();
@@ -272,7 +272,7 @@ async fn role_add(context: Context) -> Result<(), Failure> {
 }
 
 async fn role_delete(context: Context) -> Result<(), Failure> {
-    let [name] = exactly(&context, "role delete needs one argument: the name")?;
+    let [name] = exact_args(&context, "role delete needs one argument: the name")?;
     let client = context.client().await?;
     let request = pb::AuthRoleDeleteRequest { role: name.into() };
     let response = client.auth().role_delete(request).await?.into_inner();
@@ -280,7 +280,7 @@ async fn role_delete(context: Context) -> Result<(), Failure> {
 }
 
 async fn role_get(context: Context) -> Result<(), Failure> {
-    let [name] = exactly(&context, "role get needs one argument: the name")?;
+    let [name] = exact_args(&context, "role get needs one argument: the name")?;
     let client = context.client().await?;
     let request = pb::AuthRoleGetRequest { role: name.into() };
     let response = client.auth().role_get(request).await?.into_inner();
@@ -288,7 +288,7 @@ async fn role_get(context: Context) -> Result<(), Failure> {
 }
 
 async fn role_list(context: Context) -> Result<(), Failure> {
-    exactly::<0>(&context, "role list takes no arguments")?;
+    exact_args::<0>(&context, "role list takes no arguments")?;
     let client = context.client().await?;
     let response = client.auth().role_list(pb::AuthRoleListRequest {}).await?.into_inner();
     context.printer.names("roles", &response.roles, response.header.as_ref(), &response)
@@ -343,14 +343,14 @@ async fn role_revoke_permission(context: Context) -> Result<(), Failure> {
         range_end: range_end.clone(),
     };
     let response = client.auth().role_revoke_permission(request).await?.into_inner();
-    let shown = range[0].as_bytes();
-    let what = match &*range_end {
-        b"" => [b"key ", shown].concat(),
-        b"\0" => [b"range [", shown, b", <open ended>"].concat(),
-        end => [b"range [", shown, b", ", end, b")"].concat(),
+    let start = range[0].as_bytes();
+    let scope = match &*range_end {
+        b"" => [b"key ", start].concat(),
+        b"\0" => [b"range [", start, b", <open ended>"].concat(),
+        end => [b"range [", start, b", ", end, b")"].concat(),
     };
     let role = format!(" is revoked from role {name}");
-    let summary = [b"Permission of ", &*what, role.as_bytes()].concat();
+    let summary = [b"Permission of ", &*scope, role.as_bytes()].concat();
     context.printer.summary(summary, &response)
 }
 
@@ -367,7 +367,7 @@ fn permission_range(context: &Context, arguments: &[OsString]) -> Result<(Bytes,
         return Err(Failure::arguments("--prefix and --from-key are mutually exclusive"));
     }
     if key.is_empty() {
-        // The server takes the empty prefix as the range from the smallest key on.
+        // An empty key becomes "\0", the smallest key. A range end of "\0" means no upper bound.
         let end: &[u8] = if prefix || from_key { b"\0" } else { b"" };
         return Ok((Bytes::from_static(b"\0"), Bytes::from_static(end)));
     }

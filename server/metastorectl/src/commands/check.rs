@@ -20,11 +20,9 @@ use crate::terminal::print_line;
 
 /// The duration of `check perf`.
 const PERF_TIME: Duration = Duration::from_secs(60);
-/// The fraction of the target throughput that passes.
+/// To pass, `check perf` must stay within these three thresholds.
 const THROUGHPUT_RATIO_MIN: f64 = 0.9;
-/// The highest latency that passes.
 const LATENCY_SECONDS_MAX: f64 = 0.5;
-/// The highest standard deviation that passes.
 const STDDEV_SECONDS_MAX: f64 = 0.1;
 /// The timeout for deleting, compacting and defragmenting after a check.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -84,19 +82,19 @@ fn load_index(load: &str) -> Result<usize, Failure> {
 
 #[derive(Default)]
 struct Report {
-    seconds: Vec<f64>,
+    latencies: Vec<f64>,
     errors: std::collections::BTreeMap<String, u64>,
 }
 
 impl Report {
     fn slowest(&self) -> f64 {
-        self.seconds.iter().copied().fold(0.0, f64::max)
+        self.latencies.iter().copied().fold(0.0, f64::max)
     }
 
     fn stddev(&self) -> f64 {
-        let count = self.seconds.len().max(1) as f64;
-        let mean = self.seconds.iter().sum::<f64>() / count;
-        let squares: f64 = self.seconds.iter().map(|seconds| (seconds - mean).powi(2)).sum();
+        let count = self.latencies.len().max(1) as f64;
+        let mean = self.latencies.iter().sum::<f64>() / count;
+        let squares: f64 = self.latencies.iter().map(|seconds| (seconds - mean).powi(2)).sum();
         (squares / count).sqrt()
     }
 
@@ -121,7 +119,6 @@ async fn connect_all(options: &ClientOptions, count: usize) -> Result<Vec<Client
     Ok(clients)
 }
 
-/// Fails if the prefix already has keys.
 async fn check_prefix_is_empty(client: &Client, prefix: &Bytes) -> Result<(), Failure> {
     let request = pb::RangeRequest {
         key: prefix.clone(),
@@ -151,11 +148,11 @@ fn random_key(prefix: &[u8], bytes: usize) -> Bytes {
     key.into()
 }
 
-/// Writes with all clients until `next` is closed.
+/// Writes with all clients until `queue` is closed.
 async fn write_all(
     clients: &[Client],
     value_bytes: usize,
-    next: async_channel::Receiver<Bytes>,
+    queue: async_channel::Receiver<Bytes>,
 ) -> Report {
     let spinner = progress::spinner("Writing keys");
     let report = Arc::new(Mutex::new(Report::default()));
@@ -163,16 +160,16 @@ async fn write_all(
     let writers: Vec<_> = clients
         .iter()
         .map(|client| {
-            let (client, next, value) = (client.clone(), next.clone(), value.clone());
+            let (client, queue, value) = (client.clone(), queue.clone(), value.clone());
             let report = Arc::clone(&report);
             tokio::spawn(async move {
-                while let Some(key) = next.recv().await {
+                while let Some(key) = queue.recv().await {
                     let started = Instant::now();
                     let request =
                         pb::PutRequest { key, value: value.clone(), ..Default::default() };
                     let result = client.kv().put(request).await;
                     let mut report = report.lock();
-                    report.seconds.push(started.elapsed().as_secs_f64());
+                    report.latencies.push(started.elapsed().as_secs_f64());
                     if let Err(status) = result {
                         *report.errors.entry(status.message().to_owned()).or_default() += 1;
                     }
@@ -194,7 +191,7 @@ mod async_channel {
 
     use tokio::sync::{Mutex, mpsc};
 
-    /// One of the receivers.
+    /// The receiving half. Clones share one queue.
     pub struct Receiver<T>(Arc<Mutex<mpsc::Receiver<T>>>);
 
     impl<T> Clone for Receiver<T> {
@@ -223,7 +220,7 @@ async fn perf(context: Context) -> Result<(), Failure> {
     let prefix = context.arguments.key("prefix");
     let clients = connect_all(&context.options, client_count).await?;
     check_prefix_is_empty(&clients[0], &prefix).await?;
-    let (keys, next) = async_channel::bounded(client_count);
+    let (keys, queue) = async_channel::bounded(client_count);
     let producer = tokio::spawn({
         let prefix = prefix.clone();
         async move {
@@ -239,13 +236,13 @@ async fn perf(context: Context) -> Result<(), Failure> {
     });
     let started = Instant::now();
     let report = tokio::select! {
-        report = write_all(&clients, 1024, next) => report,
+        report = write_all(&clients, 1024, queue) => report,
         _ = tokio::signal::ctrl_c() => {
             clean_up(&context, &clients[0], &prefix).await?;
             return Err(Failure::error("interrupted"));
         }
     };
-    let rate = report.seconds.len() as f64 / started.elapsed().as_secs_f64();
+    let rate = report.latencies.len() as f64 / started.elapsed().as_secs_f64();
     producer.abort();
     clean_up(&context, &clients[0], &prefix).await?;
     evaluate(&report, rate, f64::from(limit))
@@ -257,11 +254,11 @@ fn evaluate(report: &Report, rate: f64, limit: f64) -> Result<(), Failure> {
         print_line(if is_ok { pass } else { fail });
         passed &= is_ok;
     };
-    let shown = rate as u64 + 1;
+    let throughput = rate as u64 + 1;
     check(
         rate / limit > THROUGHPUT_RATIO_MIN,
-        format!("PASS: Throughput is {shown} writes/s"),
-        format!("FAIL: Throughput too low: {shown} writes/s"),
+        format!("PASS: Throughput is {throughput} writes/s"),
+        format!("FAIL: Throughput too low: {throughput} writes/s"),
     );
     let slowest = report.slowest();
     check(
@@ -323,7 +320,7 @@ async fn datascale(context: Context) -> Result<(), Failure> {
     const LOADS: [(usize, usize); 4] =
         [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)];
     const PAIR_BYTES: usize = 1024;
-    const HALF_BYTES: usize = 512;
+    const HALF_PAIR_BYTES: usize = 512;
     let (limit, client_count) = LOADS[load_index(context.arguments.text("load"))?];
     let prefix = context.arguments.key("prefix");
     let clients = connect_all(&context.options, client_count).await?;
@@ -332,16 +329,16 @@ async fn datascale(context: Context) -> Result<(), Failure> {
     print_line(format!(
         "Start data scale check for work load [{limit} key-value pairs, {PAIR_BYTES} bytes per key-value, {client_count} concurrent clients]."
     ));
-    let (keys, next) = async_channel::bounded(client_count);
+    let (keys, queue) = async_channel::bounded(client_count);
     let key_prefix = prefix.clone();
     tokio::spawn(async move {
         for _ in 0..limit {
-            if keys.send(random_key(&key_prefix, HALF_BYTES)).await.is_err() {
+            if keys.send(random_key(&key_prefix, HALF_PAIR_BYTES)).await.is_err() {
                 return;
             }
         }
     });
-    let report = write_all(&clients, HALF_BYTES, next).await;
+    let report = write_all(&clients, HALF_PAIR_BYTES, queue).await;
     let after = resident_bytes(&context.options.endpoints[0], "after").await?;
     clean_up(&context, &clients[0], &prefix).await?;
     if report.show_errors() {

@@ -36,7 +36,7 @@ fn completion(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Adds a command to `parent`, which stands for its first `depth` words.
+/// Adds `command` below `parent`, the clap command for `command.path[..depth]`.
 fn add(parent: clap::Command, command: &Command, depth: usize) -> clap::Command {
     let Some(word) = command.path.get(depth) else {
         return parent.about(command.help).args(command.flags.iter().map(argument));

@@ -57,12 +57,11 @@ pub(super) const COMMANDS: &[Command] = &[
 struct Session {
     lease: i64,
     keep_alive_task: JoinHandle<()>,
-    /// Error text for a lost lease.
-    lost: &'static str,
+    expiry_error: &'static str,
 }
 
 impl Session {
-    async fn start(client: &Client, ttl: i64, lost: &'static str) -> Result<Self, Failure> {
+    async fn start(client: &Client, ttl: i64, expiry_error: &'static str) -> Result<Self, Failure> {
         let since = Instant::now();
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
         let lease = client.lease().lease_grant(request).await?.into_inner();
@@ -72,7 +71,7 @@ impl Session {
             // The callback cannot fail.
             let _ = renew_until_expired(&client, lease.id, since, granted_ttl, |_| Ok(())).await;
         });
-        Ok(Self { lease: lease.id, keep_alive_task, lost })
+        Ok(Self { lease: lease.id, keep_alive_task, expiry_error })
     }
 
     /// Runs `work`, and fails if the lease is lost first.
@@ -81,11 +80,11 @@ impl Session {
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         if self.keep_alive_task.is_finished() {
-            return Err(Failure::error(self.lost));
+            return Err(Failure::error(self.expiry_error));
         }
         tokio::select! {
             done = work => done,
-            _ = &mut self.keep_alive_task => Err(Failure::error(self.lost)),
+            _ = &mut self.keep_alive_task => Err(Failure::error(self.expiry_error)),
         }
     }
 }
@@ -193,7 +192,6 @@ async fn wait_for_older(client: &Client, prefix: &Bytes, revision: i64) -> Resul
     }
 }
 
-/// Watches a key from a revision on.
 fn watch_key(
     client: &Client,
     key: impl Into<Bytes>,
@@ -205,7 +203,7 @@ fn watch_key(
     Watch::new(client, create)
 }
 
-/// Waits until a key is deleted, or the member cancels the watch, as it does when `from` has been compacted meanwhile.
+/// Waits until the key is deleted or the watch is canceled, e.g. because revision `from` has been compacted.
 async fn wait_for_deletion(client: &Client, key: Bytes, from: i64) -> Result<(), Failure> {
     let mut responses = watch_key(client, key, Bytes::new(), from);
     while let Some(response) = responses.next().await? {
@@ -316,12 +314,12 @@ async fn run_locked(
     let outcome = session.guard(async { Ok(child.wait().await?) }).await;
     let status = match outcome {
         Ok(status) => status,
-        Err(lost) => {
+        Err(expired) => {
             let id = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-            // It may already have exited.
+            // The child may already have exited.
             let _ = id.map(|id| kill_process(id, Signal::TERM));
             child.wait().await?;
-            return Err(lost);
+            return Err(expired);
         }
     };
     match status.code() {
@@ -367,7 +365,7 @@ async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
         let Some(leader) = response.kvs.first().map(crate::output::decode_pair) else {
             let end = prefix_end(&prefix);
             let mut changes = watch_key(&client, prefix.clone(), end, revision + 1);
-            // There is a new candidate, so the leader is looked up again.
+            // Wait for a candidate, then look up the leader again.
             while let Some(response) = changes.next().await? {
                 if response.events.iter().any(|event| event.r#type == 0) {
                     break;
@@ -382,12 +380,12 @@ async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
                 if event.r#type == 1 {
                     break 'leads;
                 }
-                let shown = pb::RangeResponse {
+                let update = pb::RangeResponse {
                     header: response.header,
                     kvs: event.kv.clone().into_iter().collect(),
                     ..Default::default()
                 };
-                context.printer.range(&shown)?;
+                context.printer.range(&update)?;
             }
         }
     }

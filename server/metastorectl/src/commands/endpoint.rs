@@ -70,9 +70,9 @@ pub(super) async fn endpoints(context: &Context) -> Result<Vec<String>, Failure>
 async fn health(context: Context) -> Result<(), Failure> {
     let endpoints = endpoints(&context).await?;
     let checks = endpoints.iter().map(|endpoint| check_health(endpoint, &context.options));
-    let checked = join_all(checks).await;
-    context.printer.endpoint_health(&checked)?;
-    if checked.iter().any(|health| !health.error.is_empty()) {
+    let results = join_all(checks).await;
+    context.printer.endpoint_health(&results)?;
+    if results.iter().any(|health| !health.error.is_empty()) {
         return Err(Failure::error("unhealthy cluster"));
     }
     Ok(())
@@ -94,7 +94,7 @@ async fn check_health(endpoint: &str, options: &ClientOptions) -> EndpointHealth
     health.took = format_duration(i64::try_from(started.elapsed().as_nanos()).unwrap_or(i64::MAX));
     match read {
         Ok(_) => {}
-        // The read went through consensus before it was rejected.
+        // As in etcdctl, a permission error still counts as healthy.
         Err(failure) if failure.is(EtcdError::PermissionDenied) => {}
         Err(failure) => {
             health.error = failure.message;

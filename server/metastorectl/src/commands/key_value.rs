@@ -1,4 +1,4 @@
-//! get, put, del, compaction.
+//! The `get`, `put`, `del` and `compaction` commands.
 
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
@@ -120,7 +120,7 @@ pub(super) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
 const BOTH_PREFIX_AND_FROM_KEY: &str = "--prefix and --from-key are mutually exclusive";
 const TOO_MANY_FOR_PREFIX: &str = "--prefix and --from-key take one key and no range end";
 
-/// Builds the request of a `get`, also within a transaction.
+/// Builds the request for `get`. Also used by `txn`.
 pub(super) fn get_request(arguments: &Arguments) -> Result<pb::RangeRequest, Failure> {
     let (prefix, from_key) = (arguments.boolean("prefix"), arguments.boolean("from-key"));
     let Some(key) = arguments.positional.first() else {
@@ -139,7 +139,7 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<pb::RangeRequest, Fai
     }
     let (key, range_end) =
         keys::range(key.as_bytes(), end.map(|end| end.as_bytes()), prefix, from_key);
-    let (sort_target, sort_order) = sorting(arguments.text("sort-by"), arguments.text("order"))?;
+    let (sort_target, sort_order) = parse_sort(arguments.text("sort-by"), arguments.text("order"))?;
     let bound = |name: &str| arguments.number(name).max(0);
     for (low, high) in [("min-create-rev", "max-create-rev"), ("min-mod-rev", "max-mod-rev")] {
         if bound(high) > 0 && bound(low) > bound(high) {
@@ -166,8 +166,7 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<pb::RangeRequest, Fai
     })
 }
 
-/// Parses the sort target and the sort order.
-fn sorting(target: &str, order: &str) -> Result<(i32, i32), Failure> {
+fn parse_sort(target: &str, order: &str) -> Result<(i32, i32), Failure> {
     use pb::range_request::{SortOrder, SortTarget};
     let mut sort_order = match order.to_uppercase().as_str() {
         "" => SortOrder::None,
@@ -221,22 +220,22 @@ async fn get_streamed(
 ) -> Result<pb::RangeResponse, Failure> {
     let collect = async {
         let mut chunks = client.kv().range_stream(request).await?.into_inner();
-        let mut whole = pb::RangeResponse::default();
+        let mut merged = pb::RangeResponse::default();
         while let Some(chunk) = chunks.next().await {
             let Some(chunk) = chunk?.range_response else {
                 continue;
             };
-            whole.kvs.extend(chunk.kvs);
-            whole.header = chunk.header.or(whole.header);
-            whole.more = chunk.more;
-            whole.count = chunk.count;
+            merged.kvs.extend(chunk.kvs);
+            merged.header = chunk.header.or(merged.header);
+            merged.more = chunk.more;
+            merged.count = chunk.count;
         }
-        Ok(tonic::Response::new(whole))
+        Ok(tonic::Response::new(merged))
     };
     client.with_timeout(collect).await
 }
 
-/// Builds the request of a `put`, also within a transaction.
+/// Builds the request for `put`. Also used by `txn`.
 pub(super) fn put_request(arguments: &Arguments) -> Result<pb::PutRequest, Failure> {
     const USAGE_ERROR: &str =
         "put needs a key and a value; the value can come from the standard input";
@@ -272,7 +271,7 @@ async fn put(context: Context) -> Result<(), Failure> {
     context.printer.put(&response)
 }
 
-/// Builds the request of a `del`, also within a transaction.
+/// Builds the request for `del`. Also used by `txn`.
 pub(super) fn del_request(arguments: &Arguments) -> Result<pb::DeleteRangeRequest, Failure> {
     let (prefix, from_key) = (arguments.boolean("prefix"), arguments.boolean("from-key"));
     let (key, end) = match arguments.positional.as_slice() {

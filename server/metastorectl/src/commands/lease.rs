@@ -43,7 +43,7 @@ pub(super) const COMMANDS: &[Command] = &[
         &["lease", "keep-alive"],
         "[options] <leaseID>",
         "Renew a lease until interrupted",
-        &[flag("once", Kind::Boolean, "false", "Renew it once")],
+        &[flag("once", Kind::Boolean, "false", "Renew once and exit")],
         |context| Box::pin(keep_alive(context)),
     ),
 ];
@@ -137,8 +137,8 @@ async fn keep_alive(context: Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Renews a lease, which was alive at `since`, until it expires or is revoked. Also returns when no renewal has succeeded for a whole
-/// TTL, because it may have expired.
+/// Renews a lease until it expires or is revoked. The lease is also considered expired if no renewal succeeds for a
+/// full TTL, initially measured from `since`.
 ///
 /// # Errors
 /// The first error of `on_renewal`, which is called with each response.

@@ -1,4 +1,4 @@
-//! alarm, defrag, scrub, move-leader, snapshot, downgrade.
+//! The `alarm`, `defrag`, `scrub`, `move-leader`, `snapshot` and `downgrade` commands.
 
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
@@ -28,7 +28,7 @@ pub(super) const COMMANDS: &[Command] = &[
     command(
         &["alarm", "list"],
         "",
-        "List the alarms. NOSPACE: the store is full. CORRUPT: the data of members differs",
+        "List the alarms. NOSPACE: the store is full. CORRUPT: members have inconsistent data",
         &[],
         |context| Box::pin(alarms(context, pb::alarm_request::AlarmAction::Get)),
     ),
@@ -103,7 +103,7 @@ async fn alarms(context: Context, action: pb::alarm_request::AlarmAction) -> Res
     if action == pb::alarm_request::AlarmAction::Get {
         return context.printer.alarms(&listed);
     }
-    // As clientv3: one call for each alarm, one response for all.
+    // Like clientv3, disarm each alarm separately and merge the responses.
     let mut cleared = pb::AlarmResponse::default();
     for alarm in listed.alarms {
         let response = call(action, alarm.member_id, alarm.alarm).await?;
@@ -200,7 +200,7 @@ struct PartFile {
 impl Drop for PartFile {
     fn drop(&mut self) {
         if !self.is_persisted {
-            // It may not exist yet.
+            // The file may not exist yet.
             let _ = std::fs::remove_file(&self.path);
         }
     }

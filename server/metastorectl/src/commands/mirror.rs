@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::flags::{Kind, flag};
 use crate::output::json;
 
-/// How often a member is polled until it reaches the other cluster. etcd's minimum lease TTL is 2 s.
+/// How often to check whether a member can reach the rollback target. Well below etcd's minimum lease TTL of 2 s.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -27,8 +27,8 @@ pub(super) const COMMANDS: &[Command] = &[
         "",
         "Make this cluster authoritative instead of the source. Briefly pauses writes",
         &[
-            flag("dry-run", Kind::Boolean, "false", "Only show what would prevent it"),
-            flag("pause-max", Kind::Duration, "2s", "Cancel if writes have to wait longer"),
+            flag("dry-run", Kind::Boolean, "false", "Only list the cutover blockers"),
+            flag("pause-max", Kind::Duration, "2s", "Abort if writes pause for longer"),
             flag(
                 "accept-data-loss",
                 Kind::Boolean,
@@ -47,8 +47,8 @@ pub(super) const COMMANDS: &[Command] = &[
     command(
         &["rollback"],
         "",
-        "Hand authority to a new etcd restored from a snapshot of this cluster. Briefly pauses writes",
-        &[flag("pause-max", Kind::Duration, "2s", "Cancel if writes have to wait longer")],
+        "Roll back to a new etcd restored from a snapshot of this cluster. Briefly pauses writes",
+        &[flag("pause-max", Kind::Duration, "2s", "Abort if writes pause for longer")],
         |context| Box::pin(rollback(context)),
     ),
 ];
@@ -178,8 +178,8 @@ async fn rollback(context: Context) -> Result<(), Failure> {
     context.printer.plain(&text, &response, json)
 }
 
-/// Waits until a member reaches the other cluster. Otherwise it could not serve clients after the rollback. The other
-/// cluster can be started during this wait, so that its leases do not expire before the rollback.
+/// Waits until a member can reach the rollback target, which it needs in order to serve clients afterwards. Waiting
+/// lets the user start the target just before the rollback, so that the target's leases do not expire.
 async fn wait_for_source(name: &str, member: &Client) -> Result<(), Failure> {
     let mut has_warned = false;
     loop {
@@ -197,7 +197,7 @@ async fn wait_for_source(name: &str, member: &Client) -> Result<(), Failure> {
         if !std::mem::replace(&mut has_warned, true) {
             eprintln!(
                 "{name} gets no response from the cluster at --mirror-endpoints. Start that cluster now. If it \
-                runs, check --mirror-user and --mirror-cacert of {name}."
+                is running, check --mirror-user and --mirror-cacert of {name}."
             );
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -36,20 +36,20 @@ type Run = fn(Context) -> BoxFuture<'static, Result<(), Failure>>;
 
 /// One command.
 pub struct Command {
-    /// Its words: `["lease", "grant"]`.
+    /// The subcommand path, e.g. `["lease", "grant"]`.
     pub path: &'static [&'static str],
     /// The synopsis of its arguments.
     pub usage: &'static str,
-    /// Its description in one line.
+    /// A one-line description.
     pub help: &'static str,
-    /// Its own flags.
+    /// The command-specific flags.
     pub flags: &'static [FlagSpec],
-    /// Its implementation.
+    /// The handler.
     pub run: Run,
 }
 
 impl Command {
-    /// Whether it needs no server. Such commands allow a flag and its environment variable together.
+    /// Whether the command runs without a server. If so, setting both a flag and its environment variable is allowed.
     fn is_offline(&self) -> bool {
         ["version", "completion", "options"].contains(&self.path[0])
     }
@@ -282,12 +282,11 @@ fn read_environment(arguments: &mut Arguments, is_offline: bool) -> Result<(), F
 
 enum ParsedCommand {
     Command(&'static Command, Vec<OsString>),
-    /// The words of the group whose commands are to be listed, and the flags beside them.
+    /// The path of the command group to list, and the flags that were given.
     Help(Vec<&'static str>, Vec<OsString>),
 }
 
-/// Finds the command: its words precede all positional arguments, but flags may appear between them.
-/// A word may be abbreviated to a unique prefix.
+/// Resolves the subcommand path. Flags may appear between subcommands, and a unique prefix may abbreviate each one.
 fn find(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
     let mut path: Vec<&'static str> = Vec::new();
     let mut rest = Vec::new();
@@ -319,7 +318,7 @@ fn find(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
                 help => Ok(help),
             };
         }
-        path.push(next_word(&path, &text).ok_or_else(|| unknown_command(&path, &text))?);
+        path.push(match_subcommand(&path, &text).ok_or_else(|| unknown_command(&path, &text))?);
         let complete = commands().find(|command| command.path == path.as_slice());
         if let Some(command) = complete {
             rest.extend(remaining.cloned());
@@ -329,14 +328,13 @@ fn find(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
     Ok(ParsedCommand::Help(path, rest))
 }
 
-/// Returns the words that can follow `path`.
 fn subcommands(path: &[&str]) -> BTreeSet<&'static str> {
     let below = commands().filter(|command| command.path.starts_with(path));
     below.filter_map(|command| command.path.get(path.len()).copied()).collect()
 }
 
 /// Returns the subcommand of `path` that an argument names or abbreviates.
-fn next_word(path: &[&str], argument: &str) -> Option<&'static str> {
+fn match_subcommand(path: &[&str], argument: &str) -> Option<&'static str> {
     let mut candidates = subcommands(path);
     candidates.retain(|word| word.starts_with(argument));
     match candidates.len() {
@@ -376,7 +374,7 @@ fn takes_value(argument: &str) -> bool {
 }
 
 fn version() -> Result<(), Failure> {
-    // Scripts read etcdctl's two lines.
+    // The first two lines match etcdctl's output, because scripts parse them.
     print_line(format!("etcdctl version: {ETCDCTL_VERSION}"));
     print_line(format!("API version: {API_VERSION}"));
     print_line(format!("metastorectl version: {}", env!("CARGO_PKG_VERSION")));

@@ -1,4 +1,4 @@
-//! txn: a transaction from the standard input.
+//! The `txn` command, which reads a transaction from stdin.
 
 use std::io::BufRead;
 use std::os::unix::ffi::OsStrExt;
@@ -92,7 +92,7 @@ fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     Ok(pb::RequestOp { request: Some(request) })
 }
 
-/// Reads `target("key") operator "value"`.
+/// Parses `target("key") operator "value"`.
 fn parse_compare(bytes: &[u8]) -> Result<pb::Compare, Failure> {
     let line = String::from_utf8_lossy(bytes);
     let malformed = || invalid(format!("malformed comparison: {line}"));
@@ -102,18 +102,18 @@ fn parse_compare(bytes: &[u8]) -> Result<pb::Compare, Failure> {
     let (operator, rest) =
         split_once(rest.trim_ascii_start(), u8::is_ascii_whitespace).ok_or_else(malformed)?;
     let (value, _) = unquote(rest.trim_ascii_start()).ok_or_else(malformed)?;
-    let number = || {
+    let parse_integer = || {
         std::str::from_utf8(&value)
             .ok()
             .and_then(|text| text.parse::<i64>().ok())
             .ok_or_else(|| invalid(format!("invalid txn compare request: {line}")))
     };
     let (target, union) = match target {
-        b"ver" | b"version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
-        b"c" | b"create" => (CompareTarget::Create, TargetUnion::CreateRevision(number()?)),
-        b"m" | b"mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
+        b"ver" | b"version" => (CompareTarget::Version, TargetUnion::Version(parse_integer()?)),
+        b"c" | b"create" => (CompareTarget::Create, TargetUnion::CreateRevision(parse_integer()?)),
+        b"m" | b"mod" => (CompareTarget::Mod, TargetUnion::ModRevision(parse_integer()?)),
         b"val" | b"value" => (CompareTarget::Value, TargetUnion::Value(value.clone().into())),
-        b"lease" => (CompareTarget::Lease, TargetUnion::Lease(number()?)),
+        b"lease" => (CompareTarget::Lease, TargetUnion::Lease(parse_integer()?)),
         target => {
             return Err(invalid(format!(
                 "malformed comparison: {line} (unknown target {})",
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comparisons_are_read_as_etcdctl_reads_them() {
+    fn comparisons_use_etcdctl_syntax() {
         for line in [&b"mod(\"key\xff\") > \"0\""[..], b"mod(`key\xff`) > `0`"] {
             let compare = parse_compare(line).expect("valid");
             assert_eq!(compare.key, &b"key\xff"[..]);

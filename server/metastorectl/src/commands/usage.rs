@@ -1,4 +1,4 @@
-//! `usage`: what fills the store, and what is written most.
+//! The `usage` command: storage usage and write rate per group of keys.
 //!
 //! It needs only `Range` and `Watch`, so it works against etcd, too. Its memory is bounded: keys are read in pages of limited
 //! size, and the number of groups is limited.
@@ -44,7 +44,7 @@ pub(super) const COMMANDS: &[Command] = &[command(
             "top",
             Kind::Unsigned,
             "10",
-            "Show this many of the largest groups, and of the most written ones",
+            "Show the top N groups by size and the top N by write rate",
         ),
         flag(
             "sample",
@@ -70,7 +70,7 @@ impl Amount {
     }
 }
 
-/// Amounts by group. It keeps only the largest groups, but its total is exact.
+/// Counts and sizes per group. Small groups may be evicted, but the total stays exact.
 #[derive(Default)]
 struct Tally {
     groups: HashMap<Vec<u8>, Amount>,
@@ -114,7 +114,7 @@ impl Tally {
     }
 }
 
-/// Stored keys or observed writes, in every grouping.
+/// Statistics of either stored keys or observed writes, with one tally per entry of [`GROUPINGS`].
 struct Usage {
     prefix_bytes: usize,
     depth: usize,
@@ -126,7 +126,7 @@ impl Usage {
         let bytes = (pair.key.len() + pair.value.len()) as u64;
         let [prefixes, resources, namespaces] = &mut self.tallies;
         prefixes.add(group_prefix(&pair.key, self.prefix_bytes, self.depth), bytes);
-        if let Some((resource, namespace)) = kubernetes_object(&pair.key) {
+        if let Some((resource, namespace)) = parse_registry_key(&pair.key) {
             resources.add(resource.as_bytes(), bytes);
             if let Some(namespace) = namespace {
                 namespaces.add(namespace.as_bytes(), bytes);
@@ -143,7 +143,7 @@ fn group_prefix(key: &[u8], start: usize, depth: usize) -> &[u8] {
 }
 
 /// Returns the resource and the namespace in a key of kube-apiserver: `/registry/[GROUP/]RESOURCE/[NAMESPACE/]NAME`.
-fn kubernetes_object(key: &[u8]) -> Option<(String, Option<&str>)> {
+fn parse_registry_key(key: &[u8]) -> Option<(String, Option<&str>)> {
     let key = std::str::from_utf8(key).ok()?;
     let path = KUBERNETES_PREFIXES.iter().find_map(|prefix| key.strip_prefix(prefix))?;
     let (first, rest) = path.split_once('/')?;
@@ -186,7 +186,7 @@ async fn usage(context: Context) -> Result<(), Failure> {
     if !sample.is_zero() {
         sample_writes(&client, range, sample, &mut written).await?;
     }
-    // A user without the root role may not get the status.
+    // The status is optional, because the RPC may be denied to non-root users.
     let status =
         client.with_timeout(client.maintenance().status(pb::StatusRequest::default())).await;
     let report = Report { stored, written, sample, top: number("top"), status: status.ok() };
@@ -291,7 +291,7 @@ struct Row {
 }
 
 impl Report {
-    /// Returns the largest and the most written groups of a grouping, the largest first.
+    /// Returns the top groups by size and by write count, sorted by descending size.
     fn rows(&self, grouping: usize) -> Vec<Row> {
         let (stored, written) = (&self.stored.tallies[grouping], &self.written.tallies[grouping]);
         let names: BTreeSet<_> = (stored.top(self.top, |amount| amount.bytes))
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_keys_name_their_resource_and_namespace() {
+    fn resource_and_namespace_are_parsed_from_kubernetes_keys() {
         for (key, resource, namespace) in [
             ("/registry/pods/shop/web", "pods", Some("shop")),
             ("/registry/minions/node-1", "nodes", None),
@@ -427,10 +427,10 @@ mod tests {
             ("/registry/cert-manager.io/orders/shop/a", "orders.cert-manager.io", Some("shop")),
             ("/kubernetes.io/cilium.io/ciliumnodes/a", "ciliumnodes.cilium.io", None),
         ] {
-            assert_eq!(kubernetes_object(key.as_bytes()), Some((resource.to_owned(), namespace)));
+            assert_eq!(parse_registry_key(key.as_bytes()), Some((resource.to_owned(), namespace)));
         }
-        assert_eq!(kubernetes_object(b"/registry/health"), None);
-        assert_eq!(kubernetes_object(b"/app/pods/shop/web"), None);
+        assert_eq!(parse_registry_key(b"/registry/health"), None);
+        assert_eq!(parse_registry_key(b"/app/pods/shop/web"), None);
     }
 
     #[test]

@@ -66,7 +66,6 @@ fn from_environment() -> Result<Vec<OsString>, Failure> {
     }
 }
 
-/// Parses the arguments of a watch, also in interactive mode.
 fn parse(arguments: &Arguments, environment: &[OsString]) -> Result<WatchArguments, Failure> {
     let (watched, exec) = match arguments.separator {
         Some(position) => arguments.positional.split_at(position),
@@ -109,7 +108,7 @@ fn parse(arguments: &Arguments, environment: &[OsString]) -> Result<WatchArgumen
 }
 
 /// The watch stream of the interactive mode.
-struct Watches {
+struct WatchStream {
     requests: mpsc::Sender<pb::WatchRequest>,
     responses: mpsc::Receiver<Result<pb::WatchResponse, tonic::Status>>,
 }
@@ -118,7 +117,7 @@ const RESPONSE_QUEUE_CAPACITY: usize = 16;
 /// Backpressure: while this queue is full, no more lines are read.
 const REQUEST_QUEUE_CAPACITY: usize = 16;
 
-impl Watches {
+impl WatchStream {
     /// Opens the stream. Does not wait for the response: a server may send nothing before the first request.
     fn open(client: &Client) -> Self {
         let (requests, receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
@@ -129,7 +128,6 @@ impl Watches {
             let mut stream = match watch.watch(stream).await {
                 Ok(response) => response.into_inner(),
                 Err(status) => {
-                    // The receiver may be gone.
                     let _ = sender.send(Err(status)).await;
                     return;
                 }
@@ -154,7 +152,7 @@ async fn watch(context: Context) -> Result<(), Failure> {
     let first = if interactive { None } else { Some(parse(&context.arguments, &environment)?) };
     let client = context.client().await?;
     let Some(spec) = first else {
-        return interact(&context, Watches::open(&client), &environment).await;
+        return interact(&context, WatchStream::open(&client), &environment).await;
     };
     let exec_by_watch_id = [spec.exec];
     let mut watch = Watch::new(&client, spec.create);
@@ -171,7 +169,7 @@ async fn watch(context: Context) -> Result<(), Failure> {
 /// Reads `watch …` and `progress` from the standard input while events arrive.
 async fn interact(
     context: &Context,
-    mut watches: Watches,
+    mut stream: WatchStream,
     environment: &[OsString],
 ) -> Result<(), Failure> {
     let mut exec_by_watch_id = Vec::new();
@@ -179,7 +177,7 @@ async fn interact(
     let mut lines = tokio::io::BufReader::new(tokio::io::stdin()).split(b'\n');
     loop {
         let line = tokio::select! {
-            response = watches.responses.recv() => {
+            response = stream.responses.recv() => {
                 match response {
                     Some(response) => show(&context.printer, &response?, &exec_by_watch_id).await?,
                     None => {
@@ -191,8 +189,8 @@ async fn interact(
                 }
                 continue;
             }
-            permit = watches.requests.reserve(), if unsent.is_some() => {
-                // The stream's end is noticed when its responses end.
+            permit = stream.requests.reserve(), if unsent.is_some() => {
+                // A closed stream is reported by the branch above.
                 if let (Ok(permit), Some(request)) = (permit, unsent.take()) {
                     permit.send(request);
                 }
@@ -229,11 +227,11 @@ enum WatchInput {
 
 fn parse_input(line: &[u8], environment: &[OsString]) -> Result<WatchInput, Failure> {
     let words = split_arguments(line)?;
-    let shown = quote(line);
+    let quoted = quote(line);
     match words.first().map(|word| word.as_bytes()) {
         Some(b"progress") => Ok(WatchInput::Progress),
         Some(b"watch") if words.len() < 2 && environment.is_empty() => {
-            Ok(WatchInput::Invalid(format!("{shown} names no key to watch")))
+            Ok(WatchInput::Invalid(format!("{quoted} is missing the key to watch")))
         }
         Some(b"watch") => {
             let flags: Vec<_> = FLAGS.iter().collect();
@@ -241,7 +239,7 @@ fn parse_input(line: &[u8], environment: &[OsString]) -> Result<WatchInput, Fail
                 .map_err(|failure| Failure::arguments(failure.message))?;
             Ok(WatchInput::Watch(parse(&arguments, environment)?))
         }
-        _ => Ok(WatchInput::Invalid(format!("{shown} is neither watch nor progress"))),
+        _ => Ok(WatchInput::Invalid(format!("{quoted} is neither watch nor progress"))),
     }
 }
 
@@ -252,7 +250,7 @@ async fn show(
     exec_by_watch_id: &[Vec<OsString>],
 ) -> Result<(), Failure> {
     if response.created && !response.canceled {
-        // clientv3 does not pass this response on.
+        // Like etcdctl, do not print the `created` response.
         return Ok(());
     }
     if response.canceled {
@@ -267,18 +265,18 @@ async fn show(
         print_line(format!("progress notify: {revision}"));
     }
     printer.watch(response)?;
-    // The server numbers watches from 0 on, in the order of their requests.
+    // The server assigns watch IDs in request order, starting at 0.
     let exec =
         usize::try_from(response.watch_id).ok().and_then(|position| exec_by_watch_id.get(position));
     if let Some([program, arguments @ ..]) = exec.map(Vec::as_slice) {
         for event in &response.events {
-            run(program, arguments, response, event).await?;
+            exec_for_event(program, arguments, response, event).await?;
         }
     }
     Ok(())
 }
 
-async fn run(
+async fn exec_for_event(
     program: &OsStr,
     arguments: &[OsString],
     response: &pb::WatchResponse,

@@ -118,7 +118,7 @@ pub fn txn(printer: &Printer, response: &pb::TxnResponse) -> String {
     lines.0
 }
 
-/// A watch response.
+/// Formats a watch response.
 pub fn watch(printer: &Printer, response: &pb::WatchResponse) -> String {
     let mut lines = Lines::default();
     lines.header(printer, response.header.as_ref());
@@ -134,7 +134,7 @@ pub fn watch(printer: &Printer, response: &pb::WatchResponse) -> String {
     lines.0
 }
 
-/// Lease grant and renewals.
+/// Formats the result of `lease grant` or `lease keep-alive`.
 pub fn lease(printer: &Printer, header: Option<&pb::ResponseHeader>, id: i64, ttl: i64) -> String {
     let mut lines = Lines::default();
     lines.header(printer, header);
@@ -232,7 +232,7 @@ pub fn endpoint_hash_kv(printer: &Printer, endpoints: &[(String, pb::HashKvRespo
     lines.0
 }
 
-/// Alarms.
+/// Formats the result of `alarm list` or `alarm disarm`.
 pub fn alarms(printer: &Printer, response: &pb::AlarmResponse) -> String {
     let mut lines = Lines::default();
     lines.header(printer, response.header.as_ref());

@@ -1,5 +1,4 @@
-//! JSON as Go's encoding/json writes etcd's messages: fields in the order of the messages, zeros left
-//! out, bytes in base64.
+//! JSON output that matches Go's encoding/json: fields in declaration order, zero values omitted, bytes in base64.
 
 use std::fmt::Write as _;
 
@@ -71,7 +70,7 @@ impl Object {
         }
     }
 
-    /// Adds an object if there is one.
+    /// Adds an encoded JSON value unless it is `None`.
     #[must_use]
     pub fn optional(self, name: &str, value: Option<String>) -> Self {
         match value {
@@ -84,22 +83,9 @@ impl Object {
     pub fn end(self) -> String {
         format!("{{{}}}", self.text)
     }
-
-    /// The fields without braces, to be put into another object.
-    fn fields(self) -> String {
-        self.text
-    }
-
-    fn join(mut self, fields: &str) -> Self {
-        if !self.text.is_empty() && !fields.is_empty() {
-            self.text.push(',');
-        }
-        self.text.push_str(fields);
-        self
-    }
 }
 
-/// A list of JSON values.
+/// Formats a list of JSON values.
 pub fn array(items: &[String]) -> String {
     format!("[{}]", items.join(","))
 }
@@ -150,23 +136,22 @@ fn header_object(header: &pb::ResponseHeader) -> Object {
         .number("raft_term", header.raft_term)
 }
 
-/// A header.
+/// Formats a header.
 pub fn header(header: Option<&pb::ResponseHeader>) -> Option<String> {
     header.map(|header| header_object(header).end())
 }
 
-/// A response that begins with its header.
-pub fn response(response: Option<&pb::ResponseHeader>) -> Object {
-    Object::new().optional("header", header(response))
+/// Starts a response object with a `header` field.
+pub fn response(header: Option<&pb::ResponseHeader>) -> Object {
+    Object::new().optional("header", self::header(header))
 }
 
-/// clientv3's own lease responses embed the header's fields.
-pub fn flat_response(response: Option<&pb::ResponseHeader>) -> Object {
-    let fields = response.map(|header| header_object(header).fields());
-    Object::new().join(&fields.unwrap_or_default())
+/// Starts a response object with the header's fields inlined, as in clientv3's lease responses.
+pub fn flat_response(header: Option<&pb::ResponseHeader>) -> Object {
+    header.map(header_object).unwrap_or_default()
 }
 
-/// A key-value pair.
+/// Formats a key-value pair.
 pub fn pair(pair: &EncodedKeyValue) -> String {
     let pair = decode_pair(pair);
     Object::new()
@@ -183,7 +168,7 @@ fn pairs(pairs: &[EncodedKeyValue]) -> Vec<String> {
     pairs.iter().map(pair).collect()
 }
 
-/// The response to Range.
+/// Formats the response to Range.
 pub fn range(response: &pb::RangeResponse) -> String {
     self::response(response.header.as_ref())
         .list("kvs", &pairs(&response.kvs))
@@ -192,14 +177,14 @@ pub fn range(response: &pb::RangeResponse) -> String {
         .end()
 }
 
-/// The response to Put.
+/// Formats the response to Put.
 pub fn put(response: &pb::PutResponse) -> String {
     self::response(response.header.as_ref())
         .optional("prev_kv", response.prev_kv.as_ref().map(pair))
         .end()
 }
 
-/// The response to DeleteRange.
+/// Formats the response to DeleteRange.
 pub fn delete_range(response: &pb::DeleteRangeResponse) -> String {
     self::response(response.header.as_ref())
         .number("deleted", response.deleted)
@@ -207,7 +192,7 @@ pub fn delete_range(response: &pb::DeleteRangeResponse) -> String {
         .end()
 }
 
-/// The response to Txn.
+/// Formats the response to Txn.
 pub fn txn(response: &pb::TxnResponse) -> String {
     use pb::response_op::Response;
     let responses: Vec<_> = response
@@ -238,17 +223,17 @@ pub fn txn(response: &pb::TxnResponse) -> String {
         .end()
 }
 
-/// A watch response, in the form of clientv3's `WatchResponse`.
+/// Formats a watch response, in the form of clientv3's `WatchResponse`.
 pub fn watch(response: &pb::WatchResponse) -> String {
     let events: Vec<_> = response.events.iter().map(event).collect();
-    let listed = match events.as_slice() {
+    let encoded = match events.as_slice() {
         [] => "null".to_owned(),
         events => array(events),
     };
     let header = header(response.header.as_ref()).unwrap_or_else(|| "{}".to_owned());
     Object::new()
         .raw("Header", &header)
-        .raw("Events", &listed)
+        .raw("Events", &encoded)
         .raw("CompactRevision", &response.compact_revision.to_string())
         .raw("Canceled", &response.canceled.to_string())
         .raw("Created", &response.created.to_string())
@@ -263,7 +248,7 @@ fn event(event: &mvccpb::Event) -> String {
         .end()
 }
 
-/// A member; IDs are hexadecimal strings with `--hex`.
+/// Formats a member; IDs are hexadecimal strings with `--hex`.
 pub fn member(member: &pb::Member, hex: bool) -> String {
     let texts = |texts: &[String]| texts.iter().map(|text| string(text)).collect::<Vec<_>>();
     let object = if hex {
@@ -279,21 +264,21 @@ pub fn member(member: &pb::Member, hex: bool) -> String {
         .end()
 }
 
-/// The response to a membership RPC; `added` only for MemberAdd.
+/// Formats the response to a membership RPC. `added` is set only for MemberAdd.
 pub fn members(
-    response: Option<&pb::ResponseHeader>,
+    header: Option<&pb::ResponseHeader>,
     added: Option<&pb::Member>,
     members: &[pb::Member],
     hex: bool,
 ) -> String {
-    let listed: Vec<_> = members.iter().map(|each| member(each, hex)).collect();
+    let encoded: Vec<_> = members.iter().map(|each| member(each, hex)).collect();
     if !hex {
-        return self::response(response)
+        return response(header)
             .optional("member", added.map(|added| member(added, false)))
-            .list("members", &listed)
+            .list("members", &encoded)
             .end();
     }
-    let header = response.map_or_else(
+    let header = header.map_or_else(
         || "null".to_owned(),
         |header| {
             Object::new()
@@ -307,11 +292,11 @@ pub fn members(
     Object::new()
         .raw("header", &header)
         .optional("member", added.map(|added| member(added, true)))
-        .raw("members", &array(&listed))
+        .raw("members", &array(&encoded))
         .end()
 }
 
-/// The response to Status.
+/// Formats the response to Status.
 pub fn status(response: &pb::StatusResponse) -> String {
     let errors: Vec<_> = response.errors.iter().map(|error| string(error)).collect();
     self::response(response.header.as_ref())
@@ -338,7 +323,7 @@ pub fn status(response: &pb::StatusResponse) -> String {
         .end()
 }
 
-/// The response to HashKV.
+/// Formats the response to HashKV.
 pub fn hash_kv(response: &pb::HashKvResponse) -> String {
     self::response(response.header.as_ref())
         .number("hash", response.hash)
@@ -347,7 +332,7 @@ pub fn hash_kv(response: &pb::HashKvResponse) -> String {
         .end()
 }
 
-/// The response to Alarm.
+/// Formats the response to Alarm.
 pub fn alarms(response: &pb::AlarmResponse) -> String {
     let alarms: Vec<_> = response
         .alarms
@@ -359,7 +344,7 @@ pub fn alarms(response: &pb::AlarmResponse) -> String {
     self::response(response.header.as_ref()).list("alarms", &alarms).end()
 }
 
-/// The response to RoleGet.
+/// Formats the response to RoleGet.
 pub fn role(response: &pb::AuthRoleGetResponse) -> String {
     let permissions: Vec<_> = response
         .perm

@@ -26,7 +26,7 @@ pub enum Format {
     Json,
     /// The encoded message.
     Protobuf,
-    /// A table, where there is one.
+    /// A table. Only some commands support this format.
     Table,
 }
 
@@ -45,9 +45,9 @@ pub struct Printer {
 pub struct EndpointHealth {
     /// The endpoint.
     pub endpoint: String,
-    /// How long the check took, as Go writes durations; empty: no connection.
+    /// How long the check took, in Go's duration format. Empty if connecting failed.
     pub took: String,
-    /// The error; empty: it is healthy.
+    /// The error message. Empty if the endpoint is healthy.
     pub error: String,
 }
 
@@ -186,17 +186,17 @@ impl Printer {
         )
     }
 
-    /// One response of a watch.
+    /// Prints a watch response.
     pub fn watch(&self, response: &pb::WatchResponse) -> PrintResult {
-        // clientv3 keeps these fields only.
-        let kept = pb::WatchResponse {
+        // Clear the fields that etcdctl's protobuf output omits.
+        let stripped = pb::WatchResponse {
             watch_id: 0,
             cancel_reason: String::new(),
             fragment: false,
             ..response.clone()
         };
         self.show(
-            &kept,
+            &stripped,
             || simple::watch(self, response),
             || fields::watch(self, response),
             || json::watch(response),
@@ -206,7 +206,7 @@ impl Printer {
     /// Prints the result of `lease grant`.
     pub fn lease_grant(&self, response: &pb::LeaseGrantResponse) -> PrintResult {
         if self.format == Format::Protobuf {
-            return Self::header_bytes(response.header.as_ref());
+            return Self::print_protobuf_header(response.header.as_ref());
         }
         self.show(
             response,
@@ -226,13 +226,13 @@ impl Printer {
     }
 
     /// clientv3's own lease types are not protobuf messages, so etcdctl encodes only their header.
-    fn header_bytes(header: Option<&pb::ResponseHeader>) -> PrintResult {
+    fn print_protobuf_header(header: Option<&pb::ResponseHeader>) -> PrintResult {
         let header = header.copied().unwrap_or_default();
         write_stdout(&header.encode_to_vec());
         Ok(())
     }
 
-    /// Lease revoke. clientv3's response type is not a protobuf message.
+    /// Prints the result of `lease revoke`. As in etcdctl, the protobuf format is not supported.
     pub fn lease_revoke(&self, summary: &str, response: &pb::LeaseRevokeResponse) -> PrintResult {
         if self.format == Format::Protobuf {
             return Err(Failure::new(
@@ -246,7 +246,7 @@ impl Printer {
     /// Prints a lease renewal.
     pub fn lease_keep_alive(&self, response: &pb::LeaseKeepAliveResponse) -> PrintResult {
         if self.format == Format::Protobuf {
-            return Self::header_bytes(response.header.as_ref());
+            return Self::print_protobuf_header(response.header.as_ref());
         }
         self.show(
             response,
@@ -271,13 +271,13 @@ impl Printer {
         keys: bool,
     ) -> PrintResult {
         if self.format == Format::Protobuf {
-            return Self::header_bytes(response.header.as_ref());
+            return Self::print_protobuf_header(response.header.as_ref());
         }
-        let listed: Vec<_> =
+        let items: Vec<_> =
             response.keys.iter().map(|key| format!("\"{}\"", json::base64(key))).collect();
-        let listed = match response.keys.as_slice() {
+        let items = match response.keys.as_slice() {
             [] => "null".to_owned(),
-            _ => array(&listed),
+            _ => array(&items),
         };
         self.show(
             response,
@@ -288,7 +288,7 @@ impl Printer {
                     .raw("id", &response.id.to_string())
                     .raw("ttl", &response.ttl.to_string())
                     .raw("granted-ttl", &response.granted_ttl.to_string())
-                    .raw("keys", &listed)
+                    .raw("keys", &items)
                     .end()
             },
         )
@@ -297,9 +297,9 @@ impl Printer {
     /// Prints the result of `lease list`.
     pub fn leases(&self, response: &pb::LeaseLeasesResponse) -> PrintResult {
         if self.format == Format::Protobuf {
-            return Self::header_bytes(response.header.as_ref());
+            return Self::print_protobuf_header(response.header.as_ref());
         }
-        let listed: Vec<_> = response
+        let items: Vec<_> = response
             .leases
             .iter()
             .map(|lease| Object::new().raw("id", &lease.id.to_string()).end())
@@ -314,7 +314,7 @@ impl Printer {
                 text.into_bytes()
             },
             || fields::leases(self, response),
-            || json::flat_response(response.header.as_ref()).raw("leases", &array(&listed)).end(),
+            || json::flat_response(response.header.as_ref()).raw("leases", &array(&items)).end(),
         )
     }
 
@@ -330,7 +330,7 @@ impl Printer {
         )
     }
 
-    /// Prints a response that has a table.
+    /// Prints a response that supports the table format.
     fn rows(
         &self,
         header: &[&str],
@@ -475,7 +475,7 @@ impl Printer {
         )
     }
 
-    /// Alarm list and disarm.
+    /// Prints the result of `alarm list` or `alarm disarm`.
     pub fn alarms(&self, response: &pb::AlarmResponse) -> PrintResult {
         self.show(
             response,
@@ -485,7 +485,7 @@ impl Printer {
         )
     }
 
-    /// Prints a message in the simple format, and the header in the others.
+    /// Prints `summary` if the format is `simple`, and otherwise the response header.
     pub fn summary(&self, summary: impl AsRef<[u8]>, response: &impl HeaderOnly) -> PrintResult {
         self.show(
             response,
@@ -516,7 +516,7 @@ impl Printer {
         )
     }
 
-    /// Role list and user list.
+    /// Prints the result of `role list` or `user list`. `name` is the JSON field: `roles` or `users`.
     pub fn names(
         &self,
         name: &'static str,

@@ -1,4 +1,4 @@
-//! `--write-out=simple`: human-readable, and for scripts that read one value.
+//! `--write-out=simple`: the default, plain-text format.
 
 use std::fmt::Write as _;
 
@@ -73,7 +73,7 @@ pub fn txn(printer: &Printer, response: &pb::TxnResponse) -> Vec<u8> {
     text
 }
 
-/// A watch response.
+/// Formats a watch response.
 pub fn watch(printer: &Printer, response: &pb::WatchResponse) -> Vec<u8> {
     let mut text = Vec::new();
     for event in &response.events {
@@ -144,7 +144,7 @@ pub fn status_rows(endpoints: &[(String, pb::StatusResponse)]) -> Vec<Vec<String
         .iter()
         .map(|(endpoint, status)| {
             let member = status.header.as_ref().map_or(0, |header| header.member_id);
-            let used = match status.db_size {
+            let percent_in_use = match status.db_size {
                 0 => 0,
                 size => status.db_size_in_use * 100 / size,
             };
@@ -156,7 +156,7 @@ pub fn status_rows(endpoints: &[(String, pb::StatusResponse)]) -> Vec<Vec<String
                 status.storage_version.clone(),
                 bytes(status.db_size),
                 bytes(status.db_size_in_use),
-                format!("{}%", 100 - used),
+                format!("{}%", 100 - percent_in_use),
                 bytes(status.db_size_quota),
                 (status.leader == member).to_string(),
                 status.is_learner.to_string(),
@@ -180,7 +180,7 @@ pub const fn alarm_name(number: i32) -> &'static str {
     }
 }
 
-/// Alarms.
+/// Formats the result of `alarm list` or `alarm disarm`.
 pub fn alarms(response: &pb::AlarmResponse) -> Vec<u8> {
     let mut text = String::new();
     for alarm in &response.alarms {

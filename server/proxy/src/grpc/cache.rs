@@ -15,7 +15,7 @@ const BYTES_MAX: usize = 64 << 20;
 /// The range end that means "unbounded".
 const NO_END: &[u8] = b"\0";
 
-/// A key, or a range of keys, with etcd's two fields.
+/// A key, or a range of keys, in etcd's `key`/`range_end` form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interval {
     /// The first key.
@@ -25,7 +25,7 @@ pub struct Interval {
 }
 
 impl Interval {
-    /// Only this key.
+    /// Returns the interval that contains only `key`.
     pub fn of_key(key: &Bytes) -> Self {
         Self { key: key.clone(), range_end: Bytes::new() }
     }
@@ -49,9 +49,9 @@ impl Interval {
 pub struct CacheKey {
     /// The encoded request, with `serializable` set.
     pub encoded: Bytes,
-    /// The keys.
+    /// The requested key range.
     pub interval: Interval,
-    /// The revision; 0: the newest.
+    /// The requested revision, or 0 for the latest.
     pub revision: i64,
 }
 
@@ -60,7 +60,7 @@ pub struct CacheKey {
 pub enum CacheResult {
     /// The response.
     Hit(Bytes),
-    /// Its revision was compacted.
+    /// The requested revision was compacted.
     Compacted,
     /// Not cached.
     Miss,
@@ -77,10 +77,10 @@ struct State {
     entries: HashMap<Bytes, Entry>,
     /// Keys in order of last use.
     lru: BTreeMap<u64, Bytes>,
-    /// A logical clock that ticks on each use and read.
+    /// A counter that provides LRU timestamps and IDs for in-flight reads.
     clock: u64,
     bytes: usize,
-    compacted: i64,
+    compact_revision: i64,
     /// Reads in flight, and whether their range has been written to meanwhile.
     reads: HashMap<u64, (Interval, bool)>,
 }
@@ -102,7 +102,7 @@ impl Cache {
     /// Looks up the response to a read.
     pub fn get(&self, cache_key: &CacheKey) -> CacheResult {
         let mut state = self.state.lock();
-        if cache_key.revision > 0 && cache_key.revision < state.compacted {
+        if cache_key.revision > 0 && cache_key.revision < state.compact_revision {
             state.remove(&cache_key.encoded);
             return CacheResult::Compacted;
         }
@@ -141,7 +141,7 @@ impl Cache {
     /// Records a compaction.
     pub fn compact(&self, revision: i64) {
         let mut state = self.state.lock();
-        state.compacted = state.compacted.max(revision);
+        state.compact_revision = state.compact_revision.max(revision);
     }
 
     /// The number of cached responses.
@@ -156,7 +156,7 @@ impl Read<'_> {
         let mut state = self.cache.state.lock();
         let is_stale = state.reads.get(&self.id).is_none_or(|read| read.1);
         let revision = self.cache_key.revision;
-        let is_compacted = revision != 0 && revision < state.compacted;
+        let is_compacted = revision != 0 && revision < state.compact_revision;
         if !is_stale && !is_compacted && response.len() <= BYTES_MAX / 64 {
             state.insert(self.cache_key.clone(), response.clone());
         }
@@ -281,9 +281,9 @@ mod tests {
         assert_eq!(cache.get(&past), CacheResult::Compacted);
         assert_eq!(cache.size(), 0);
         // Reads at the current revision are unaffected.
-        let now = cache_key_of("a", "", 0);
-        fill(&cache, &now);
-        assert!(is_cached(&cache, &now));
+        let latest = cache_key_of("a", "", 0);
+        fill(&cache, &latest);
+        assert!(is_cached(&cache, &latest));
     }
 
     #[test]

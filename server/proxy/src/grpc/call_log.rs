@@ -32,12 +32,12 @@ pub struct CallLog {
     service: String,
     method: String,
     remote: Option<SocketAddr>,
-    /// `None`: the service is not one of etcd's.
+    /// `None` if the service is not one of etcd's.
     descriptor: Option<MethodDescriptor>,
 }
 
 impl CallLog {
-    /// The log of a call to the method with this path.
+    /// Creates the logger for one call to the gRPC method at `path`.
     pub fn new(path: &str, remote: Option<SocketAddr>) -> Self {
         // A request like CONNECT has no path.
         let (service, method) =
@@ -52,24 +52,24 @@ impl CallLog {
 
     /// Wraps a request body to log its messages as they are read.
     pub fn request(&self, body: Body) -> Body {
-        Body::new(Logged::new(self.clone(), Side::Client, body))
+        Body::new(LoggedBody::new(self.clone(), Side::Client, body))
     }
 
     /// Wraps a response to log its messages as they are sent.
     pub fn response(&self, response: Response<Body>) -> Response<Body> {
         if let Some(status) = Status::from_header_map(response.headers()) {
-            self.failed(&status);
+            self.log_error(&status);
         }
-        response.map(|body| Body::new(Logged::new(self.clone(), Side::Cluster, body)))
+        response.map(|body| Body::new(LoggedBody::new(self.clone(), Side::Cluster, body)))
     }
 
-    fn failed(&self, status: &Status) {
+    fn log_error(&self, status: &Status) {
         if status.code() == Code::Ok {
             return;
         }
         let code = CODE_NAMES[status.code() as usize];
         let error = format!("rpc error: code = {code} desc = {}", status.message());
-        self.line(Side::Cluster, "", vec![("grpc.response.error", error.into())]);
+        self.log_line(Side::Cluster, "", vec![("grpc.response.error", error.into())]);
     }
 
     fn message(&self, side: Side, message: Bytes) {
@@ -79,16 +79,16 @@ impl CallLog {
         });
         let decoded = descriptor.map(|descriptor| json::decode_for_log(message, &descriptor));
         match decoded {
-            Some(Ok(json)) => self.line(side, &json, Vec::new()),
+            Some(Ok(json)) => self.log_line(side, &json, Vec::new()),
             Some(Err(error)) => {
                 let error = format!("error when converting payload to logging json: {error}");
-                self.line(side, "", vec![("msg.proto.error", error.into())]);
+                self.log_line(side, "", vec![("msg.proto.error", error.into())]);
             }
-            None => self.line(side, "", Vec::new()),
+            None => self.log_line(side, "", Vec::new()),
         }
     }
 
-    fn line(&self, side: Side, content: &str, mut fields: Vec<(&str, Value)>) {
+    fn log_line(&self, side: Side, content: &str, mut fields: Vec<(&str, Value)>) {
         let (text, name) = match side {
             Side::Client => {
                 ("received payload logged as grpc.request.content field", "grpc.request.content")
@@ -110,8 +110,7 @@ impl CallLog {
     }
 }
 
-/// A body whose messages are logged.
-struct Logged {
+struct LoggedBody {
     log: CallLog,
     side: Side,
     body: Body,
@@ -119,7 +118,7 @@ struct Logged {
     buffer: BytesMut,
 }
 
-impl Logged {
+impl LoggedBody {
     fn new(log: CallLog, side: Side, body: Body) -> Self {
         Self { log, side, body, buffer: BytesMut::new() }
     }
@@ -132,7 +131,7 @@ impl Logged {
     }
 }
 
-impl HttpBody for Logged {
+impl HttpBody for LoggedBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -146,7 +145,7 @@ impl HttpBody for Logged {
             if let Some(data) = frame.data_ref() {
                 this.feed(data);
             } else if let Some(status) = frame.trailers_ref().and_then(Status::from_header_map) {
-                this.log.failed(&status);
+                this.log.log_error(&status);
             }
         }
         polled

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty};
@@ -36,14 +37,14 @@ pub struct HttpProxy {
     pub self_client: Option<Cluster>,
     /// The proxy's metrics.
     pub metrics: ProxyMetrics,
-    /// Counts how many watches are shared.
+    /// The source of the coalesced-watchers metric.
     pub watches: WatchProxy,
     /// `--enable-pprof`.
     pub enable_pprof: bool,
 }
 
 impl HttpProxy {
-    /// Handles a request. `is_client_port`: it arrived on the client port.
+    /// Handles a request. Profiles are served only on the client port.
     pub async fn call(&self, request: &Request<()>, is_client_port: bool) -> HttpResponse {
         let path = request.uri().path();
         if is_client_port
@@ -53,11 +54,11 @@ impl HttpProxy {
             return profiles::handle(profile, request.uri().query().unwrap_or_default()).await;
         }
         match path {
-            "/metrics" => self.metrics_of_cluster().await,
+            "/metrics" => self.upstream_metrics().await,
             "/health" | "/proxy/health" if request.method() != Method::GET => {
                 method_not_allowed("GET")
             }
-            "/health" => health(check(&self.upstream).await),
+            "/health" => health(probe_read(&self.upstream).await),
             "/proxy/health" => health(self.check_proxy().await),
             "/proxy/metrics" => {
                 let coalesced = i64::try_from(self.watches.coalesced()).unwrap_or(i64::MAX);
@@ -68,7 +69,7 @@ impl HttpProxy {
         }
     }
 
-    async fn metrics_of_cluster(&self) -> HttpResponse {
+    async fn upstream_metrics(&self) -> HttpResponse {
         match tokio::time::timeout(SCRAPE_TIMEOUT, self.scrape()).await {
             Ok(Ok(body)) => text(StatusCode::OK, "text/plain; version=0.0.4", body),
             Ok(Err(_)) | Err(_) => {
@@ -94,20 +95,20 @@ impl HttpProxy {
     }
 
     /// Whether a client of this proxy can read and watch.
-    async fn check_proxy(&self) -> Result<(), String> {
+    async fn check_proxy(&self) -> anyhow::Result<()> {
         let Some(self_client) = &self.self_client else {
-            return Err("no connection to proxy".to_owned());
+            bail!("no connection to proxy");
         };
-        check(self_client).await?;
-        match tokio::time::timeout(WATCH_TIMEOUT, watch(self_client)).await {
+        probe_read(self_client).await?;
+        match tokio::time::timeout(WATCH_TIMEOUT, probe_watch(self_client)).await {
             // Any response counts, even a rejection.
             Ok(()) => Ok(()),
-            Err(_) => Err("WATCH TIMEOUT".to_owned()),
+            Err(_) => Err(anyhow!("WATCH TIMEOUT")),
         }
     }
 }
 
-async fn check(upstream: &Cluster) -> Result<(), String> {
+async fn probe_read(upstream: &Cluster) -> anyhow::Result<()> {
     let request = RangeRequest { key: "a".into(), ..Default::default() };
     let read = upstream.invoke::<_, RangeResponse>(rpc::RANGE.path(), &request);
     let status = match tokio::time::timeout(READ_TIMEOUT, read).await {
@@ -118,22 +119,22 @@ async fn check(upstream: &Cluster) -> Result<(), String> {
     if EtcdError::PermissionDenied.matches(&status) {
         Ok(())
     } else {
-        Err(format!("GET ERROR:{}", status.message()))
+        Err(anyhow!("GET ERROR:{}", status.message()))
     }
 }
 
-async fn watch(upstream: &Cluster) {
+async fn probe_watch(upstream: &Cluster) {
     let create = WatchCreateRequest { key: "a".into(), ..Default::default() };
     if let Ok(mut watch) = upstream.watch(&HeaderMap::new(), create).await {
         let _ = watch.next().await;
     }
 }
 
-fn health(result: Result<(), String>) -> HttpResponse {
+fn health(result: anyhow::Result<()>) -> HttpResponse {
     match result {
         Ok(()) => text(StatusCode::OK, PLAIN_TEXT, r#"{"health":"true","reason":""}"#),
         Err(reason) => {
-            let reason = serde_json::Value::String(reason);
+            let reason = serde_json::Value::String(reason.to_string());
             let body = format!(r#"{{"health":"false","reason":{reason}}}"#);
             tracing::warn!(output = body, "/health error");
             error(StatusCode::SERVICE_UNAVAILABLE, &body)

@@ -21,20 +21,20 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::cache::{Cache, CacheKey, CacheResult, Interval};
-use super::cluster_keys::{ClusterKeys, decode, encode};
 use super::metrics::ProxyMetrics;
+use super::upstream_kv::{UpstreamKv, decode, encode};
 
 /// Handles key-value calls.
 pub struct KeyValueProxy {
-    keys: Arc<ClusterKeys>,
+    kv: Arc<UpstreamKv>,
     cache: Cache,
     metrics: ProxyMetrics,
 }
 
 impl KeyValueProxy {
-    /// Creates a service that reaches the cluster through `keys`.
-    pub fn new(keys: Arc<ClusterKeys>, metrics: ProxyMetrics) -> Self {
-        Self { keys, cache: Cache::default(), metrics }
+    /// Creates a service that reaches the cluster through `kv`.
+    pub fn new(kv: Arc<UpstreamKv>, metrics: ProxyMetrics) -> Self {
+        Self { kv, cache: Cache::default(), metrics }
     }
 
     /// Handles `Range`.
@@ -48,7 +48,7 @@ impl KeyValueProxy {
         }
         // Never serve one user's response to another.
         if !is_anonymous(headers) {
-            return self.keys.range(headers, request, message).await;
+            return self.kv.range(headers, request, message).await;
         }
         let key = cache_key(&request);
         if request.serializable {
@@ -65,7 +65,7 @@ impl KeyValueProxy {
             }
         }
         let read = self.cache.begin(key);
-        let response = self.keys.range(headers, request, message).await?;
+        let response = self.kv.range(headers, request, message).await?;
         read.complete(&response);
         self.update_cache_gauge();
         Ok(response)
@@ -81,16 +81,16 @@ impl KeyValueProxy {
         message: Bytes,
     ) -> Result<Response<Body>, Status> {
         let mut request: RangeRequest = decode(message)?;
-        if !self.keys.namespace.is_empty() {
-            self.keys.namespace.range(&mut request)?;
+        if !self.kv.namespace.is_empty() {
+            self.kv.namespace.range(&mut request)?;
         }
         let path = rpc::RANGE_STREAM.path();
         let body = one_message(&request);
-        let response = self.keys.upstream.stream(path, headers, body).await?;
-        if self.keys.namespace.is_empty() {
+        let response = self.kv.upstream.stream(path, headers, body).await?;
+        if self.kv.namespace.is_empty() {
             return Ok(response);
         }
-        let namespace = self.keys.namespace.clone();
+        let namespace = self.kv.namespace.clone();
         Ok(response.map(|body| {
             let responses = Responses::new(Response::new(ResponseBody::streaming(body)));
             let frames = responses
@@ -112,19 +112,19 @@ impl KeyValueProxy {
         }))
     }
 
-    /// Handles `Put`. Fails with the cluster's status, or `Unavailable` if it is unreachable.
+    /// Handles `Put`. Fails with the cluster's status, or `Unavailable` if no member is reachable.
     pub async fn put(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let mut request: PutRequest = decode(message.clone())?;
         let interval = Interval::of_key(&request.key);
         let path = rpc::PUT.path();
-        let namespace = &self.keys.namespace;
+        let namespace = &self.kv.namespace;
         let forward = async {
             if namespace.is_empty() {
-                return self.keys.upstream.unary(path, headers, message).await;
+                return self.kv.upstream.unary(path, headers, message).await;
             }
             namespace.put(&mut request)?;
             let message = encode(&request);
-            let response = self.keys.upstream.unary(path, headers, message).await?;
+            let response = self.kv.upstream.unary(path, headers, message).await?;
             let mut response: PutResponse = decode(response)?;
             namespace.strip_put(&mut response);
             Ok(encode(&response))
@@ -132,19 +132,19 @@ impl KeyValueProxy {
         self.write(forward, &[interval]).await
     }
 
-    /// Handles `DeleteRange`. Fails with the cluster's status, or `Unavailable` if it is unreachable.
+    /// Handles `DeleteRange`. Fails with the cluster's status, or `Unavailable` if no member is reachable.
     pub async fn delete_range(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let mut request: DeleteRangeRequest = decode(message.clone())?;
         let interval = Interval { key: request.key.clone(), range_end: request.range_end.clone() };
         let path = rpc::DELETE_RANGE.path();
-        let namespace = &self.keys.namespace;
+        let namespace = &self.kv.namespace;
         let forward = async {
             if namespace.is_empty() {
-                return self.keys.upstream.unary(path, headers, message).await;
+                return self.kv.upstream.unary(path, headers, message).await;
             }
             namespace.delete_range(&mut request)?;
             let message = encode(&request);
-            let response = self.keys.upstream.unary(path, headers, message).await?;
+            let response = self.kv.upstream.unary(path, headers, message).await?;
             let mut response: DeleteRangeResponse = decode(response)?;
             namespace.strip_delete_range(&mut response);
             Ok(encode(&response))
@@ -152,26 +152,26 @@ impl KeyValueProxy {
         self.write(forward, &[interval]).await
     }
 
-    /// Handles `Txn`. Fails with the cluster's status, or `Unavailable` if it is unreachable.
+    /// Handles `Txn`. Fails with the cluster's status, or `Unavailable` if no member is reachable.
     pub async fn txn(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: TxnRequest = decode(message.clone())?;
         let mut changed = Vec::new();
         collect_changes(&request, &mut changed);
         let forward = async {
-            if self.keys.namespace.is_empty() {
+            if self.kv.namespace.is_empty() {
                 let path = rpc::TXN.path();
-                return self.keys.upstream.unary(path, headers, message).await;
+                return self.kv.upstream.unary(path, headers, message).await;
             }
-            self.keys.txn(headers, request).await
+            self.kv.txn(headers, request).await
         };
         self.write(forward, &changed).await
     }
 
-    /// Handles `Compact`. Fails with the cluster's status, or `Unavailable` if it is unreachable.
+    /// Handles `Compact`. Fails with the cluster's status, or `Unavailable` if no member is reachable.
     pub async fn compact(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: CompactionRequest = decode(message.clone())?;
         let path = rpc::COMPACT.path();
-        let response = self.keys.upstream.unary(path, headers, message).await?;
+        let response = self.kv.upstream.unary(path, headers, message).await?;
         self.cache.compact(request.revision);
         Ok(response)
     }
@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_changes_what_any_of_its_branches_changes() {
+    fn txn_invalidates_keys_written_in_any_branch() {
         let put = |key: &'static str| RequestOp {
             request: Some(Request::RequestPut(PutRequest {
                 key: key.into(),

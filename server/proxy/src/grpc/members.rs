@@ -44,13 +44,13 @@ pub struct MemberOptions {
 /// A registration, in etcd's format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Entry {
+struct Registration {
     /// 0 means "add".
     #[serde(default)]
     op: u8,
     #[serde(default)]
     addr: String,
-    /// The name, as JSON inside a string.
+    /// A string that contains JSON-encoded [`Metadata`].
     #[serde(default)]
     metadata: Value,
 }
@@ -60,7 +60,7 @@ struct Metadata {
     name: String,
 }
 
-impl Entry {
+impl Registration {
     fn member(&self) -> Result<Member, Status> {
         let metadata = match &self.metadata {
             Value::String(text) => text.clone(),
@@ -81,8 +81,7 @@ pub struct Members {
     upstream: Cluster,
     namespace: Namespace,
     options: MemberOptions,
-    /// Entries by their keys.
-    entries: Mutex<BTreeMap<Bytes, Entry>>,
+    entries: Mutex<BTreeMap<Bytes, Registration>>,
 }
 
 fn host_name() -> String {
@@ -90,7 +89,7 @@ fn host_name() -> String {
 }
 
 impl Members {
-    /// Creates an empty registry view.
+    /// Creates a tracker with no known proxies.
     pub fn new(upstream: Cluster, namespace: Namespace, options: MemberOptions) -> Arc<Self> {
         Arc::new(Self { upstream, namespace, options, entries: Mutex::default() })
     }
@@ -115,8 +114,12 @@ impl Members {
             let path = rpc::MEMBER_LIST.path();
             return self.upstream.unary(path, headers, message).await;
         }
-        let mut members =
-            self.entries.lock().values().map(Entry::member).collect::<Result<Vec<_>, _>>()?;
+        let mut members = self
+            .entries
+            .lock()
+            .values()
+            .map(Registration::member)
+            .collect::<Result<Vec<_>, _>>()?;
         if members.is_empty() {
             members.push(Member {
                 name: host_name(),
@@ -150,7 +153,7 @@ impl Members {
         let lease: LeaseGrantResponse =
             self.upstream.invoke(rpc::LEASE_GRANT.path(), &grant).await?;
         let metadata = Metadata { name: host_name() };
-        let entry = Entry {
+        let entry = Registration {
             op: 0,
             addr: self.options.advertise_url.clone(),
             metadata: serde_json::to_string(&metadata)
@@ -253,7 +256,7 @@ impl Members {
     }
 }
 
-fn parse(value: &[u8]) -> Option<Entry> {
+fn parse(value: &[u8]) -> Option<Registration> {
     match serde_json::from_slice(value) {
         Ok(entry) => Some(entry),
         Err(error) => {
@@ -276,7 +279,7 @@ mod tests {
         assert_eq!(member.name, "a");
         assert_eq!(member.client_ur_ls, ["10.0.0.1:23790"]);
         assert!(parse(b"nonsense").is_none());
-        let foreign = parse(br#"{"Addr":"a"}"#).expect("an entry");
-        assert!(foreign.member().is_err());
+        let without_metadata = parse(br#"{"Addr":"a"}"#).expect("an entry");
+        assert!(without_metadata.member().is_err());
     }
 }

@@ -11,13 +11,13 @@
 
 mod cache;
 mod call_log;
-mod cluster_keys;
 mod http;
 mod key_value;
 mod members;
 mod metrics;
 mod namespace;
 mod options;
+mod upstream_kv;
 mod watch;
 
 use std::ffi::OsString;
@@ -57,16 +57,16 @@ use tonic::Status;
 use tonic::body::Body;
 
 use self::call_log::CallLog;
-use self::cluster_keys::ClusterKeys;
 use self::http::HttpProxy;
 use self::key_value::KeyValueProxy;
 use self::members::{MemberOptions, Members};
 use self::metrics::ProxyMetrics;
 use self::namespace::Namespace;
 use self::options::Options;
+use self::upstream_kv::UpstreamKv;
 use self::watch::{RECEIVE_BYTES_MAX, WatchProxy};
-use crate::client_records::SrvDiscovery;
 use crate::command_line;
+use crate::srv_discovery::SrvDiscovery;
 
 /// The name of the subcommand.
 pub const COMMAND: &str = "grpc-proxy";
@@ -141,7 +141,7 @@ async fn proxy(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The TLS settings for clients. Generates the certificate if `--auto-tls` is set.
+/// The listener's TLS settings. Generates the certificate if `--auto-tls` is set.
 fn listen_tls(options: &Options) -> anyhow::Result<Option<TlsSettings>> {
     let Some(mut settings) = options.listen_tls() else {
         return Ok(None);
@@ -236,7 +236,7 @@ fn dial_tls(options: &Options) -> anyhow::Result<Option<ClientTls>> {
     let Some(settings) = options.dial_tls() else {
         return Ok(None);
     };
-    // The cluster would authenticate every client as the user with that common name.
+    // If the proxy's certificate had a common name, the cluster would authenticate every client as that user.
     if let Some(cert_file) = &settings.cert_file {
         let name = tls::common_name(cert_file)?;
         if !name.is_empty() {
@@ -344,13 +344,13 @@ impl Proxy {
                 Some(Cluster::new(&[url.to_owned()], dial)?)
             }
         };
-        let keys = Arc::new(ClusterKeys::new(
+        let kv = Arc::new(UpstreamKv::new(
             upstream.clone(),
             namespace.clone(),
             options.experimental_serializable_ordering,
         ));
         Ok(Self {
-            key_value: KeyValueProxy::new(keys, metrics.clone()),
+            key_value: KeyValueProxy::new(kv, metrics.clone()),
             members: Members::new(
                 upstream.clone(),
                 namespace.clone(),

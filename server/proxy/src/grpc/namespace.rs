@@ -55,20 +55,20 @@ impl Namespace {
 
     /// Prefixes the request's range. Fails with `EmptyKey` if its key is empty.
     pub fn range(&self, request: &mut RangeRequest) -> Result<(), EtcdError> {
-        self.interval(&mut request.key, &mut request.range_end)
+        self.prefix_interval(&mut request.key, &mut request.range_end)
     }
 
     /// Prefixes the request's key. Fails with `EmptyKey` if it is empty.
     pub fn put(&self, request: &mut PutRequest) -> Result<(), EtcdError> {
-        self.interval(&mut request.key, &mut Bytes::new())
+        self.prefix_interval(&mut request.key, &mut Bytes::new())
     }
 
     /// Prefixes the request's range. Fails with `EmptyKey` if its key is empty.
     pub fn delete_range(&self, request: &mut DeleteRangeRequest) -> Result<(), EtcdError> {
-        self.interval(&mut request.key, &mut request.range_end)
+        self.prefix_interval(&mut request.key, &mut request.range_end)
     }
 
-    fn interval(&self, key: &mut Bytes, range_end: &mut Bytes) -> Result<(), EtcdError> {
+    fn prefix_interval(&self, key: &mut Bytes, range_end: &mut Bytes) -> Result<(), EtcdError> {
         if key.is_empty() {
             return Err(EtcdError::EmptyKey);
         }
@@ -81,15 +81,15 @@ impl Namespace {
     /// hide.
     pub fn txn(&self, request: &mut TxnRequest) -> Result<(), EtcdError> {
         for Compare { key, range_end, .. } in &mut request.compare {
-            self.interval(key, range_end)?;
+            self.prefix_interval(key, range_end)?;
         }
         for operation in request.success.iter_mut().chain(&mut request.failure) {
-            self.operation(operation)?;
+            self.prefix_operation(operation)?;
         }
         Ok(())
     }
 
-    fn operation(&self, operation: &mut RequestOp) -> Result<(), EtcdError> {
+    fn prefix_operation(&self, operation: &mut RequestOp) -> Result<(), EtcdError> {
         use request_op::Request;
         match &mut operation.request {
             Some(Request::RequestRange(range)) => self.range(range),
@@ -143,7 +143,7 @@ impl Namespace {
         }
     }
 
-    /// Leaves a malformed or foreign pair unchanged. The cluster sends neither.
+    /// Leaves a pair unchanged if it is malformed or outside the namespace, which should never happen.
     fn strip_pair(&self, pair: &mut EncodedKeyValue) {
         let Ok(mut fields) = pair.decode() else {
             return;
@@ -199,7 +199,7 @@ mod tests {
         assert_eq!(request.compare[0].key, "ns/a");
         assert_eq!(request.compare[0].range_end, "ns0");
         let Some(request_op::Request::RequestTxn(nested)) = &request.success[0].request else {
-            panic!("still a transaction");
+            panic!("expected a nested transaction");
         };
         assert_eq!(nested.failure[0], put("ns/b"));
         assert_eq!(namespace.put(&mut PutRequest::default()), Err(EtcdError::EmptyKey));

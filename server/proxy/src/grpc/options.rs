@@ -28,13 +28,13 @@ pub struct Options {
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     pub endpoints: Vec<String>,
     /// How often to sync the endpoints with the cluster's member list. 0: never
-    #[arg(long, default_value = "0s", value_parser = parse_time)]
+    #[arg(long, default_value = "0s", value_parser = parse_duration_flag)]
     pub endpoints_auto_sync_interval: Duration,
     /// Ping a member after this long without traffic. 0: never
-    #[arg(long, default_value = "0s", value_parser = parse_time)]
+    #[arg(long, default_value = "0s", value_parser = parse_duration_flag)]
     pub dial_keepalive_time: Duration,
     /// Disconnect from a member that does not respond to a ping within this time
-    #[arg(long, default_value = "20s", value_parser = parse_time)]
+    #[arg(long, default_value = "20s", value_parser = parse_duration_flag)]
     pub dial_keepalive_timeout: Duration,
     /// Ping members even while no call is open
     #[arg(long, action = Set, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
@@ -64,13 +64,13 @@ pub struct Options {
     #[arg(long, default_value_t = 2_147_483_647, allow_negative_numbers = true)]
     pub max_recv_bytes: i64,
     /// Disconnect clients that ping more often than this
-    #[arg(long, default_value = "5s", value_parser = parse_time)]
+    #[arg(long, default_value = "5s", value_parser = parse_duration_flag)]
     pub grpc_keepalive_min_time: Duration,
     /// Ping a client after this long without traffic. 0: never
-    #[arg(long, default_value = "2h0m0s", value_parser = parse_time)]
+    #[arg(long, default_value = "2h0m0s", value_parser = parse_duration_flag)]
     pub grpc_keepalive_interval: Duration,
     /// Disconnect a client that does not respond to a ping within this time. 0: never
-    #[arg(long, default_value = "20s", value_parser = parse_time)]
+    #[arg(long, default_value = "20s", value_parser = parse_duration_flag)]
     pub grpc_keepalive_timeout: Duration,
     /// Client certificate for the cluster. It must not have a common name
     #[arg(long, default_value = "")]
@@ -78,7 +78,7 @@ pub struct Options {
     /// Private key of --cert
     #[arg(long, default_value = "")]
     pub key: String,
-    /// CA bundle for verifying the cluster's certificates. Empty: the system's
+    /// CA bundle for verifying the cluster's certificates. Empty: the system trust store
     #[arg(long, default_value = "")]
     pub cacert: String,
     /// Accept any certificate from the cluster. An attacker between proxy and cluster can then read
@@ -126,7 +126,7 @@ pub struct Options {
     pub max_concurrent_streams: u32,
 }
 
-fn parse_time(text: &str) -> anyhow::Result<Duration> {
+fn parse_duration_flag(text: &str) -> anyhow::Result<Duration> {
     // A negative duration disables the feature, like zero.
     let nanoseconds = parse_duration(text)?;
     Ok(Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0)))
@@ -179,7 +179,7 @@ impl Options {
         names
     }
 
-    /// The TLS settings for clients, or `None` for plaintext.
+    /// The listener's TLS settings, or `None` for plaintext.
     pub fn listen_tls(&self) -> Option<TlsSettings> {
         let has_files = [&self.cert_file, &self.key_file, &self.trusted_ca_file]
             .iter()
@@ -201,7 +201,7 @@ impl Options {
         })
     }
 
-    /// The TLS settings for the cluster. `None`: only `https://` endpoints use TLS.
+    /// The TLS settings for upstream connections. If `None`, only `https://` endpoints use TLS.
     pub fn dial_tls(&self) -> Option<TlsSettings> {
         let has_files = [&self.cacert, &self.cert, &self.key].iter().any(|file| !file.is_empty());
         (has_files || self.insecure_skip_tls_verify).then(|| TlsSettings {
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_written_as_for_etcd() {
+    fn flags_accept_etcd_syntax() {
         let options = parse(&[
             "--endpoints=a:1,b:2",
             "--endpoints",

@@ -2,13 +2,13 @@
 //!
 //! ```text
 //! client streams ─► receivers ─┐
-//!                              ├─► broadcast ─► one watch of the cluster
+//!                              ├─► broadcast ─► one upstream watch
 //! client streams ─► receivers ─┘      (one group of broadcasts per `WatchKey`)
 //! ```
 //!
 //! A new watch always gets its own upstream watch first, so that the cluster authorizes it and picks its start
-//! revision. Its receivers move to another broadcast with the same `WatchKey` once that one is not ahead. Each
-//! receiver tracks its next revision, so it gets every event exactly once.
+//! revision. It is later merged into another broadcast with the same `WatchKey` that is at the same or an earlier
+//! revision. Each receiver (client watch) tracks its next revision, so it gets every event exactly once.
 //!
 //! A lost upstream watch is transparently resumed after its last event. Only clients with the same credentials share a
 //! watch, so that none sees events through another's permissions.
@@ -53,7 +53,7 @@ const REOPEN_DELAY: Duration = Duration::from_millis(100);
 const FRAGMENT_BYTES: usize = (3 << 19) + (512 << 10);
 /// The id of a watch that was never created.
 const NO_WATCH_ID: i64 = -1;
-/// etcd's text.
+/// The same error message as etcd's.
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
 /// Serves watches.
@@ -112,10 +112,10 @@ struct Group {
 /// One upstream watch and its receivers.
 struct Broadcast {
     id: u64,
-    /// The first revision not yet sent. 0: the cluster has not reported the start yet.
+    /// The first revision not yet sent. 0 until the start revision is known.
     next_revision: i64,
     is_created: bool,
-    /// Whether it has caught up. Until then, it may be canceled because its revision is compacted.
+    /// Whether the upstream watch has caught up. Until then, it may be canceled because its revision is compacted.
     is_synced: bool,
     receivers: HashMap<u64, Receiver>,
     _task: UpstreamTask,
@@ -137,7 +137,7 @@ impl Drop for UpstreamTask {
 struct Receiver {
     stream: Arc<ClientStream>,
     watch_id: i64,
-    /// Earlier events are skipped. 0: it starts where its broadcast does.
+    /// Earlier events are skipped. 0 means the broadcast's start revision.
     next_revision: i64,
     wants_progress: bool,
     wants_fragments: bool,
@@ -164,7 +164,7 @@ struct Watches {
 }
 
 impl ClientStream {
-    /// Queues a response. If the queue is full, ends the stream, so that the client resumes from where it is.
+    /// Queues a response. If the queue is full, ends the stream, so that the client reconnects and resumes.
     fn send(&self, response: &WatchResponse) {
         let sent = self.responses.try_send(frame::encode(response));
         if let Err(mpsc::error::TrySendError::Full(_)) = sent {
@@ -336,7 +336,6 @@ impl WatchProxy {
         let _ = created.await;
     }
 
-    /// Removes all watches of a client.
     fn remove_watches(&self, stream: &ClientStream) {
         let watches = std::mem::take(&mut stream.watches.lock().opened);
         for (watch_key, id) in watches.into_values() {
@@ -351,8 +350,8 @@ impl WatchProxy {
     fn add(&self, watch_key: WatchKey, receiver: Receiver, start_revision: i64) {
         let id = self.allocate_id();
         let stream = Arc::clone(&receiver.stream);
-        let watches = (watch_key.clone(), id);
-        stream.watches.lock().opened.insert(receiver.watch_id, watches);
+        let entry = (watch_key.clone(), id);
+        stream.watches.lock().opened.insert(receiver.watch_id, entry);
         let mut groups = self.0.groups.lock();
         let group = Arc::clone(groups.entry(watch_key.clone()).or_default());
         let mut locked = group.lock();
@@ -497,7 +496,7 @@ impl Group {
         let broadcast = &mut self.broadcasts[position];
         broadcast.is_synced = false;
         if EtcdError::NoLeader.matches(status) {
-            // Their watches are removed when their streams end.
+            // Fail the streams that require a leader. `StreamGuard` then removes their watches.
             for receiver in broadcast.receivers.values_mut() {
                 if receiver.stream.requires_leader {
                     receiver.stream.fail(EtcdError::NoLeader.into());
@@ -515,7 +514,7 @@ impl Group {
             ..Default::default()
         };
         for receiver in self.broadcasts.swap_remove(position).receivers.into_values() {
-            receiver.canceled(&response);
+            receiver.send_canceled(&response);
         }
         None
     }
@@ -526,7 +525,7 @@ impl Group {
             return false;
         };
         if response.canceled {
-            // A reopened watch uses its original token, which may have expired. Its clients have newer ones.
+            // A reopened watch uses its original token, which may have expired. Make the clients reconnect.
             let reason = Status::unavailable(strip_status_code(&response.cancel_reason));
             if self.broadcasts[position].is_created && needs_login(&reason) {
                 for receiver in self.broadcasts.swap_remove(position).receivers.values() {
@@ -535,7 +534,7 @@ impl Group {
                 return false;
             }
             for receiver in self.broadcasts.swap_remove(position).receivers.into_values() {
-                receiver.canceled(&response);
+                receiver.send_canceled(&response);
             }
             return false;
         }
@@ -543,7 +542,7 @@ impl Group {
         self.try_merge(id)
     }
 
-    /// Merges a broadcast into another one that is not ahead of it, if there is one. Returns whether it still exists.
+    /// Tries to merge broadcast `id` into one at the same or an earlier revision. Returns false if it was merged.
     fn try_merge(&mut self, id: u64) -> bool {
         let Some(position) = self.position(id) else {
             return false;
@@ -575,7 +574,7 @@ impl Broadcast {
             }
             self.is_synced = self.next_revision >= after_header;
             for receiver in self.receivers.values_mut() {
-                receiver.created(response.header, self.next_revision);
+                receiver.send_created(response.header, self.next_revision);
             }
             return;
         }
@@ -583,7 +582,7 @@ impl Broadcast {
             self.next_revision = self.next_revision.max(after_header);
             self.is_synced = true;
             for receiver in self.receivers.values_mut() {
-                receiver.progress(response.header);
+                receiver.send_progress(response.header);
             }
             return;
         }
@@ -594,7 +593,7 @@ impl Broadcast {
         }
         self.is_synced |= self.next_revision >= after_header;
         for receiver in self.receivers.values_mut() {
-            receiver.events(response.header, &events);
+            receiver.send_events(response.header, &events);
         }
         let saved = self.receivers.len().saturating_sub(1) as u64;
         coalesced.inc_by(saved);
@@ -607,7 +606,7 @@ fn revision_of(event: &Event) -> i64 {
 }
 
 impl Receiver {
-    fn created(&mut self, header: Option<ResponseHeader>, next_revision: i64) {
+    fn send_created(&mut self, header: Option<ResponseHeader>, next_revision: i64) {
         // If the upstream watch was reopened, the client already has its create response.
         let Some(waiter) = self.created.take() else {
             return;
@@ -626,7 +625,7 @@ impl Receiver {
         let _ = waiter.send(());
     }
 
-    fn progress(&mut self, header: Option<ResponseHeader>) {
+    fn send_progress(&mut self, header: Option<ResponseHeader>) {
         if self.wants_progress && self.created.is_none() {
             self.last_header = header;
             self.stream.send(&WatchResponse {
@@ -637,7 +636,7 @@ impl Receiver {
         }
     }
 
-    fn events(&mut self, header: Option<ResponseHeader>, events: &[(i64, Event)]) {
+    fn send_events(&mut self, header: Option<ResponseHeader>, events: &[(i64, Event)]) {
         let matching: Vec<Event> = events
             .iter()
             .filter(|(revision, event)| {
@@ -668,7 +667,7 @@ impl Receiver {
     }
 
     /// Notifies the client that the cluster has cancelled the watch.
-    fn canceled(self, response: &WatchResponse) {
+    fn send_canceled(self, response: &WatchResponse) {
         let was_created = self.created.is_none();
         self.stream.watches.lock().opened.remove(&self.watch_id);
         self.stream.send(&WatchResponse {
@@ -706,10 +705,10 @@ fn fragments(response: WatchResponse) -> Vec<WatchResponse> {
             bytes = 0;
         }
         bytes += added;
-        let part = parts.last_mut().expect("there is always one");
+        let part = parts.last_mut().expect("parts is never empty");
         part.events.push(event);
     }
-    let last = parts.last_mut().expect("there is always one");
+    let last = parts.last_mut().expect("parts is never empty");
     last.fragment = false;
     parts
 }
@@ -770,7 +769,7 @@ mod tests {
             )
         };
         assert!(create(1, 2));
-        assert!(create(2, 0), "it keeps its own upstream watch");
-        assert!(!create(3, 20), "it is merged into the synced watch");
+        assert!(create(2, 0), "watch 2 keeps its own upstream watch");
+        assert!(!create(3, 20), "watch 3 is merged into the synced watch");
     }
 }

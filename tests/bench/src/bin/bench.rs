@@ -31,7 +31,7 @@ struct Arguments {
     /// Run all rows with shorter loads, in under 25 minutes.
     #[arg(long, conflicts_with = "quick")]
     short: bool,
-    /// Rows, or families of rows (`put`), comma-separated.
+    /// Row names or name prefixes (such as `put`), comma-separated.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Groups of rows, comma-separated.
@@ -101,7 +101,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
     let plan = plan(arguments)?;
     fs::create_dir_all(&arguments.data)?;
     if statfs(&arguments.data)?.f_type == TMPFS_MAGIC {
-        return Err(format!("{} is not on a disk", arguments.data.display()).into());
+        return Err(format!("{} is on tmpfs; use a real disk", arguments.data.display()).into());
     }
     fs::create_dir_all(&arguments.results)?;
     let mut raw = File::create(arguments.results.join(format!("{}.jsonl", utc("%Y%m%dT%H%M%S"))))?;
@@ -128,7 +128,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
     for group in selected {
         for round in 0..rounds(arguments, group) {
             results.start_round();
-            // etcd's own advice is to stay below 8 GiB.
+            // Skip etcd in the huge group, which exceeds its recommended maximum of 8 GiB.
             let first = usize::from(group == Group::Huge);
             for (side, server) in servers.iter().enumerate().skip(first) {
                 let started = Instant::now();
@@ -178,7 +178,7 @@ fn plan(arguments: &Arguments) -> Result<Plan, String> {
     for only in &arguments.only {
         let family = format!("{only}-");
         if !known.iter().any(|name| name == only || name.starts_with(&family)) {
-            return Err(format!("no row {only}; there are {}", known.join(", ")));
+            return Err(format!("unknown row {only}; valid rows: {}", known.join(", ")));
         }
     }
     let seconds = if arguments.quick || arguments.short { 2.0 } else { 5.0 };
@@ -229,13 +229,12 @@ fn heading(arguments: &Arguments, machine: &str) -> String {
     )
 }
 
-/// Describes the machine, so that readers can compare the results with others.
 fn describe_machine(data: &Path) -> Result<String, std::io::Error> {
     let cores = std::thread::available_parallelism()?;
-    let cpu = first_value("/proc/cpuinfo", "model name");
-    let memory = first_value("/proc/meminfo", "MemTotal");
+    let cpu = read_proc_field("/proc/cpuinfo", "model name");
+    let memory = read_proc_field("/proc/meminfo", "MemTotal");
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease")?;
-    let sync = sync_time(data)?;
+    let sync = median_fsync_latency(data)?;
     Ok(format!(
         "Machine: {cores} cores ({cpu}) shared by the servers and the load generator, memory \
          {memory}, Linux {}, one disk; write and fdatasync of 4 KiB: median {} µs.",
@@ -244,14 +243,14 @@ fn describe_machine(data: &Path) -> Result<String, std::io::Error> {
     ))
 }
 
-fn first_value(file: &str, name: &str) -> String {
+fn read_proc_field(file: &str, name: &str) -> String {
     let text = fs::read_to_string(file).unwrap_or_default();
     let line = text.lines().find(|line| line.starts_with(name)).unwrap_or_default();
     line.split_once(':').map_or("unknown", |(_, value)| value.trim()).to_owned()
 }
 
 /// The median latency of a small write and fsync, which is the lower bound for a put.
-fn sync_time(directory: &Path) -> Result<Duration, std::io::Error> {
+fn median_fsync_latency(directory: &Path) -> Result<Duration, std::io::Error> {
     let path = directory.join("sync-probe");
     let mut file = File::create(&path)?;
     let started = Instant::now();

@@ -51,7 +51,7 @@ struct Arguments {
     /// Number of watchers for `watch`.
     #[arg(long, default_value_t = 100)]
     watchers: usize,
-    /// Streams that the watchers share.
+    /// Number of gRPC streams that the watchers are spread across.
     #[arg(long, default_value_t = 10)]
     streams: usize,
     /// Requests per second [default: as fast as possible].
@@ -84,7 +84,7 @@ async fn main() -> ExitCode {
     };
     match run_for(&options, Duration::from_secs_f64(arguments.seconds)).await {
         Ok(report) => {
-            println!("{}", serde_json::to_string(&report).expect("a report is plain data"));
+            println!("{}", serde_json::to_string(&report).expect("a report is serializable"));
             if report.errors == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {

@@ -15,7 +15,7 @@ use crate::client::frame;
 pub const KEY_BYTES: usize = 26;
 
 /// The pool of random bytes that values are sliced from. Values must be incompressible, or an engine that compresses
-/// would look unrealistically small. 1 MiB is far beyond its compression window.
+/// would look unrealistically small. 1 MiB is far beyond the compression window.
 const VALUE_POOL_BYTES: usize = 1024 * 1024;
 
 /// The keys of a run: `prefix` and a number, zero-padded to `KEY_BYTES`.
@@ -28,7 +28,7 @@ pub struct KeySpace {
 }
 
 impl KeySpace {
-    /// The key with a number.
+    /// Returns the key at index `number`.
     pub fn key(&self, number: u64) -> Vec<u8> {
         let digits = KEY_BYTES - self.prefix.len();
         format!("{}{number:0digits$}", self.prefix).into_bytes()
@@ -58,7 +58,7 @@ impl Template {
             value: vec![0; value_bytes].into(),
             ..Default::default()
         };
-        let mut template = Self::find_key(keys, &request);
+        let mut template = Self::from_request(keys, &request);
         // The value is the last field of the request.
         template.value = template.body.len() - value_bytes..template.body.len();
         template
@@ -67,7 +67,7 @@ impl Template {
     /// A read of one key.
     pub fn get(keys: &KeySpace, serializable: bool) -> Self {
         let request = RangeRequest { key: keys.key(0).into(), serializable, ..Default::default() };
-        Self::find_key(keys, &request)
+        Self::from_request(keys, &request)
     }
 
     /// The request for the key with this number.
@@ -84,15 +84,15 @@ impl Template {
         body.freeze()
     }
 
-    /// Like [`Template::fill`], with `stamp` in the first eight bytes of the value.
-    pub fn fill_stamped(&self, number: u64, stamp: u64, random: &mut StdRng) -> Bytes {
+    /// Like [`Template::fill`], with `timestamp` in the first eight bytes of the value.
+    pub fn fill_stamped(&self, number: u64, timestamp: u64, random: &mut StdRng) -> Bytes {
         let mut body = BytesMut::from(self.fill(number, random));
         let mut value = &mut body[self.value.clone()];
-        value.write_all(&stamp.to_be_bytes()).expect("a value has room for a stamp");
+        value.write_all(&timestamp.to_be_bytes()).expect("a value has room for a timestamp");
         body.freeze()
     }
 
-    fn find_key(keys: &KeySpace, request: &impl Message) -> Self {
+    fn from_request(keys: &KeySpace, request: &impl Message) -> Self {
         let body = frame(request).to_vec();
         let key = keys.key(0);
         let start = body
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filled_template_is_the_request_of_that_key() {
+    fn fill_patches_the_key_and_value() {
         let keys = KeySpace { prefix: "bench/".to_owned(), keys: 10 };
         let mut random = StdRng::from_os_rng();
         let body = Template::put(&keys, 256).fill_stamped(1234, 7, &mut random);

@@ -49,7 +49,7 @@ async fn keep_alive(
             .receive(|message| {
                 responded = true;
                 // An unknown lease gets a TTL of 0.
-                alive = wire::number(message, 3).cast_signed() > 0;
+                alive = wire::varint_field(message, 3).cast_signed() > 0;
             })
             .await;
         let sent = match received {
@@ -59,7 +59,7 @@ async fn keep_alive(
                 started = Instant::now();
                 stream.send(request.clone())
             }
-            Ok(true) => Err(CallError::Unexpected("the lease is gone".to_owned())),
+            Ok(true) => Err(CallError::Unexpected("lease not found".to_owned())),
             Ok(false) => Err(CallError::Unexpected("the stream ended".to_owned())),
             Err(error) => Err(error),
         };

@@ -1,7 +1,7 @@
 //! Runs one workload and reports its results.
 //!
-//! By default a run is closed-loop: each of `clients` sends its next request when it has the last response. With a
-//! rate, it is open-loop and corrects for coordinated omission: a request that is sent late counts the delay as
+//! By default a run is closed-loop: each of `clients` sends its next request once the previous one completes. With
+//! a rate, it is open-loop and corrects for coordinated omission: a request that is sent late counts the delay as
 //! latency, so a one-second stall shows up in every request of that second.
 
 mod body;
@@ -31,7 +31,7 @@ use operation::Worker;
 use recorder::{Recorder, Shared};
 
 /// How long in-flight calls get to complete when a run ends.
-const GRACE: Duration = Duration::from_secs(60);
+const GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// A client gives up after this many consecutive errors, so that a dead server ends the run.
 const CONSECUTIVE_ERRORS_MAX: u32 = 100;
@@ -90,7 +90,7 @@ pub struct LoadOptions {
     pub endpoints: Vec<String>,
     /// The number of concurrent requests.
     pub clients: usize,
-    /// The maximum number of connections. There are never more than clients.
+    /// The maximum number of connections. At most one per client is opened.
     pub connections: usize,
     /// The keys. Operations other than puts expect them to exist.
     pub keys: KeySpace,
@@ -106,7 +106,7 @@ pub struct LoadOptions {
     pub objects: Option<ObjectEncoding>,
     /// The number of watchers for [`Operation::Watch`].
     pub watchers: usize,
-    /// Streams that the watchers share.
+    /// The number of gRPC streams that the watchers are spread across.
     pub streams: usize,
     /// Requests per second across all clients, or `None` for as fast as possible.
     pub rate: Option<f64>,
@@ -171,7 +171,8 @@ pub struct LoadReport {
     /// CPU time of the measured processes per operation, in microseconds.
     pub server_cpu_us: f64,
     /// The share of the machine's CPU that other processes used, from 0 to 1.
-    pub foreign_share: f64,
+    #[serde(rename = "foreign_share")]
+    pub background_cpu_share: f64,
     /// CPU time per operation of the measured processes by thread name, in microseconds.
     pub threads_us: BTreeMap<String, f64>,
 }
@@ -227,8 +228,8 @@ pub async fn run_until(
             total.add(recorder.expect("a client does not panic"));
         }
     };
-    if timeout(GRACE, stragglers).await.is_err() {
-        total.fail(&CallError::Unexpected(format!("calls still in flight after {GRACE:?}")));
+    if timeout(GRACE_PERIOD, stragglers).await.is_err() {
+        total.fail(&CallError::Unexpected(format!("calls still in flight after {GRACE_PERIOD:?}")));
     }
     Ok(report(options, &total, &usage))
 }
@@ -282,7 +283,6 @@ async fn run_client(mut worker: Worker, mut schedule: Schedule, shared: Arc<Shar
     recorder
 }
 
-/// One client's request schedule.
 struct Schedule {
     due: Instant,
     interval: Option<Duration>,
@@ -297,7 +297,7 @@ impl Schedule {
     }
 
     /// Waits until the next call is due, and returns the instant from which its latency counts. That is the due time
-    /// if the previous call made it late. Otherwise it is now, so that timer granularity is not counted.
+    /// if the previous call made it late. Otherwise it is the wake-up time, which excludes timer granularity.
     async fn next(&mut self) -> Instant {
         let now = Instant::now();
         let Some(interval) = self.interval else {
@@ -331,7 +331,7 @@ fn report(options: &LoadOptions, total: &Recorder, usage: &Usage) -> LoadReport 
         conflicts: total.conflicts,
         client_cpu_us: per_operation(usage.client),
         server_cpu_us: per_operation(usage.servers),
-        foreign_share: usage.foreign_share,
+        background_cpu_share: usage.background_cpu_share,
         threads_us: usage
             .threads
             .iter()

@@ -9,10 +9,8 @@ use rand::rngs::StdRng;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// Workloads that the Pods belong to.
-const WORKLOADS: u32 = 300;
-/// Nodes that they run on.
-const NODES: u32 = 500;
+const WORKLOAD_COUNT: u32 = 300;
+const NODE_COUNT: u32 = 500;
 /// The magic prefix of Kubernetes' protobuf encoding.
 const PROTOBUF_MAGIC: &[u8] = b"k8s\0";
 
@@ -20,15 +18,15 @@ const PROTOBUF_MAGIC: &[u8] = b"k8s\0";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ObjectEncoding {
-    /// As API servers store custom resources.
+    /// JSON, which API servers use for custom resources.
     Json,
-    /// As they store built-in kinds: the same strings, without field names.
+    /// An approximation of the protobuf encoding of built-in kinds.
     Protobuf,
 }
 
 /// Generates an encoded Pod.
 pub fn pod(encoding: ObjectEncoding, random: &mut StdRng) -> Vec<u8> {
-    let pod = describe(random);
+    let pod = random_pod(random);
     match encoding {
         ObjectEncoding::Json => pod.to_string().into_bytes(),
         ObjectEncoding::Protobuf => {
@@ -39,9 +37,9 @@ pub fn pod(encoding: ObjectEncoding, random: &mut StdRng) -> Vec<u8> {
     }
 }
 
-fn describe(random: &mut StdRng) -> Value {
-    let workload = random.random_range(0..WORKLOADS);
-    let node = random.random_range(0..NODES);
+fn random_pod(random: &mut StdRng) -> Value {
+    let workload = random.random_range(0..WORKLOAD_COUNT);
+    let node = random.random_range(0..NODE_COUNT);
     let name = format!("service-{workload}");
     let namespace = format!("team-{}", workload % 40);
     let template_hash = format!("{:010x}", u64::from(workload) * 0x9e37_79b9 % 0xff_ffff_ffff);
@@ -58,16 +56,16 @@ fn describe(random: &mut StdRng) -> Value {
     };
     let (pod_uid, owner_uid, container_id) = (uid(), uid(), uid().replace('-', ""));
     let second = random.random_range(0..86_400);
-    let time = |later: u32| {
-        let second = (second + later) % 86_400;
+    let time = |delay: u32| {
+        let second = (second + delay) % 86_400;
         let (hour, minute) = (second / 3600, second / 60 % 60);
         format!("2026-11-{:02}T{hour:02}:{minute:02}:{:02}Z", second % 28 + 1, second % 60)
     };
     let suffix: u32 = random.random_range(0..0xf_ffff);
     let address = format!("10.{}.{}.{}", node / 256, node % 256, random.random_range(2..255));
     let labels = json!({"app.kubernetes.io/name": name, "app.kubernetes.io/part-of": "shop", "pod-template-hash": template_hash});
-    let managed = |manager: &str, fields: &str, later: u32| {
-        json!({"manager": manager, "operation": "Update", "apiVersion": "v1", "time": time(later),
+    let managed = |manager: &str, fields: &str, delay: u32| {
+        json!({"manager": manager, "operation": "Update", "apiVersion": "v1", "time": time(delay),
                "fieldsType": "FieldsV1", "fieldsV1": fields})
     };
     let condition =
@@ -131,7 +129,6 @@ fn describe(random: &mut StdRng) -> Value {
 
 /// `managedFields`, which make up a third of a typical Pod.
 const MANAGED_BY_CONTROLLER: &str = r#"{"f:metadata":{"f:generateName":{},"f:labels":{".":{},"f:app.kubernetes.io/name":{},"f:pod-template-hash":{}},"f:ownerReferences":{".":{}}},"f:spec":{"f:containers":{"k:{\"name\":\"main\"}":{".":{},"f:args":{},"f:env":{".":{}},"f:image":{},"f:name":{},"f:ports":{".":{}},"f:readinessProbe":{},"f:resources":{}}},"f:dnsPolicy":{},"f:restartPolicy":{},"f:schedulerName":{},"f:serviceAccountName":{}}}"#;
-/// See [`MANAGED_BY_CONTROLLER`].
 const MANAGED_BY_KUBELET: &str = r#"{"f:status":{"f:conditions":{"k:{\"type\":\"Ready\"}":{".":{},"f:lastTransitionTime":{},"f:status":{},"f:type":{}}},"f:containerStatuses":{},"f:hostIP":{},"f:phase":{},"f:podIP":{},"f:startTime":{}}}"#;
 
 /// Encodes JSON as protobuf. An object becomes a message with sequentially numbered fields.

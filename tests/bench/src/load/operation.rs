@@ -28,7 +28,7 @@ const MIXED_READ_SHARE: f64 = 0.75;
 /// Share of reads in [`Operation::TxnMixed`].
 const TXN_READ_SHARE: f64 = 0.8;
 
-/// One client and its state.
+/// One load-generating client.
 pub struct Worker {
     operation: Operation,
     connection: Connection,
@@ -101,7 +101,7 @@ impl Worker {
             Operation::Get | Operation::GetSerializable => self.get().await,
             Operation::TxnCas => self.compare_and_swap(recorder).await,
             Operation::TxnPuts => self.put_batch().await,
-            Operation::TxnMixed => self.transact().await,
+            Operation::TxnMixed => self.mixed_txn().await,
             Operation::RangeStream => self.stream_all().await,
             Operation::List => self.list().await,
             Operation::Page => self.read_page(0).await,
@@ -114,7 +114,7 @@ impl Worker {
             Operation::Mixed if self.random.random_bool(MIXED_READ_SHARE) => self.get().await,
             Operation::Mixed => self.put().await,
             Operation::Watch | Operation::KeepAlive => {
-                unreachable!("these have clients of their own")
+                unreachable!("watch and keep-alive workloads do not use Worker")
             }
         }
     }
@@ -161,7 +161,7 @@ impl Worker {
     }
 
     /// A transaction that reads one key, or puts one.
-    async fn transact(&mut self) -> Result<u64, CallError> {
+    async fn mixed_txn(&mut self) -> Result<u64, CallError> {
         let key = self.choose_key();
         let operation = if self.random.random_bool(TXN_READ_SHARE) {
             get_operation(self.keys.key(key).into())
@@ -194,7 +194,7 @@ impl Worker {
             ..Default::default()
         };
         let method = &self.range_stream;
-        let bytes = self.connection.call_for_stream(method, frame(&request)).await?;
+        let bytes = self.connection.call_streaming(method, frame(&request)).await?;
         self.expect_bytes(self.keys.keys, bytes)?;
         Ok(self.keys.keys)
     }
@@ -225,7 +225,7 @@ impl Worker {
             failure: vec![get_operation(key)],
         };
         let response = self.connection.call(&self.txn, frame(&request)).await?;
-        let succeeded = wire::number(&response, 2) == 1;
+        let succeeded = wire::varint_field(&response, 2) == 1;
         self.swap_keys[index].1 = if succeeded {
             header_revision(&response)
         } else {
@@ -264,9 +264,12 @@ impl Worker {
             ..Default::default()
         };
         let response = self.connection.call(&self.range, frame(&request)).await?;
-        let count = wire::number(&response, 4);
+        let count = wire::varint_field(&response, 4);
         if count != self.keys.keys {
-            return Err(CallError::Unexpected(format!("{count} keys, not {}", self.keys.keys)));
+            return Err(CallError::Unexpected(format!(
+                "got {count} keys, want {}",
+                self.keys.keys
+            )));
         }
         Ok(1)
     }
@@ -294,7 +297,7 @@ impl Worker {
             usize::try_from(values).unwrap_or(usize::MAX).saturating_mul(self.value_bytes);
         if bytes < min_bytes {
             return Err(CallError::Unexpected(format!(
-                "{bytes} bytes instead of {values} values; are the keys loaded?"
+                "{bytes} bytes is too short for {values} values; are the keys loaded?"
             )));
         }
         Ok(())
@@ -314,6 +317,6 @@ fn put_operation(key: Bytes, value: Bytes) -> RequestOp {
 /// The mod revision of the key that the failure branch read; 0 when there is none.
 fn current_mod_revision(response: &[u8]) -> i64 {
     // TxnResponse.responses → ResponseOp.response_range → RangeResponse.kvs → KeyValue.mod_revision
-    let range = wire::bytes(wire::bytes(response, 3), 1);
-    wire::number(wire::bytes(range, 2), 3).cast_signed()
+    let range = wire::bytes_field(wire::bytes_field(response, 3), 1);
+    wire::varint_field(wire::bytes_field(range, 2), 3).cast_signed()
 }

@@ -9,7 +9,6 @@ use tokio::time::Instant;
 
 use crate::client::CallError;
 
-/// The histogram's precision.
 const SIGNIFICANT_DIGITS: u8 = 3;
 
 /// The histogram's maximum in microseconds: five minutes, longer than a run waits for a call.
@@ -20,7 +19,7 @@ const LATENCY_MAX_US: u64 = 300_000_000;
 pub struct Shared {
     measuring: AtomicBool,
     stopped: watch::Sender<bool>,
-    /// A shared sequence number, such as that of the next key.
+    /// The index of the next key, for workloads that use keys sequentially.
     pub next: AtomicU64,
 }
 
@@ -82,14 +81,14 @@ impl Recorder {
         self.latency(u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX));
     }
 
-    /// Counts operations without a latency.
+    /// Counts operations without recording a latency.
     pub fn count(&mut self, operations: u64) {
         if self.shared.measuring.load(Relaxed) {
             self.operations += operations;
         }
     }
 
-    /// Records a latency without an operation.
+    /// Records a latency without counting an operation.
     pub fn latency(&mut self, nanoseconds: u64) {
         if self.shared.measuring.load(Relaxed) {
             self.histogram.saturating_record(nanoseconds / 1000);

@@ -1,6 +1,6 @@
 //! The watch fan-out workload: writers on a prefix with many watchers. Counts delivered events.
 //!
-//! The loop is closed over delivery: a writer continues only once an earlier put has reached the watchers. This
+//! The workload is closed-loop: a writer continues only once an earlier put has reached the watchers. This
 //! measures the sustainable rate, not how large a backlog the server can build up.
 
 use std::sync::Arc;
@@ -19,11 +19,10 @@ use super::wire::{self, Value, fields};
 use super::{LoadOptions, connect};
 use crate::client::{BidiStream, CallError, Connection, frame};
 
-/// The prefix of the watched keys.
 const PREFIX: &str = "watch/";
 
 /// One in this many events is decoded to sample the latency.
-const EVENTS_PER_LATENCY: u64 = 64;
+const LATENCY_SAMPLE_INTERVAL: u64 = 64;
 
 /// State that the writers and the watchers of a run share.
 struct FanOut {
@@ -127,12 +126,12 @@ async fn watch(mut stream: BidiStream, fan_out: Arc<FanOut>) -> Recorder {
         let receive = stream.receive(|message| {
             for (number, value) in fields(message) {
                 match (number, value) {
-                    (3, Value::Varint(_)) => created += 1,
+                    (3, Value::Varint(_)) => created += 1, // WatchResponse.created
                     (4, Value::Varint(_)) => canceled = true,
                     (11, Value::Bytes(event)) => {
                         events += 1;
-                        if (total_events + events) % EVENTS_PER_LATENCY == 0 {
-                            recorder.latency(fan_out.now().saturating_sub(stamp(event)));
+                        if (total_events + events) % LATENCY_SAMPLE_INTERVAL == 0 {
+                            recorder.latency(fan_out.now().saturating_sub(sent_at(event)));
                         }
                     }
                     _ => {}
@@ -153,7 +152,7 @@ async fn watch(mut stream: BidiStream, fan_out: Arc<FanOut>) -> Recorder {
             Err(error) => error,
         };
         recorder.fail(&failure);
-        // Without this stream the window would never open again.
+        // Stop the run, or the writers would wait forever for this stream's events.
         fan_out.shared.stop();
         return recorder;
     }
@@ -176,9 +175,9 @@ impl FanOut {
     }
 }
 
-/// The stamp in the value of a put event.
-fn stamp(event: &[u8]) -> u64 {
+/// The send time stored in the value of a put event.
+fn sent_at(event: &[u8]) -> u64 {
     // Event.kv → KeyValue.value
-    let value = wire::bytes(wire::bytes(event, 2), 5);
+    let value = wire::bytes_field(wire::bytes_field(event, 2), 5);
     value.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }

@@ -13,11 +13,12 @@ pub enum Value<'message> {
 pub fn fields(message: &[u8]) -> impl Iterator<Item = (u64, Value<'_>)> {
     let mut rest = message;
     std::iter::from_fn(move || {
-        let tag = varint(&mut rest)?;
-        let value = match tag & 7 {
-            0 => Value::Varint(varint(&mut rest)?),
+        let tag = read_varint(&mut rest)?;
+        let wire_type = tag & 7;
+        let value = match wire_type {
+            0 => Value::Varint(read_varint(&mut rest)?),
             2 => {
-                let length = usize::try_from(varint(&mut rest)?).ok()?;
+                let length = usize::try_from(read_varint(&mut rest)?).ok()?;
                 let (bytes, after) = rest.split_at_checked(length)?;
                 rest = after;
                 Value::Bytes(bytes)
@@ -29,7 +30,7 @@ pub fn fields(message: &[u8]) -> impl Iterator<Item = (u64, Value<'_>)> {
 }
 
 /// An integer field, or 0 if it is absent.
-pub fn number(message: &[u8], field_number: u64) -> u64 {
+pub fn varint_field(message: &[u8], field_number: u64) -> u64 {
     fields(message)
         .find_map(|field| match field {
             (actual, Value::Varint(value)) if actual == field_number => Some(value),
@@ -39,7 +40,7 @@ pub fn number(message: &[u8], field_number: u64) -> u64 {
 }
 
 /// A length-delimited field, or empty if it is absent.
-pub fn bytes(message: &[u8], field_number: u64) -> &[u8] {
+pub fn bytes_field(message: &[u8], field_number: u64) -> &[u8] {
     fields(message)
         .find_map(|field| match field {
             (actual, Value::Bytes(value)) if actual == field_number => Some(value),
@@ -50,10 +51,10 @@ pub fn bytes(message: &[u8], field_number: u64) -> &[u8] {
 
 /// The revision in the header of a response; every response has its header in field 1.
 pub fn header_revision(response: &[u8]) -> i64 {
-    number(bytes(response, 1), 3).cast_signed()
+    varint_field(bytes_field(response, 1), 3).cast_signed()
 }
 
-fn varint(rest: &mut &[u8]) -> Option<u64> {
+fn read_varint(rest: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
         let (byte, after) = rest.split_first()?;
@@ -87,8 +88,8 @@ mod tests {
         }
         .encode_to_vec();
         assert_eq!(header_revision(&response), 1_000_000);
-        assert_eq!(number(&response, 4), 300);
-        assert_eq!(number(&response, 9), 0);
+        assert_eq!(varint_field(&response, 4), 300);
+        assert_eq!(varint_field(&response, 9), 0);
         assert_eq!(fields(&response[..response.len() - 1]).count(), 2);
     }
 }

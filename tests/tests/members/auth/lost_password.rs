@@ -20,12 +20,12 @@ async fn can_log_in(member: &Member, password: &str) -> bool {
     }
 }
 
-async fn revision(member: &Member) -> u64 {
+async fn auth_revision(member: &Member) -> u64 {
     let status = auth(member).auth_status(pb::AuthStatusRequest {}).await;
     status.unwrap().into_inner().auth_revision
 }
 
-/// Restarting one member with the flag changes the password for the whole cluster, and nothing else.
+/// Restarting one member with `--root-password-file` changes root's password for the whole cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_root_password_can_be_reset_with_a_flag() {
     within(Duration::from_secs(120), async {
@@ -56,15 +56,15 @@ async fn the_root_password_can_be_reset_with_a_flag() {
             assert!(can_log_in(member, "another").await);
             assert!(!can_log_in(member, "forgotten").await);
         }
-        let set_at = revision(&cluster.members[0]).await;
+        let revision_after_reset = auth_revision(&cluster.members[0]).await;
 
         // Restarting with the flag still set is a no-op, so root's tokens stay valid.
         let member = &mut cluster.members[1];
         member.terminate().await;
         member.restart().await;
-        assert_eq!(revision(&cluster.members[1]).await, set_at);
+        assert_eq!(auth_revision(&cluster.members[1]).await, revision_after_reset);
 
-        // A missing file fails the start.
+        // The member fails to start if the file is missing.
         let member = &mut cluster.members[1];
         member.terminate().await;
         std::fs::remove_file(&file).unwrap();

@@ -7,7 +7,7 @@ use std::path::Path;
 use super::{Stores, USERS, write_key};
 
 /// Each RPC, and the commands that call it.
-const CALLS: &[(&str, &[&str])] = &[
+const RPCS: &[(&str, &[&str])] = &[
     ("Range", &["get", "get-serializable"]),
     ("RangeStream", &["stream"]),
     ("Put", &["put", "put-previous", "put-lease"]),
@@ -72,7 +72,7 @@ const CALLS: &[(&str, &[&str])] = &[
 ];
 
 /// KV and watch requests that every user sends.
-const KEYS: &[&str] = &[
+const KV_COMMANDS: &[&str] = &[
     "get r1",
     "get r s",
     "get r t",
@@ -133,7 +133,7 @@ const KEYS: &[&str] = &[
 ];
 
 /// Cluster and maintenance requests that every user sends.
-const MEMBERS: &[&str] = &[
+const CLUSTER_COMMANDS: &[&str] = &[
     "member-list",
     "member-list-linearizable",
     "member-add nonsense",
@@ -151,8 +151,8 @@ const MEMBERS: &[&str] = &[
     "downgrade-cancel",
 ];
 
-/// User and role requests that every user sends. Run by an administrator, they leave the state unchanged.
-const ADMINISTRATION: &[&str] = &[
+/// User and role requests that every user sends. If all succeed, the users and roles end up unchanged.
+const AUTH_COMMANDS: &[&str] = &[
     "enable",
     "status",
     "user-add tmp tmppw",
@@ -176,17 +176,17 @@ const ADMINISTRATION: &[&str] = &[
     "role-delete tmprole",
 ];
 
-fn keys(users: &[&str]) -> String {
+fn kv_script(users: &[&str]) -> String {
     let mut script = String::new();
     for caller in users {
-        for command in KEYS {
+        for command in KV_COMMANDS {
             let _ = writeln!(script, "{caller}: {command}");
         }
     }
     script
 }
 
-fn leases_and_members(users: &[&str], root: &str) -> String {
+fn lease_and_cluster_script(users: &[&str], root: &str) -> String {
     let mut script = String::new();
     for (number, caller) in users.iter().enumerate() {
         let id = 1000 + number * 10;
@@ -218,7 +218,7 @@ fn leases_and_members(users: &[&str], root: &str) -> String {
         for lease in [leases[2], leases[1], leases[0], leases[3], leases[4]] {
             let _ = writeln!(script, "{caller}: lease-revoke {lease}");
         }
-        for command in MEMBERS {
+        for command in CLUSTER_COMMANDS {
             let _ = writeln!(script, "{caller}: {command}");
         }
     }
@@ -226,7 +226,7 @@ fn leases_and_members(users: &[&str], root: &str) -> String {
 }
 
 /// Locks and elections under prefixes where alice has full (`b…`), write (`w…`), read (`r…`) or no (`s…`) access.
-fn locks(users: &[&str], root: &str) -> String {
+fn lock_script(users: &[&str], root: &str) -> String {
     let mut script = String::new();
     for (number, caller) in users.iter().enumerate() {
         let id = 2000 + number * 10;
@@ -270,11 +270,11 @@ fn locks(users: &[&str], root: &str) -> String {
     script
 }
 
-/// The administrator runs `login` before each command, because auth changes make tokens stale.
-fn administration(users: &[&str], root: &str, login: &str) -> String {
+/// Builds the user and role script. `root` runs `login` before each command, because auth changes make JWTs stale.
+fn auth_script(users: &[&str], root: &str, login: &str) -> String {
     let mut script = String::new();
     for caller in users {
-        for command in ADMINISTRATION {
+        for command in AUTH_COMMANDS {
             if *caller == root {
                 let _ = writeln!(script, "{login}");
             }
@@ -306,28 +306,28 @@ fn the_matrix_covers_every_rpc() {
         });
         expected.extend(calls);
     }
-    let covered: BTreeSet<String> = CALLS.iter().map(|(call, _)| (*call).to_owned()).collect();
+    let covered: BTreeSet<String> = RPCS.iter().map(|(call, _)| (*call).to_owned()).collect();
     assert_eq!(covered, expected, "RPCs in the matrix (left) and in the API (right)");
     let script = [
-        keys(&["root"]),
-        leases_and_members(&["root"], "root"),
-        locks(&["root"], "root"),
-        administration(&["root", "alice"], "root", "none: login root rootpw"),
+        kv_script(&["root"]),
+        lease_and_cluster_script(&["root"], "root"),
+        lock_script(&["root"], "root"),
+        auth_script(&["root", "alice"], "root", "none: login root rootpw"),
     ]
     .concat();
     let commands: BTreeSet<&str> =
         script.lines().filter_map(|line| line.split(' ').nth(1)).collect();
-    for (call, rpc_commands) in CALLS {
+    for (call, rpc_commands) in RPCS {
         assert!(rpc_commands.iter().any(|command| commands.contains(command)), "{call}");
     }
 }
 
-/// Sends every call as every user.
+/// Calls every RPC as every user.
 pub async fn call_all_rpcs(stores: &mut Stores, users: &[&str], root: &str, login: &str) {
-    stores.run(&keys(users)).await;
-    stores.run(&leases_and_members(users, root)).await;
-    stores.run(&locks(users, root)).await;
-    stores.run(&administration(users, root, login)).await;
+    stores.run(&kv_script(users)).await;
+    stores.run(&lease_and_cluster_script(users, root)).await;
+    stores.run(&lock_script(users, root)).await;
+    stores.run(&auth_script(users, root, login)).await;
 }
 
 /// Adds root, alice, bob, and carol, who is deleted after logging in.
@@ -366,10 +366,10 @@ async fn everything_is_allowed_while_auth_is_disabled() {
     let mut stores = Stores::start(&[]).await;
     stores.run("none: put r1 v\nnone: put b1 v\nnone: put secret v\nnone: role-add role").await;
     let users = ["none", "bad", "old"];
-    stores.run(&keys(&users)).await;
-    stores.run(&leases_and_members(&users, "none")).await;
-    stores.run(&locks(&users, "none")).await;
-    let script = administration(&users, "none", "none: status");
+    stores.run(&kv_script(&users)).await;
+    stores.run(&lease_and_cluster_script(&users, "none")).await;
+    stores.run(&lock_script(&users, "none")).await;
+    let script = auth_script(&users, "none", "none: status");
     stores.run(&script).await;
 }
 
@@ -380,7 +380,7 @@ async fn simple_token_authorization_matches_etcd() {
     run_with_simple_tokens(&mut stores).await;
 }
 
-/// Sends every call as every user, with simple tokens.
+/// Calls every RPC as every user, with simple tokens.
 pub async fn run_with_simple_tokens(stores: &mut Stores) {
     add_users(stores).await;
     call_all_rpcs(stores, ALL_USERS, "root", "none: login root rootpw").await;

@@ -7,7 +7,7 @@ use super::*;
 /// How long a new member may take to catch up.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts a cluster of each server, with `voters` voters and optionally one learner.
+/// Starts an etcd cluster and a cluster under test, each with `voters` voters and optionally one learner.
 async fn clusters(voters: usize, with_learner: bool) -> Vec<Cluster> {
     let started = [Binary::Etcd, subject()].map(|binary| async move {
         let mut cluster = Cluster::start_with(binary, voters, &[FAST_BCRYPT]).await;
@@ -96,7 +96,7 @@ async fn leadership_transfer_matches_etcd() {
             promote(&on_follower, 404).await,
         ));
         responses.push(describe("promotes at the learner", promote(&on_learner, ids[2]).await));
-        for (what, client) in
+        for (label, client) in
             [("leader", &on_leader), ("follower", &on_follower), ("learner", &on_learner)]
         {
             // etcd sets the storage version shortly after the cluster forms.
@@ -110,7 +110,7 @@ async fn leadership_transfer_matches_etcd() {
             .await;
             let index = ids.iter().position(|id| *id == status.leader);
             responses.push(format!(
-                "{what}: leader {index:?} learner {} errors {:?} version {} storage {} quota {} downgrade {:?}",
+                "{label}: leader {index:?} learner {} errors {:?} version {} storage {} quota {} downgrade {:?}",
                 status.is_learner,
                 status.errors,
                 status.version,
@@ -123,7 +123,7 @@ async fn leadership_transfer_matches_etcd() {
         responses.push(describe("to the follower", move_leader(&on_leader, ids[1]).await));
         let status = on_follower.status().await.unwrap();
         responses.push(format!(
-            "the follower leads: {}, terms: {}",
+            "transferred: {}, term increase: {}",
             status.leader == ids[1],
             status.raft_term - before
         ));
@@ -133,14 +133,14 @@ async fn leadership_transfer_matches_etcd() {
     assert_eq!(transcripts[1], transcripts[0], "ours (left), etcd's (right)");
 }
 
-fn describe(what: &str, result: Result<(), tonic::Status>) -> String {
+fn describe(label: &str, result: Result<(), tonic::Status>) -> String {
     match result {
-        Ok(()) => format!("{what}: ok"),
-        Err(status) => format!("{what}: {:?} {}", status.code(), status.message()),
+        Ok(()) => format!("{label}: ok"),
+        Err(status) => format!("{label}: {:?} {}", status.code(), status.message()),
     }
 }
 
-/// The lagging member has not yet applied the attachment when the request arrives.
+/// LeaseTimeToLive reaches a lagging member before it has applied the put that attaches a forbidden key to the lease.
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_ttl_does_not_leak_a_recently_attached_key() {
     let mut cluster = Cluster::start_with(Binary::MetaStore, 3, &[FAST_BCRYPT]).await;

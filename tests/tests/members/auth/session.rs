@@ -204,15 +204,15 @@ impl Session {
         let response = match name.as_str() {
             "login" => self.login(words).await,
             name => {
-                if let Some(response) = self.administration(caller, name, words).await {
+                if let Some(response) = self.run_auth(caller, name, words).await {
                     response
-                } else if let Some(response) = self.keys(caller, name, words).await {
+                } else if let Some(response) = self.run_kv(caller, name, words).await {
                     response
-                } else if let Some(response) = self.leases(caller, name, words).await {
+                } else if let Some(response) = self.run_lease(caller, name, words).await {
                     response
-                } else if let Some(response) = self.members(caller, name, words).await {
+                } else if let Some(response) = self.run_cluster(caller, name, words).await {
                     response
-                } else if let Some(response) = self.locks(caller, name, words).await {
+                } else if let Some(response) = self.run_lock(caller, name, words).await {
                     response
                 } else {
                     panic!("no such command: {line}")
@@ -239,12 +239,7 @@ impl Session {
         Ok("ok token".to_owned())
     }
 
-    async fn administration(
-        &mut self,
-        caller: &str,
-        name: &str,
-        words: &[String],
-    ) -> Option<Outcome> {
+    async fn run_auth(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
         macro_rules! call {
             ($method:ident, $message:expr) => {{
                 let request = self.request(caller, $message);
@@ -327,7 +322,7 @@ impl Session {
                 let permissions: Vec<_> = response
                     .perm
                     .iter()
-                    .map(|one| (one.perm_type, one.key.clone(), one.range_end.clone()))
+                    .map(|item| (item.perm_type, item.key.clone(), item.range_end.clone()))
                     .collect();
                 check_header(response.header).map(|_| format!("ok {permissions:?}"))
             }
@@ -358,7 +353,7 @@ impl Session {
         })
     }
 
-    async fn keys(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
+    async fn run_kv(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
         let key = bytes(words, 0);
         let second = bytes(words, 1);
         Some(match name {
@@ -472,7 +467,7 @@ impl Session {
         ))
     }
 
-    async fn leases(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
+    async fn run_lease(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
         let id = number_or_zero(words, 0);
         Some(match name {
             "lease-grant" => {
@@ -512,7 +507,7 @@ impl Session {
                 match self.client.lease.lease_leases(request).await {
                     Ok(response) => {
                         let mut ids: Vec<i64> =
-                            response.get_ref().leases.iter().map(|one| one.id).collect();
+                            response.get_ref().leases.iter().map(|item| item.id).collect();
                         ids.sort_unstable();
                         Ok(format!("ok {ids:?}"))
                     }
@@ -536,7 +531,7 @@ impl Session {
         }
     }
 
-    async fn members(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
+    async fn run_cluster(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
         macro_rules! call {
             ($service:ident . $method:ident, $message:expr) => {{
                 let request = self.request(caller, $message);
@@ -599,7 +594,7 @@ impl Session {
 impl Session {
     /// `lock NAME LEASE`, `unlock KEY`, `campaign NAME LEASE`, `proclaim NAME`, `leader NAME`,
     /// `observe NAME`, `resign NAME`, `health`. A session that has not won the election uses a made-up leader key.
-    async fn locks(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
+    async fn run_lock(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
         macro_rules! call {
             ($client:ident . $method:ident, $message:expr) => {{
                 let request = self.request(caller, $message);
@@ -624,7 +619,7 @@ impl Session {
             if has_explicit_lease {
                 format!("ok {}", key.escape_ascii())
             } else {
-                // The server chose the lease.
+                // The key contains a server-generated lease ID, so it cannot be compared.
                 "ok".to_owned()
             }
         };
@@ -677,7 +672,7 @@ impl Session {
         }))
     }
 
-    /// Calls the gRPC health service. Its response is decoded as a `LeaseStatus`, which also starts with a number.
+    /// Calls the gRPC health service. Decodes the response as a `LeaseStatus`, whose field 1 is also a varint.
     async fn health(&self, caller: &str) -> Outcome {
         let mut grpc = tonic::client::Grpc::new(self.client.channel.clone());
         grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;

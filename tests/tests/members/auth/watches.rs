@@ -26,7 +26,7 @@ fn create_request(key: &'static str) -> WatchRequest {
 }
 
 impl Stream {
-    /// Opens the stream together with its first watch, because etcd sends nothing before that.
+    /// Opens the stream with its first create request, because etcd sends no response headers until it gets one.
     async fn open(session: &mut Session, caller: &str, key: &'static str) -> Self {
         let (requests, receiver) = mpsc::channel(8);
         requests.send(create_request(key)).await.unwrap();
@@ -61,7 +61,7 @@ impl Stream {
     }
 }
 
-/// Records a stream that watches `r1` while the script runs. A line is `create KEY`, `next` or a session command.
+/// Runs the script while watching `r1`, and returns all responses. A line is `create KEY`, `next` or a session command.
 async fn transcript(session: &mut Session, caller: &str, script: &str) -> Vec<String> {
     let mut stream = Stream::open(session, caller, "r1").await;
     let mut transcript = vec![stream.next().await];
@@ -93,7 +93,7 @@ async fn compare(stores: &mut Stores, caller: &str, script: &str) -> Vec<String>
 }
 
 /// Permissions are checked only when a watch is created.
-const REVOKED: &str = "
+const REVOCATION_SCRIPT: &str = "
     root: put r1 v
     next
     root: forbid role r s
@@ -128,7 +128,7 @@ const REVOKED: &str = "
 async fn a_watch_survives_revoked_permissions() {
     let mut stores = Stores::start(&[]).await;
     stores.run(USERS).await;
-    let transcript = compare(&mut stores, "alice", REVOKED).await;
+    let transcript = compare(&mut stores, "alice", REVOCATION_SCRIPT).await;
     assert!(transcript[6].contains("[\"r1\"]"), "{transcript:?}");
 }
 
@@ -140,7 +140,7 @@ async fn a_jwt_watch_survives_revoked_permissions() {
     let flag = format!("--auth-token=jwt,sign-method=HS512,priv-key={key},ttl=1h");
     let mut stores = Stores::start(&[&flag]).await;
     stores.run(USERS).await;
-    compare(&mut stores, "alice", REVOKED).await;
+    compare(&mut stores, "alice", REVOCATION_SCRIPT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -163,7 +163,7 @@ async fn a_watch_survives_enabling_auth() {
 async fn a_certificate_watch_survives_revoked_permissions() {
     let mut stores = Stores::start_with_certificates(&["root", "alice"]).await;
     stores.run(USERS).await;
-    compare(&mut stores, "cn-alice", REVOKED).await;
+    compare(&mut stores, "cn-alice", REVOCATION_SCRIPT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -56,7 +56,7 @@ async fn put(endpoint: String, stop: Arc<AtomicBool>) -> (usize, Vec<Status>) {
 async fn a_rolling_restart_drops_no_requests() {
     const CLIENTS: usize = 8;
     const RESTART_INTERVAL: Duration = Duration::from_secs(1);
-    const STOP_MAX: Duration = Duration::from_secs(3);
+    const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(3);
     within(async {
         let mut cluster = Cluster::start_with_options(options(), 3).await;
         let stop = Arc::new(AtomicBool::new(false));
@@ -67,12 +67,12 @@ async fn a_rolling_restart_drops_no_requests() {
             let puts = (0..CLIENTS).map(|_| put(endpoint.clone(), Arc::clone(&stop)));
             clients.extend(puts.map(tokio::spawn));
         }
-        let mut longest = Duration::ZERO;
+        let mut slowest_shutdown = Duration::ZERO;
         for index in 0..3 {
             tokio::time::sleep(RESTART_INTERVAL).await;
             let started = Instant::now();
             cluster.members[index].terminate().await;
-            longest = longest.max(started.elapsed());
+            slowest_shutdown = slowest_shutdown.max(started.elapsed());
             cluster.members[index].restart().await;
         }
         stop.store(true, Ordering::Relaxed);
@@ -84,11 +84,11 @@ async fn a_rolling_restart_drops_no_requests() {
         }
         let ratio = format!("{} of {}", unknown.len(), succeeded + unknown.len());
         report("rolling restart, puts with an unknown outcome", ratio);
-        report("rolling restart, longest stop", milliseconds(longest));
+        report("rolling restart, longest stop", milliseconds(slowest_shutdown));
         // With etcd, some puts time out on a leader change, and shutdown waits 7 s for open watches.
         if subject() == Binary::MetaStore {
             assert!(unknown.is_empty(), "{unknown:?}");
-            assert!(longest < deadline(STOP_MAX), "{longest:?}");
+            assert!(slowest_shutdown < deadline(SHUTDOWN_TIME_MAX), "{slowest_shutdown:?}");
         }
     })
     .await;

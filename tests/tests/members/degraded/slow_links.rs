@@ -9,7 +9,7 @@ use metastore_tests::{Cluster, deadline};
 use super::{RETRY_DELAY, milliseconds, options, report, threshold, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_put_goes_over_slow_links() {
+async fn large_put_completes_over_slow_links() {
     const BYTES_PER_SECOND: u32 = 2_000_000;
     const VALUE_BYTES: usize = 1_400_000;
     const TIMEOUT: Duration = Duration::from_secs(20);
@@ -31,8 +31,8 @@ async fn a_large_put_goes_over_slow_links() {
             Err(_) => report(row, format!("timed out after {TIMEOUT:?}")),
         }
         put.expect("the put completes in time").unwrap();
-        let needed = Duration::from_secs_f64(VALUE_BYTES as f64 / f64::from(BYTES_PER_SECOND));
-        assert!(duration < threshold(needed * 6 / 5, deadline(3 * needed)), "{duration:?}");
+        let ideal = Duration::from_secs_f64(VALUE_BYTES as f64 / f64::from(BYTES_PER_SECOND));
+        assert!(duration < threshold(ideal * 6 / 5, deadline(3 * ideal)), "{duration:?}");
     })
     .await;
 }
@@ -80,7 +80,7 @@ async fn a_new_member_needs_one_snapshot_while_clients_write() {
         }
         let snapshots = cluster.members[0].metric("etcd_network_snapshot_send_success");
         report(format!("{row}, snapshots"), snapshots);
-        assert!(!writing.is_finished(), "the writer is still running");
+        assert!(!writing.is_finished(), "the writer stopped early");
         writing.abort();
         caught_up.expect("the new member catches up");
         assert!(snapshots <= 2.0, "{snapshots} snapshots");

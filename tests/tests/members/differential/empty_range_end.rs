@@ -1,5 +1,5 @@
-//! An explicitly encoded empty `range_end` means a single key, like an omitted one. Before 3.7.5, etcd deleted all
-//! keys from there on. Most encoders omit empty fields, so these requests are encoded by hand.
+//! An explicitly encoded empty `range_end` selects a single key, like an omitted one. Before 3.7.5, etcd deleted all
+//! keys >= `key` instead. Most encoders omit empty fields, so these requests are encoded by hand.
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -23,7 +23,7 @@ fn key_with_empty_end(key: &str) -> Vec<u8> {
     [field(1, key.as_bytes()), field(2, b"")].concat()
 }
 
-/// Sends one request, and leaves the stream open.
+/// Sends one request. For Watch, leaves the request stream open.
 async fn call(client: &Client, path: &str, request: Vec<u8>) -> tonic::Streaming<Bytes> {
     let mut grpc = tonic::client::Grpc::new(client.channel.clone());
     grpc.ready().await.unwrap();
@@ -59,7 +59,7 @@ async fn assert_only_the_key_is_affected(client: Client) {
         ..Default::default()
     };
     let compare = field(1, &[has_version_1.encode_to_vec(), field(64, b"")].concat());
-    let [range, delete] = [1, 3].map(|kind| field(2, &field(kind, &key_with_empty_end("b"))));
+    let [range, delete] = [1, 3].map(|tag| field(2, &field(tag, &key_with_empty_end("b"))));
     let request = [compare, range, delete].concat();
     let txn: pb::TxnResponse =
         next(&mut call(&client, "/etcdserverpb.KV/Txn", request).await).await;

@@ -15,7 +15,7 @@ use tonic::{Request, Status};
 
 use super::*;
 
-/// Errors that another test triggers: the error, the test's file, and a text that the file must contain.
+/// Errors that another test triggers: the error, the test's file, and a string that the file must contain.
 const RAISED_ELSEWHERE: &[(E, &str, &str)] = &[
     (E::RequestTooManyRequests, "process/limits.rs", "REJECTED"),
     (E::Timeout, "process.rs", "etcdserver: request timed out"),
@@ -54,7 +54,7 @@ const NOT_RAISED: &[E] = &[
     E::ClusterVersionUnavailable,
     // etcd 3.7 reports success when cancelling without a downgrade in progress.
     E::NoInflightDowngrade,
-    // gRPC's own `context deadline exceeded` comes first.
+    // The gRPC client reports its own deadline error first.
     E::DeadlineExceeded,
 ];
 
@@ -167,7 +167,7 @@ async fn raise_maintenance_errors(client: &Client, raised: &mut RaisedErrors) {
     );
     maintenance.downgrade(downgrade(Enable, "3.6.0")).await.unwrap();
     let mut second = maintenance.downgrade(downgrade(Enable, "3.6.0")).await;
-    // A timer lowers the cluster version, and with it the only valid target.
+    // The cluster version may already have dropped to 3.6, which makes 3.5 the only valid target.
     if second
         .as_ref()
         .is_err_and(|status| status.message() == E::InvalidDowngradeTargetVersion.text())
@@ -205,7 +205,6 @@ async fn raise_member_errors(client: &Client, own_url: &str, raised: &mut Raised
     );
 }
 
-/// Helpers for the auth service.
 struct Auth(AuthClient<Channel>);
 
 impl Auth {
@@ -277,9 +276,8 @@ async fn raise_auth_errors(client: &Client, raised: &mut RaisedErrors) {
     let mut kv = client.kv.clone();
     let user = auth.token("u", "p").await.unwrap();
     raised.expect(E::PermissionDenied, kv.range(with_metadata(range("k"), "token", user)).await);
-    let nonsense = AsciiMetadataValue::from_static("nonsense");
-    raised
-        .expect(E::InvalidAuthToken, kv.range(with_metadata(range("k"), "token", nonsense)).await);
+    let invalid = AsciiMetadataValue::from_static("nonsense");
+    raised.expect(E::InvalidAuthToken, kv.range(with_metadata(range("k"), "token", invalid)).await);
     let root = auth.token("root", "p").await.unwrap();
     let delete = pb::AuthUserDeleteRequest { name: "root".to_owned() };
     raised
@@ -327,7 +325,7 @@ async fn every_error_code_and_text_matches_etcd() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/members");
     for error in E::ALL {
         let elsewhere = RAISED_ELSEWHERE.iter().find(|(other, _, _)| other == error);
-        let known = match (raised_texts[1].contains(error.text()), elsewhere) {
+        let is_covered = match (raised_texts[1].contains(error.text()), elsewhere) {
             (true, None) => true,
             (false, Some((_, file, text))) => {
                 let test = std::fs::read_to_string(dir.join(file)).unwrap();
@@ -337,6 +335,6 @@ async fn every_error_code_and_text_matches_etcd() {
             (false, None) => NOT_RAISED.contains(error),
             (true, Some(_)) => false,
         };
-        assert!(known, "{error:?} is neither raised nor explained, or is in the wrong list");
+        assert!(is_covered, "{error:?} must be either raised here or listed as an exception");
     }
 }

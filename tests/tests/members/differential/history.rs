@@ -8,7 +8,6 @@ use pb::watch_request::RequestUnion;
 
 use super::*;
 
-/// Timeout for the next watch response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of puts in flight, so that they benefit from group commit.
 const CONCURRENT_PUTS: usize = 64;
@@ -109,7 +108,7 @@ async fn the_initial_term_matches_etcd() {
         }
         let cluster = Cluster::start(binaries::subject(), 3).await;
         let (_, term) = cluster.leader_except(None).await;
-        assert!(term >= 2, "term {term} of three members");
+        assert!(term >= 2, "a three-member cluster started at term {term}");
     })
     .await;
 }

@@ -22,7 +22,7 @@ use super::*;
 
 /// etcd's request timeout with the default election timeout.
 const ETCD_REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-/// In etcd, a read also waits for the read index request already in flight. Leaves slack for a busy machine.
+/// Allows two request timeouts plus slack, because an etcd read first waits for the read index already in flight.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A watch request stream that stays open.
@@ -53,9 +53,8 @@ async fn cluster_without_quorum(binary: Binary) -> Cluster {
     cluster
 }
 
-/// Sends all kinds of requests concurrently. Returns each code and text, and whether the request blocked until the
-/// request timeout.
-async fn call_everything(client: &Client) -> BTreeMap<&'static str, String> {
+/// Sends the RPCs concurrently. Returns the status of each, and whether it blocked until the request timeout.
+async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
     let (kv, lease) = (client.kv.clone(), client.lease.clone());
     let (members, maintenance) = (client.cluster.clone(), client.maintenance.clone());
     let auth = AuthClient::new(client.channel.clone());
@@ -94,7 +93,7 @@ async fn call_everything(client: &Client) -> BTreeMap<&'static str, String> {
         ),
         ("enable", rpc!(auth.auth_enable(pb::AuthEnableRequest {}))),
         (
-            "log in",
+            "authenticate",
             rpc!(
                 auth.authenticate(pb::AuthenticateRequest {
                     name: "u".into(),
@@ -129,7 +128,7 @@ async fn call_everything(client: &Client) -> BTreeMap<&'static str, String> {
             rpc!(lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 404, keys: true })),
         ),
         ("leases", rpc!(lease.lease_leases(pb::LeaseLeasesRequest {}))),
-        ("renewal", {
+        ("keep-alive", {
             let mut lease = lease.clone();
             async move {
                 let ids = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 404 }])
@@ -165,7 +164,7 @@ async fn call_everything(client: &Client) -> BTreeMap<&'static str, String> {
         ("member promote", rpc!(members.member_promote(pb::MemberPromoteRequest { id: 404 }))),
         ("status", rpc!(maintenance.status(pb::StatusRequest::default()))),
         ("hash", rpc!(maintenance.hash(pb::HashRequest {}))),
-        ("hash of keys", rpc!(maintenance.hash_kv(pb::HashKvRequest { revision: 0 }))),
+        ("hashkv", rpc!(maintenance.hash_kv(pb::HashKvRequest { revision: 0 }))),
         ("defragment", rpc!(maintenance.defragment(pb::DefragmentRequest::default()))),
         (
             "move leader",
@@ -286,7 +285,6 @@ async fn call_everything(client: &Client) -> BTreeMap<&'static str, String> {
     join_all(pending).await.into_iter().collect()
 }
 
-/// Adds the `hasleader` metadata to a request.
 fn require_leader<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.metadata_mut().insert("hasleader", "true".parse().unwrap());
@@ -325,7 +323,6 @@ async fn call_gateway(address: &str) -> Vec<String> {
     join_all(pending).await
 }
 
-/// Returns the value of a counter.
 async fn counter(address: &str, name: &str) -> f64 {
     let response = HttpRequest::new("GET", "/metrics").send(address).await;
     let text = response.text();
@@ -352,7 +349,7 @@ async fn errors_without_a_leader_match_etcd() {
                 read_counter(slow).await,
                 read_counter(proposals).await,
             ];
-            let responses = call_everything(&cluster.members[0].client()).await;
+            let responses = call_rpcs(&cluster.members[0].client()).await;
             let failed_proposals = read_counter(proposals).await - before[2];
             let gateway = call_gateway(&address).await;
             let failed = read_counter(failed).await - before[0];
@@ -361,7 +358,7 @@ async fn errors_without_a_leader_match_etcd() {
             (responses, failed_proposals, gateway, failed, slow)
         }))
         .await;
-        let [etcd, ours] = &results[..] else { panic!("two servers") };
+        let [etcd, ours] = &results[..] else { panic!("expected two results") };
         assert_eq!(ours, etcd, "(left: ours, right: etcd)");
         assert!(etcd.4, "reads that time out count as slow");
     })

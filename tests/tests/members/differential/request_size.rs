@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 
 use super::*;
 
-const BYTES_MAX: usize = 20_000;
+const REQUEST_BYTES_MAX: usize = 20_000;
 const LEASE: i64 = 0x7fff_0000_0000_0007;
 
 /// Builds a request with a value or key of the given size.
@@ -20,14 +20,14 @@ fn put(request: pb::PutRequest) -> pb::RequestOp {
 /// A transaction with a single put is sent as a plain Put.
 const REQUEST_BUILDERS: &[(&str, BuildRequest)] = &[
     ("put", |size| {
-        single(pb::PutRequest {
+        single_put(pb::PutRequest {
             key: "a".into(),
             value: vec![b'v'; size].into(),
             ..Default::default()
         })
     }),
-    ("put with everything", |size| {
-        single(pb::PutRequest {
+    ("put with a lease and prev_kv", |size| {
+        single_put(pb::PutRequest {
             key: "a".into(),
             value: vec![b'v'; size].into(),
             lease: LEASE,
@@ -35,8 +35,8 @@ const REQUEST_BUILDERS: &[(&str, BuildRequest)] = &[
             ..Default::default()
         })
     }),
-    ("put of a long key, without its value", |size| {
-        single(pb::PutRequest {
+    ("put of a long key with ignore_value", |size| {
+        single_put(pb::PutRequest {
             key: vec![b'k'; size].into(),
             ignore_value: true,
             ignore_lease: true,
@@ -57,7 +57,7 @@ const REQUEST_BUILDERS: &[(&str, BuildRequest)] = &[
     }),
 ];
 
-fn single(request: pb::PutRequest) -> pb::TxnRequest {
+fn single_put(request: pb::PutRequest) -> pb::TxnRequest {
     pb::TxnRequest { success: vec![put(request)], ..Default::default() }
 }
 
@@ -74,8 +74,8 @@ async fn send(client: &Client, mut request: pb::TxnRequest) -> Result<(), Status
 }
 
 /// Bisects for the largest size that does not fail with `request is too large`.
-async fn largest(client: &Client, build: BuildRequest) -> usize {
-    let (mut passes, mut fails) = (BYTES_MAX - 200, BYTES_MAX);
+async fn max_accepted_size(client: &Client, build: BuildRequest) -> usize {
+    let (mut passes, mut fails) = (REQUEST_BYTES_MAX - 200, REQUEST_BYTES_MAX);
     while fails - passes > 1 {
         let size = usize::midpoint(passes, fails);
         match send(client, build(size)).await {
@@ -83,7 +83,7 @@ async fn largest(client: &Client, build: BuildRequest) -> usize {
                 assert_eq!(status.code(), Code::InvalidArgument);
                 fails = size;
             }
-            Err(status) if status.message() != "etcdserver: key not found" => panic!("{status}"),
+            Err(status) if status.message() != "etcdserver: key not limits" => panic!("{status}"),
             _ => passes = size,
         }
     }
@@ -94,9 +94,9 @@ async fn largest(client: &Client, build: BuildRequest) -> usize {
 #[ignore = "needs external tools"]
 async fn the_maximum_request_size_matches_etcd() {
     within(TEST_TIMEOUT, async {
-        let flag = format!("--max-request-bytes={BYTES_MAX}");
+        let flag = format!("--max-request-bytes={REQUEST_BYTES_MAX}");
         let stores = Stores::start(&[&flag]).await;
-        let mut found = Vec::new();
+        let mut limits = Vec::new();
         for member in &stores.members {
             let client = member.client();
             let grant = pb::LeaseGrantRequest { id: LEASE, ttl: 1000 };
@@ -107,12 +107,12 @@ async fn the_maximum_request_size_matches_etcd() {
             let id_bytes = (64 - request_id.leading_zeros() as usize).div_ceil(7);
             let mut sizes = Vec::new();
             for (name, build) in REQUEST_BUILDERS {
-                sizes.push((*name, largest(&client, *build).await + id_bytes));
+                sizes.push((*name, max_accepted_size(&client, *build).await + id_bytes));
             }
-            found.push(sizes);
+            limits.push(sizes);
         }
-        for ours in &found[1..] {
-            assert_eq!(ours, &found[0], "(left: ours, right: etcd)");
+        for ours in &limits[1..] {
+            assert_eq!(ours, &limits[0], "(left: ours, right: etcd)");
         }
     })
     .await;

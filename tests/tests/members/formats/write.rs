@@ -11,7 +11,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// A test key in age-keygen's format.
 const AGE_KEY: &str = "AGE-SECRET-KEY-1ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYGSUZRZYL";
 
-/// Checks that new fixtures can be written and read back. With `METASTORE_RENEW_FIXTURES=1` they replace the checked-in ones.
+/// With `METASTORE_RENEW_FIXTURES=1`, the new fixtures replace the checked-in ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn new_fixtures_can_be_written() {
@@ -22,7 +22,7 @@ async fn new_fixtures_can_be_written() {
         for engine in ["rocksdb", "memory"] {
             fixtures.write(engine).await;
         }
-        // Most of a log segment is zeros. Holes keep the archive small.
+        // Most of a WAL segment is zeros. Sparse files keep the tarball small.
         let pack = "find rocksdb memory -type f -size +64k -exec fallocate --dig-holes {} ';' && \
                     tar --sparse --sort=name --owner=0 --group=0 --numeric-owner -czf fixtures.tar.gz \
                     age.key expected history memory rocksdb snapshot.db";
@@ -33,7 +33,7 @@ async fn new_fixtures_can_be_written() {
             let index = |name: &str| report[name].as_u64().unwrap();
             assert!(index("firstIndex") > 1, "the log is not purged: {report}");
             assert!(index("index") > index("appliedIndex") + 30, "too few entries to replay: {report}");
-            opens_data_directory(&fixtures, engine).await;
+            assert_data_dir_opens(&fixtures, engine).await;
         }
         if std::env::var_os("METASTORE_RENEW_FIXTURES").is_some() {
             fs::copy(fixtures.path("fixtures.tar.gz"), FIXTURES).unwrap();
@@ -56,7 +56,7 @@ impl Fixtures {
     /// Writes a data directory with each kind of change twice: in a Raft snapshot, and in log entries that the engine
     /// has not flushed. The RocksDB member is also the source of the snapshot file and the archive.
     async fn write(&self, engine: &str) {
-        let has_backups = engine == "rocksdb";
+        let has_archive = engine == "rocksdb";
         let flags = ["--bcrypt-cost=4", "--snapshot-count=5", "--snapshot-catchup-entries=2"];
         let mut member =
             flags.into_iter().fold(self.member(engine), MemberBuilder::flag).start().await;
@@ -66,14 +66,14 @@ impl Fixtures {
         for round in 1..=2 {
             // The first archiver merges its files, and the second one does not.
             let merge_interval = if round == 1 { "1s" } else { "1h" };
-            let archiver = has_backups.then(|| self.archiver(&member, merge_interval));
-            self.wait_archived(&member, has_backups).await;
-            let revision = self.change(&member, round);
-            self.wait_archived(&member, has_backups).await;
+            let archiver = has_archive.then(|| self.archiver(&member, merge_interval));
+            self.wait_archived(&member, has_archive).await;
+            let revision = self.run_workload(&member, round);
+            self.wait_archived(&member, has_archive).await;
             self.metastorectl(&member, &format!("compaction {revision}"));
             if round == 1 {
                 eventually("there is a Raft snapshot and a merged file", STEP_TIMEOUT, || async {
-                    let is_merged = !has_backups || self.path("history/000001/hours").exists();
+                    let is_merged = !has_archive || self.path("history/000001/hours").exists();
                     let snapshots = member.metric("metastore_snapshots_built_total");
                     (is_merged && snapshots > 1.0).then_some(()).ok_or(format!("{snapshots}"))
                 })
@@ -88,7 +88,7 @@ impl Fixtures {
             engine,
             &json!({"data": self.data(&member), "members": self.members(&member)}),
         );
-        if has_backups {
+        if has_archive {
             self.write_expected("history", &self.archived_changes());
             self.metastorectl(&member, "snapshot save snapshot.db");
         }
@@ -96,7 +96,7 @@ impl Fixtures {
     }
 
     /// Changes keys, leases, users, roles and members. Returns a revision in the middle of these changes.
-    fn change(&self, member: &Member, round: u32) -> i64 {
+    fn run_workload(&self, member: &Member, round: u32) -> i64 {
         let numbered = |text: &str| text.replace('#', &round.to_string());
         let run = |line: &str| self.metastorectl(member, &numbered(line));
         let run_with_input = |line: &str, input: &str| {
@@ -168,7 +168,7 @@ impl Fixtures {
         }
         let revision = &self.read(member, "get key")["header"]["revision"];
         eventually("the archive has the last revision", STEP_TIMEOUT, || async {
-            let mut command = self.command(&format!("metastore-history status {HISTORY} -w json"));
+            let mut command = self.command(&format!("metastore-history status {ARCHIVE} -w json"));
             let status: Value = serde_json::from_str(&output(&mut command)?).unwrap();
             let timeline = &status["timelines"][0];
             let is_complete = timeline["revision"] == *revision && timeline["snapshots"] != 0;

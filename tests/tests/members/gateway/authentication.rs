@@ -6,9 +6,8 @@ use metastore_tests::{Binary, Member, MemberBuilder};
 use super::json::{Store, post};
 use super::*;
 
-/// Creates root; alice, who can read `r`..`s`, write `w`..`x` and do both on `b`..`c`; and bob, who has no
-/// permissions.
-const USERS: &[(&str, &str)] = &[
+/// Enables auth with users root, alice (read `r`..`s`, write `w`..`x`, read-write `b`..`c`) and bob (no permissions).
+const AUTH_SETUP: &[(&str, &str)] = &[
     ("auth/user/add", r#"{"name":"root","password":"rootpw"}"#),
     ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
     ("auth/user/add", r#"{"name":"alice","password":"alicepw"}"#),
@@ -87,7 +86,7 @@ const CALLS: &[(&str, &str)] = &[
     ("lock/unlock", r#"{"key":"c2VjcmV0L2Zm"}"#),
 ];
 
-/// Watches that only unauthorized users send, because an accepted watch never ends.
+/// Watches that are denied to every user except root. The test skips them for root.
 const DENIED_WATCHES: &[&str] = &[
     r#"{"create_request":{"key":"c2VjcmV0"}}"#,
     r#"{"create_request":{"key":"cg==","range_end":"dA=="}}"#,
@@ -98,8 +97,8 @@ async fn send(member: &Member, path: &str, body: &str) -> HttpResponse {
     request.send(&member.address()).await
 }
 
-async fn add_users(member: &Member) {
-    for (path, body) in USERS {
+async fn set_up_auth(member: &Member) {
+    for (path, body) in AUTH_SETUP {
         let response = send(member, path, body).await;
         assert_eq!(response.status, 200, "{path} {body}: {}", response.text());
     }
@@ -143,7 +142,7 @@ async fn gateway_authorization_matches_etcd() {
         let members = start_both(&["--bcrypt-cost=4"]).await;
         let mut stores = Vec::new();
         for member in &members {
-            add_users(member).await;
+            set_up_auth(member).await;
             stores.push((Store::new(member), identity_headers(member).await));
         }
         let mut differences = String::new();
@@ -185,7 +184,7 @@ async fn gateway_authorization_matches_etcd() {
 async fn the_http_api_authorizes_requests() {
     within(async {
         let member = MemberBuilder::new(Binary::MetaStore).flag("--bcrypt-cost=4").start().await;
-        add_users(&member).await;
+        set_up_auth(&member).await;
         let address = member.address();
         let alice = login(&member, "alice").await;
         let bob = login(&member, "bob").await;

@@ -21,9 +21,8 @@ use super::*;
 /// Timeout for operations that take milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The clients of one store.
 #[derive(Clone)]
-struct Session {
+struct Clients {
     client: Client,
     lock: LockClient<Channel>,
     election: ElectionClient<Channel>,
@@ -43,7 +42,7 @@ fn revision(header: Option<pb::ResponseHeader>) -> i64 {
     header.revision
 }
 
-impl Session {
+impl Clients {
     fn new(member: &Member) -> Self {
         let client = member.client();
         Self {
@@ -97,8 +96,8 @@ impl Session {
         name: &'static [u8],
         lease: i64,
     ) -> tokio::task::JoinHandle<Result<(String, i64), Status>> {
-        let session = self.clone();
-        tokio::spawn(async move { session.lock(name, lease).await })
+        let clients = self.clone();
+        tokio::spawn(async move { clients.lock(name, lease).await })
     }
 
     async fn campaign(
@@ -150,38 +149,38 @@ fn outcome(result: Result<(String, i64), Status>) -> String {
 
 /// Exercises the Lock service with fixed lease IDs.
 async fn lock_transcript(member: &Member) -> Vec<String> {
-    let session = Session::new(member);
+    let clients = Clients::new(member);
     let mut lines = Vec::new();
     for id in 1..=4 {
-        session.grant(0x1000 + id).await;
+        clients.grant(0x1000 + id).await;
     }
     for name in [&b"name"[..], b"", b"\xff\xff", b"a/b"] {
-        lines.push(outcome(session.lock(name, 0x1001).await));
+        lines.push(outcome(clients.lock(name, 0x1001).await));
     }
-    lines.push(outcome(session.lock(b"name", 0x1001).await));
-    lines.push(outcome(session.lock(b"name", 0x7777).await));
-    lines.push(outcome(session.lock(b"name", -5).await));
+    lines.push(outcome(clients.lock(b"name", 0x1001).await));
+    lines.push(outcome(clients.lock(b"name", 0x7777).await));
+    lines.push(outcome(clients.lock(b"name", -5).await));
 
     // Two waiters acquire the lock in FIFO order.
-    let second = session.lock_in_background(b"name", 0x1002);
-    session.wait_for_waiters("name", 2).await;
-    let third = session.lock_in_background(b"name", 0x1003);
-    session.wait_for_waiters("name", 3).await;
-    lines.push(format!("{:?}", session.unlock(b"name/1001").await.unwrap()));
+    let second = clients.lock_in_background(b"name", 0x1002);
+    clients.wait_for_waiters("name", 2).await;
+    let third = clients.lock_in_background(b"name", 0x1003);
+    clients.wait_for_waiters("name", 3).await;
+    lines.push(format!("{:?}", clients.unlock(b"name/1001").await.unwrap()));
     lines.push(outcome(second.await.unwrap()));
-    session.revoke(0x1002).await;
+    clients.revoke(0x1002).await;
     lines.push(outcome(third.await.unwrap()));
 
-    // A waiter whose lease is revoked gets the error once it reaches the front.
-    let fourth = session.lock_in_background(b"name", 0x1004);
-    session.wait_for_waiters("name", 2).await;
-    session.revoke(0x1004).await;
-    session.wait_for_waiters("name", 1).await;
-    lines.push(format!("{:?}", session.unlock(b"name/1003").await.unwrap()));
+    // A waiter whose lease is revoked gets the error once it reaches the front of the queue.
+    let fourth = clients.lock_in_background(b"name", 0x1004);
+    clients.wait_for_waiters("name", 2).await;
+    clients.revoke(0x1004).await;
+    clients.wait_for_waiters("name", 1).await;
+    lines.push(format!("{:?}", clients.unlock(b"name/1003").await.unwrap()));
     lines.push(outcome(fourth.await.unwrap()));
 
-    lines.push(format!("{:?}", session.unlock(b"nothing").await.unwrap()));
-    lines.push(describe_status(&session.unlock(b"").await.unwrap_err()));
+    lines.push(format!("{:?}", clients.unlock(b"nothing").await.unwrap()));
+    lines.push(describe_status(&clients.unlock(b"").await.unwrap_err()));
     lines
 }
 
@@ -200,12 +199,12 @@ async fn locks_match_etcd() {
 async fn a_lock_without_a_lease_gets_one() {
     within(async {
         for member in start_both(&[]).await {
-            let session = Session::new(&member);
-            let (key, _) = session.lock(b"name", 0).await.unwrap();
+            let clients = Clients::new(&member);
+            let (key, _) = clients.lock(b"name", 0).await.unwrap();
             let lease = key.strip_prefix("name/").expect("the name is the prefix");
             let id = i64::from_str_radix(lease, 16).expect("the lease in hexadecimal");
             let request = pb::LeaseTimeToLiveRequest { id, keys: true };
-            let mut leases = session.client.lease.clone();
+            let mut leases = clients.client.lease.clone();
             let lease = leases.lease_time_to_live(request).await.unwrap();
             let lease = lease.into_inner();
             assert_eq!(lease.granted_ttl, 60);
@@ -220,36 +219,36 @@ async fn a_lock_without_a_lease_gets_one() {
 async fn a_cancelled_waiter_leaves_the_queue() {
     within(async {
         for member in start_both(&[]).await {
-            let session = Session::new(&member);
-            session.lock(b"name", 0).await.unwrap();
-            let waiter = session.lock_in_background(b"name", 0);
-            session.wait_for_waiters("name", 2).await;
+            let clients = Clients::new(&member);
+            clients.lock(b"name", 0).await.unwrap();
+            let waiter = clients.lock_in_background(b"name", 0);
+            clients.wait_for_waiters("name", 2).await;
             waiter.abort();
-            session.wait_for_waiters("name", 1).await;
+            clients.wait_for_waiters("name", 1).await;
 
-            let candidate = session.clone();
-            session.campaign("seat", 0, "first").await.unwrap();
+            let candidate = clients.clone();
+            clients.campaign("seat", 0, "first").await.unwrap();
             let candidate =
                 tokio::spawn(async move { candidate.campaign("seat", 0, "second").await });
-            session.wait_for_waiters("seat", 2).await;
+            clients.wait_for_waiters("seat", 2).await;
             candidate.abort();
-            session.wait_for_waiters("seat", 1).await;
+            clients.wait_for_waiters("seat", 1).await;
         }
     })
     .await;
 }
 
 async fn election_transcript(member: &Member) -> Vec<String> {
-    let session = Session::new(member);
-    let mut lines = vec![session.leader("seat").await];
+    let clients = Clients::new(member);
+    let mut lines = vec![clients.leader("seat").await];
     for id in 1..=3 {
-        session.grant(0x2000 + id).await;
+        clients.grant(0x2000 + id).await;
     }
     let request = LeaderRequest { name: "seat".into() };
-    // The response headers only arrive with the first leader.
-    let observer = session.clone();
+    // The response headers arrive only once a leader is elected.
+    let observer = clients.clone();
     let observed = tokio::spawn(async move { observer.election.clone().observe(request).await });
-    let (first, at) = session.campaign("seat", 0x2001, "a").await.unwrap();
+    let (first, at) = clients.campaign("seat", 0x2001, "a").await.unwrap();
     lines.push(format!("{first:?} at {at}"));
     let mut observed = observed.await.unwrap().unwrap().into_inner();
     let mut next = async || {
@@ -260,40 +259,40 @@ async fn election_transcript(member: &Member) -> Vec<String> {
         format!("observed {pair:?} at {}", revision(observation.header))
     };
     lines.push(next().await);
-    lines.push(session.leader("seat").await);
-    lines.push(session.proclaim(Some(first.clone()), "b").await);
+    lines.push(clients.leader("seat").await);
+    lines.push(clients.proclaim(Some(first.clone()), "b").await);
     lines.push(next().await);
-    // Campaigning again with the same lease is a no-op for the same value, and proclaims a different one.
+    // Campaigning again with the same lease acts as Proclaim if the value differs, and is otherwise a no-op.
     for value in ["b", "c"] {
-        let (again, at) = session.campaign("seat", 0x2001, value).await.unwrap();
+        let (again, at) = clients.campaign("seat", 0x2001, value).await.unwrap();
         lines.push(format!("{again:?} at {at}"));
     }
     lines.push(next().await);
 
-    let candidate = session.clone();
+    let candidate = clients.clone();
     let second = tokio::spawn(async move { candidate.campaign("seat", 0x2002, "d").await });
-    session.wait_for_waiters("seat", 2).await;
-    lines.push(session.resign(Some(first.clone())).await);
+    clients.wait_for_waiters("seat", 2).await;
+    lines.push(clients.resign(Some(first.clone())).await);
     let (second, at) = second.await.unwrap().unwrap();
     lines.push(format!("{second:?} at {at}"));
     lines.push(next().await);
 
     // A candidate that has resigned cannot proclaim, and resigning is idempotent.
-    lines.push(session.proclaim(Some(first.clone()), "x").await);
-    lines.push(session.resign(Some(first)).await);
-    lines.push(session.proclaim(None, "x").await);
-    lines.push(session.resign(None).await);
-    let anonymous = LeaderKey { lease: 0x2002, ..Default::default() };
-    lines.push(session.proclaim(Some(anonymous.clone()), "x").await);
-    lines.push(session.resign(Some(anonymous)).await);
+    lines.push(clients.proclaim(Some(first.clone()), "x").await);
+    lines.push(clients.resign(Some(first)).await);
+    lines.push(clients.proclaim(None, "x").await);
+    lines.push(clients.resign(None).await);
+    let without_key = LeaderKey { lease: 0x2002, ..Default::default() };
+    lines.push(clients.proclaim(Some(without_key.clone()), "x").await);
+    lines.push(clients.resign(Some(without_key)).await);
 
-    session.revoke(0x2002).await;
-    lines.push(session.leader("seat").await);
+    clients.revoke(0x2002).await;
+    lines.push(clients.leader("seat").await);
     // Without a candidate the observer waits for the next one.
-    let (third, at) = session.campaign("seat", 0x2003, "").await.unwrap();
+    let (third, at) = clients.campaign("seat", 0x2003, "").await.unwrap();
     lines.push(format!("{third:?} at {at}"));
     lines.push(next().await);
-    let unknown = session.campaign("seat", 0x7777, "x").await.unwrap_err();
+    let unknown = clients.campaign("seat", 0x7777, "x").await.unwrap_err();
     lines.push(describe_status(&unknown));
     lines
 }
@@ -314,26 +313,26 @@ async fn elections_match_etcd() {
 /// `etcdctl lock` and `elect` use Go's `concurrency` package, which the services must interoperate with.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn the_go_package_and_the_services_contend_for_the_same_names() {
+async fn the_lock_service_interoperates_with_etcdctl_lock() {
     within(async {
         let member = Member::start(subject()).await;
-        let session = Session::new(&member);
-        let (key, _) = session.lock(b"name", 0).await.unwrap();
+        let clients = Clients::new(&member);
+        let (key, _) = clients.lock(b"name", 0).await.unwrap();
         let mut etcdctl = Command::new(tool("etcdctl"))
             .args(["--endpoints", &member.endpoint(), "lock", "name"])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        session.wait_for_waiters("name", 2).await;
-        session.unlock(key.as_bytes()).await.unwrap();
-        let mut owned = String::new();
-        BufReader::new(etcdctl.stdout.take().unwrap()).read_line(&mut owned).unwrap();
-        assert!(owned.starts_with("name/"), "{owned}");
-        let ours = session.lock_in_background(b"name", 0);
-        session.wait_for_waiters("name", 2).await;
+        clients.wait_for_waiters("name", 2).await;
+        clients.unlock(key.as_bytes()).await.unwrap();
+        let mut lock_key = String::new();
+        BufReader::new(etcdctl.stdout.take().unwrap()).read_line(&mut lock_key).unwrap();
+        assert!(lock_key.starts_with("name/"), "{lock_key}");
+        let ours = clients.lock_in_background(b"name", 0);
+        clients.wait_for_waiters("name", 2).await;
         assert!(!ours.is_finished(), "etcdctl has the lock");
-        session.unlock(owned.trim().as_bytes()).await.unwrap();
+        clients.unlock(lock_key.trim().as_bytes()).await.unwrap();
         ours.await.unwrap().unwrap();
         etcdctl.kill().unwrap();
         etcdctl.wait().unwrap();

@@ -1,4 +1,4 @@
-//! Validation of gRPC request headers, the method and `grpc-timeout`, before a request reaches a service.
+//! Validation of the HTTP method and the `grpc-timeout` header before a gRPC request reaches a service.
 
 use bytes::Bytes;
 use http::{HeaderMap, Request};
@@ -51,8 +51,8 @@ fn grpc_fields(headers: &HeaderMap) -> String {
         };
         // Servers may escape more characters than they have to.
         let mut text = value.to_str().unwrap().to_owned();
-        for (escape, letter) in [("%20", " "), ("%22", "\"")] {
-            text = text.replace(escape, letter);
+        for (escape, character) in [("%20", " "), ("%22", "\"")] {
+            text = text.replace(escape, character);
         }
         description.push_str(&format!(" {name}={text}"));
     }

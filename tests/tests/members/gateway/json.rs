@@ -1,4 +1,4 @@
-//! The JSON gateway: the same HTTP requests to etcd and to MetaStore.
+//! The JSON gateway: sends the same HTTP requests to etcd and MetaStore, and compares the responses.
 
 use metastore_tests::eventually;
 use metastore_tests::raw_http::{HttpRequest, HttpResponse};
@@ -42,7 +42,7 @@ const PARSE_ERRORS: [&str; 4] =
 
 /// Masks the text of a JSON parse error, which differs between libraries.
 fn mask_parse_error(text: String) -> String {
-    let begin = PARSE_ERRORS.iter().filter_map(|words| text.find(words)).min();
+    let begin = PARSE_ERRORS.iter().filter_map(|prefix| text.find(prefix)).min();
     match begin.zip(text.rfind("\"}")) {
         Some((begin, end)) if begin < end => {
             format!("{}MALFORMED{}", &text[..begin], &text[end..])
@@ -68,12 +68,12 @@ pub fn normalize(text: &str, address: &str) -> String {
         escaped = quoted && character == '\\' && !escaped;
     }
     for field in VARYING_FIELDS {
-        let name = format!("\"{field}\":\"");
-        let number = format!("\"{field}\":");
+        let string_prefix = format!("\"{field}\":\"");
+        let prefix = format!("\"{field}\":");
         let mut rest = std::mem::take(&mut out);
-        while let Some(at) = rest.find(&number) {
-            let is_text = rest[at..].starts_with(&name);
-            let start = at + if is_text { name.len() } else { number.len() };
+        while let Some(at) = rest.find(&prefix) {
+            let is_string = rest[at..].starts_with(&string_prefix);
+            let start = at + if is_string { string_prefix.len() } else { prefix.len() };
             let end = rest[start..]
                 .find(|character: char| !character.is_ascii_alphanumeric() && character != '.')
                 .map_or(rest.len(), |length| start + length);
@@ -107,7 +107,6 @@ pub fn masked_body(response: &HttpResponse) -> String {
     }
 }
 
-/// A store to send requests to.
 pub struct Store {
     address: String,
     peer_url: String,
@@ -589,7 +588,6 @@ async fn apisix_requests_match_etcd() {
     .await;
 }
 
-/// Returns the decoded length of a base64 string.
 fn decoded_length(base64: &str) -> usize {
     base64.len() / 4 * 3 - base64.chars().rev().take_while(|end| *end == '=').count()
 }
@@ -665,8 +663,8 @@ async fn gateway_requests_share_one_stream_limit() {
             let request = get();
             let response = request.send(&address);
             tokio::pin!(response);
-            let waited = deadline(Duration::from_secs(1));
-            let early = tokio::time::timeout(waited, &mut response).await;
+            let timeout = deadline(Duration::from_secs(1));
+            let early = tokio::time::timeout(timeout, &mut response).await;
             assert!(early.is_err(), "{:?}", early.map(|response| response.text()));
             watches.pop();
             assert_eq!(response.await.status, 200);

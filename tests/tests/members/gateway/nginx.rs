@@ -16,7 +16,7 @@ use super::{TEST_TIMEOUT, within};
 /// From about 3 KB, an event no longer fits into nginx's first buffer.
 const VALUE_SIZES: [usize; 6] = [100, 2_500, 3_000, 5_000, 20_000, 300_000];
 
-/// Must be shorter than the 15 s keep-alive comment, which would flush whatever nginx has buffered.
+/// Must be shorter than the 15 s between server-sent keep-alives, which could flush nginx's buffer.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// nginx in front of a member.
@@ -31,7 +31,7 @@ impl Proxy {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().display();
         let address = format!("127.0.0.1:{}", free_port());
-        let temporary: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        let temp_paths: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
             .iter()
             .map(|name| format!("{name}_temp_path {path}/{name};\n"))
             .collect();
@@ -39,7 +39,7 @@ impl Proxy {
         let settings = format!(
             "daemon off;\nmaster_process off;\npid {path}/pid;\nerror_log {path}/errors;\n\
              events {{}}\n\
-             http {{\naccess_log off;\n{temporary}\
+             http {{\naccess_log off;\n{temp_paths}\
              server {{\nlisten {address};\n\
              location / {{ proxy_pass http://{member}; proxy_http_version 1.1; }}\n}}\n}}\n"
         );

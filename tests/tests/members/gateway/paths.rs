@@ -5,7 +5,6 @@ use metastore_tests::raw_http::HttpRequest;
 use super::json::describe_response;
 use super::*;
 
-/// More than enough for every path below.
 const REDIRECTS_MAX: usize = 5;
 
 const PATHS: &[&str] = &[
@@ -32,7 +31,6 @@ const PATHS: &[&str] = &[
     "/a/./%C3%A4",
 ];
 
-/// Sends a GET request and follows redirects.
 async fn get_following_redirects(member: &Member, path: &str) -> String {
     let address = member.address();
     let mut path = path.to_owned();

@@ -45,7 +45,7 @@ fn etag(response: &HttpResponse) -> String {
     response.header("etag").expect("an entity tag").to_owned()
 }
 
-fn problem(response: &HttpResponse, status: u16) -> String {
+fn assert_error(response: &HttpResponse, status: u16) -> String {
     assert_eq!(response.status, status, "{}", response.text());
     assert_eq!(response.header("content-type"), Some("application/problem+json"));
     let problem = response.json();
@@ -54,10 +54,10 @@ fn problem(response: &HttpResponse, status: u16) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_is_a_resource_of_raw_bytes() {
+async fn binary_keys_and_values_round_trip() {
     within(async {
         let api = Api::start().await;
-        problem(&api.get("/kv/a/b").await, 404);
+        assert_error(&api.get("/kv/a/b").await, 404);
         let value = b"\0\xff raw\n";
         let created = api.put("/kv/a/b%20c%ff", value, &[]).await;
         assert_eq!(created.status, 201, "{}", created.text());
@@ -80,7 +80,7 @@ async fn a_key_is_a_resource_of_raw_bytes() {
         assert_eq!(pair.unwrap().version, 2);
         let deleted = api.delete("/kv/a/b%20c%ff", &[]).await;
         assert_eq!((deleted.status, deleted.header("metastore-revision")), (204, Some("4")));
-        problem(&api.delete("/kv/a/b%20c%ff", &[]).await, 404);
+        assert_error(&api.delete("/kv/a/b%20c%ff", &[]).await, 404);
     })
     .await;
 }
@@ -90,32 +90,32 @@ async fn conditional_requests_compare_revisions() {
     within(async {
         let api = Api::start().await;
         let rejected = api.put("/kv/k", b"x", &[("If-Match", "*")]).await;
-        problem(&rejected, 412);
+        assert_error(&rejected, 412);
         assert_eq!(etag(&rejected), "\"0\"");
         let created = api.put("/kv/k", b"1", &[("If-None-Match", "*")]).await;
         assert_eq!(created.status, 201, "{}", created.text());
         let rejected = api.put("/kv/k", b"x", &[("If-None-Match", "*")]).await;
-        problem(&rejected, 412);
+        assert_error(&rejected, 412);
         assert_eq!(etag(&rejected), etag(&created));
         let changed = api.put("/kv/k", b"2", &[("If-Match", &etag(&created))]).await;
         assert_eq!(changed.status, 204, "{}", changed.text());
-        problem(&api.put("/kv/k", b"x", &[("If-Match", &etag(&created))]).await, 412);
-        // Any one of several tags may match.
+        assert_error(&api.put("/kv/k", b"x", &[("If-Match", &etag(&created))]).await, 412);
+        // Any one of several ETags may match.
         let several = format!("\"1\", {}", etag(&changed));
         let changed = api.put("/kv/k", b"3", &[("If-Match", &several)]).await;
         assert_eq!(changed.status, 204, "{}", changed.text());
-        problem(&api.put("/kv/k", b"x", &[("If-None-Match", &etag(&changed))]).await, 412);
-        problem(&api.put("/kv/k", b"x", &[("If-Match", "2")]).await, 400);
+        assert_error(&api.put("/kv/k", b"x", &[("If-None-Match", &etag(&changed))]).await, 412);
+        assert_error(&api.put("/kv/k", b"x", &[("If-Match", "2")]).await, 400);
         let not_modified =
             HttpRequest::new("GET", "/kv/k").header("If-None-Match", &etag(&changed));
         let not_modified = api.send(not_modified).await;
         assert_eq!((not_modified.status, not_modified.body.len()), (304, 0));
         let rejected = HttpRequest::new("GET", "/kv/k").header("If-Match", &etag(&created));
-        problem(&api.send(rejected).await, 412);
-        problem(&api.delete("/kv/k", &[("If-Match", &etag(&created))]).await, 412);
+        assert_error(&api.send(rejected).await, 412);
+        assert_error(&api.delete("/kv/k", &[("If-Match", &etag(&created))]).await, 412);
         let deleted = api.delete("/kv/k", &[("If-Match", &etag(&changed))]).await;
         assert_eq!(deleted.status, 204, "{}", deleted.text());
-        // The tag "0" means that the key must not exist.
+        // The ETag "0" means that the key must not exist.
         let created = api.put("/kv/k", b"4", &[("If-Match", "\"0\"")]).await;
         assert_eq!(created.status, 201, "{}", created.text());
     })
@@ -149,11 +149,11 @@ async fn pages_come_from_one_revision() {
         let values = api.get("/kv?prefix=p/0&values").await.json();
         assert_eq!(values["items"][0]["value"], "dg==");
         assert_eq!(api.get("/kv").await.json()["items"].as_array().unwrap().len(), 6);
-        problem(&api.get("/kv?limit=0").await, 400);
-        problem(&api.get("/kv?prefiks=p").await, 400);
-        problem(&api.get("/kv?prefix=p&after=q").await, 400);
-        problem(&api.delete("/kv", &[]).await, 400);
-        problem(&api.delete("/kv?prefix=p/", &[("If-Match", "\"1\"")]).await, 400);
+        assert_error(&api.get("/kv?limit=0").await, 400);
+        assert_error(&api.get("/kv?prefiks=p").await, 400);
+        assert_error(&api.get("/kv?prefix=p&after=q").await, 400);
+        assert_error(&api.delete("/kv", &[]).await, 400);
+        assert_error(&api.delete("/kv?prefix=p/", &[("If-Match", "\"1\"")]).await, 400);
         let deleted = api.delete("/kv?prefix=p/", &[]).await.json();
         assert_eq!(deleted["deleted"], 5);
         assert_eq!(api.get("/kv").await.json()["items"].as_array().unwrap().len(), 1);
@@ -183,7 +183,7 @@ async fn a_long_poll_returns_on_a_change() {
         assert_eq!(absent.await.unwrap().text(), "born");
         let waiting = poll("/kv/k?wait=15", &etag(&changed));
         api.delete("/kv/k", &[]).await;
-        problem(&waiting.await.unwrap(), 404);
+        assert_error(&waiting.await.unwrap(), 404);
         // Without a change, the poll times out.
         let timed_out = HttpRequest::new("GET", "/kv/new")
             .header("If-None-Match", &etag(&api.get("/kv/new").await))
@@ -191,7 +191,7 @@ async fn a_long_poll_returns_on_a_change() {
         let timed_out = api.send(timed_out).await;
         assert_eq!(timed_out.status, 304);
         assert_eq!(timed_out.header("preference-applied"), Some("wait=1"));
-        // If the client's tag is already stale, the poll returns immediately.
+        // If the client's ETag is already stale, the poll returns immediately.
         assert_eq!(poll("/kv/new?wait=15", "\"1\"").await.unwrap().status, 200);
     })
     .await;
@@ -245,12 +245,12 @@ async fn events_resume_from_the_last_event_id() {
         let mut one = subscribe("/kv/other?since=0").open(&address).await;
         next_event(&mut one).await;
         assert_eq!(next_event(&mut one).await[1], "id: 3");
-        problem(&api.send(subscribe("/kv/k?since=x")).await, 400);
+        assert_error(&api.send(subscribe("/kv/k?since=x")).await, 400);
 
         let compact = HttpRequest::new("POST", "/v3/kv/compaction").body(r#"{"revision":"5"}"#);
         api.send(compact).await;
-        problem(&api.send(subscribe("/kv?prefix=p/").header("Last-Event-ID", "2")).await, 410);
-        problem(&api.get("/kv/p/a?revision=2").await, 410);
+        assert_error(&api.send(subscribe("/kv?prefix=p/").header("Last-Event-ID", "2")).await, 410);
+        assert_error(&api.get("/kv/p/a?revision=2").await, 410);
     })
     .await;
 }
@@ -273,7 +273,7 @@ async fn a_key_with_a_ttl_expires() {
             }
         })
         .await;
-        problem(&api.get(&format!("/leases/{lease}")).await, 404);
+        assert_error(&api.get(&format!("/leases/{lease}")).await, 404);
 
         let granted = api.send(HttpRequest::new("POST", "/leases?ttl=60")).await;
         assert_eq!(granted.status, 201, "{}", granted.text());
@@ -288,14 +288,14 @@ async fn a_key_with_a_ttl_expires() {
         assert_eq!(api.send(keep_alive.clone()).await.json()["ttl"], 60);
         assert_eq!(api.delete(&address, &[]).await.status, 204);
         assert_eq!(api.get("/kv/a%20b").await.status, 404);
-        problem(&api.send(keep_alive).await, 404);
-        problem(&api.delete(&address, &[]).await, 404);
-        problem(&api.put("/kv/k?lease=12345", b"", &[]).await, 404);
-        problem(&api.put("/kv/k?lease=1&ttl=2", b"", &[]).await, 400);
+        assert_error(&api.send(keep_alive).await, 404);
+        assert_error(&api.delete(&address, &[]).await, 404);
+        assert_error(&api.put("/kv/k?lease=12345", b"", &[]).await, 404);
+        assert_error(&api.put("/kv/k?lease=1&ttl=2", b"", &[]).await, 400);
         // A rejected write does not leak its lease.
         let leases = HttpRequest::new("POST", "/v3/lease/leases").body("{}");
         let before = api.send(leases.clone()).await.json()["leases"].clone();
-        problem(&api.put("/kv/k?ttl=60", b"", &[("If-Match", "*")]).await, 412);
+        assert_error(&api.put("/kv/k?ttl=60", b"", &[("If-Match", "*")]).await, 412);
         assert_eq!(api.send(leases).await.json()["leases"], before);
     })
     .await;
@@ -305,17 +305,17 @@ async fn a_key_with_a_ttl_expires() {
 async fn bad_requests_get_problem_details() {
     within(async {
         let api = Api::start().await;
-        problem(&api.get("/kv/").await, 400);
-        problem(&api.get("/kv/%zz").await, 400);
-        problem(&api.get("/kv/k?revision=-1").await, 400);
-        problem(&api.get("/kv/k?revision=100").await, 400);
-        problem(&api.get("/kv/k?serializable=maybe").await, 400);
-        problem(&api.get("/kv/k?wait=1&wait=2").await, 400);
+        assert_error(&api.get("/kv/").await, 400);
+        assert_error(&api.get("/kv/%zz").await, 400);
+        assert_error(&api.get("/kv/k?revision=-1").await, 400);
+        assert_error(&api.get("/kv/k?revision=100").await, 400);
+        assert_error(&api.get("/kv/k?serializable=maybe").await, 400);
+        assert_error(&api.get("/kv/k?wait=1&wait=2").await, 400);
         let wrong = api.send(HttpRequest::new("POST", "/kv/k")).await;
-        problem(&wrong, 405);
+        assert_error(&wrong, 405);
         assert_eq!(wrong.header("allow"), Some("GET, HEAD, PUT, DELETE"));
         let large = vec![b'x'; 3 << 20];
-        problem(&api.put("/kv/k", &large, &[]).await, 413);
+        assert_error(&api.put("/kv/k", &large, &[]).await, 413);
         let preflight = HttpRequest::new("OPTIONS", "/kv/k").header("Origin", "http://a.example");
         let preflight = api.send(preflight).await;
         assert_eq!(preflight.status, 200);
@@ -325,10 +325,10 @@ async fn bad_requests_get_problem_details() {
         assert_eq!(description["openapi"], "3.1.0");
         assert!(description["paths"]["/kv/{key}"]["put"].is_object());
 
-        let flags = MemberBuilder::new(Binary::MetaStore).flag("--enable-http-api=false");
-        let without = flags.start().await;
+        let builder = MemberBuilder::new(Binary::MetaStore).flag("--enable-http-api=false");
+        let disabled = builder.start().await;
         let request = HttpRequest::new("GET", "/kv/k");
-        assert_eq!(request.send(&without.address()).await.text(), "404 page not found\n");
+        assert_eq!(request.send(&disabled.address()).await.text(), "404 page not found\n");
     })
     .await;
 }

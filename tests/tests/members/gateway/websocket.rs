@@ -20,7 +20,7 @@ fn versioned_handshake(path: &str, version: &str) -> HttpRequest {
 
 async fn send(stream: &mut HttpStream, text: &str) {
     let length = u8::try_from(text.len()).unwrap();
-    assert!(length < 126, "a short frame");
+    assert!(length < 126, "extended payload lengths are not supported");
     let mask = [1, 2, 3, 4];
     let mut frame = vec![0x81, 0x80 | length];
     frame.extend(mask);
@@ -63,8 +63,9 @@ async fn transcript(member: &Member) -> Vec<String> {
     transcript.extend(receive(&mut stream).await);
     drop(stream);
 
-    let token = handshake("/v3/lease/keepalive").header("Sec-WebSocket-Protocol", "Bearer, token");
-    let mut stream = token.open(&address).await;
+    let request =
+        handshake("/v3/lease/keepalive").header("Sec-WebSocket-Protocol", "Bearer, token");
+    let mut stream = request.open(&address).await;
     transcript.push(format!("{} {:?}", stream.status, stream.header("sec-websocket-protocol")));
     send(&mut stream, r#"{"ID":"1"}"#).await;
     transcript.extend(receive(&mut stream).await);

@@ -35,14 +35,14 @@ impl Setup {
         archiver
     }
 
-    /// Writes a key, and waits until it is in a file of its own.
+    /// Writes a key, and waits until it is archived, so that later changes go to another file.
     async fn put_archived(&self, key: &str, value: &str) -> i64 {
         let revision = self.put(key, value).await;
         self.wait_archived(revision).await;
         revision
     }
 
-    fn exported(&self, restore_point: &str) -> Result<i64, String> {
+    fn export_at(&self, restore_point: &str) -> Result<i64, String> {
         let output = self.try_run(&[
             "export",
             &self.from(),
@@ -56,8 +56,8 @@ impl Setup {
     }
 }
 
-/// Writes a key in a loop until aborted. The counter holds the last acknowledged revision.
-fn writer(client: Client) -> (tokio::task::JoinHandle<()>, Arc<AtomicI64>) {
+/// Writes a key in a loop until aborted. The returned atomic holds the last acknowledged revision.
+fn spawn_writer(client: Client) -> (tokio::task::JoinHandle<()>, Arc<AtomicI64>) {
     let acknowledged = Arc::new(AtomicI64::new(0));
     let last = acknowledged.clone();
     let task = tokio::spawn(async move {
@@ -89,24 +89,24 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
             ["change", "delete", "delete"]
         );
         for line in &log[..2] {
-            let revision = eventually("the time is archived", TIMEOUT, || async {
-                setup.exported(line["time"].as_str().unwrap())
+            let revision = eventually("the archive covers the timestamp", TIMEOUT, || async {
+                setup.export_at(line["time"].as_str().unwrap())
             })
             .await;
             assert_eq!(revision, line["revision"]);
         }
         assert_contains(
-            &setup.exported("2001-01-01T00:00:00Z").unwrap_err(),
+            &setup.export_at("2001-01-01T00:00:00Z").unwrap_err(),
             "older than the archive",
         );
-        assert_contains(&setup.exported("1d12h").unwrap_err(), "older than the archive");
-        assert_contains(&setup.exported("2101-01-01T00:00:00Z").unwrap_err(), "not archived yet");
+        assert_contains(&setup.export_at("1d12h").unwrap_err(), "older than the archive");
+        assert_contains(&setup.export_at("2101-01-01T00:00:00Z").unwrap_err(), "not archived yet");
         assert_contains(
             &metastore_tests::http::get(&archiver.address, "/metrics").text(),
             "metastore_history_lag_seconds",
         );
 
-        // Rewinds from the live state, which needs no snapshot.
+        // The undo rewinds from the live state, which needs no snapshot.
         let snapshot = &setup.files("000001/snapshots")[0];
         archiver.stop();
         fs::rename(snapshot, setup.path("snapshot")).unwrap();
@@ -116,7 +116,7 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         );
         assert_eq!(setup.keys("a/").await, expected);
 
-        // Replays from the snapshot, because the cluster has compacted the end of the history.
+        // The undo replays from the snapshot, because the cluster has compacted past the last archived revision.
         fs::rename(setup.path("snapshot"), snapshot).unwrap();
         setup.delete_prefix("a/").await;
         setup.advance_and_compact().await;
@@ -163,7 +163,7 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
         let mut archivers =
             vec![setup.start_archiver("0", &flags), setup.start_archiver("1", &flags)];
         setup.wait_archived(1).await;
-        let (writer, _) = writer(setup.client.clone());
+        let (writer, _) = spawn_writer(setup.client.clone());
         for _ in 0..10 * metastore_tests::effort() {
             let pause = Duration::from_millis(random.random_range(100..1000));
             let number = random.random_range(0..2);
@@ -277,7 +277,7 @@ async fn the_time_that_an_archiver_reports_can_be_restored() {
         for _ in 0..5 {
             sleep(Duration::from_millis(300)).await;
             let until = archiver.status()["until"].as_str().unwrap().to_owned();
-            let exported = setup.exported(&until);
+            let exported = setup.export_at(&until);
             assert!(exported.as_ref().is_ok_and(|found| *found <= revision), "{exported:?}");
         }
     })
@@ -291,7 +291,7 @@ async fn two_archivers_do_not_flap() {
         let setup = Setup::new().await;
         let archivers =
             [setup.start_synced_archiver(&[]).await, setup.start_archiver("second", &[])];
-        let (writer, _) = writer(setup.client.clone());
+        let (writer, _) = spawn_writer(setup.client.clone());
         eventually("the archivers have written many files", TIMEOUT, || async {
             let files = setup.files("000001/changes").len();
             (files >= FILES).then_some(()).ok_or(files.to_string())
@@ -345,7 +345,7 @@ async fn a_full_spool_loses_no_changes() {
         let mut setup = Setup::new().await;
         let archiver = setup.start_synced_archiver(&["--spool-bytes=1"]).await;
         setup.disconnect_bucket();
-        let (writer, _) = writer(setup.client.clone());
+        let (writer, _) = spawn_writer(setup.client.clone());
         eventually("the spool is full", TIMEOUT, || async {
             let error = archiver.status()["error"].to_string();
             (error.contains("write to the bucket") && error.contains("--spool-bytes"))
@@ -367,7 +367,7 @@ async fn a_full_spool_loses_no_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gap_is_reported_and_never_bridged() {
+async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
     within(async {
         let setup = Setup::new().await;
         let archiver = setup.start_synced_archiver(&[]).await;
@@ -385,8 +385,8 @@ async fn a_gap_is_reported_and_never_bridged() {
             (&status["gaps"], &status["timelines"][1]["reason"]),
             (&1.into(), &reason.as_str().into())
         );
-        assert_contains(&setup.exported(&lost.to_string()).unwrap_err(), &reason);
-        assert_eq!(setup.exported(&archived.to_string()), Ok(archived));
+        assert_contains(&setup.export_at(&lost.to_string()).unwrap_err(), &reason);
+        assert_eq!(setup.export_at(&archived.to_string()), Ok(archived));
         setup.assert_fails(&["undo", "prefix=a/", &setup.from()], "there is a gap before that");
         setup.run(&["undo", "prefix=a/", &setup.from(), "--yes", &format!("--at={archived}")]);
         assert_eq!(setup.keys("a/").await, expected);
@@ -404,14 +404,14 @@ async fn a_time_during_archiver_downtime_is_rejected() {
         let setup = Setup::new().await;
         setup.start_synced_archiver(&[]).await.stop();
         let revision = setup.put("a", "").await;
-        // Longer than the uncertainty that is accepted.
+        // Exceed the timestamp uncertainty that a restore by time tolerates.
         sleep(Duration::from_secs(3)).await;
         let _archiver = setup.start_synced_archiver(&[]).await;
-        let rejection = eventually("the time is archived", TIMEOUT, || async {
+        let rejection = eventually("the archive covers the timestamp", TIMEOUT, || async {
             let since = setup.log("a")[0]["time"].as_str().unwrap().to_owned();
-            setup.exported(&since)?;
-            let (second, _) = since.split_once('.').ok_or("it is a whole second")?;
-            Ok(setup.exported(&format!("{second}Z")))
+            setup.export_at(&since)?;
+            let (second, _) = since.split_once('.').ok_or("no fractional seconds")?;
+            Ok(setup.export_at(&format!("{second}Z")))
         });
         assert_contains(
             &rejection.await.unwrap_err(),
@@ -482,7 +482,7 @@ async fn another_clusters_archiver_waits_until_the_first_has_stopped() {
         let setup = Setup::new().await;
         let first = setup.start_synced_archiver(&[]).await;
         let other = Member::start(subject()).await;
-        // A longer interval, so that it does not take over if a busy machine delays the first archiver.
+        // A longer interval, so that the second archiver does not become active if the first is merely slow.
         let second =
             setup.start_archiver("other", &["--endpoints", &other.endpoint(), "--interval=500ms"]);
         second.wait_logged("give each cluster its own --to").await;
@@ -516,7 +516,7 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
         damaged[middle] ^= 1;
         fs::write(&files[1], damaged).unwrap();
         assert_contains(
-            &setup.exported("5").unwrap_err(),
+            &setup.export_at("5").unwrap_err(),
             "is missing revisions 3 to 3: cannot read",
         );
         fs::remove_file(&files[1]).unwrap();
@@ -525,7 +525,7 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
         let revisions = log.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
         assert_eq!(revisions.collect::<Vec<i64>>(), [2, 4, 5]);
         setup.assert_fails(&verify, "Error: timeline 1 is missing revisions 3 to 3");
-        assert_eq!(setup.exported("2"), Ok(2));
+        assert_eq!(setup.export_at("2"), Ok(2));
 
         // Only snapshots contain users, so adding a user triggers one.
         setup.ctl(&["user", "add", "ann:secret"]);
@@ -534,7 +534,7 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
         })
         .await;
         let revision = setup.put_archived("a", "6").await;
-        assert_eq!(setup.exported(&revision.to_string()), Ok(revision));
+        assert_eq!(setup.export_at(&revision.to_string()), Ok(revision));
         let copy = restore_metastore(&setup.path("export.db")).await;
         run_command(Command::new(metastorectl()).args([
             "--endpoints",
@@ -558,7 +558,7 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
         setup.advance_and_compact().await;
         let flags = ["--retention=2s", "--merge-interval=100ms", "--shorten-retention"];
         let archiver = setup.start_synced_archiver(&flags).await;
-        let (writer, _) = writer(setup.client.clone());
+        let (writer, _) = spawn_writer(setup.client.clone());
         let first = eventually("files are merged", TIMEOUT, || async {
             setup.files("000002/hours").first().cloned().ok_or(String::new())
         })
@@ -578,9 +578,9 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
             .as_i64()
             .unwrap();
         for revision in [oldest, (oldest + newest) / 2, newest] {
-            assert_eq!(setup.exported(&revision.to_string()), Ok(revision));
+            assert_eq!(setup.export_at(&revision.to_string()), Ok(revision));
         }
-        assert_contains(&setup.exported("2").unwrap_err(), "older than");
+        assert_contains(&setup.export_at("2").unwrap_err(), "older than");
     })
     .await;
 }
@@ -599,8 +599,8 @@ async fn the_archive_survives_the_loss_of_one_and_of_all_members() {
             setup.client.put("a", "").await.map_err(|status| status.to_string())
         })
         .await;
-        let (writer, acknowledged) = writer(setup.client.clone());
-        let archived = eventually("the archiver continues at another member", TIMEOUT, || async {
+        let (writer, acknowledged) = spawn_writer(setup.client.clone());
+        let archived = eventually("the archiver fails over to another member", TIMEOUT, || async {
             setup.status()?["revision"]
                 .as_i64()
                 .filter(|revision| *revision > 20)
@@ -630,7 +630,7 @@ async fn each_member_serves_the_archive_lag_and_key_history_to_the_web_ui() {
     within(async {
         let mut cluster = metastore_tests::Cluster::start(Binary::MetaStore, 3).await;
         let setup = Setup::of(cluster.members.pop().unwrap());
-        // It is not among the archiver's endpoints.
+        // This member is not among the archiver's endpoints.
         let other = cluster.members[0].address();
         let get = |path: &str| {
             serde_json::from_str::<Value>(&metastore_tests::http::get(&other, path).text()).unwrap()
@@ -663,7 +663,7 @@ async fn each_member_serves_the_archive_lag_and_key_history_to_the_web_ui() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_undo_from_a_foreign_archive_can_be_reverted_without_it() {
+async fn an_undo_from_another_clusters_archive_can_be_reverted() {
     within(async {
         let setup = Setup::new().await;
         let _archiver = setup.start_synced_archiver(&[]).await;
@@ -685,7 +685,7 @@ async fn an_undo_from_a_foreign_archive_can_be_reverted_without_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_at_the_end_is_reported_and_an_emptied_bucket_is_refilled() {
+async fn a_corrupt_last_file_is_reported_and_a_deleted_archive_is_recreated() {
     within(async {
         let setup = Setup::new().await;
         let archiver = setup.start_synced_archiver(&[]).await;
@@ -693,7 +693,7 @@ async fn damage_at_the_end_is_reported_and_an_emptied_bucket_is_refilled() {
             setup.put_archived("a", value).await;
         }
         let heartbeat = setup.path("buckets/bucket/history/000001/heartbeat.json");
-        eventually("heartbeat.json has the end", TIMEOUT, || async {
+        eventually("heartbeat.json records the last revision", TIMEOUT, || async {
             fs::read_to_string(&heartbeat).unwrap().find("\"revision\":3").ok_or(String::new())
         })
         .await;
@@ -707,13 +707,13 @@ async fn damage_at_the_end_is_reported_and_an_emptied_bucket_is_refilled() {
         setup.assert_fails(&export, "only up to revision 2: cannot read");
         fs::remove_file(&last).unwrap();
         setup.assert_fails(&export, "the files up to revision 3 are missing");
-        assert_eq!(setup.exported("2"), Ok(2));
+        assert_eq!(setup.export_at("2"), Ok(2));
 
         let _archiver = setup.start_synced_archiver(&[]).await;
-        assert_eq!(setup.exported("3"), Ok(3));
+        assert_eq!(setup.export_at("3"), Ok(3));
         while fs::remove_dir_all(setup.path("buckets/bucket/history/000001")).is_err() {}
         let revision = setup.put("a", "4").await.to_string();
-        eventually("the history begins again", TIMEOUT, || async { setup.exported(&revision) })
+        eventually("the archive is recreated", TIMEOUT, || async { setup.export_at(&revision) })
             .await;
     })
     .await;
@@ -746,13 +746,13 @@ async fn a_wrong_key_loses_no_spooled_file_and_a_new_key_triggers_a_snapshot() {
         setup.assert_all_archived().await;
         setup.encrypt(1);
         let newest = setup.put("a", "").await.to_string();
-        eventually("the new key is enough", TIMEOUT, || async { setup.exported(&newest) }).await;
+        eventually("the new key decrypts", TIMEOUT, || async { setup.export_at(&newest) }).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_archive_is_private_and_keeps_its_retention() {
+async fn archive_files_are_owner_only_and_retention_is_not_shortened_implicitly() {
     within(async {
         use std::os::unix::fs::PermissionsExt;
         let setup = Setup::new().await;
@@ -791,7 +791,7 @@ async fn a_large_deletion_takes_little_memory_and_can_be_undone() {
         }
         let archiver = setup.start_synced_archiver(&["--cache-bytes=0"]).await;
         let process = format!("/proc/{}", archiver.process.0.id());
-        // Resets the peak, which the snapshot has raised.
+        // Reset the peak RSS, which the snapshot has raised.
         fs::write(format!("{process}/clear_refs"), "5").unwrap();
         let peak_mb = || {
             let status = fs::read_to_string(format!("{process}/status")).unwrap();
@@ -801,7 +801,7 @@ async fn a_large_deletion_takes_little_memory_and_can_be_undone() {
         let before = peak_mb();
         setup.wait_archived(setup.delete_prefix("a/").await).await;
         setup.wait_archived(setup.advance_and_compact().await).await;
-        println!("the archiver's peak went from {before} MB to {} MB", peak_mb());
+        println!("the archiver's peak RSS went from {before} MB to {} MB", peak_mb());
         assert!(peak_mb() < before + 100);
         assert_contains(
             &setup.run(&["undo", "prefix=a/", &setup.from(), "--yes"]),
@@ -826,7 +826,7 @@ async fn an_archiver_that_starts_with_its_clock_years_ahead_does_not_expire_the_
         fs::rename(&snapshot, &old[1]).unwrap();
 
         let _archiver = setup.start_archiver("archiver", &["--merge-interval=100ms"]);
-        // Files expire after each merge, so two merges have an expiry between them.
+        // Retention is enforced after each merge, so it has run at least once by the second merge.
         for merges in 1..=2 {
             setup.put("a", "").await;
             eventually("the change is merged", TIMEOUT, || async {

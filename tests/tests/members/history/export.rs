@@ -13,8 +13,7 @@ pub fn put(key: &str, lease: i64) -> pb::RequestOp {
     pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(request)) }
 }
 
-/// Makes one random change.
-async fn change(setup: &Setup, random: &mut StdRng, leases: &mut Vec<i64>) {
+async fn random_change(setup: &Setup, random: &mut StdRng, leases: &mut Vec<i64>) {
     let key = random.random_range(0..30);
     match random.random_range(0..10) {
         0 => leases.push(setup.grant(random.random_range(500..600)).await),
@@ -22,7 +21,7 @@ async fn change(setup: &Setup, random: &mut StdRng, leases: &mut Vec<i64>) {
         2 => drop(setup.delete_prefix(&format!("k/{key}")).await),
         _ => {
             let lease = leases.get(random.random_range(0..4)).copied().unwrap_or(0);
-            // Not in the order of their keys.
+            // The puts are deliberately not sorted by key.
             let puts = (0..random.random_range(1..4))
                 .map(|step| put(&format!("k/{}", (key + 23 * step) % 30), lease));
             setup
@@ -37,20 +36,20 @@ async fn change(setup: &Setup, random: &mut StdRng, leases: &mut Vec<i64>) {
 }
 
 /// Exports random revisions of a random history with leases, compactions, merged files and several snapshots.
-async fn exports_match_the_history(binary: Binary, utility: &Path, restores_on: Binary) {
+async fn exports_match_the_history(binary: Binary, utility: &Path, target: Binary) {
     let seed = metastore_tests::seed();
     let mut random = StdRng::seed_from_u64(seed);
     let setup = Setup::of(MemberBuilder::new(binary).start().await);
     let mut leases = Vec::new();
     for _ in 0..20 {
-        change(&setup, &mut random, &mut leases).await;
+        random_change(&setup, &mut random, &mut leases).await;
     }
     let _archiver = setup.start_archiver("archiver", &["--merge-interval=200ms"]);
     setup.wait_archived(setup.revision().await).await;
     let mut restore_points = Vec::new();
     for round in 0..10 {
         for _ in 0..random.random_range(1..40) {
-            change(&setup, &mut random, &mut leases).await;
+            random_change(&setup, &mut random, &mut leases).await;
         }
         // Some versions of etcd cannot hash the compact revision.
         let revision = if round % 2 == 0 {
@@ -85,7 +84,7 @@ async fn exports_match_the_history(binary: Binary, utility: &Path, restores_on: 
             &format!("--rev={revision}"),
         ]));
         let report: Value = serde_json::from_str(&report.unwrap()).unwrap();
-        // A snapshot of the same revision can be from after the compaction.
+        // The archiver may have taken a snapshot at this revision after the compaction, which changes the hash.
         if report["compactRevision"] == hash.compact_revision {
             assert_eq!(report["hash"], hash.hash, "revision {revision}: {report}");
         } else {
@@ -93,7 +92,7 @@ async fn exports_match_the_history(binary: Binary, utility: &Path, restores_on: 
         }
         if position >= 8 {
             setup.run(&["export", &setup.from(), &at, &file]);
-            let copy = restore_and_start(utility, &file, MemberBuilder::new(restores_on)).await;
+            let copy = restore_and_start(utility, &file, MemberBuilder::new(target)).await;
             assert_eq!(copy.client().get("any").await.unwrap().1, revision);
             assert_eq!(keys_at(&copy.client(), "k/", 0).await, keys);
             for (_, id) in keys.values().filter(|(_, id)| leases.contains(id)) {

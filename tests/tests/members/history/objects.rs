@@ -1,4 +1,4 @@
-//! The rules for Kubernetes objects, tested with JSON values. `tests/kubernetes/undo.sh` has a real control plane.
+//! Undo of Kubernetes objects, tested with JSON values. `tests/kubernetes/undo.sh` uses a real control plane.
 
 use serde_json::json;
 
@@ -38,7 +38,6 @@ impl Setup {
             .await
     }
 
-    /// Returns the revision of an object's last change.
     pub(super) async fn mod_revision(&self, path: &str) -> Option<i64> {
         self.client.get(format!("/registry/{path}")).await.unwrap().0.map(|pair| pair.mod_revision)
     }
@@ -86,7 +85,7 @@ async fn a_namespace_is_restored_with_owners_first_and_without_orphans() {
         let marked = setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.delete_objects(&objects.map(|(path, ..)| path)).await;
-        // Its key resembles that of an object in the namespace, but it is cluster-scoped.
+        // `example.com/shop/one` is cluster-scoped, although its key resembles one in the namespace `shop`.
         setup.delete_objects(&["example.com/shop/one", "configmaps/shop/leaving"]).await;
 
         let undo = ["undo", "namespace/shop", "--yes", "--without=jobs", "--recheck-after=100ms"];
@@ -98,11 +97,11 @@ async fn a_namespace_is_restored_with_owners_first_and_without_orphans() {
         assert_contains(&text, "ConfigMap leaving: they were being deleted");
         assert_contains(&text, "all restored objects still exist");
         let first = setup.mod_revision("namespaces/shop").await.unwrap();
-        let mut waves = Vec::new();
+        let mut offsets = Vec::new();
         for (path, ..) in objects {
-            waves.push(setup.mod_revision(path).await.map_or(-1, |revision| revision - first));
+            offsets.push(setup.mod_revision(path).await.map_or(-1, |revision| revision - first));
         }
-        assert_eq!(waves, [0, 0, 0, 1, -1, -1, -1, -1, 0, 0, 0, -1, 0, -1], "{text}");
+        assert_eq!(offsets, [0, 0, 0, 1, -1, -1, -1, -1, 0, 0, 0, -1, 0, -1], "{text}");
         assert_eq!(setup.mod_revision("example.com/shop/one").await, None);
 
         setup.revert(&text);
@@ -128,7 +127,7 @@ async fn recreated_objects_are_kept_and_objects_deleted_again_are_repaired() {
 
         let mut undo = setup.command(&["undo", "namespace/shop", "--yes", "--recheck-after=3s"]);
         let undo = undo.stdout(Stdio::piped()).spawn().unwrap();
-        eventually("the ReplicaSet is back", TIMEOUT, || async {
+        eventually("the ReplicaSet is restored", TIMEOUT, || async {
             setup.mod_revision("replicasets/shop/kept-1").await.ok_or(String::new())
         })
         .await;
@@ -146,7 +145,7 @@ async fn recreated_objects_are_kept_and_objects_deleted_again_are_repaired() {
     .await;
 }
 
-/// Only the deletion of a ReplicaSet makes its controller forget a Pod that the API server has refused.
+/// The ReplicaSet controller keeps expecting a Pod that the API server rejected. Deleting the ReplicaSet resets that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stalled_replica_set_is_rewritten() {
     within(async {
@@ -158,7 +157,7 @@ async fn a_stalled_replica_set_is_rewritten() {
         }
         setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.delete_objects(&["pods", "replicasets"]).await;
-        // The controller's pass ends.
+        // Simulate the status update with which the namespace controller ends a deletion pass.
         setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.put_object("pods/shop/working-new", "Pod", &["working"]).await;
 
@@ -217,9 +216,9 @@ async fn an_encrypted_value_is_restored_only_if_the_cluster_still_uses_its_key()
         setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.delete_objects(&["secrets/shop", "namespaces"]).await;
         let untouched = setup.revision().await;
-        for what in ["namespace/shop", "prefix=/registry/"] {
+        for target in ["namespace/shop", "prefix=/registry/"] {
             setup.assert_fails(
-                &["undo", what, "--dry-run", "--at=4"],
+                &["undo", target, "--dry-run", "--at=4"],
                 "password: the API server may lack their encryption key",
             );
         }

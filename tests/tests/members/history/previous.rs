@@ -1,4 +1,4 @@
-//! The previous values that an archiver takes from its cache are those that the member would have sent.
+//! The `prev_kv` values from the archiver's cache must equal those that a watch on the member returns.
 
 use futures::{StreamExt, stream};
 use metastore_proto::mvccpb::Event;
@@ -31,7 +31,7 @@ impl Setup {
         self.client.kv.clone().txn(request).await.unwrap();
     }
 
-    /// Makes random changes until the archiver logs a message, and then a few more.
+    /// Makes random changes until the archiver logs `text`, and then about 50 more.
     async fn change_until(&self, random: &mut StdRng, archiver: &Archiver, text: &str) {
         let mut remaining = 50;
         while remaining > 0 {
@@ -61,7 +61,7 @@ impl Setup {
         }
     }
 
-    async fn watched(&self, after: i64, last: i64) -> Vec<Event> {
+    async fn watch_events(&self, after: i64, last: i64) -> Vec<Event> {
         let create = pb::WatchRequest::create(pb::WatchCreateRequest {
             key: "\0".into(),
             range_end: "\0".into(),
@@ -84,7 +84,7 @@ impl Setup {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn previous_values_match_the_members_while_the_cache_fills_serves_and_overflows() {
+async fn archived_prev_kv_matches_a_watch_in_every_cache_state() {
     within(async {
         let seed = metastore_tests::seed();
         let mut random = StdRng::seed_from_u64(seed);
@@ -101,7 +101,7 @@ async fn previous_values_match_the_members_while_the_cache_fills_serves_and_over
         assert!(!archiver.log().contains("cannot"), "{}", archiver.log());
         archiver.stop();
 
-        // Now the keys are too large from the start.
+        // For this archiver, the data already exceeds the cache size at startup.
         let archiver = setup.start_archiver("second", &flags);
         setup.change_until(&mut random, &archiver, "do not fit").await;
         let last = setup.revision().await;
@@ -114,7 +114,7 @@ async fn previous_values_match_the_members_while_the_cache_fills_serves_and_over
         });
         let archived: Vec<_> = archived.flat_map(|changes| changes.events).collect();
         let first = decode(archived[0].kv.as_ref().unwrap()).mod_revision;
-        let watched = setup.watched(first - 1, last).await;
+        let watched = setup.watch_events(first - 1, last).await;
         let describe = |event: &Event| {
             (event.r#type, event.kv.as_ref().map(decode), event.prev_kv.as_ref().map(decode))
         };

@@ -10,7 +10,7 @@ use super::*;
 const CLAIM: &str = "persistentvolumeclaims/shop/data";
 const VOLUME: &str = "persistentvolumes/disk";
 const WIDGETS: &str = "apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
-/// The Namespace `shop` in protobuf, deflated and framed as by Kubernetes 1.38.
+/// The Namespace `shop` in protobuf, deflated and framed in the storage format of Kubernetes 1.38.
 const COMPRESSED_NAMESPACE: &[u8] = b"\x00\x6b\x38\x73\x01\xaa\x06\x85\xff\x22\xcb\xb6\x28\x66\xe0\xe2\xe7\x62\x2a\x33\x14\xe2\xf4\x4b\xcc\x4d\x2d\x2e\x48\x4c\x4e\x15\xe2\xe6\xe2\xe4\x62\x29\xce\xc8\x2f\xd0\x62\x2c\x05\x00";
 
 fn volume(policy: &str, phase: &str) -> Value {
@@ -53,7 +53,7 @@ impl Setup {
         self.delete_prefix(&format!("/registry/{path}")).await
     }
 
-    async fn has(&self, path: &str) -> bool {
+    async fn exists(&self, path: &str) -> bool {
         self.mod_revision(path).await.is_some()
     }
 
@@ -107,7 +107,7 @@ impl PausedUndo {
     }
 }
 
-fn revert_of(output: &str) -> &str {
+fn revert_target(output: &str) -> &str {
     output.split_whitespace().find(|word| word.starts_with("revert=")).unwrap()
 }
 
@@ -123,7 +123,7 @@ async fn an_omitted_object_that_a_later_plan_restores_is_not_reported_as_missing
         setup.store(owner, json!({})).await;
         let output = undo.finish(0);
         assert!(output.contains("they now pass the checks"), "{output}");
-        assert!(setup.has(dependent).await);
+        assert!(setup.exists(dependent).await);
     })
     .await;
 }
@@ -186,13 +186,13 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
         let text = setup.undo(&format!("{exact} --allow-delete=claims,finalizers"), 3);
         assert_contains(&text, "persistentvolumeclaim data: a controller would delete the data");
         assert_contains(&text, "delete     10  service balancer, configmap new-0");
-        assert!(setup.has(CLAIM).await && setup.has("statefulsets/shop/db").await);
+        assert!(setup.exists(CLAIM).await && setup.exists("statefulsets/shop/db").await);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_prefix_an_annotation_and_a_recreated_claim_are_detected() {
+async fn custom_prefixes_secret_annotations_and_recreated_claims_are_handled_safely() {
     within(async {
         let setup = Setup::with_shop().await;
         let key = "/kubernetes.io/namespaces/shop";
@@ -225,17 +225,17 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
             &setup.undo("prefix=/registry/persistentvolumes/", 3),
             "disk: their claims will not exist",
         );
-        assert!(!setup.has(VOLUME).await);
+        assert!(!setup.exists(VOLUME).await);
         let done = setup.undo("namespace/shop", 0);
         assert!(!done.contains("check"), "{done}");
         assert!(
-            setup.has(VOLUME).await
+            setup.exists(VOLUME).await
                 && setup.mod_revision(VOLUME).await == setup.mod_revision(CLAIM).await
         );
 
-        // The printed command deletes neither of them, and works after a compaction.
+        // The printed revert command deletes neither the claim nor the volume, and works after a compaction.
         setup.advance_and_compact().await;
-        let revert = revert_of(&done);
+        let revert = revert_target(&done);
         assert_contains(&setup.undo(revert, 3), "--allow-delete=volumes");
         assert_contains(
             &setup.undo(&format!("{revert} --allow-delete=claims,namespaces"), 3),
@@ -257,7 +257,7 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
         setup.remove(VOLUME).await;
         let text = setup.undo("pvc/data -n shop", 3);
         assert_contains(&text, "disk: a controller has deleted their data");
-        assert!(setup.has(CLAIM).await && !setup.has(VOLUME).await, "{text}");
+        assert!(setup.exists(CLAIM).await && !setup.exists(VOLUME).await, "{text}");
     })
     .await;
 }
@@ -338,7 +338,7 @@ async fn values_that_would_break_the_api_server_are_omitted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_secret_is_restored_only_while_the_same_api_server_runs() {
+async fn the_only_encrypted_secret_is_omitted_after_an_api_server_restart() {
     within(async {
         let setup = Setup::with_shop().await;
         let start = async |identity: &str| {
@@ -364,18 +364,18 @@ async fn the_last_secret_is_restored_only_while_the_same_api_server_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_incident_is_a_series_with_its_cascades_and_without_churn() {
+async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
     within(async {
         let setup = Setup::with_shop().await;
         let release = "secrets/default/sh.helm.release.v1.shop.v1";
         let status = |status: &str| json!({"metadata": {"labels": {"status": status}}});
-        let of_release = || json!({"metadata": {"labels": {"app": "a"}, "annotations": {"meta.helm.sh/release-name": "shop"}}});
+        let helm_object = || json!({"metadata": {"labels": {"app": "a"}, "annotations": {"meta.helm.sh/release-name": "shop"}}});
         for namespace in ["default", "other", "third"] {
             setup.store(&format!("namespaces/{namespace}"), json!({})).await;
         }
         setup.store(release, status("deployed")).await;
-        setup.store("deployments/shop/front", of_release()).await;
-        setup.store(WIDGETS, json!({"spec": {"versions": [{"name": "v1"}]}, "metadata": of_release()["metadata"]})).await;
+        setup.store("deployments/shop/front", helm_object()).await;
+        setup.store(WIDGETS, json!({"spec": {"versions": [{"name": "v1"}]}, "metadata": helm_object()["metadata"]})).await;
         setup.store("example.com/widgets/other/w", json!({"apiVersion": "example.com/v1"})).await;
         setup.store("secrets/other/owned", owned_by("example.com/widgets/other/w")).await;
         setup.store("configmaps/third/unrelated", json!({})).await;
@@ -409,8 +409,8 @@ async fn an_incident_is_a_series_with_its_cascades_and_without_churn() {
         assert_contains(&setup.undo(&format!("incident/{id} --dry-run -l app=a --only=crds"), 0), "create      1");
         setup.undo(&format!("incident/{id}"), 0);
         assert_contains(&setup.keys("/registry/secrets/default").await.pop_first().unwrap().1.0, "deployed");
-        assert!(setup.has("configmaps/shop/late").await && !setup.has("replicasets/shop/front-0").await);
-        assert!(!setup.has("configmaps/third/unrelated").await);
+        assert!(setup.exists("configmaps/shop/late").await && !setup.exists("replicasets/shop/front-0").await);
+        assert!(!setup.exists("configmaps/third/unrelated").await);
         assert_contains(&setup.undo("rs/front-0 -n shop --dry-run", 0), "create      1");
         let log = setup.run(&["log", "deploy/front", "-n", "shop"]);
         assert_contains(log.lines().last().unwrap(), "by a direct write");
@@ -441,7 +441,7 @@ async fn a_released_lock_is_not_an_incident() {
 
         setup.put("/app/config/b", "newer").await;
         assert_contains(
-            &setup.undo(revert_of(&done), 3),
+            &setup.undo(revert_target(&done), 3),
             "/app/config/b: they have changed again since",
         );
         assert_eq!(setup.keys("/app/").await.into_keys().collect::<Vec<_>>(), ["/app/config/b"]);
@@ -476,9 +476,9 @@ async fn one_command_in_many_namespaces_is_one_incident() {
     .await;
 }
 
-/// The garbage collector would delete the claim, and the volume's controller then the data.
+/// The garbage collector would delete the claim, and the PersistentVolume controller would then delete the data.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_claim_and_its_volume_are_omitted_if_their_owner_is_deleted_between_two_waves() {
+async fn a_claim_and_its_volume_are_omitted_if_the_owner_is_deleted_during_the_undo() {
     within(async {
         let setup = Setup::with_shop().await;
         setup.store("deployments/shop/operator", json!({})).await;
@@ -489,19 +489,19 @@ async fn a_claim_and_its_volume_are_omitted_if_their_owner_is_deleted_between_tw
         let mut undo =
             setup.command(&["undo", &format!("incident/{id}"), "--yes", "--recheck-after=0s"]);
         let mut undo = Process(undo.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-        eventually("the owner is back", TIMEOUT, || async {
+        eventually("the owner is restored", TIMEOUT, || async {
             setup.mod_revision("replicasets/shop/db").await.ok_or(String::new())
         })
         .await;
         let deleted = setup.remove("replicasets").await;
         let status = tokio::task::block_in_place(|| undo.0.wait()).unwrap();
-        // On a slow machine, the second wave can come first.
+        // On a slow machine, the undo may write the claim before its owner is deleted.
         match setup.mod_revision(CLAIM).await {
             Some(revision) => assert!(revision < deleted),
-            None => assert!(status.code() == Some(3) && !setup.has(VOLUME).await),
+            None => assert!(status.code() == Some(3) && !setup.exists(VOLUME).await),
         }
 
-        // With its owner in the same transaction, a claim is written.
+        // A claim is restored if its owner is restored in the same transaction.
         setup.store("statefulsets/shop/db", json!({})).await;
         setup.store_claim("Delete").await;
         setup.store(CLAIM, owned_by("statefulsets/shop/db")).await;
@@ -543,7 +543,7 @@ async fn a_volume_that_is_reclaimed_during_the_prompt_is_not_restored_without_it
         let undo = PausedUndo::start(&setup, &arguments, "create");
         setup.remove(VOLUME).await;
         undo.finish(1);
-        assert!(!setup.has(VOLUME).await);
+        assert!(!setup.exists(VOLUME).await);
     })
     .await;
 }
@@ -559,10 +559,10 @@ async fn the_recheck_reports_a_lost_volume_and_does_not_rewrite_a_claim() {
             let started = std::time::Instant::now();
             let undo = PausedUndo::start(&setup, &arguments, "wrote 1 key");
             setup.remove(path).await;
-            // The recheck comes at least this long after the start. On a slow machine it can run first.
+            // Skip the assertions if the machine was so slow that the recheck may have preceded the deletion.
             if started.elapsed() < Duration::from_secs(2) {
                 undo.finish(status);
-                assert!(!setup.has(path).await);
+                assert!(!setup.exists(path).await);
             }
         }
     })
@@ -583,7 +583,7 @@ async fn the_claims_of_an_owned_stateful_set_are_not_written_after_it() {
         for path in [CLAIM, VOLUME] {
             assert_eq!(setup.mod_revision(path).await, setup.mod_revision(set).await);
         }
-        // An owner reference could make the garbage collector delete both.
+        // An owner reference could make the garbage collector delete the claim, and with it the volume.
         let (claim, _) = setup.keys(&format!("/registry/{CLAIM}")).await.pop_first().unwrap().1;
         assert!(claim.contains(CLAIM) && !claim.contains("ownerReferences"), "{claim}");
     })
@@ -601,7 +601,7 @@ async fn dependents_are_not_written_if_the_write_of_their_owner_or_namespace_fai
         for pair in chain.windows(2) {
             setup.store(pair[1], owned_by(pair[0])).await;
         }
-        // Its diff overfills the pipe, which blocks the undo between its plan and its writes.
+        // This object's diff fills the pipe, which blocks the undo between its plan and its writes.
         setup.store("configmaps/other/large", json!({"data": vec!["x".repeat(300); 1000]})).await;
         let arguments =
             format!("incident/{} --yes --diff --recheck-after=0s", setup.remove("").await);
@@ -610,17 +610,17 @@ async fn dependents_are_not_written_if_the_write_of_their_owner_or_namespace_fai
         setup.store(chain[0], json!({"metadata": {"uid": "new"}})).await;
         undo.finish(3);
         for path in [CLAIM, VOLUME, chain[1], chain[2]] {
-            assert!(!setup.has(path).await, "{path}");
+            assert!(!setup.exists(path).await, "{path}");
         }
-        assert!(setup.has("configmaps/other/large").await);
+        assert!(setup.exists("configmaps/other/large").await);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_name_of_a_kms_provider_is_no_evidence_of_its_key() {
+async fn a_matching_kms_provider_name_does_not_imply_a_matching_key() {
     within(async {
-        // After the name, version 2 has a message with the data (1) and the key id (2).
+        // In KMS v2, a protobuf with the ciphertext (field 1) and the key ID (field 2) follows the provider name.
         let v2 = |key: &str| format!("k8s:enc:kms:v2:vault:\n\x03a:b\x12\x03{key}");
         let v1 = "k8s:enc:kms:v1:vault:text".to_owned();
         for (old, new) in [(v2("old"), v2("new")), (v1.clone(), v1)] {
@@ -688,7 +688,7 @@ async fn a_retained_volume_that_was_reclaimed_under_a_later_policy_is_omitted() 
         setup.remove(VOLUME).await;
         let text = setup.undo(&format!("namespace/shop --at={before}"), 3);
         assert_contains(&text, "disk: a controller has deleted their data");
-        assert!(!setup.has(VOLUME).await);
+        assert!(!setup.exists(VOLUME).await);
     })
     .await;
 }
@@ -707,15 +707,15 @@ async fn a_volume_whose_deletion_is_not_in_the_history_needs_a_flag() {
         let undo = |file: &str| format!("namespace/shop --at={before} --from={file}");
         setup.undo(&format!("{} --dry-run", undo(&late)), 0);
         assert_contains(&setup.undo(&undo(&early), 3), "disk: the history does not show");
-        assert!(!setup.has(VOLUME).await);
+        assert!(!setup.exists(VOLUME).await);
         setup.undo(&format!("{} --with-unchecked", undo(&early)), 0);
-        assert!(setup.has(VOLUME).await);
+        assert!(setup.exists(VOLUME).await);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_claim_of_a_scaled_down_stateful_set_is_a_loss_and_an_ephemeral_one_is_not() {
+async fn an_omitted_pod_owned_claim_fails_the_undo_unless_it_is_ephemeral() {
     within(async {
         let setup = Setup::with_shop().await;
         let pod = json!({"kind": "Pod", "name": "db-1", "uid": "pod"});
@@ -724,7 +724,7 @@ async fn the_claim_of_a_scaled_down_stateful_set_is_a_loss_and_an_ephemeral_one_
             setup.store(&path, json!({"metadata": {"ownerReferences": [pod]}})).await;
             setup.remove(&path).await;
             setup.undo(&format!("pvc/{name} -n shop"), status);
-            assert!(!setup.has(&path).await);
+            assert!(!setup.exists(&path).await);
         }
     })
     .await;
@@ -743,9 +743,9 @@ async fn a_custom_resource_that_may_own_an_encrypted_object_is_not_deleted() {
 
         setup.put("/registry/secrets/shop/newer", encrypted).await;
         assert_contains(&setup.undo(&exact, 3), "widget new: they may own encrypted objects");
-        assert!(setup.has(widget).await);
+        assert!(setup.exists(widget).await);
         setup.undo(&format!("{exact} --allow-delete=finalizers"), 0);
-        assert!(!setup.has(widget).await);
+        assert!(!setup.exists(widget).await);
     })
     .await;
 }

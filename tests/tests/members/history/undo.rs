@@ -38,7 +38,7 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
         let mut expected = before.clone();
         expected.extend(["a/1", "a/held"].map(|key| (key.to_owned(), original[key].clone())));
         assert_eq!(setup.keys("a/").await, expected);
-        assert_eq!(setup.revision().await, untouched + 1, "one transaction has all keys");
+        assert_eq!(setup.revision().await, untouched + 1, "expected a single transaction");
 
         setup.revert(&done);
         assert_eq!(setup.keys("a/").await, before);
@@ -67,8 +67,8 @@ async fn the_undo_of_a_binary_key_can_be_reverted() {
         let key = b"a'\\ \n\xff";
         setup.client.put(&key[..], "old").await.unwrap();
         setup.delete_prefix("a").await;
-        let what = OsString::from_vec([b"key=", &key[..]].concat());
-        let done = run_command(setup.command(&["undo", "--yes"]).arg(what)).unwrap();
+        let target = OsString::from_vec([b"key=", &key[..]].concat());
+        let done = run_command(setup.command(&["undo", "--yes"]).arg(target)).unwrap();
         assert!(setup.client.get(&key[..]).await.unwrap().0.is_some());
         setup.revert(&done);
         assert!(setup.client.get(&key[..]).await.unwrap().0.is_none());

@@ -121,7 +121,7 @@ async fn a_restored_source_is_detected() {
             let text = String::from_utf8_lossy(&rejected.stderr).into_owned();
             assert!(text.contains("was restored"), "{text}");
         }
-        // The stall survives restarts, until an operator intervenes.
+        // The mirror stays stalled across restarts.
         paused.members[0].terminate().await;
         paused.members[0].restart().await;
         assert_not_ready(&paused.members[0], "was restored");
@@ -175,16 +175,16 @@ async fn black_hole() -> (SocketAddr, TcpListener, Vec<TcpStream>) {
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let listener = socket.listen(1).unwrap();
     let address = listener.local_addr().unwrap();
-    let mut waiting = Vec::new();
+    let mut backlog = Vec::new();
     while let Ok(stream) = TcpStream::connect_timeout(&address, Duration::from_millis(300)) {
-        waiting.push(stream);
+        backlog.push(stream);
     }
-    (address, listener, waiting)
+    (address, listener, backlog)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn no_write_fails_while_an_etcd_machine_is_lost_or_slow() {
+async fn writes_succeed_with_an_unreachable_or_slow_source_endpoint() {
     within(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         let lost = black_hole().await;
@@ -223,7 +223,7 @@ async fn a_paused_etcd_member_delays_writes_only_briefly() {
         for member in &mut source.members {
             member.pause();
             let timeout = Duration::from_secs(10);
-            eventually("writes continue without it", timeout, || async {
+            eventually("writes succeed while the member is paused", timeout, || async {
                 let put = client.put("key", "value").await;
                 put.map_err(|status| status.to_string())
             })
@@ -237,7 +237,7 @@ async fn a_paused_etcd_member_delays_writes_only_briefly() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn an_address_of_etcd_is_served_although_another_machine_is_lost() {
+async fn listen_url_is_bound_despite_unreachable_source_endpoint() {
     within(TEST_TIMEOUT, async {
         let etcd_builder = MemberBuilder::new(Binary::Etcd);
         let etcd_url = format!("http://{}", etcd_builder.client_address());
@@ -257,8 +257,8 @@ async fn an_address_of_etcd_is_served_although_another_machine_is_lost() {
         let client = Client::new(&served);
         let is_served =
             || async { client.status().await.map(drop).map_err(|status| status.to_string()) };
-        eventually("the address is taken", MIRROR_TIMEOUT, is_served).await;
-        // Now one of the local endpoints is down too. A restart must not depend on any of them.
+        eventually("the address is served", MIRROR_TIMEOUT, is_served).await;
+        // Now one of the local endpoints is down too. The restarted mirror must still bind its listen URL.
         drop(source);
         let _source = etcd_builder.start().await;
         member.terminate().await;
@@ -268,11 +268,11 @@ async fn an_address_of_etcd_is_served_although_another_machine_is_lost() {
     .await;
 }
 
-/// With this sysctl, any address can be bound. Reruns the previous test in its own network namespace.
+/// With `ip_nonlocal_bind`, any address can be bound. Reruns the previous test in its own network namespace.
 #[test]
 #[ignore = "needs external tools"]
-fn an_address_of_etcd_is_served_with_ip_nonlocal_bind() {
-    let test = "mirror::faults::an_address_of_etcd_is_served_although_another_machine_is_lost";
+fn listen_url_is_bound_with_ip_nonlocal_bind() {
+    let test = "mirror::faults::listen_url_is_bound_despite_unreachable_source_endpoint";
     let script = "ip link set lo up && echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind && exec \"$@\"";
     let output = Command::new("unshare")
         .args(["--map-root-user", "--net", "sh", "-c", script, "sh"])
@@ -286,12 +286,12 @@ fn an_address_of_etcd_is_served_with_ip_nonlocal_bind() {
 
 /// How long the fake etcd member takes to hash its data.
 const HASH_TIME: Duration = Duration::from_secs(4);
-/// How long its first compaction takes: longer than the timeout of calls that do not depend on the data size.
+/// Duration of the fake member's first compaction. Exceeds the timeout for ordinary RPCs.
 const COMPACTION_TIME: Duration = Duration::from_secs(10);
 
 /// Starts a proxy to `source` that acts like an etcd member with a large database, and returns its URL. It sends
 /// nothing while hashing, and shuts down after a UserAdd. `delayed_frames` counts KV and watch frames that a hash blocked.
-async fn hashing_member(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> String {
+async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> String {
     let delayed_frames = Arc::clone(delayed_frames);
     let (shutdown_sender, mut shutdown) = watch::channel(false);
     let channel = source.client().channel;
@@ -299,7 +299,7 @@ async fn hashing_member(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> S
     let is_compacted = Arc::new(AtomicBool::new(false));
     let service = tower::service_fn(move |request: ::http::Request<hyper::body::Incoming>| {
         let adds_user = request.uri().path().ends_with("/UserAdd");
-        let has_keys = ["/etcdserverpb.KV/", "/etcdserverpb.Watch/"]
+        let is_kv_or_watch = ["/etcdserverpb.KV/", "/etcdserverpb.Watch/"]
             .iter()
             .any(|service| request.uri().path().starts_with(service));
         let (shutdown_sender, delayed_frames) =
@@ -308,7 +308,7 @@ async fn hashing_member(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> S
         let is_compacted = Arc::clone(&is_compacted);
         async move {
             if request.uri().path().ends_with("/HashKV") {
-                // Members are notified just before the hash starts. Give them more time on a busy machine.
+                // Give the mirror's members time to switch endpoints before hashing starts.
                 tokio::time::sleep(metastore_tests::deadline(Duration::from_millis(500))).await;
                 let _busy = busy.write().await;
                 tokio::time::sleep(HASH_TIME).await;
@@ -327,7 +327,7 @@ async fn hashing_member(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> S
             Ok::<_, tonic::transport::Error>(response.map(|body| {
                 StreamBody::new(BodyStream::new(body).then(move |frame| {
                     delayed_frames.fetch_add(
-                        usize::from(has_keys && busy.try_read().is_err()),
+                        usize::from(is_kv_or_watch && busy.try_read().is_err()),
                         Ordering::Relaxed,
                     );
                     let busy = Arc::clone(&busy);
@@ -372,25 +372,25 @@ async fn writes_continue_while_an_etcd_member_is_hashing() {
         let source = Member::start(Binary::MetaStore).await;
         let delayed_frames = Arc::default();
         let endpoints = [
-            hashing_member(&source, &delayed_frames).await,
-            hashing_member(&source, &delayed_frames).await,
+            slow_proxy(&source, &delayed_frames).await,
+            slow_proxy(&source, &delayed_frames).await,
         ];
         let mirror_flag = format!("--mirror-endpoints={}", endpoints.join(","));
         let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
         cluster.add_member(false).await;
         let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
-        let compared = std::thread::spawn(move || {
+        let dry_run = std::thread::spawn(move || {
             let mut command = ctl_command();
             command.args([&endpoints, "cutover", "--dry-run"]);
             command.output().unwrap()
         });
-        while !compared.is_finished() {
+        while !dry_run.is_finished() {
             for client in cluster.clients() {
                 client.put("key", "value").await.unwrap();
             }
         }
-        let compared = compared.join().unwrap();
-        assert!(compared.status.success(), "{compared:?}");
+        let dry_run = dry_run.join().unwrap();
+        assert!(dry_run.status.success(), "{dry_run:?}");
         assert_eq!(delayed_frames.load(Ordering::Relaxed), 0, "writes waited for the hash");
     })
     .await;
@@ -409,7 +409,7 @@ async fn a_rollback_waits_for_a_slow_etcd() {
         let etcd = etcd_from_snapshot(&cluster, dir.path()).start().await;
         compact(&client, 5).await;
         let member = &mut cluster.members[0];
-        let endpoint = hashing_member(&etcd, &Arc::default()).await;
+        let endpoint = slow_proxy(&etcd, &Arc::default()).await;
         member.add_flag(&format!("--mirror-endpoints={endpoint}"));
         member.terminate().await;
         member.restart().await;
@@ -468,7 +468,7 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_member_cannot_replace_a_cluster_of_three() {
+async fn cutover_from_three_members_to_one_is_rejected() {
     within(TEST_TIMEOUT, async {
         let source = Cluster::start(Binary::MetaStore, 3).await;
         let mirror_flag = format!("--mirror-endpoints={}", source.endpoints().join(","));
@@ -508,7 +508,7 @@ async fn a_mirror_over_its_quota_cannot_cut_over() {
     .await;
 }
 
-/// That member would raise a cluster-wide alarm right after the cutover.
+/// A member over its quota would raise a cluster-wide alarm right after the cutover.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_member_over_its_quota_blocks_a_cutover() {
     within(TEST_TIMEOUT, async {
@@ -572,13 +572,13 @@ async fn only_one_of_several_concurrent_cutovers_succeeds() {
     .await;
 }
 
-/// This takes two calls to etcd, and the user exists after the first.
+/// The mirror forwards a UserAdd as two RPCs. The source fails after the first, which has already created the user.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_user_add_reports_an_unknown_outcome() {
     within(TEST_TIMEOUT, async {
         let source = Member::start(Binary::MetaStore).await;
         let mirror_flag =
-            format!("--mirror-endpoints={}", hashing_member(&source, &Arc::default()).await);
+            format!("--mirror-endpoints={}", slow_proxy(&source, &Arc::default()).await);
         let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
         let added = metastorectl(&cluster, &["user", "add", "alice:apple"]);
         let text = String::from_utf8_lossy(&added.stderr).into_owned();

@@ -1,4 +1,4 @@
-//! The list-append workload through all stages of a live migration, while the leaders of both clusters fail.
+//! Runs the list-append workload during all stages of a live migration, while the leaders of both clusters fail.
 
 use std::process::Stdio;
 

@@ -10,7 +10,6 @@ use std::time::Duration;
 use metastore_tests::binaries::metastorectl;
 use metastore_tests::{Binary, Member, deadline};
 
-/// Generous: a historical event arrives within milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Command line, stdin and expected output.

@@ -14,9 +14,8 @@ use metastore_tests::binaries::{metastorectl, tool};
 use metastore_tests::{Binary, Member, deadline, eventually};
 use prost::Message;
 
-/// A command takes milliseconds; the rest is slack for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// What can remain of a lease of 1000 seconds, depending on the speed of the machine.
+/// Plausible remaining TTLs of a 1000-second lease. They are masked in the output.
 const REMAINING_TTL: std::ops::Range<u64> = 700..1000;
 
 /// Command lines and their stdin. `{lease}` is the last granted lease, `{member}` the member ID, `{dir}` an empty
@@ -318,7 +317,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("auth status -w protobuf", ""),
 ];
 
-/// One CLI connected to one store, and the values that are specific to that store.
+/// A CLI binary, its endpoint, and the cluster-specific values to mask in its output.
 struct Cli {
     binary: PathBuf,
     endpoint: String,
@@ -352,7 +351,7 @@ impl Cli {
                 .replace("{dir}", &dir)
                 .replace("{empty}", "")
                 .replace("{space}", " ");
-            OsString::from_vec(with_bytes(&argument))
+            OsString::from_vec(expand_ff(&argument))
         });
         let mut child = Command::new(&self.binary)
             .env("ETCDCTL_ENDPOINTS", &self.endpoint)
@@ -367,7 +366,7 @@ impl Cli {
             .unwrap();
         let mut stdin = child.stdin.take().unwrap();
         // A command that does not read stdin may have closed it.
-        let _ = stdin.write_all(&with_bytes(input));
+        let _ = stdin.write_all(&expand_ff(input));
         drop(stdin);
         let output = wait(child);
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -378,7 +377,7 @@ impl Cli {
         }
         let code = output.status.code().map_or("signal".into(), |code| code.to_string());
         let printed = if line.contains("-w protobuf") {
-            self.message(line, &output.stdout, &dir)
+            self.normalize_protobuf(line, &output.stdout, &dir)
         } else {
             self.normalize(line, &stdout, &dir)
         };
@@ -387,7 +386,7 @@ impl Cli {
 
     /// Describes a protobuf response: its header revision, and the remaining bytes with IDs and addresses masked.
     /// Other output is treated as text.
-    fn message(&self, line: &str, bytes: &[u8], dir: &str) -> String {
+    fn normalize_protobuf(&self, line: &str, bytes: &[u8], dir: &str) -> String {
         let header = match bytes {
             [0x0a, length, rest @ ..] if rest.len() >= usize::from(*length) => {
                 pb::ResponseHeader::decode(&rest[..usize::from(*length)]).ok()
@@ -445,12 +444,12 @@ impl Cli {
             text = REMAINING_TTL.fold(text, |text, ttl| text.replace(&ttl.to_string(), "<ttl>"));
         }
         // These contain random IDs, timings, or widths that depend on an ID or a port.
-        let shapes_only =
+        let nondeterministic =
             ["lease grant 60", "lock name echo", "member add learning", "member update", "hashkv"];
-        if shapes_only.iter().any(|shape| line.contains(shape)) {
+        if nondeterministic.iter().any(|command| line.contains(command)) {
             return text
                 .split_inclusive('\n')
-                .map(|part| shape(&sort_initial_cluster(part)))
+                .map(|part| mask_numbers(&sort_initial_cluster(part)))
                 .collect();
         }
         let volatile = ["took", "Took", "dbSize", "DBSize", "peerURLs", "PeerURL", "-w table"];
@@ -462,7 +461,7 @@ impl Cli {
                     || line.starts_with("endpoint status")
                     || line.starts_with("member list")
                 {
-                    shape(part)
+                    mask_numbers(part)
                 } else {
                     part.to_owned()
                 }
@@ -472,7 +471,7 @@ impl Cli {
 }
 
 /// Replaces each `{ff}` with the byte 0xff.
-fn with_bytes(text: &str) -> Vec<u8> {
+fn expand_ff(text: &str) -> Vec<u8> {
     let parts: Vec<_> = text.split("{ff}").map(str::as_bytes).collect();
     parts.join(&b'\xff')
 }
@@ -495,20 +494,20 @@ fn sort_initial_cluster(line: &str) -> String {
 }
 
 /// Collapses each number and each run of blanks to one character, because IDs, timings and sizes differ.
-fn shape(text: &str) -> String {
-    let mut shape = String::new();
+fn mask_numbers(text: &str) -> String {
+    let mut masked = String::new();
     for character in text.chars() {
         let replacement = match character {
             '0'..='9' | 'a'..='f' | '.' => '#',
-            'µ' | 'm' | 's' | 'n' if shape.ends_with('#') => continue,
+            'µ' | 'm' | 's' | 'n' if masked.ends_with('#') => continue,
             other => other,
         };
-        if ['#', ' ', '─'].contains(&replacement) && shape.ends_with(replacement) {
+        if ['#', ' ', '─'].contains(&replacement) && masked.ends_with(replacement) {
             continue;
         }
-        shape.push(replacement);
+        masked.push(replacement);
     }
-    shape
+    masked
 }
 
 fn wait(mut child: std::process::Child) -> std::process::Output {
@@ -552,7 +551,7 @@ async fn metastorectl_output_matches_etcdctl() {
     assert!(report.is_empty(), "{report}");
 }
 
-/// Environment variables and arguments. `{store}` is the store's address.
+/// Environment variables and arguments. `{store}` is the member's client address.
 const ENVIRONMENTS: &[(&[(&str, &str)], &str)] = &[
     (&[("ETCDCTL_ENDPOINTS", "{store}")], "get key"),
     (&[("ETCDCTL_ENDPOINTS", "http://{store}")], "get key"),
@@ -589,10 +588,10 @@ async fn environment_variables_match_etcdctl() {
     let mut report = String::new();
     for (variables, line) in ENVIRONMENTS {
         let [expected, got] = [tool("etcdctl"), metastorectl()].map(|binary| {
-            let filled = |text: &str| text.replace("{store}", &member.address());
+            let expand = |text: &str| text.replace("{store}", &member.address());
             let child = Command::new(binary)
-                .envs(variables.iter().map(|(name, value)| (name, filled(value))))
-                .args(line.split(' ').map(filled))
+                .envs(variables.iter().map(|(name, value)| (name, expand(value))))
+                .args(line.split(' ').map(expand))
                 .stdin(Stdio::null())
                 .stdout(Stdio::piped())
                 .stderr(Stdio::piped())
@@ -616,7 +615,7 @@ async fn environment_variables_match_etcdctl() {
 }
 
 /// Watches `key` from revision 1 with `-w protobuf`, and returns the first message with an event.
-fn watched_message(binary: &Path, endpoint: &str, key: &str) -> Vec<u8> {
+fn first_watch_response(binary: &Path, endpoint: &str, key: &str) -> Vec<u8> {
     let mut child = Command::new(binary)
         .args(["--endpoints", endpoint, "watch", key, "--rev=1", "-w", "protobuf"])
         .stdout(Stdio::piped())
@@ -651,7 +650,7 @@ async fn protobuf_watch_output_matches_etcdctl() {
     let member = Member::start(Binary::Etcd).await;
     member.client().put("watched", "value").await.unwrap();
     let [expected, got] = [tool("etcdctl"), metastorectl()]
-        .map(|binary| watched_message(&binary, &member.address(), "watched"));
+        .map(|binary| first_watch_response(&binary, &member.address(), "watched"));
     assert_eq!(hex(&got), hex(&expected));
 }
 
@@ -685,7 +684,7 @@ impl RunningCommand {
     }
 
     fn line(&self) -> String {
-        self.lines.recv_timeout(deadline(TIMEOUT)).expect("one more line in time")
+        self.lines.recv_timeout(deadline(TIMEOUT)).expect("timed out waiting for output")
     }
 
     fn interrupt(&self) {
@@ -697,14 +696,13 @@ impl RunningCommand {
 
 impl Drop for RunningCommand {
     fn drop(&mut self) {
-        // It may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metastorectl_watches_locks_elects_and_keeps_alive() {
+async fn watch_lock_elect_and_keep_alive_commands_work() {
     let member = Member::start(Binary::MetaStore).await;
     let endpoint = member.address();
     let client = member.client();
@@ -732,14 +730,14 @@ async fn metastorectl_watches_locks_elects_and_keeps_alive() {
     while exec.line() != "run \"PUT\" \"2\"" {}
     drop((watch, exec, interactive));
 
-    let held = RunningCommand::start(&endpoint, &["lock", "door"]);
-    assert!(held.line().starts_with("door/"));
+    let holder = RunningCommand::start(&endpoint, &["lock", "door"]);
+    assert!(holder.line().starts_with("door/"));
     let waiter = RunningCommand::start(&endpoint, &["lock", "door"]);
     let early = waiter.lines.recv_timeout(Duration::from_millis(300));
     assert!(early.is_err(), "two clients hold the lock");
-    held.interrupt();
+    holder.interrupt();
     assert!(waiter.line().starts_with("door/"));
-    drop((held, waiter));
+    drop((holder, waiter));
 
     let first = RunningCommand::start(&endpoint, &["elect", "seat", "first"]);
     assert!(first.line().starts_with("seat/"));
@@ -764,7 +762,7 @@ async fn metastorectl_watches_locks_elects_and_keeps_alive() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metastorectl_mirrors_into_another_store() {
+async fn make_mirror_copies_keys_and_updates() {
     let source = Member::start(Binary::MetaStore).await;
     let target = Member::start(Binary::MetaStore).await;
     for number in 0..30 {
@@ -791,7 +789,6 @@ async fn metastorectl_mirrors_into_another_store() {
     wait_for("copy/00", "changed").await;
 }
 
-/// Returns the help text of a command.
 fn help(binary: &Path, command: &[String]) -> String {
     let output = Command::new(binary).args(command).arg("--help").output().unwrap();
     let all = [output.stdout, output.stderr].concat();
@@ -827,16 +824,16 @@ fn flags(help: &str) -> BTreeSet<&str> {
 /// Walks the commands of an etcd tool, and records the flags that ours lacks.
 fn compare_commands(etcd_tool: &Path, ours: &Path, command: &[String], missing: &mut Vec<String>) {
     let etcd_help = help(etcd_tool, command);
-    let inner: Vec<_> = subcommands(&etcd_help)
+    let children: Vec<_> = subcommands(&etcd_help)
         .into_iter()
         // Skip Cobra's built-in commands, and `migrate`, which means something else in our tool (docs/limitations.md).
         .filter(|name| !["help", "completion", "migrate"].contains(&name.as_str()))
         .collect();
-    for name in &inner {
+    for name in &children {
         let command = [command, std::slice::from_ref(name)].concat();
         compare_commands(etcd_tool, ours, &command, missing);
     }
-    if !inner.is_empty() {
+    if !children.is_empty() {
         return;
     }
     let our_help = help(ours, command);

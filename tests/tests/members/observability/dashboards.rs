@@ -32,7 +32,7 @@ fn series() -> BTreeSet<String> {
 }
 
 /// The metric names in an expression. Skips label values, which can contain anything.
-fn names(expression: &str) -> Vec<String> {
+fn metric_names(expression: &str) -> Vec<String> {
     let outside_of_quotes: String = expression.split('"').step_by(2).collect();
     outside_of_quotes
         .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
@@ -51,7 +51,7 @@ fn assert_metrics_exist(location: &str, expression: &str) {
         !["metastore_operator_", "metastore_history_"].iter().any(|prefix| name.starts_with(prefix))
     };
     let series = series();
-    for name in names(expression).into_iter().filter(is_server_metric) {
+    for name in metric_names(expression).into_iter().filter(is_server_metric) {
         assert!(
             series.contains(&name) || LABELS.contains(&name.as_str()),
             "{location}: the server does not export {name}: {expression}"
@@ -59,11 +59,11 @@ fn assert_metrics_exist(location: &str, expression: &str) {
     }
     let open = expression.matches(['(', '{', '[']).count();
     let closed = expression.matches([')', '}', ']']).count();
-    assert_eq!(open, closed, "{location}: brackets of {expression}");
+    assert_eq!(open, closed, "{location}: unbalanced brackets in {expression}");
 }
 
 #[test]
-fn alerts_read_metrics_that_exist_and_have_a_runbook() {
+fn alerts_have_valid_metrics_and_runbooks() {
     let path = docs_dir().join("monitoring/rules.yaml");
     let text = fs::read_to_string(&path).unwrap();
     let rules: Value = serde_saphyr::from_str(&text).expect("valid YAML");
@@ -85,16 +85,16 @@ fn alerts_read_metrics_that_exist_and_have_a_runbook() {
         text_at("/annotations/description");
         let (_, anchor) = text_at("/annotations/runbook")
             .split_once("docs/runbooks.md#")
-            .expect("a heading of the runbooks");
+            .expect("a link to a runbook section");
         let heading = format!("\n## {}\n", anchor.replace('-', " "));
-        assert!(runbooks.contains(&heading), "{alert}: no{heading}");
+        assert!(runbooks.contains(&heading), "{alert}: missing runbook {heading:?}");
     }
     assert!(alerts.len() > 10);
 }
 
 #[test]
 #[ignore = "needs external tools"]
-fn prometheus_accepts_the_alerts_and_raises_them() {
+fn alert_rules_are_valid_and_fire() {
     for command in [
         ["check", "rules", "rules.yaml"],
         ["test", "rules", "rules.test.yaml"],
@@ -112,7 +112,7 @@ fn prometheus_accepts_the_alerts_and_raises_them() {
 }
 
 #[test]
-fn the_dashboard_reads_metrics_that_exist() {
+fn dashboard_uses_only_exported_metrics() {
     let path = docs_dir().join("monitoring/dashboard.json");
     let text = fs::read_to_string(&path).unwrap();
     let dashboard: Value = serde_json::from_str(&text).expect("valid JSON");
@@ -135,7 +135,7 @@ fn the_dashboard_reads_metrics_that_exist() {
 }
 
 #[test]
-fn a_rule_test_fires_each_alert() {
+fn every_alert_has_a_rule_test() {
     for name in ["rules", "operator-rules"] {
         let read = |suffix: &str| -> Value {
             let path = docs_dir().join(format!("monitoring/{name}{suffix}"));

@@ -12,9 +12,9 @@ async fn debug_vars_and_profiles_are_served() {
         .start()
         .await;
     for path in ["/debug/vars", "/debug/pprof/cmdline"] {
-        let shown = http::get(&member.address(), path).text();
-        assert!(shown.contains("--discovery-password"), "{shown}");
-        assert!(!shown.contains("hidden"), "{shown}");
+        let body = http::get(&member.address(), path).text();
+        assert!(body.contains("--discovery-password"), "{body}");
+        assert!(!body.contains("hidden"), "{body}");
     }
     let response = http::get(&member.address(), "/debug/vars");
     assert_eq!(response.status, 200);
@@ -38,10 +38,10 @@ async fn debug_vars_and_profiles_are_served() {
             client.put("k", vec![0; 100_000]).await.unwrap();
         }
     });
-    for (name, shown) in [("heap", "inuse_space"), ("allocs", "alloc_space")] {
+    for (name, sample_type) in [("heap", "inuse_space"), ("allocs", "alloc_space")] {
         let heap = http::get(&member.address(), &format!("/debug/pprof/{name}"));
         assert_eq!(heap.status, 200, "{}", heap.text());
-        assert!(heap.text().contains(shown), "{}", heap.text());
+        assert!(heap.text().contains(sample_type), "{}", heap.text());
         assert!(heap.text().contains("metastore_"), "{}", heap.text());
     }
     load.abort();

@@ -10,10 +10,8 @@ use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpStream;
 
-/// Timeout for operations that are normally quick.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A long-running command.
 struct RunningCommand {
     child: Child,
     lines: mpsc::Receiver<String>,
@@ -51,7 +49,6 @@ impl RunningCommand {
         self.child.try_wait().unwrap().is_none()
     }
 
-    /// Waits until the command exits.
     async fn exit_code(&mut self) -> Option<i32> {
         eventually("the command exits", TIMEOUT, || {
             let status = self.child.try_wait().unwrap();
@@ -68,7 +65,7 @@ impl Drop for RunningCommand {
     }
 }
 
-/// Returns the endpoints with this member first, so that commands connect to it.
+/// Returns the endpoints with member `first` at the front, so that commands connect to it.
 fn endpoints_starting_at(cluster: &Cluster, first: usize) -> String {
     let all = cluster.endpoints();
     let others = (0..all.len()).filter(|member| *member != first);
@@ -93,28 +90,28 @@ async fn put(member: &Member, key: &'static str, value: &'static str) {
 async fn running_commands_fail_over() {
     let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
     let leader = cluster.leader().await;
-    let lost = (leader + 1) % 3;
-    let endpoints = endpoints_starting_at(&cluster, lost);
+    let victim = (leader + 1) % 3;
+    let endpoints = endpoints_starting_at(&cluster, victim);
     let mirror = Member::start(Binary::MetaStore).await;
     let mut watch = RunningCommand::start(&endpoints, &["watch", "a"]);
     let mut lock = RunningCommand::start(&endpoints, &["lock", "name", "--ttl=5"]);
-    let held = lock.line().await;
-    assert!(held.starts_with("name/"), "{held}");
+    let lock_key = lock.line().await;
+    assert!(lock_key.starts_with("name/"), "{lock_key}");
     let destination = mirror.endpoint();
     let mut mirroring = RunningCommand::start(&endpoints, &["make-mirror", &destination]);
     // The first event proves that the watch is established.
-    let mut number = 0;
+    let mut attempts = 0;
     let first_line = loop {
-        number += 1;
+        attempts += 1;
         put(&cluster.members[leader], "a", "before").await;
         tokio::time::sleep(Duration::from_millis(100)).await;
         if let Ok(line) = watch.lines.try_recv() {
             break line;
         }
-        assert!(number < 300, "the watch sees nothing");
+        assert!(attempts < 300, "the watch received no event");
     };
     assert_eq!(first_line, "PUT");
-    cluster.members[lost].kill();
+    cluster.members[victim].kill();
     put(&cluster.members[leader], "a", "meanwhile").await;
     // No event is missed: the value written during the failover arrives.
     loop {
@@ -123,11 +120,11 @@ async fn running_commands_fail_over() {
             break;
         }
     }
-    let copy = mirror.client();
+    let target = mirror.client();
     eventually("the mirror catches up", TIMEOUT, || {
-        let copy = copy.clone();
+        let target = target.clone();
         async move {
-            match copy.get("a").await {
+            match target.get("a").await {
                 Ok((Some(pair), _)) if pair.value == "meanwhile" => Ok(()),
                 other => Err(format!("{other:?}")),
             }
@@ -137,7 +134,7 @@ async fn running_commands_fail_over() {
     // Outlast the lock's TTL, to show that its lease is renewed through another member.
     tokio::time::sleep(Duration::from_secs(8)).await;
     assert!(lock.is_running(), "the lock is lost");
-    let (key, _) = cluster.members[leader].client().get(held).await.unwrap();
+    let (key, _) = cluster.members[leader].client().get(lock_key).await.unwrap();
     assert!(key.is_some(), "the key of the lock is gone");
     assert!(watch.is_running() && mirroring.is_running());
 }
@@ -210,7 +207,6 @@ async fn the_last_error_is_reported_if_all_endpoints_fail() {
     assert_eq!(output.status.code(), Some(128));
 }
 
-/// Runs a command to completion.
 fn run(endpoints: &str, line: &str) -> Output {
     Command::new(metastorectl())
         .arg(format!("--endpoints={endpoints}"))
@@ -222,9 +218,9 @@ fn run(endpoints: &str, line: &str) -> Output {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unresponsive_endpoint_is_skipped() {
-    let good = Member::start(Binary::MetaStore).await;
-    let mut stopped = Member::start(Binary::MetaStore).await;
-    stopped.pause();
+    let healthy = Member::start(Binary::MetaStore).await;
+    let mut paused = Member::start(Binary::MetaStore).await;
+    paused.pause();
     // This member's port is open, but it is still waiting for a peer.
     let waiting = MemberBuilder::new(Binary::MetaStore);
     let other = ("other".to_owned(), "http://127.0.0.1:1".to_owned());
@@ -235,8 +231,8 @@ async fn an_unresponsive_endpoint_is_skipped() {
         opened.map(drop).map_err(|error| error.to_string())
     })
     .await;
-    for unresponsive in [&stopped, &waiting] {
-        let endpoints = format!("{},{}", unresponsive.address(), good.address());
+    for unresponsive in [&paused, &waiting] {
+        let endpoints = format!("{},{}", unresponsive.address(), healthy.address());
         for line in ["put a 1", "get a", "lease grant 10"] {
             let output = run(&endpoints, line);
             assert!(output.status.success(), "{line}: {output:?}");
@@ -248,7 +244,7 @@ async fn an_unresponsive_endpoint_is_skipped() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_a_quorum_is_skipped() {
-    let good = Member::start(Binary::MetaStore).await;
+    let healthy = Member::start(Binary::MetaStore).await;
     let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
     put(&cluster.members[0], "a", "old").await;
     let survivor = cluster.leader().await;
@@ -265,13 +261,13 @@ async fn a_member_without_a_quorum_is_skipped() {
         }
     })
     .await;
-    let endpoints = format!("{},{}", survivor.address(), good.address());
+    let endpoints = format!("{},{}", survivor.address(), healthy.address());
     for line in ["put a 1", "get a", "lease grant 10", "member list", "del a"] {
         // The first member would block a request beyond the command timeout.
         let output = run(&endpoints, line);
         assert!(output.status.success(), "{line}: {output:?}");
     }
-    // If no endpoint has a leader, requests that need none still succeed.
+    // If no endpoint has a leader, serializable reads still succeed.
     let endpoints = format!("{},127.0.0.1:1", survivor.address());
     let output = run(&endpoints, "get a --consistency=s --print-value-only");
     assert_eq!(output.stdout, b"old\n", "{output:?}");
@@ -344,7 +340,7 @@ async fn a_lock_is_acquired_despite_a_compaction() {
     while String::from_utf8_lossy(&candidates.stdout).matches("a/").count() < 2 {
         candidates = run(&endpoint, "get --prefix --keys-only a/");
     }
-    // Give it time to open its watch.
+    // Give the waiting command time to open its watch.
     tokio::time::sleep(Duration::from_secs(1)).await;
     for _ in 0..3 {
         put(&member, "other", "value").await;
@@ -354,7 +350,7 @@ async fn a_lock_is_acquired_despite_a_compaction() {
     assert!(compacted.status.success(), "{compacted:?}");
     member.kill();
     member.restart().await;
-    // Give it time to reopen its watch.
+    // Give the waiting command time to reopen its watch.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let holder_id = holder.child.id().try_into().unwrap();
     kill_process(Pid::from_raw(holder_id).unwrap(), Signal::INT).unwrap();
@@ -363,7 +359,7 @@ async fn a_lock_is_acquired_despite_a_compaction() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_outlives_its_token() {
+async fn commands_reauthenticate_after_token_expiry() {
     let builder = MemberBuilder::new(Binary::MetaStore).flag("--auth-token-ttl=3");
     let mut member = builder.start().await;
     let endpoint = member.endpoint();
@@ -377,15 +373,14 @@ async fn a_command_outlives_its_token() {
     succeeds("auth enable");
     let mut watch = RunningCommand::start(&endpoint, &["--user=root:a", "watch", "a"]);
     succeeds("--user=root:a lock l -- sleep 8");
-    let held = succeeds("--user=root:a get --prefix l/");
-    assert_eq!(held, b"", "the lock is still held");
+    let lock_key = succeeds("--user=root:a get --prefix l/");
+    assert_eq!(lock_key, b"", "the lock is still held");
     member.kill();
     member.restart().await;
     succeeds("--user=root:a put a 1");
     assert_eq!(watch.line().await, "PUT");
 }
 
-/// Returns bash's completions for these words.
 fn bash_completions(words: &[&str]) -> String {
     let mut script = String::from("source <($0 completion bash); ");
     let quoted: Vec<String> = words.iter().map(|word| format!("'{word}'")).collect();
@@ -416,7 +411,7 @@ fn bash_completes_commands_and_flags() {
 
 /// Each script must mention the commands, and pass a syntax check if its shell is installed.
 #[test]
-fn every_shell_has_a_script_with_every_command() {
+fn completion_scripts_are_valid() {
     for (shell, check) in [
         ("bash", Some(("bash", "-n"))),
         ("zsh", Some(("zsh", "-n"))),

@@ -156,7 +156,6 @@ async fn run_remaining_workload(client: &Client, endpoint: &str) {
     client.hash_kv(0).await.unwrap();
     client.maintenance.clone().hash(pb::HashRequest {}).await.unwrap();
     client.kv.clone().compact(pb::CompactionRequest { revision: 4, physical: true }).await.unwrap();
-    // Watch from revision 5.
     let create = pb::WatchCreateRequest {
         key: "\0".into(),
         range_end: "\0".into(),
@@ -166,7 +165,7 @@ async fn run_remaining_workload(client: &Client, endpoint: &str) {
     watch_and_disconnect(endpoint, create, 7).await;
 }
 
-/// Watches until this many events arrive, then closes the connection. Dropping only the response stream would not
+/// Watches until `event_count` events arrive, then closes the connection. Dropping only the response stream would not
 /// cancel a call whose request stream is still open.
 async fn watch_and_disconnect(endpoint: &str, create: pb::WatchCreateRequest, event_count: usize) {
     let endpoint = endpoint.to_owned();
@@ -253,7 +252,7 @@ async fn metric_names_types_and_labels_match_etcd() {
 
 /// Families whose samples must change by exactly as much as etcd's. For histograms, the counts are compared. Range
 /// durations are excluded: when a stream hits its limit, etcd counts the remaining keys in a separate read.
-const EXACT: &[&str] = &[
+const COMPARED_FAMILIES: &[&str] = &[
     "etcd_mvcc_range_total",
     "etcd_mvcc_put_total",
     "etcd_mvcc_delete_total",
@@ -297,14 +296,14 @@ const EXACT: &[&str] = &[
     "grpc_server_handling_seconds",
 ];
 
-/// Returns how much each sample of the [`EXACT`] families changed.
-fn changes(
+/// Returns how much each sample of the compared families changed.
+fn deltas(
     before: &BTreeMap<String, Family>,
     after: &BTreeMap<String, Family>,
 ) -> BTreeMap<(String, Labels), f64> {
     let none = Family::default();
-    let mut changes = BTreeMap::new();
-    for name in EXACT {
+    let mut deltas = BTreeMap::new();
+    for name in COMPARED_FAMILIES {
         let before = before.get(*name).unwrap_or(&none);
         let after = after.get(*name).unwrap_or_else(|| panic!("{name} is missing"));
         let is_histogram = after.kind == "histogram";
@@ -313,11 +312,11 @@ fn changes(
                 continue;
             }
             let key = (sample.clone(), labels.clone());
-            let change = value - before.samples.get(&key).unwrap_or(&0.0);
-            changes.insert(key, change);
+            let delta = value - before.samples.get(&key).unwrap_or(&0.0);
+            deltas.insert(key, delta);
         }
     }
-    changes
+    deltas
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -339,7 +338,7 @@ async fn counter_values_match_etcd() {
         })
         .await;
         run_workload(&member).await;
-        observed.push(changes(&before, &wait_for_watch_close(&member).await));
+        observed.push(deltas(&before, &wait_for_watch_close(&member).await));
     }
     let [expected, got] = observed.try_into().expect("two stores");
     let mut report = String::new();
@@ -417,12 +416,12 @@ async fn members_export_peer_metrics() {
         ] {
             assert!(sum(&families, name) > 0.0, "{name}");
         }
-        let other = families["etcd_network_peer_sent_bytes_total"]
+        let peers = families["etcd_network_peer_sent_bytes_total"]
             .samples
             .keys()
             .map(|(_, labels)| labels["To"].clone())
             .collect::<Vec<_>>();
-        assert_eq!(other.len(), 2, "{other:?}");
+        assert_eq!(peers.len(), 2, "{peers:?}");
     }
     assert_eq!(leaders, 1.0);
 }

@@ -29,13 +29,13 @@ fn fields(mut bytes: Bytes) -> Vec<(u64, Bytes)> {
         let key = prost::encoding::decode_varint(&mut bytes).expect("a key");
         let content = match key & 7 {
             0 => {
-                let number = prost::encoding::decode_varint(&mut bytes).expect("a number");
+                let number = prost::encoding::decode_varint(&mut bytes).expect("a varint");
                 Bytes::copy_from_slice(&number.to_le_bytes())
             }
             1 => bytes.split_to(8),
             2 => {
                 let length = prost::encoding::decode_varint(&mut bytes).expect("a length");
-                bytes.split_to(usize::try_from(length).expect("it fits"))
+                bytes.split_to(usize::try_from(length).expect("length fits in usize"))
             }
             5 => bytes.split_to(4),
             other => panic!("wire type {other}"),
@@ -49,7 +49,7 @@ fn text(bytes: &Bytes) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn number(bytes: &Bytes) -> u64 {
+fn to_u64(bytes: &Bytes) -> u64 {
     u64::from_le_bytes(bytes.as_ref().try_into().expect("eight bytes"))
 }
 
@@ -63,8 +63,8 @@ fn attribute(bytes: Bytes) -> (String, String) {
                 for (kind, value) in fields(content) {
                     pair.1 = match kind {
                         1 => text(&value),
-                        2 => (number(&value) != 0).to_string(),
-                        3 => number(&value).cast_signed().to_string(),
+                        2 => (to_u64(&value) != 0).to_string(),
+                        3 => to_u64(&value).cast_signed().to_string(),
                         _ => String::new(),
                     };
                 }
@@ -81,7 +81,7 @@ fn span(bytes: Bytes) -> Span {
         match tag {
             1 => span.trace_id = content.iter().map(|byte| format!("{byte:02x}")).collect(),
             5 => span.name = text(&content),
-            6 => span.kind = number(&content),
+            6 => span.kind = to_u64(&content),
             9 => {
                 let (name, value) = attribute(content);
                 span.attributes.insert(name, value);
@@ -180,7 +180,7 @@ fn traced<T>(message: T, sampled: bool) -> tonic::Request<T> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sampled_requests_produce_the_spans_of_etcd() {
+async fn sampled_spans_match_etcd() {
     let (address, received) = collector().await;
     let member = MemberBuilder::new(Binary::MetaStore)
         .flag("--enable-distributed-tracing")
@@ -196,8 +196,8 @@ async fn sampled_requests_produce_the_spans_of_etcd() {
     kv.range(traced(range, true)).await.unwrap();
     // Neither is sampled: one because of its parent's flag, the other because the sampling rate is 0.
     let key = |key: &'static str| pb::PutRequest { key: key.into(), ..put.clone() };
-    kv.put(traced(key("unwanted"), false)).await.unwrap();
-    kv.put(key("rootless")).await.unwrap();
+    kv.put(traced(key("unsampled"), false)).await.unwrap();
+    kv.put(key("no-parent")).await.unwrap();
 
     let spans = eventually("the spans arrive", TIMEOUT, || async {
         let spans = received.spans.lock().unwrap().clone();
@@ -208,21 +208,21 @@ async fn sampled_requests_produce_the_spans_of_etcd() {
     })
     .await;
     assert!(spans.iter().all(|span| span.trace_id == TRACE_ID));
-    let named = |name: &str| {
+    let find_span = |name: &str| {
         spans
             .iter()
             .find(|span| span.name == name)
             .unwrap_or_else(|| panic!("no span {name}: {spans:?}"))
     };
-    let call = named("etcdserverpb.KV/Put");
+    let call = find_span("etcdserverpb.KV/Put");
     assert_eq!(call.kind, 2, "the span kind is SERVER");
     assert_eq!(call.attributes["rpc.system.name"], "grpc");
     assert_eq!(call.attributes["rpc.response.status_code"], "OK");
-    let put = named("put");
+    let put = find_span("put");
     assert_eq!(put.attributes["key"], "traced");
     assert_eq!(put.events, ["Send raft proposal", "Receive raft result"]);
-    named("etcdserverpb.KV/Range");
-    let range = &named("range").attributes;
+    find_span("etcdserverpb.KV/Range");
+    let range = &find_span("range").attributes;
     for (name, value) in [
         ("range_begin", "traced"),
         ("range_end", ""),

@@ -30,24 +30,25 @@ async fn put(endpoint: &str, environment: &[(&str, &str)]) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unresponsive_first_address_of_a_host_is_skipped() {
     within(async {
-        let named = |address: String| address.replace("127.0.0.1", "localhost");
-        let first = |address: String| named(address).to_socket_addrs().unwrap().next().unwrap();
+        let to_localhost = |address: String| address.replace("127.0.0.1", "localhost");
+        let resolve =
+            |address: String| to_localhost(address).to_socket_addrs().unwrap().next().unwrap();
         let builders = ["a", "b"].map(|name| {
             let builder = MemberBuilder::new(subject()).name(name);
-            let address = named(builder.peer_address());
+            let address = to_localhost(builder.peer_address());
             builder.behind(address)
         });
-        if first(builders[0].peer_address()).is_ipv4() {
+        if resolve(builders[0].peer_address()).is_ipv4() {
             eprintln!("SKIPPED: localhost does not resolve to ::1 first");
             return;
         }
-        let _holes = builders.each_ref().map(|builder| {
-            [builder.peer_address(), builder.client_address()].map(first).map(black_hole)
+        let _black_holes = builders.each_ref().map(|builder| {
+            [builder.peer_address(), builder.client_address()].map(resolve).map(black_hole)
         });
-        let all = builders.each_ref().map(|one| (one.member_name().to_owned(), one.peer_url()));
+        let all = builders.each_ref().map(|peer| (peer.member_name().to_owned(), peer.peer_url()));
         let mut members = builders.map(|builder| builder.initial_cluster(all.to_vec()).spawn());
         members[0].ready().await;
-        assert!(put(&named(members[0].endpoint()), &[]).await);
+        assert!(put(&to_localhost(members[0].endpoint()), &[]).await);
     })
     .await;
 }

@@ -14,15 +14,13 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use super::bad_input::{PREFACE, connect, frame, header};
 use super::{resident_bytes, within};
 
-/// A possibly endless sequence of frames.
 type Frames = Box<dyn Iterator<Item = Vec<u8>>>;
 
 /// Maximum latency of a point read during an attack, on a busy machine.
 const READ_LATENCY_MAX: Duration = Duration::from_secs(2);
-/// Timeout for background activity.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The most memory that one bad client may tie up in the server.
-const HELD_BYTES_MAX: u64 = 128 << 20;
+const RSS_GROWTH_MAX: u64 = 128 << 20;
 
 async fn assert_serves(client: &Client, what: &str) {
     let start = Instant::now();
@@ -133,8 +131,8 @@ async fn frame_floods_do_not_affect_other_clients() {
             attacking.join().unwrap();
             assert_serves(&member.client(), name).await;
             if subject() == Binary::MetaStore {
-                let held = resident_bytes(&member).saturating_sub(before);
-                assert!(held < HELD_BYTES_MAX, "{name}: {} MiB more", held >> 20);
+                let growth = resident_bytes(&member).saturating_sub(before);
+                assert!(growth < RSS_GROWTH_MAX, "{name}: RSS grew by {} MiB", growth >> 20);
             }
         }
         member.assert_log_is_clean();
@@ -175,8 +173,8 @@ async fn oversized_http1_headers_are_rejected() {
             assert_serves(&client, name).await;
         }
         if subject() == Binary::MetaStore {
-            let held = resident_bytes(&member).saturating_sub(before);
-            assert!(held < HELD_BYTES_MAX, "{} MiB more", held >> 20);
+            let growth = resident_bytes(&member).saturating_sub(before);
+            assert!(growth < RSS_GROWTH_MAX, "RSS grew by {} MiB", growth >> 20);
         }
         member.assert_log_is_clean();
     })
@@ -187,21 +185,21 @@ async fn oversized_http1_headers_are_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_clients_do_not_affect_other_clients() {
     within(async {
-        const SLOW: usize = 500;
+        const SLOW_CLIENTS: usize = 500;
         let member = Member::start(subject()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
-        let heads: [Vec<u8>; 4] = [
+        let partial_requests: [Vec<u8>; 4] = [
             b"POST /v3/kv/range HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n{\"key\":\""
                 .to_vec(),
             b"GET /health HTTP/1.1\r\nHost: a\r\nX-Slow: ".to_vec(),
             [client_preface(), range_headers(1, 4), vec![0, 0, 100, 0, 0, 0, 0, 0, 1, 0]].concat(),
             PREFACE[..12].to_vec(),
         ];
-        let mut slow: Vec<TcpStream> = (0..SLOW)
+        let mut slow: Vec<TcpStream> = (0..SLOW_CLIENTS)
             .map(|number| {
                 let mut stream = connect(&member);
-                stream.write_all(&heads[number % heads.len()]).unwrap();
+                stream.write_all(&partial_requests[number % partial_requests.len()]).unwrap();
                 stream
             })
             .collect();
@@ -260,16 +258,16 @@ async fn unread_list_responses_are_bounded() {
         for round in 0..20 {
             let health = HttpRequest::new("GET", "/health").send(&address).await;
             assert_eq!(health.status, 200, "{}", health.text());
-            // This counts as the same client, by address. A point read is served or rejected, but never queued.
+            // `client` shares the attacker's IP address and limit, so this read may be rejected, but must not block.
             let read = client.get("a").await;
             if let Err(status) = read {
                 assert!(status.message().contains("too many requests"), "round {round}: {status}");
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        let held = resident_bytes(&member).saturating_sub(before);
+        let growth = resident_bytes(&member).saturating_sub(before);
         // Together, the lists would take 3.2 GiB.
-        assert!(held < 512 << 20, "{} MiB more", held >> 20);
+        assert!(growth < 512 << 20, "RSS grew by {} MiB", growth >> 20);
         drop(stream);
         metastore_tests::eventually(
             "the client is below its limit again",
@@ -308,13 +306,13 @@ async fn idle_connections_do_not_exhaust_file_descriptors() {
         prlimit(process, Resource::Nofile, limit).unwrap();
 
         let idle: Vec<_> = (0..FILES_MAX + 100).map(|_| connect(&member)).collect();
-        eventually("the member has accepted as many connections as it will", TIMEOUT, || async {
+        eventually("the connection limit is reached", TIMEOUT, || async {
             let open = open_files(&member);
             let is_full = open + 5 > FILES_MAX as usize / 2;
             is_full.then_some(()).ok_or(format!("{open} are open"))
         })
         .await;
-        // Both of these need new file descriptors.
+        // Defragmentation and the health check need new file descriptors.
         let mut maintenance = client.maintenance.clone();
         maintenance.defragment(DefragmentRequest::default()).await.unwrap();
         client.put("a", "2").await.unwrap();

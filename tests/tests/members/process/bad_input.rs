@@ -67,7 +67,7 @@ fn the_version_output_matches_etcd_under_both_names() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_variable_and_a_flag_for_one_option_conflict() {
+async fn conflicting_environment_variable_and_flag_are_rejected() {
     within(async {
         let builder = MemberBuilder::new(subject()).env("ETCD_NAME", "other");
         let (status, log) = builder.run_until_exit().await;
@@ -135,7 +135,7 @@ async fn malformed_http2_does_not_affect_other_clients() {
             let mut response = stream.take(1 << 20);
             let error = response.read_to_end(&mut Vec::new()).err().map(|error| error.kind());
             assert!(response.limit() > 0, "attack {number}: the server never stops sending");
-            assert_ne!(error, Some(std::io::ErrorKind::WouldBlock), "attack {number}: it hangs");
+            assert_ne!(error, Some(std::io::ErrorKind::WouldBlock), "attack {number}: timed out");
             let (pair, _) = client.get("a").await.unwrap();
             assert_eq!(pair.unwrap().value, "1", "after attack {number}");
         }
@@ -162,7 +162,7 @@ fn connect_http2(member: &Member) -> TcpStream {
 /// Sends one Range with this encoded `:authority` header, and returns the response.
 fn range_with_authority(
     stream: &mut TcpStream,
-    number: u32,
+    stream_id: u32,
     authority: &[u8],
 ) -> Result<RangeResponse, String> {
     let headers = [
@@ -179,7 +179,7 @@ fn range_with_authority(
     let mut body = vec![0];
     body.extend_from_slice(&u32::try_from(message.len()).unwrap().to_be_bytes());
     body.extend_from_slice(&message);
-    let request = [frame(1, 4, number, &headers), frame(0, 1, number, &body)].concat();
+    let request = [frame(1, 4, stream_id, &headers), frame(0, 1, stream_id, &body)].concat();
     stream.write_all(&request).map_err(|error| error.to_string())?;
     loop {
         let mut head = [0; 9];
@@ -222,7 +222,7 @@ async fn a_malformed_authority_is_accepted() {
     .await;
 }
 
-/// clientv3 3.5.0 sends the value once, Huffman-coded, and then refers to its index in the dynamic table.
+/// clientv3 3.5.0 sends `:authority` once, Huffman-coded, and then refers to its index in the dynamic table.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_malformed_authority_is_accepted_from_the_hpack_table() {
     /// `#initially=[127.0.0.1:2379]`.
@@ -275,7 +275,7 @@ async fn ten_thousand_idle_connections_are_cheap() {
         let growth = super::resident_bytes(&member).saturating_sub(before);
         eprintln!("{count} idle connections: {} KiB each", growth / 1024 / count.max(1));
         if subject() == Binary::MetaStore {
-            assert!(growth / count < 64 * 1024, "{} bytes for each", growth / count);
+            assert!(growth / count < 64 * 1024, "{} bytes per connection", growth / count);
         }
         drop(idle);
         client.put("a", "3").await.unwrap();
@@ -302,7 +302,7 @@ async fn a_low_soft_limit_of_open_files_is_raised() {
                 let limits = std::fs::read_to_string(&path).unwrap();
                 let line = limits.lines().find(|line| line.starts_with("Max open files"));
                 let soft = line.and_then(|line| line.split_whitespace().nth(3)?.parse().ok());
-                // Go raises it to one below the hard limit.
+                // Go raises the soft limit to one below the hard limit.
                 let is_raised = soft.is_some_and(|soft: u64| soft >= 1999);
                 is_raised.then_some(()).ok_or(limits)
             })
@@ -314,7 +314,6 @@ async fn a_low_soft_limit_of_open_files_is_raised() {
     .await;
 }
 
-/// Returns the locked memory of a process, in kilobytes.
 fn locked_kilobytes(process: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmLck:"));
@@ -322,7 +321,7 @@ fn locked_kilobytes(process: u32) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn memory_is_locked_or_the_member_does_not_start() {
+async fn memory_mlock_locks_memory_or_fails_startup() {
     within(async {
         let binary = Binary::MetaStore.path();
         let dir = tempfile::tempdir().unwrap();

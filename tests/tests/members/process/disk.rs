@@ -14,8 +14,8 @@ use super::within;
 
 /// Asserts that the process failed with a message that names the problem, and did not panic.
 fn assert_start_failed(status: std::process::ExitStatus, log: &str, words: &[&str]) {
-    assert!(!status.success(), "it exited successfully; log:\n{log}");
-    assert!(!log.contains("panicked at"), "it panicked; log:\n{log}");
+    assert!(!status.success(), "the member exited successfully; log:\n{log}");
+    assert!(!log.contains("panicked at"), "the member panicked; log:\n{log}");
     let lower = log.to_lowercase();
     assert!(
         words.iter().any(|word| lower.contains(word)),
@@ -54,7 +54,7 @@ fn non_private_paths(dir: &Path) -> Vec<(PathBuf, u32)> {
         .collect()
 }
 
-/// A log outside the data directory contains client data and token prefixes, so it must be private too.
+/// The WAL contains client data and token prefixes, so it must be private even outside the data directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_wal_directory_is_private() {
     within(async {
@@ -100,8 +100,8 @@ async fn a_data_directory_from_another_cluster_stays_isolated() {
     .await;
 }
 
-/// Returns a member's log files, largest first.
-fn log_files(data: &Path) -> Vec<PathBuf> {
+/// Returns a member's Raft log (WAL) files, largest first.
+fn wal_files(data: &Path) -> Vec<PathBuf> {
     fn walk(dir: &Path, files: &mut Vec<(u64, PathBuf)>) {
         for entry in std::fs::read_dir(dir).unwrap().flatten() {
             let path = entry.path();
@@ -117,14 +117,14 @@ fn log_files(data: &Path) -> Vec<PathBuf> {
     if !dir.is_dir() {
         dir = data.join("member/wal");
     }
-    assert!(dir.is_dir(), "no log directory in {}", data.display());
+    assert!(dir.is_dir(), "no WAL directory in {}", data.display());
     let mut files = Vec::new();
     walk(&dir, &mut files);
     files.sort_by(|one, other| other.cmp(one));
     files.into_iter().map(|(_, path)| path).collect()
 }
 
-/// Corrupts every log file of a stopped member. It must then either refuse to start or have all its data.
+/// Corrupts every WAL file of a stopped member. The member must then either refuse to start or have all its data.
 async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
     const WRITES: usize = 200;
     if subject() == Binary::Etcd {
@@ -136,7 +136,7 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
         client.put(format!("k{number}"), "v".repeat(100)).await.unwrap();
     }
     member.kill();
-    for file in log_files(member.data_dir()) {
+    for file in wal_files(member.data_dir()) {
         damage(&file);
     }
     member.respawn();
@@ -146,14 +146,14 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
         if let Some(status) = member.try_exit() {
             assert!(!status.success(), "{status}");
             let log = member.log();
-            assert!(!log.contains("panicked at"), "it panicked:\n{log}");
+            assert!(!log.contains("panicked at"), "the member panicked:\n{log}");
             assert!(log.contains("member/log/"), "the corrupt file is not named:\n{log}");
             return;
         }
         if let Ok((_, revision)) = client.get("k0").await {
             assert!(
                 revision > i64::try_from(WRITES).unwrap(),
-                "it serves with {revision} of {} revisions: acknowledged writes are lost",
+                "serving revision {revision}, expected {}: acknowledged writes are lost",
                 WRITES + 1
             );
             return;
@@ -268,7 +268,7 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_loses_nothing() {
+async fn acknowledged_writes_survive_a_full_disk() {
     const VALUE_BYTES: usize = 200_000;
     const WRITES_MAX: usize = 4000;
     within(async {
@@ -299,7 +299,7 @@ async fn a_full_disk_loses_nothing() {
         member.restart().await;
         let client = member.client();
         for number in 0..acknowledged {
-            let (pair, _) = eventually("the member reads", Duration::from_secs(10), || async {
+            let (pair, _) = eventually("a read succeeds", Duration::from_secs(10), || async {
                 client.get(format!("k{number:05}")).await.map_err(|error| error.to_string())
             })
             .await;
@@ -328,7 +328,7 @@ async fn a_member_on_a_full_disk_restarts_deletes_and_compacts() {
         fill(u64::MAX).unwrap_err();
         let defragment = pb::DefragmentRequest::default();
         member.client().maintenance.defragment(defragment).await.unwrap_err();
-        // The log has preallocated space.
+        // This put fits into the WAL's preallocated space.
         member.client().put("small", "1").await.unwrap();
         member.kill();
         member.restart().await;
@@ -352,7 +352,7 @@ async fn a_member_on_a_full_disk_restarts_deletes_and_compacts() {
         client.maintenance.defragment(pb::DefragmentRequest::default()).await.unwrap();
 
         filler.set_len(0).unwrap();
-        eventually("puts work, and the reserve is back", timeout, || async {
+        eventually("puts succeed and the disk reserve file is recreated", timeout, || async {
             client.put("small", "1").await.map_err(|status| status.to_string())?;
             data.join("member/reserve").metadata().map_err(|error| error.to_string())
         })
@@ -383,13 +383,13 @@ async fn mirroring_users_does_not_fill_the_disk() {
         client.put("before", "1").await.unwrap();
 
         let other = disk.dir().join("other");
-        // Retry, since the member may be allocating its reserve concurrently.
+        // Retry, since the member may be allocating its disk reserve file concurrently.
         eventually("the disk is nearly full", Duration::from_secs(30), || async {
             std::fs::write(&other, []).unwrap();
             let free = rustix::fs::statvfs(disk.dir()).unwrap();
             let free = usize::try_from(free.f_bavail * free.f_frsize).unwrap();
-            let filling = vec![0; free - SOURCE_BYTES * 3 / 2];
-            std::fs::write(&other, filling).map_err(|error| error.to_string())
+            let filler = vec![0; free - SOURCE_BYTES * 3 / 2];
+            std::fs::write(&other, filler).map_err(|error| error.to_string())
         })
         .await;
         let added = Command::new(binaries::metastorectl())
@@ -424,14 +424,14 @@ async fn a_cluster_survives_a_member_restarting_without_its_data() {
         let victim = (cluster.leader().await + 1) % 3;
         cluster.members[victim].kill();
         std::fs::remove_dir_all(cluster.members[victim].data_dir()).unwrap();
-        // Restarting with `new` and the old ID would create a member that has forgotten its vote.
+        // With --initial-cluster-state=new, the member reuses its ID but has lost its Raft vote.
         cluster.members[victim].respawn();
         let other = (victim + 1) % 3;
         let client = cluster.members[other].client();
         client.put("a", "2").await.unwrap();
         let (pair, _) = client.get("a").await.unwrap();
         assert_eq!(pair.unwrap().value, "2");
-        eprintln!("the emptied member: {:?}", cluster.members[victim].try_exit());
+        eprintln!("exit status of the wiped member: {:?}", cluster.members[victim].try_exit());
     })
     .await;
 }

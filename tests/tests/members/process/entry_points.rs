@@ -14,7 +14,7 @@ async fn wait_for_log(member: &Member, text: &str) {
     .await;
 }
 
-/// The entrypoint of Bitnami's image blocks on the log, without a timeout, until one of these texts appears.
+/// The entrypoint of Bitnami's image waits indefinitely for one of these log messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_reports_the_outcome_of_a_restart() {
     within(async {

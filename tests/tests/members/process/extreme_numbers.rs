@@ -1,4 +1,4 @@
-//! Extreme option values that etcd accepts. Real manifests are full of them.
+//! Extreme option values that etcd accepts. They are common in real manifests.
 
 use metastore_options::{Group, Kind, OPTIONS, OptionSpec};
 use metastore_tests::binaries::subject;
@@ -22,7 +22,7 @@ const UNUSABLE: &[(&str, &[&str])] = &[
 
 const MAX: &str = "18446744073709551615";
 
-/// A value for each kind of number.
+/// A value for each numeric option type.
 struct Extreme {
     unsigned: &'static str,
     unsigned32: &'static str,
@@ -43,7 +43,7 @@ const EXTREMES: &[Extreme] = &[
 ];
 
 impl Extreme {
-    fn of(&self, option: &OptionSpec) -> Option<&'static str> {
+    fn value_for(&self, option: &OptionSpec) -> Option<&'static str> {
         let value = match option.kind {
             Kind::Unsigned => self.unsigned,
             Kind::Unsigned32 => self.unsigned32,
@@ -57,7 +57,7 @@ impl Extreme {
     }
 }
 
-/// Sets all options at once, which covers as much as one start per option and takes only seconds.
+/// Sets all options at once, to avoid starting a member for each option.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn extreme_values_that_etcd_accepts_are_accepted() {
@@ -67,7 +67,7 @@ async fn extreme_values_that_etcd_accepts_are_accepted() {
                 let mut member = MemberBuilder::new(binary);
                 for option in OPTIONS {
                     let is_etcd_flag = option.group != Group::MetaStore;
-                    if let Some(value) = extreme.of(option)
+                    if let Some(value) = extreme.value_for(option)
                         && (is_etcd_flag || binary == Binary::MetaStore)
                     {
                         member = member.flag(format!("--{}={value}", option.name));

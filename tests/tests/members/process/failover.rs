@@ -146,7 +146,7 @@ async fn a_restarted_member_serves_only_when_it_has_caught_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_missing_an_initial_member_has_a_version() {
+async fn cluster_version_is_set_while_an_initial_member_is_down() {
     within(async {
         let builders = ["a", "b", "c"].map(|name| MemberBuilder::new(subject()).name(name));
         let all = builders.each_ref().map(|one| (one.member_name().to_owned(), one.peer_url()));
@@ -158,7 +158,7 @@ async fn a_cluster_missing_an_initial_member_has_a_version() {
     .await;
 }
 
-/// The history that it replays exceeds its quota, but the current data does not.
+/// The history that the member replays exceeds its quota, but the current data does not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_catching_up_raises_no_alarm() {
     within(async {

@@ -1,4 +1,4 @@
-//! Clusters that grow while leadership moves to members that were initialized from a snapshot.
+//! Scaling up a cluster. Each new member is initialized from a snapshot and then becomes the leader.
 
 use std::time::{Duration, Instant};
 
@@ -17,23 +17,23 @@ const FLAGS: [&str; 2] = ["--snapshot-count=30", "--snapshot-catchup-entries=5"]
 /// while an attempt is in flight.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Writes until the leader has purged all entries that its log has now.
+/// Writes until the leader has purged every entry currently in its Raft log.
 async fn write_until_log_is_purged(cluster: &Cluster) {
     let leader = &cluster.members[cluster.leader().await];
     let client = leader.client();
-    let built = || leader.metric("etcd_debugging_snap_save_total_duration_seconds_count");
+    let snapshots = || leader.metric("etcd_debugging_snap_save_total_duration_seconds_count");
     // A snapshot in progress may lack the newest entries, and the log is retained back to the second-to-last snapshot.
-    let target = built() + 3.0;
+    let target = snapshots() + 3.0;
     let started = Instant::now();
     eventually("three snapshots are built", CHANGE_TIMEOUT, || async {
         for _ in 0..10 {
             let put = client.put("key", "value").await;
             put.map_err(|error| error.to_string())?;
         }
-        let built = built();
-        (built >= target && started.elapsed() > RETRY_INTERVAL)
+        let snapshots = snapshots();
+        (snapshots >= target && started.elapsed() > RETRY_INTERVAL)
             .then_some(())
-            .ok_or(format!("{built} of {target}"))
+            .ok_or(format!("{snapshots} of {target}"))
     })
     .await;
 }
@@ -75,7 +75,7 @@ async fn make_leader(cluster: &Cluster, index: usize) {
     assert_eq!(cluster.leader().await, index);
 }
 
-async fn a_cluster_grows_to_five(engine: &str) {
+async fn scale_up_to_five(engine: &str) {
     let engine = format!("--engine={engine}");
     let mut flags = FLAGS.to_vec();
     if subject() == Binary::MetaStore {
@@ -87,7 +87,7 @@ async fn a_cluster_grows_to_five(engine: &str) {
         let (newest, _) = cluster.add_member(false).await;
         wait_for_snapshot(&cluster.members[newest]).await;
         if size == 3 {
-            // It builds its own snapshot, receives a newer one, and is killed before it becomes leader.
+            // The new member builds its own snapshot, receives a newer one, and is killed before it becomes leader.
             write_until_log_is_purged(&cluster).await;
             cluster.members[newest].kill();
             write_until_log_is_purged(&cluster).await;
@@ -106,13 +106,13 @@ async fn a_cluster_grows_to_five(engine: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_on_disk_grows_to_five_while_new_members_lead() {
-    within(a_cluster_grows_to_five("rocksdb")).await;
+async fn scale_up_with_leadership_transfers_on_rocksdb() {
+    within(scale_up_to_five("rocksdb")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_in_memory_grows_to_five_while_new_members_lead() {
-    within(a_cluster_grows_to_five("memory")).await;
+async fn scale_up_with_leadership_transfers_in_memory() {
+    within(scale_up_to_five("memory")).await;
 }
 
 /// Operators replace a member by adding one, waiting until it responds, and transferring leadership to it.

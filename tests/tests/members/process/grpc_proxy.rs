@@ -23,7 +23,6 @@ use tonic::{Code, Request, Streaming};
 
 use super::within;
 
-/// Timeout for operations that take milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The TTL of a proxy's registration.
 const TTL_SECONDS: &str = "3";
@@ -102,7 +101,7 @@ impl Proxy {
 }
 
 /// Starts etcd's proxy and ours, each in front of its own member.
-async fn pair(flags: &[&str]) -> [(Proxy, Member); 2] {
+async fn start_both(flags: &[&str]) -> [(Proxy, Member); 2] {
     let mut started = Vec::new();
     for binary in [Binary::Etcd, subject()] {
         let member = Member::start(subject()).await;
@@ -160,7 +159,7 @@ const COMMANDS: &[&str] = &[
 #[ignore = "needs external tools"]
 async fn proxy_responses_match_etcd() {
     within(async {
-        let [(etcd, _etcd), (ours, _ours)] = pair(&[]).await;
+        let [(etcd, _etcd), (ours, _ours)] = start_both(&[]).await;
         for line in COMMANDS {
             assert_eq!(ours.etcdctl(line), etcd.etcdctl(line), "{line}");
         }
@@ -172,7 +171,7 @@ async fn proxy_responses_match_etcd() {
 #[ignore = "needs external tools"]
 async fn a_namespace_isolates_its_keys() {
     within(async {
-        for (proxy, member) in pair(&["--namespace=ns/"]).await {
+        for (proxy, member) in start_both(&["--namespace=ns/"]).await {
             let (inside, outside) = (proxy.client(), member.client());
             outside.put("a", "outside").await.unwrap();
             outside.put("ns0", "outside").await.unwrap();
@@ -234,7 +233,7 @@ async fn a_namespace_isolates_its_keys() {
             )
             .await;
             outside.put("ns/leased", "new").await.unwrap();
-            let events = read(&mut watch, 2).await;
+            let events = read_events(&mut watch, 2).await;
             let keys: Vec<_> = events.iter().map(key).collect();
             assert_eq!(keys, ["leased", "leased"]);
             assert_eq!(decode(events[1].prev_kv.as_ref().unwrap()).key, "leased");
@@ -259,7 +258,6 @@ async fn open(client: &Client, create: pb::WatchCreateRequest) -> WatchStream {
     responses
 }
 
-/// An open watch stream.
 struct WatchStream {
     responses: Streaming<pb::WatchResponse>,
     /// Dropping this ends the stream. tonic would keep it open if only the responses were dropped.
@@ -287,7 +285,7 @@ impl std::ops::DerefMut for WatchStream {
     }
 }
 
-/// Sends requests on a stream that stays open.
+/// Opens a watch stream and sends the initial requests.
 async fn send(client: &Client, first: Vec<RequestUnion>) -> WatchStream {
     let (requests, queue) = mpsc::unbounded_channel();
     for request in first {
@@ -300,11 +298,10 @@ async fn send(client: &Client, first: Vec<RequestUnion>) -> WatchStream {
 
 async fn next(responses: &mut Streaming<pb::WatchResponse>) -> pb::WatchResponse {
     let response = tokio::time::timeout(metastore_tests::deadline(TIMEOUT), responses.next());
-    response.await.expect("a response in time").unwrap().unwrap()
+    response.await.expect("response timed out").unwrap().unwrap()
 }
 
-/// Reads `count` events.
-async fn read(
+async fn read_events(
     responses: &mut Streaming<pb::WatchResponse>,
     count: usize,
 ) -> Vec<metastore_proto::mvccpb::Event> {
@@ -365,7 +362,7 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
             };
             let expected: Vec<_> =
                 revisions.iter().copied().filter(|item| *item >= begin).collect();
-            let events = read(watch, expected.len()).await;
+            let events = read_events(watch, expected.len()).await;
             let observed: Vec<_> = events
                 .iter()
                 .map(|event| decode(event.kv.as_ref().unwrap()).mod_revision)
@@ -417,7 +414,7 @@ fn summarize(response: &pb::WatchResponse) -> (i64, bool, bool, i64, String, Vec
 async fn proxy_watch_responses_match_etcd() {
     within(async {
         let mut observed = Vec::new();
-        for (proxy, _member) in pair(&[]).await {
+        for (proxy, _member) in start_both(&[]).await {
             let client = proxy.client();
             let create = RequestUnion::CreateRequest;
             let watch = |key: &'static str| pb::WatchCreateRequest {
@@ -512,7 +509,7 @@ async fn proxies_with_the_same_resolver_prefix_discover_each_other() {
         };
         let both: BTreeSet<_> = [&etcd, &ours].map(|proxy| proxy.address.clone()).into();
         for client in [etcd.client(), ours.client()] {
-            eventually("the proxies know each other", TIMEOUT, || {
+            eventually("both proxies are listed", TIMEOUT, || {
                 let (both, listed) = (&both, listed(client.clone()));
                 async move {
                     match listed.await? {
@@ -542,7 +539,7 @@ async fn proxies_with_the_same_resolver_prefix_discover_each_other() {
 
         drop(etcd);
         let client = ours.client();
-        eventually("the lost proxy is forgotten", TIMEOUT, || async {
+        eventually("the killed proxy's registration expires", TIMEOUT, || async {
             match listed(client.clone()).await? {
                 found if found.len() == 1 => Ok(()),
                 found => Err(format!("{found:?}")),
@@ -557,7 +554,7 @@ async fn proxies_with_the_same_resolver_prefix_discover_each_other() {
 #[ignore = "needs external tools"]
 async fn serializable_reads_are_cached_until_a_write() {
     within(async {
-        for (proxy, member) in pair(&[]).await {
+        for (proxy, member) in start_both(&[]).await {
             let client = proxy.client();
             client.put("a", "1").await.unwrap();
             let value = |found: (Option<metastore_proto::KeyValue>, i64)| found.0.unwrap().value;
@@ -716,7 +713,7 @@ async fn a_call_may_outlast_the_keepalive_interval() {
         let held = direct.lock(lock.clone()).await.unwrap().into_inner();
         let mut proxied = LockClient::new(proxy.client().channel);
         let waiting = tokio::spawn(async move { proxied.lock(lock).await });
-        // A member closes the connection after the third ping that follows the previous one within five seconds.
+        // A member closes the connection after three pings that violate its minimum interval of five seconds.
         tokio::time::sleep(Duration::from_secs(6)).await;
         let key = held.key;
         direct.unlock(UnlockRequest { key }).await.unwrap();
@@ -743,7 +740,7 @@ async fn the_proxy_fails_over_between_members() {
             })
             .await;
             loop {
-                let event = read(&mut watch, 1).await.pop().unwrap();
+                let event = read_events(&mut watch, 1).await.pop().unwrap();
                 if decode(event.kv.as_ref().unwrap()).mod_revision == written {
                     break;
                 }
@@ -761,10 +758,10 @@ async fn the_proxy_fails_over_between_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unresponsive_member_blocks_no_call() {
     within(async {
-        let good = Member::start(subject()).await;
+        let healthy = Member::start(subject()).await;
         let mut paused = Member::start(subject()).await;
         paused.pause();
-        let endpoints = format!("{},{}", paused.address(), good.address());
+        let endpoints = format!("{},{}", paused.address(), healthy.address());
         let proxy = Proxy::start(subject(), &endpoints, &[]).await;
         let client = proxy.client();
         for _ in 0..20 {
@@ -772,7 +769,7 @@ async fn an_unresponsive_member_blocks_no_call() {
                 metastore_tests::deadline(Duration::from_secs(2)),
                 client.put("a", "1"),
             );
-            put.await.expect("a response in time").unwrap();
+            put.await.expect("response timed out").unwrap();
         }
     })
     .await;
@@ -782,8 +779,8 @@ async fn an_unresponsive_member_blocks_no_call() {
 #[ignore = "needs external tools"]
 async fn proxy_health_and_metrics_match_etcd() {
     within(async {
-        let mut descriptions = Vec::new();
-        for (proxy, mut member) in pair(&["--enable-pprof"]).await {
+        let mut metric_families = Vec::new();
+        for (proxy, mut member) in start_both(&["--enable-pprof"]).await {
             let address = &proxy.address;
             let (health, proxy_health) =
                 (http::get(address, "/health"), http::get(address, "/proxy/health"));
@@ -803,7 +800,7 @@ async fn proxy_health_and_metrics_match_etcd() {
                 .collect();
             assert_eq!(http::get(address, "/debug/pprof/cmdline").status, 200);
             // etcd's proxy keeps internal watches open.
-            let is_etcd = descriptions.is_empty() || subject() == Binary::Etcd;
+            let is_etcd = metric_families.is_empty() || subject() == Binary::Etcd;
             let internal_watchers = if is_etcd { 2.0 } else { 0.0 };
             eventually("the health check's watch is closed", TIMEOUT, || async {
                 let name = "etcd_debugging_mvcc_watcher_total";
@@ -821,17 +818,17 @@ async fn proxy_health_and_metrics_match_etcd() {
                 }
             })
             .await;
-            descriptions.push(names);
+            metric_families.push(names);
         }
-        assert_eq!(descriptions[0].len(), 5);
-        assert_eq!(descriptions[1], descriptions[0]);
+        assert_eq!(metric_families[0].len(), 5);
+        assert_eq!(metric_families[1], metric_families[0]);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn tls_works_on_both_sides() {
+async fn proxy_uses_tls_to_clients_and_members() {
     within(async {
         let dir = tempfile::tempdir().unwrap();
         let issuer = TestCa::new("test CA");
@@ -879,8 +876,8 @@ async fn tls_works_on_both_sides() {
         let secure = Client::secure(&proxy.address, config);
         proxy.wait_until_serving(&secure).await;
         secure.put("a", "1").await.unwrap();
-        let without = Client::secure(&proxy.address, client_config(&[issuer.pem()], None));
-        without.put("a", "2").await.unwrap_err();
+        let without_cert = Client::secure(&proxy.address, client_config(&[issuer.pem()], None));
+        without_cert.put("a", "2").await.unwrap_err();
         let response = http::get(&metrics, "/health");
         assert_eq!(response.text(), r#"{"health":"true","reason":""}"#);
         assert_eq!(http::get(&metrics, "/debug/pprof/").status, 404);
@@ -1076,7 +1073,7 @@ fn every_flag_of_etcds_proxy_is_known() {
 #[ignore = "needs external tools"]
 async fn metastorectl_keeps_a_lock_through_both_proxies() {
     within(async {
-        for (proxy, _member) in pair(&[]).await {
+        for (proxy, _member) in start_both(&[]).await {
             let output = tokio::process::Command::new(metastore_tests::binaries::metastorectl())
                 .args(["--endpoints", &proxy.address])
                 .args(["lock", "--ttl=5", "name", "sleep", "7"])

@@ -24,7 +24,7 @@ async fn put_long_keys(client: &Client, prefix: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_deletion_reaches_its_watcher_despite_a_compaction_and_survives_a_crash() {
+async fn large_deletion_is_watchable_and_durable() {
     within(async {
         let mut cluster =
             Cluster::start_with(Binary::MetaStore, 3, &["--memory-budget-bytes=67108864"]).await;

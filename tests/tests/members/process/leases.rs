@@ -15,7 +15,6 @@ use super::within;
 
 /// clientv3's delay before it retries a failed renewal.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Timeout for cluster operations that take seconds.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn grant(client: &Client, id: i64, ttl: i64) {
@@ -37,19 +36,19 @@ async fn renew(client: &Client, id: i64) -> Result<i64, Status> {
 /// Keeps a lease alive like clientv3. Returns the reason when a client would give up: the lease has expired, or there
 /// was no response for a whole TTL.
 async fn keep_alive(client: Client, id: i64, ttl: i64) -> String {
-    let time = Duration::from_secs(ttl.unsigned_abs());
+    let period = Duration::from_secs(ttl.unsigned_abs());
     let mut renewed = Instant::now();
     let mut failure = "no response".to_owned();
     loop {
         let sent = Instant::now();
-        let left = deadline(time).saturating_sub(renewed.elapsed());
-        match tokio::time::timeout(left, renew(&client, id)).await {
+        let timeout = deadline(period).saturating_sub(renewed.elapsed());
+        match tokio::time::timeout(timeout, renew(&client, id)).await {
             Ok(Ok(remaining)) if remaining == ttl => {
                 renewed = sent;
                 // Clients renew after a third of the TTL.
-                tokio::time::sleep(time / 3).await;
+                tokio::time::sleep(period / 3).await;
             }
-            Ok(Ok(remaining)) => return format!("its TTL is {remaining}"),
+            Ok(Ok(remaining)) => return format!("unexpected TTL {remaining}"),
             Ok(Err(status)) => {
                 failure = status.to_string();
                 tokio::time::sleep(RETRY_INTERVAL).await;
@@ -76,7 +75,7 @@ async fn move_leader_away(cluster: &Cluster, except: usize) -> usize {
         let client = cluster.members[leader].client();
         let moved = client.maintenance.clone().move_leader(request).await;
         moved.map_err(|error| error.to_string())?;
-        Err("it has just moved".to_owned())
+        Err("leadership transfer requested".to_owned())
     })
     .await
 }
@@ -108,10 +107,10 @@ async fn renewed_leases_survive_and_others_expire() {
             }
         })
         .await;
-        assert!(requested.elapsed() >= ttl, "it expired after {:?}", requested.elapsed());
+        assert!(requested.elapsed() >= ttl, "expired early, after {:?}", requested.elapsed());
         // Without renewals, lease 1 would have expired together with lease 2.
         if let Ok(reason) = tokio::time::timeout(ttl / 2, &mut renewing).await {
-            panic!("the renewed lease was given up: {reason:?}");
+            panic!("keep-alive failed: {reason:?}");
         }
         assert!(client.get("k1").await.unwrap().0.is_some(), "the renewed lease expired");
         cluster.members[leader].restart().await;
@@ -160,10 +159,10 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
                     }
                 }
             }
-            // By then, any renewal granted by the old leader has run out.
-            let time = Duration::from_secs(2 * TTL.unsigned_abs());
-            if let Ok(reason) = tokio::time::timeout(time, &mut held).await {
-                panic!("the lock was given up when the leader was {fault}: {reason:?}");
+            // After two TTLs, any renewal granted by the old leader has expired.
+            let period = Duration::from_secs(2 * TTL.unsigned_abs());
+            if let Ok(reason) = tokio::time::timeout(period, &mut held).await {
+                panic!("the lock was lost when the leader was {fault}: {reason:?}");
             }
             assert!(!contender.is_finished(), "{fault}: two clients hold the lock");
             match fault {
@@ -283,7 +282,7 @@ async fn a_busy_leader_is_not_mistaken_for_an_expired_lease() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn listing_many_lease_keys_causes_no_election() {
     within(async {
-        // An unoptimized build takes as long for these as a release build for five times as many.
+        // Sized for a debug build, which is about five times slower than a release build.
         const KEYS: usize = 60_000;
         let cluster = Cluster::start_with(subject(), 3, &["--max-txn-ops=5000"]).await;
         let client = cluster.members[0].client();

@@ -31,7 +31,7 @@ impl WatchStream {
         let request = pb::WatchRequest { request_union: Some(union) };
         self.requests.send(request).await.unwrap();
         let response = tokio::time::timeout(deadline(TIMEOUT), self.responses.next()).await;
-        response.expect("a response in time").unwrap().unwrap()
+        response.expect("response timed out").unwrap().unwrap()
     }
 
     /// Creates a watch. Returns its ID, or the cancel reason.
@@ -72,7 +72,7 @@ async fn the_watch_limit_spans_all_streams_of_a_client() {
         assert_eq!(one.create(0).await, Err(REJECTED.to_owned()));
         other.cancel(last).await;
         drop(one);
-        // Closing a stream releases its share of the limit.
+        // Closing a stream releases its watches.
         let (mut created, mut rejections) = (0, 5);
         let freed = async {
             while created < 3 {
@@ -82,7 +82,7 @@ async fn the_watch_limit_spans_all_streams_of_a_client() {
                 }
             }
         };
-        tokio::time::timeout(deadline(TIMEOUT), freed).await.expect("the share is freed");
+        tokio::time::timeout(deadline(TIMEOUT), freed).await.expect("watches are released");
         assert_eq!(other.create(0).await, Err(REJECTED.to_owned()));
         let metrics = metastore_tests::http::get(&member.address(), "/metrics").text();
         assert!(
@@ -137,7 +137,7 @@ async fn the_stream_limit_does_not_affect_unary_calls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_oversized_response_is_sent_alone_or_reports_the_write_as_executed() {
+async fn dropped_oversized_response_reports_the_write_as_executed() {
     within(async {
         let member = MemberBuilder::new(Binary::MetaStore).flag("--client-max-inflight-bytes=1000");
         let member = member.start().await;
@@ -173,7 +173,7 @@ async fn an_oversized_response_is_sent_alone_or_reports_the_write_as_executed() 
     .await;
 }
 
-async fn auth(member: &Member, path: &str, body: &str) -> serde_json::Value {
+async fn post(member: &Member, path: &str, body: &str) -> serde_json::Value {
     let path = format!("/v3/{path}");
     let response = HttpRequest::new("POST", &path).body(body).send(&member.address()).await;
     assert_eq!(response.status, 200, "{path}: {}", response.text());
@@ -191,15 +191,15 @@ async fn limits_apply_per_user_when_auth_is_enabled() {
             .await;
         for (name, role) in [("root", "root"), ("other", "root")] {
             let body = format!(r#"{{"name":"{name}","password":"pw"}}"#);
-            auth(&member, "auth/user/add", &body).await;
+            post(&member, "auth/user/add", &body).await;
             let body = format!(r#"{{"user":"{name}","role":"{role}"}}"#);
-            auth(&member, "auth/user/grant", &body).await;
+            post(&member, "auth/user/grant", &body).await;
         }
-        auth(&member, "auth/enable", "{}").await;
+        post(&member, "auth/enable", "{}").await;
         let mut streams = Vec::new();
         for name in ["root", "other"] {
             let body = format!(r#"{{"name":"{name}","password":"pw"}}"#);
-            let token = auth(&member, "auth/authenticate", &body).await["token"].clone();
+            let token = post(&member, "auth/authenticate", &body).await["token"].clone();
             let token = token.as_str().unwrap().to_owned();
             let watch = HttpRequest::new("POST", "/v3/watch")
                 .header("Authorization", &token)

@@ -65,8 +65,8 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
                 .await;
             eprintln!("the removed member exited with {status}");
             load.progress(PROGRESS_WRITES, "the smaller cluster works").await;
-            let left = ids(&cluster.members[0].client().members().await.unwrap());
-            assert!(!left.contains(&id));
+            let remaining = ids(&cluster.members[0].client().members().await.unwrap());
+            assert!(!remaining.contains(&id));
         }
         load.stop_and_check().await;
     })
@@ -74,7 +74,7 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_member_never_comes_back() {
+async fn a_removed_member_cannot_rejoin() {
     within(async {
         let mut cluster = Cluster::start(subject(), 3).await;
         cluster.members[0].client().put("a", "1").await.unwrap();
@@ -84,7 +84,7 @@ async fn a_removed_member_never_comes_back() {
         cluster.members[victim].kill();
         remove(&cluster, other, id).await;
 
-        // It exits, or serves only its stale local state. It never rejoins.
+        // The removed member must exit without accepting a write.
         cluster.members[victim].respawn();
         let client = cluster.members[victim].client();
         let message =
@@ -100,7 +100,7 @@ async fn a_removed_member_never_comes_back() {
         let status = cluster.members[victim]
             .wait_for_exit("it was removed while it was down", CHANGE_TIMEOUT)
             .await;
-        assert_eq!(status.code(), Some(1), "the start failed");
+        assert_eq!(status.code(), Some(1), "startup must fail");
         let (pair, _) = cluster.members[other].client().get("a").await.unwrap();
         assert_eq!(pair.unwrap().value, "1");
         assert_eq!(cluster.members[other].client().members().await.unwrap().len(), 2);
@@ -254,7 +254,7 @@ async fn a_cluster_of_another_version_is_not_joined() {
             if member.data_dir().join(first_file).exists() {
                 Ok(())
             } else {
-                Err("it has no identity yet".to_owned())
+                Err("the data directory is not initialized".to_owned())
             }
         })
         .await;
@@ -303,7 +303,7 @@ async fn a_second_voter_is_added_before_it_runs() {
             eventually("both members write and read", CHANGE_TIMEOUT, || async {
                 second.put("a", "1").await.map_err(|error| error.to_string())?;
                 let (pair, _) = client.get("a").await.map_err(|error| error.to_string())?;
-                pair.map(drop).ok_or("it is not there".to_owned())
+                pair.map(drop).ok_or("key not found".to_owned())
             })
             .await;
             let (before, _) = second.get("before").await.unwrap();
@@ -316,9 +316,9 @@ async fn a_second_voter_is_added_before_it_runs() {
             cluster.members[1].kill();
             let put = client.put("alone", "1");
             let without_quorum = tokio::time::timeout(deadline(Duration::from_secs(3)), put).await;
-            assert!(!matches!(without_quorum, Ok(Ok(_))), "{binary:?} needs no second vote");
+            assert!(!matches!(without_quorum, Ok(Ok(_))), "{binary:?} wrote without quorum");
             cluster.members[1].restart().await;
-            eventually("both work again", CHANGE_TIMEOUT, || async {
+            eventually("quorum is restored", CHANGE_TIMEOUT, || async {
                 client.put("a", "2").await.map_err(|error| error.to_string())
             })
             .await;
@@ -339,7 +339,7 @@ async fn a_voter_is_added_while_another_is_down() {
             cluster.members[down].kill();
             let (index, _) = cluster.add_member(false).await;
             let client = cluster.members[index].client();
-            eventually("three of four work", CHANGE_TIMEOUT, || async {
+            eventually("three of four members form a quorum", CHANGE_TIMEOUT, || async {
                 client.put("a", "1").await.map_err(|error| error.to_string())
             })
             .await;
@@ -371,20 +371,20 @@ async fn a_joining_member_is_identified_by_the_initial_cluster() {
             })
             .await;
             let added = response.into_inner().member.unwrap();
-            let urls = |index: usize| cluster.members[index].builder().peer_url();
-            let names = |second: String| {
+            let peer_url = |index: usize| cluster.members[index].builder().peer_url();
+            let initial_cluster = |second: String| {
                 vec![
-                    ("m0".to_owned(), urls(0)),
+                    ("m0".to_owned(), peer_url(0)),
                     ("m1".to_owned(), second),
                     ("joining".to_owned(), builder.peer_url()),
                 ]
             };
-            let wrong = names("http://127.0.0.1:1".to_owned());
+            let wrong = initial_cluster("http://127.0.0.1:1".to_owned());
             let (status, log) = builder.clone().joining(wrong).run_until_exit().await;
             assert!(!status.success(), "{binary:?}");
             let reason = "PeerURLs: no match found for existing member";
             assert!(log.contains(reason), "{binary:?}: {log}");
-            let right = names(urls(1));
+            let right = initial_cluster(peer_url(1));
             let member = builder.clone().joining(right).start().await;
             let status = member.client().status().await.unwrap();
             assert!(status.is_learner, "{binary:?}");
@@ -435,14 +435,14 @@ async fn wait_until_healthy(member: &Member, others: usize) {
     tokio::time::sleep(HEALTH_INTERVAL).await;
 }
 
-/// Adds a voter that is never started.
+/// Adds a voter without starting it.
 async fn add(client: &Client, peer_url: String) -> Result<pb::MemberAddResponse, Status> {
     let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url], is_learner: false };
     let response = client.cluster.clone().member_add(request).await?;
     Ok(response.into_inner())
 }
 
-/// As in etcd, any member accepts membership changes five seconds after the last one came up.
+/// As in etcd, any member accepts membership changes five seconds after all members have connected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn membership_changes_are_allowed_after_five_healthy_seconds() {
@@ -456,7 +456,7 @@ async fn membership_changes_are_allowed_after_five_healthy_seconds() {
                 let added = added.unwrap_or_else(|status| {
                     panic!("{binary:?}: added through {through}: {status}")
                 });
-                // It never started, so it can be removed at any time.
+                // The added member never started, so it can be removed at any time.
                 let remove = |id| {
                     let mut members = client.cluster.clone();
                     async move { members.member_remove(pb::MemberRemoveRequest { id }).await }

@@ -18,7 +18,7 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
 use super::within;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Members time out a connection attempt after one second.
+/// A member's timeout for dialing a peer.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// More than the limit on pending handshakes.
 const IDLE_CONNECTIONS: usize = 1100;
@@ -125,7 +125,7 @@ async fn idle_connections_do_not_lock_out_peers() {
             let started = Instant::now();
             RoguePeer::handshake_via(&client, &member, Channel::Control).await;
             let duration = started.elapsed();
-            assert!(duration < deadline(HANDSHAKE_TIMEOUT), "it took {duration:?}");
+            assert!(duration < deadline(HANDSHAKE_TIMEOUT), "handshake took {duration:?}");
             drop(idle);
         }
     })
@@ -138,7 +138,7 @@ async fn large_frames_are_rejected_before_the_handshake() {
         let member = Member::start(Binary::MetaStore).await;
         let mut stream = TcpStream::connect(member.builder().peer_address()).unwrap();
         stream.write_all(PEER_MAGIC).unwrap();
-        // Shorter than the handshake timeout, so that only an immediate disconnect passes.
+        // Shorter than the listener's handshake timeout, so that only an immediate disconnect passes.
         let limit = Some(RESPONSE_TIMEOUT / 2);
         stream.set_read_timeout(limit).unwrap();
         // The header of a 1 MiB frame.
@@ -173,7 +173,7 @@ async fn unfinished_http_requests_do_not_lock_out_peers() {
             let duration = started.elapsed();
             assert!(
                 duration < deadline(HANDSHAKE_TIMEOUT),
-                "with connections to {address} it took {duration:?}"
+                "{address} flooded: handshake took {duration:?}"
             );
         }
     })

@@ -24,11 +24,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const SHORT_LOG: &[&str] = &["--snapshot-count=40", "--snapshot-catchup-entries=5"];
 /// Effectively disables the periodic hash check, which reads every key.
 const NO_HASHING: &str = "--corrupt-check-time=1h";
-/// A key that only these tests read.
-const COLD: &str = "cold";
+/// A key that the background load never reads.
+const COLD_KEY: &str = "cold";
 const BLOCK_BYTES: usize = 4096;
 
-/// Incompressible, so that it can be found in the files.
+/// Returns an incompressible value, which appears verbatim in the data files.
 fn cold_value() -> Vec<u8> {
     let mut value = vec![0; 3 * BLOCK_BYTES];
     StdRng::seed_from_u64(1).fill(&mut value[..]);
@@ -38,7 +38,7 @@ fn cold_value() -> Vec<u8> {
 /// Writes the cold key, and enough other keys to trigger a snapshot with [`SHORT_LOG`].
 async fn fill(member: &Member) {
     let client = member.client();
-    client.put(COLD, cold_value()).await.unwrap();
+    client.put(COLD_KEY, cold_value()).await.unwrap();
     for number in 0..40 {
         client.put(format!("key{number}"), "value").await.unwrap();
     }
@@ -148,7 +148,7 @@ fn zero_last_block(member: &Path) {
     edit(&newest_segment(member), |bytes| bytes[from..].fill(0));
 }
 
-/// The newest file of the newest database whose name contains `part`.
+/// Returns the newest file with `part` in its name, from the newest RocksDB directory.
 fn database_file(member: &Path, part: &str) -> PathBuf {
     let manifest = files(&member.join("store"), "MANIFEST").pop().unwrap();
     files(manifest.parent().unwrap(), part).pop().unwrap()
@@ -189,7 +189,7 @@ async fn errors(member: &Member) -> Vec<String> {
 async fn assert_heals(member: &Member, what: &str) {
     eventually(&format!("the member heals: {what}"), TIMEOUT, || async {
         let client = member.client();
-        let (pair, _) = client.get(COLD).await.map_err(|error| error.to_string())?;
+        let (pair, _) = client.get(COLD_KEY).await.map_err(|error| error.to_string())?;
         assert!(pair.is_some_and(|pair| pair.value == cold_value()), "{what}: a wrong value");
         let errors = client.status().await.map_err(|error| error.to_string())?.errors;
         errors.is_empty().then_some(()).ok_or_else(|| format!("{errors:?}"))
@@ -199,15 +199,15 @@ async fn assert_heals(member: &Member, what: &str) {
     assert!(!member.log().contains("panicked"), "{what}");
 }
 
-/// A table row: its name, whether it needs a repair, and a function that corrupts `<data-dir>/member`.
-type Row = (&'static str, bool, fn(&Path));
+/// A test case: its name, whether it needs a repair, and a function that corrupts `<data-dir>/member`.
+type Case = (&'static str, bool, fn(&Path));
 
 /// Stops and corrupts each member in turn, under a load that is checked for linearizability.
-async fn assert_rows_heal(mut cluster: Cluster, rows: &[Row]) {
+async fn assert_cases_heal(mut cluster: Cluster, cases: &[Case]) {
     let options =
         LoadOptions { clients: 2, pause: Duration::from_millis(50), ..LoadOptions::default() };
     let load = Load::start(cluster.endpoints(), options);
-    for (number, (what, needs_repair, damage)) in rows.iter().enumerate() {
+    for (number, (what, needs_repair, damage)) in cases.iter().enumerate() {
         let member = &mut cluster.members[number % 3];
         let repairs = member.metric("metastore_storage_repairs_total");
         member.terminate().await;
@@ -221,7 +221,7 @@ async fn assert_rows_heal(mut cluster: Cluster, rows: &[Row]) {
             assert_eq!(repaired, f64::from(u8::from(*needs_repair)), "{what}");
         }
     }
-    // Reported, not asserted: it depends on the machine.
+    // The longest write outage depends on the machine, so it is only printed.
     let history = load.stop_and_check().await;
     let is_acknowledged =
         |item: &&RecordedOp| matches!(item.action, Action::Put { revision: Some(_), .. });
@@ -256,7 +256,7 @@ async fn a_damaged_log_heals() {
             cluster.members[0].client().put("large", vec![0; 1 << 20]).await.unwrap();
         }
         cluster.assert_equal_hashes().await;
-        let rows: &[Row] = &[
+        let cases: &[Case] = &[
             ("newest segment deleted", true, |member| {
                 assert!(segments(member).len() > 1);
                 remove(&newest_segment(member));
@@ -272,7 +272,7 @@ async fn a_damaged_log_heals() {
             ("flipped bit in the header", true, |member| flip(&newest_segment(member), 8)),
             ("log deleted", true, |member| fs::remove_dir_all(member.join("log")).unwrap()),
         ];
-        assert_rows_heal(cluster, rows).await;
+        assert_cases_heal(cluster, cases).await;
     })
     .await;
 }
@@ -280,7 +280,7 @@ async fn a_damaged_log_heals() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_store_heals() {
     within(async {
-        let rows: &[Row] = &[
+        let cases: &[Case] = &[
             ("flipped bit in a value", true, |member| flip_cold(&member.join("store"))),
             ("zeroed block", true, |member| zero_cold(&member.join("store"))),
             ("table file truncated", true, |member| damage_tables(member, truncate)),
@@ -298,7 +298,7 @@ async fn a_damaged_store_heals() {
                 fs::remove_dir_all(member.join("snapshot")).unwrap();
             }),
         ];
-        assert_rows_heal(filled_cluster(SHORT_LOG).await, rows).await;
+        assert_cases_heal(filled_cluster(SHORT_LOG).await, cases).await;
     })
     .await;
 }
@@ -325,8 +325,8 @@ async fn a_snapshot_replaces_undetected_corruption_on_a_lagging_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_metadata_heals_without_a_repair() {
     within(async {
-        let rows: &[Row] = &[
-            // Every third row hits the same member. This row leaves it with a store/CURRENT file.
+        let cases: &[Case] = &[
+            // Every third case runs on the same member. This case creates store/CURRENT, which later cases corrupt.
             ("store deleted", false, |member| fs::remove_dir_all(member.join("store")).unwrap()),
             ("flipped digit in the identity", false, |member| {
                 edit(&member.join("identity.json"), |bytes| {
@@ -339,7 +339,7 @@ async fn damaged_metadata_heals_without_a_repair() {
                 flip_middle(&member.join("store/CURRENT"))
             }),
             ("identity deleted", false, |member| remove(&member.join("identity.json"))),
-            ("flipped bit in a marker", false, |member| {
+            ("flipped bit in COMPLETE", false, |member| {
                 files(&member.join("snapshot"), "COMPLETE")
                     .iter()
                     .for_each(|marker| flip(marker, 3));
@@ -350,7 +350,7 @@ async fn damaged_metadata_heals_without_a_repair() {
                 fs::remove_dir_all(member.join("snapshot")).unwrap()
             }),
         ];
-        assert_rows_heal(filled_cluster(SHORT_LOG).await, rows).await;
+        assert_cases_heal(filled_cluster(SHORT_LOG).await, cases).await;
     })
     .await;
 }
@@ -359,7 +359,7 @@ async fn damaged_metadata_heals_without_a_repair() {
 async fn a_member_with_the_memory_engine_heals() {
     within(async {
         let flags = [SHORT_LOG, &["--engine=memory"]].concat();
-        let rows: &[Row] = &[
+        let cases: &[Case] = &[
             ("flipped bit in the snapshot", true, |member| {
                 files(&member.join("snapshot"), "memory").iter().for_each(|file| flip_middle(file));
             }),
@@ -369,14 +369,14 @@ async fn a_member_with_the_memory_engine_heals() {
                 edit(&newest_segment(member), |bytes| bytes[512..1024].fill(0));
             }),
         ];
-        assert_rows_heal(filled_cluster(&flags).await, rows).await;
+        assert_cases_heal(filled_cluster(&flags).await, cases).await;
     })
     .await;
 }
 
 /// Regression test: a flipped bit on the leader used to spread to every member that needed a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flipped_bit_of_the_leader_is_not_copied() {
+async fn leader_corruption_does_not_spread_through_snapshots() {
     within(async {
         let mut cluster = filled_cluster(&[SHORT_LOG, &[NO_HASHING]].concat()).await;
         let leader = cluster.leader().await;
@@ -417,9 +417,9 @@ async fn a_scrub_detects_corruption_in_cold_data() {
     .await;
 }
 
-/// A write is stored on two members. One loses it, and could form a quorum with the third while the other is down.
+/// A write is stored on two members. The follower loses it, and must not elect the third while the leader is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_has_lost_its_tail_elects_no_leader() {
+async fn a_member_with_a_truncated_log_does_not_vote() {
     within(async {
         let mut cluster =
             filled_cluster(&["--election-timeout=500", "--heartbeat-interval=50"]).await;
@@ -469,9 +469,9 @@ async fn a_stale_data_directory_catches_up() {
     .await;
 }
 
-/// No member can detect this stale copy of the data directory. The write is lost, but not silently.
+/// A member restored from a stale data directory helps elect a leader that lacks a write. The old leader reports it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_stops_if_a_stale_peer_has_elected_a_leader_without_its_write() {
+async fn a_member_exits_if_the_leader_lacks_a_committed_entry() {
     within(async {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
@@ -489,13 +489,16 @@ async fn a_member_stops_if_a_stale_peer_has_elected_a_leader_without_its_write()
         copy(backup.path(), &data);
         cluster.members[victim].respawn();
         cluster.members[lagging].restart().await;
-        let former = &mut cluster.members[leader];
-        former.respawn();
+        let old_leader = &mut cluster.members[leader];
+        old_leader.respawn();
         assert!(
-            !former.wait_for_exit("its log conflicts with the leader's", TIMEOUT).await.success()
+            !old_leader
+                .wait_for_exit("its log conflicts with the leader's", TIMEOUT)
+                .await
+                .success()
         );
-        assert!(former.log().contains("members have lost synced data"));
-        assert!(!former.log().contains("ready to serve"));
+        assert!(old_leader.log().contains("members have lost synced data"));
+        assert!(!old_leader.log().contains("ready to serve"));
     })
     .await;
 }
@@ -578,7 +581,7 @@ pub(crate) async fn corrupt_member() -> Member {
     member.terminate().await;
     flip_cold(&member.data_dir().join("member/store"));
     member.restart().await;
-    member.client().get(COLD).await.unwrap_err();
+    member.client().get(COLD_KEY).await.unwrap_err();
     member
 }
 
@@ -606,7 +609,7 @@ async fn a_corrupt_single_member_keeps_its_store_and_serves_intact_keys() {
         };
         toggle();
         member.restart().await;
-        assert_eq!(member.client().get(COLD).await.unwrap_err().code(), Code::Unavailable);
+        assert_eq!(member.client().get(COLD_KEY).await.unwrap_err().code(), Code::Unavailable);
         member.kill();
         member.restart().await;
         let reported = errors(&member).await.concat();
@@ -630,7 +633,7 @@ async fn a_corrupt_single_member_keeps_its_store_and_serves_intact_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_member_that_cannot_start_replays_its_log_or_stops_with_advice() {
+async fn a_single_member_rebuilds_its_store_but_exits_on_log_corruption() {
     within(async {
         let mut member = single_member(&[]).await;
         let directory = member.data_dir().join("member");
@@ -667,8 +670,8 @@ async fn members_that_are_all_damaged_keep_serving() {
         }
         cluster.restart_all().await;
         let follower = &cluster.members[(cluster.leader().await + 1) % 3];
-        assert_eq!(follower.client().get(COLD).await.unwrap_err().code(), Code::Unavailable);
-        eventually("all know that they are damaged", TIMEOUT, || async {
+        assert_eq!(follower.client().get(COLD_KEY).await.unwrap_err().code(), Code::Unavailable);
+        eventually("all members report corruption", TIMEOUT, || async {
             for member in &cluster.members {
                 if is_intact(&errors(member).await) {
                     return Err(String::new());
@@ -690,11 +693,11 @@ async fn members_that_are_all_damaged_keep_serving() {
 async fn members_that_all_fail_to_start_keep_their_files() {
     within(async {
         let mut cluster = filled_cluster(SHORT_LOG).await;
-        let mut hidden = Vec::new();
+        let mut manifests = Vec::new();
         for member in &mut cluster.members {
             member.terminate().await;
             let manifest = database_file(&member.data_dir().join("member"), "MANIFEST");
-            hidden.push((manifest.clone(), fs::read(&manifest).unwrap()));
+            manifests.push((manifest.clone(), fs::read(&manifest).unwrap()));
             remove(&manifest);
         }
         cluster.members.iter_mut().for_each(Member::respawn);
@@ -702,7 +705,7 @@ async fn members_that_all_fail_to_start_keep_their_files() {
             wait_for_log(member, "no intact member responds").await;
         }
         cluster.members.iter_mut().for_each(Member::kill);
-        hidden.into_iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+        manifests.into_iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
         cluster.restart_all().await;
         for member in &cluster.members {
             assert!(scrub(member).status.success());
@@ -756,9 +759,9 @@ async fn wrong_options_are_not_mistaken_for_corruption() {
     .await;
 }
 
-/// Regression test: both used to leave a new, empty log behind, and the member then voted with it.
+/// Regression test: both commands used to leave a new, empty log behind, and the member then voted with it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_log_is_still_noticed_after_metastoreutl_and_a_failed_forced_start() {
+async fn inspect_and_failed_force_new_cluster_do_not_mask_log_loss() {
     within(async {
         let mut cluster = filled_cluster(&[]).await;
         cluster.members.iter_mut().for_each(Member::kill);
@@ -794,10 +797,10 @@ async fn a_persistently_failing_disk_is_reported() {
             remove(&database_file(&member.data_dir().join("member"), "MANIFEST"));
             member.respawn();
             if round < 4 {
-                assert_heals(member, "within the limit").await;
+                assert_heals(member, "within the repair limit").await;
             }
         }
-        assert!(!member.wait_for_exit("it has reached the limit", TIMEOUT).await.success());
+        assert!(!member.wait_for_exit("it hit the repair limit", TIMEOUT).await.success());
         assert!(member.log().contains("its disk keeps failing"));
     })
     .await;
@@ -819,7 +822,7 @@ async fn a_leader_whose_reads_fail_with_eio_heals() {
             }
             // Wait for strace to attach to all threads.
             tokio::time::sleep(Duration::from_secs(1)).await;
-            member.client().get(COLD).await.err().ok_or_else(String::new)
+            member.client().get(COLD_KEY).await.err().ok_or_else(String::new)
         })
         .await;
         assert_eq!(failure.code(), Code::Unavailable, "{failure}");

@@ -21,7 +21,7 @@ const LISTED_KEYS: usize = 80;
 const VALUE_BYTES: usize = 100_000;
 /// The client's connection-level flow control window.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-/// Out of 160 MB for all lists. Not zero, since the client keeps reading while the event is produced.
+/// How much of the 160 MB of list responses may arrive between the put and its watch event.
 const BYTES_BEFORE_THE_EVENT_MAX: usize = 20 << 20;
 
 /// Calls a method. A streaming call stays open for further requests.
@@ -45,7 +45,7 @@ async fn call(
     (response.await.unwrap().into_body(), body)
 }
 
-async fn next(body: &mut RecvStream) -> Option<usize> {
+async fn read_chunk(body: &mut RecvStream) -> Option<usize> {
     let data = body.data().await?.unwrap();
     body.flow_control().release_capacity(data.len()).unwrap();
     Some(data.len())
@@ -59,10 +59,10 @@ async fn an_event_is_not_blocked_by_lists_on_its_connection() {
         for binary in [Binary::Etcd, subject()] {
             let member = Member::start(binary).await;
             let address = member.address();
-            let other = member.client();
+            let writer = member.client();
             for key in 0..LISTED_KEYS {
                 let value = vec![b'x'; VALUE_BYTES];
-                other.put(format!("list/{key}"), value).await.unwrap();
+                writer.put(format!("list/{key}"), value).await.unwrap();
             }
             let stream = tokio::net::TcpStream::connect(&address).await.unwrap();
             let (client, connection) = h2::client::Builder::new()
@@ -81,7 +81,7 @@ async fn an_event_is_not_blocked_by_lists_on_its_connection() {
             };
             let path = "/etcdserverpb.Watch/Watch";
             let (mut watch, _requests) = call(&client, &address, path, &create, true).await;
-            next(&mut watch).await.unwrap();
+            read_chunk(&mut watch).await.unwrap();
             let list = RangeRequest {
                 key: Bytes::from_static(b"list/"),
                 range_end: Bytes::from_static(b"list0"),
@@ -99,18 +99,18 @@ async fn an_event_is_not_blocked_by_lists_on_its_connection() {
                 let read_bytes = Arc::clone(&read_bytes);
                 let all_started = Arc::clone(&all_started);
                 tokio::spawn(async move {
-                    next(&mut list).await;
+                    read_chunk(&mut list).await;
                     tokio::spawn(async move { all_started.wait().await });
-                    while let Some(bytes) = next(&mut list).await {
+                    while let Some(bytes) = read_chunk(&mut list).await {
                         read_bytes.fetch_add(bytes, Ordering::Relaxed);
                     }
                 });
             }
             all_started.wait().await;
-            other.put("watched", "x").await.unwrap();
-            let put = read_bytes.load(Ordering::Relaxed);
-            next(&mut watch).await.unwrap();
-            let before = read_bytes.load(Ordering::Relaxed) - put;
+            writer.put("watched", "x").await.unwrap();
+            let bytes_at_put = read_bytes.load(Ordering::Relaxed);
+            read_chunk(&mut watch).await.unwrap();
+            let before = read_bytes.load(Ordering::Relaxed) - bytes_at_put;
             assert!(
                 before < BYTES_BEFORE_THE_EVENT_MAX,
                 "{}: {before} bytes of lists came before the event",

@@ -1,4 +1,4 @@
-//! Early progress notifications, sent proactively when a kube-apiserver is about to wait for one.
+//! Early progress notifications, which are sent without a request when a kube-apiserver is about to need one.
 
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::{Binary, Client, Member, MemberBuilder};

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::Client;
 
-/// Number of individual puts: enough for a two-level B+tree.
-const KEYS: u32 = 300;
+/// Enough for a two-level B+tree.
+const PUTS: u32 = 300;
 /// Larger than a bbolt page.
 const LARGE_VALUE_BYTES: usize = 300_000;
 
@@ -39,11 +39,11 @@ async fn compact(client: &Client, revision: i64) {
     client.kv.clone().compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
 }
 
-/// Writes, overwrites, deletes, attaches leases and compacts, with history on both sides of the compaction.
+/// Writes, overwrites, deletes, attaches leases and compacts, with history before and after the compact revision.
 pub async fn fill(client: &Client) {
     grant(client, 7, 3600).await;
     grant(client, i64::MAX, 7200).await;
-    for number in 0..KEYS {
+    for number in 0..PUTS {
         let value = Bytes::from(vec![b'v'; number as usize * 7 % 500]);
         put(client, format!("key/{:03}", number % 200), value, 0).await;
     }

@@ -9,7 +9,7 @@ use metastore_tests::{Binary, Member, MemberBuilder};
 
 use super::{TestDir, metastoreutl, restore, run, text, try_run, within};
 
-/// Returns a stopped member where the key is `new`, and saves a snapshot in which it is `old`.
+/// Writes `key=old`, saves a snapshot to `file`, writes `key=new`, and returns the stopped member.
 async fn member_and_snapshot(builder: MemberBuilder, file: &Path) -> Member {
     let mut member = builder.start().await;
     member.client().put("key", "old").await.unwrap();
@@ -35,15 +35,15 @@ fn copy_over(from: &Path, to: &Path) {
     run(Path::new("cp"), &["-rf", text(&from.join("member")), text(to)]);
 }
 
-fn assert_private(path: &Path) {
+fn assert_owner_only(path: &Path) {
     let mode = path.metadata().unwrap().permissions().mode() & 0o777;
     assert_eq!(mode, if path.is_dir() { 0o700 } else { 0o600 }, "{}", path.display());
     for entry in fs::read_dir(path).into_iter().flatten() {
-        assert_private(&entry.unwrap().path());
+        assert_owner_only(&entry.unwrap().path());
     }
 }
 
-/// Mimics the checks of k0s and RKE2, and a backup script.
+/// etcd's paths must exist, because k0s and RKE2 check for them, but a backup script must fail to copy the database.
 fn assert_placeholders(data: &Path) {
     let database = data.join("member/snap/db");
     assert!(!database.metadata().unwrap().is_dir());
@@ -61,7 +61,7 @@ async fn a_directory_is_private_and_has_placeholders_that_cannot_be_copied() {
         restore(&metastoreutl(), &file, member.builder(), &dir.path("restored"), &[]);
         for data in [&data, &dir.path("restored")] {
             assert_placeholders(data);
-            assert_private(data);
+            assert_owner_only(data);
         }
         // Simulate a directory from an earlier build, which had no placeholders.
         for name in ["member/snap", "member/wal"] {
@@ -88,13 +88,13 @@ async fn etcd_rejects_the_directory_and_leaves_it_usable() {
             let data = member.data_dir();
             let etcd = builder.clone().binary(Binary::Etcd);
             assert_start_fails(&etcd, &[]).await;
-            // tar skips sockets.
+            // Simulate a copy made with tar, which skips this placeholder because it is a socket.
             fs::remove_file(data.join("member/snap/db")).unwrap();
             assert_start_fails(&etcd, &[]).await;
             assert_eq!(value_after_start(&builder).await, "new");
             assert_placeholders(data);
 
-            // A restored directory before its first start, and an imported one after it.
+            // etcd also rejects a directory that metastoreutl has just restored, and one that MetaStore has imported.
             for (binary, is_imported) in [(metastoreutl(), false), (tool("etcdutl"), true)] {
                 fs::remove_dir_all(data).unwrap();
                 let _ = fs::remove_dir_all(&log);
@@ -119,7 +119,7 @@ async fn an_etcd_restore_over_the_old_directory_is_rejected() {
         let member = member_and_snapshot(MemberBuilder::new(Binary::MetaStore), &file).await;
         let (builder, data) = (member.builder(), member.data_dir());
         restore(&tool("etcdutl"), &file, builder, &restored, &[]);
-        // This may fail on the placeholder, after copying the log.
+        // `cp` copies the WAL, but may fail to overwrite the database placeholder.
         try_run(Path::new("cp"), &["-r", text(&restored.join("member")), text(data)]);
         assert_start_fails(builder, &["two stores", "member/store", "member/wal/0"]).await;
         copy_over(&restored, data);
@@ -150,7 +150,7 @@ async fn one_data_directory_copied_over_another_is_rejected() {
         let (builder, data) = (member.builder(), member.data_dir());
         restore(&metastoreutl(), &file, builder, &restored, &[]);
 
-        // The restored store with the old log.
+        // Combine the restored data directory with the old Raft log.
         let old_log = format!("--wal-dir={}", text(&data.join("member/log")));
         assert_start_fails(&builder.clone().data_dir(&restored).flag(old_log), &["two logs"]).await;
 

@@ -117,7 +117,7 @@ async fn three_members_start_from_one_snapshot() {
         for member in &members {
             let client = member.client();
             let after = &after;
-            eventually("the members agree", Duration::from_secs(30), || async {
+            eventually("the digests match", Duration::from_secs(30), || async {
                 let digest = Digest::of(&client).await;
                 if digest == *after { Ok(()) } else { Err(format!("{digest:?}")) }
             })
@@ -138,16 +138,16 @@ async fn a_killed_etcd_member_restarts_as_metastore() {
                 etcd.client().put(format!("late/{number}"), "value").await.unwrap();
             }
             let expected = Digest::of(&etcd.client()).await;
-            let ids = etcd.client().status().await.unwrap().header.unwrap();
+            let etcd_header = etcd.client().status().await.unwrap().header.unwrap();
             etcd.kill();
             let builder = etcd.builder().clone();
             let data = etcd.data_dir().to_owned();
             let ours = metastore_on(builder, &data, engine).start().await;
             assert_eq!(Digest::of(&ours.client()).await, expected, "{engine}");
             let header = ours.client().status().await.unwrap().header.unwrap();
-            assert_eq!(header.member_id, ids.member_id);
-            assert_eq!(header.cluster_id, ids.cluster_id);
-            assert!(header.raft_term > ids.raft_term, "a new election, a new term");
+            assert_eq!(header.member_id, etcd_header.member_id);
+            assert_eq!(header.cluster_id, etcd_header.cluster_id);
+            assert!(header.raft_term > etcd_header.raft_term, "the term must advance");
             ours.assert_log_is_clean();
         }
     })
@@ -166,14 +166,14 @@ async fn an_interrupted_import_is_retried() {
         let builder = MemberBuilder::new(Binary::MetaStore);
         let data = dir.path("data");
         restore(&tool("etcdutl"), &file, &builder, &data, &[]);
-        // Simulate a crash between moving the files and writing the identity.
+        // Simulate a crash between moving the files and writing identity.json.
         for part in ["importing/log", "store/0", "snapshot"] {
             std::fs::create_dir_all(data.join("member").join(part)).unwrap();
         }
         std::fs::write(data.join("member/store/0/CURRENT"), "half").unwrap();
         let mut ours = metastore_on(builder, &data, "rocksdb").start().await;
         assert_eq!(Digest::of(&ours.client()).await, expected);
-        // A crash right after writing the identity leaves etcd's files in their old place.
+        // A crash right after writing identity.json leaves etcd's files in their old place.
         ours.kill();
         std::fs::create_dir(data.join("member/importing")).unwrap();
         std::fs::remove_dir_all(data.join("member/snap")).unwrap();
@@ -248,7 +248,7 @@ async fn a_killed_etcd_cluster_restarts_as_metastore() {
         for member in &ours {
             let client = member.client();
             let expected = &expected;
-            eventually("the member has everything", Duration::from_secs(30), || async {
+            eventually("the member has caught up", Duration::from_secs(30), || async {
                 let digest = Digest::of(&client).await;
                 if digest == *expected {
                     Ok(())

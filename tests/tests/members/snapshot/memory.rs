@@ -13,13 +13,13 @@ use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 
 use super::{Digest, TestDir, metastoreutl, restore, save, start_metastore, text, within};
 
-const BYTES_DEFAULT: usize = 64 << 20;
+const SNAPSHOT_BYTES_DEFAULT: usize = 64 << 20;
 const VALUE_BYTES: usize = 256 << 10;
-/// Well below the store's size, so that an export that buffered everything would fail.
+/// Allowed memory growth during an export. Well below the store's size, so buffering the whole snapshot fails the test.
 const GROWTH_BYTES_MAX: u64 = 40 << 20;
 
-/// The memory limit for a process that reads a snapshot: the server's baseline plus less than [`BYTES_DEFAULT`].
-const READER_BYTES_MAX: u64 = 200 << 20;
+/// Allowed peak memory of a process that imports or restores a snapshot.
+const IMPORT_BYTES_MAX: u64 = 200 << 20;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Returns the anonymous resident memory of a member, which excludes mapped files.
@@ -68,7 +68,7 @@ impl MemorySampler {
 
 fn snapshot_bytes() -> usize {
     std::env::var("METASTORE_SNAPSHOT_BYTES")
-        .map_or(BYTES_DEFAULT, |text| text.parse().expect("a number of bytes"))
+        .map_or(SNAPSHOT_BYTES_DEFAULT, |text| text.parse().expect("a number of bytes"))
 }
 
 async fn fill(client: &Client, bytes: usize) {
@@ -94,13 +94,8 @@ async fn a_snapshot_uses_little_memory_and_does_not_block_writes() {
         fill(&client, bytes).await;
         let before = resident_bytes(&member);
         let started = std::time::Instant::now();
-        let mut stream = client
-            .maintenance
-            .clone()
-            .snapshot(pb::SnapshotRequest {})
-            .await
-            .unwrap()
-            .into_inner();
+        let mut stream =
+            client.maintenance.clone().snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
         let mut received = 0;
         let mut messages = 0u64;
         let mut peak = before;
@@ -116,7 +111,7 @@ async fn a_snapshot_uses_little_memory_and_does_not_block_writes() {
         peak = peak.max(resident_bytes(&member));
         let growth = peak - before;
         println!(
-            "snapshot of {received} bytes in {:?}: {before} bytes of memory before, {growth} more meanwhile",
+            "snapshot of {received} bytes in {:?}: {before} bytes of memory, grew by {growth}",
             started.elapsed()
         );
         assert!(received > bytes, "the snapshot contains all data");
@@ -128,7 +123,7 @@ async fn a_snapshot_uses_little_memory_and_does_not_block_writes() {
     .await;
 }
 
-/// The other direction: a member importing what etcdutl restored, and our own restore.
+/// Covers both the import of a directory restored by etcdutl, and `metastoreutl snapshot restore`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn importing_an_etcd_snapshot_uses_little_memory() {
@@ -161,7 +156,7 @@ async fn importing_an_etcd_snapshot_uses_little_memory() {
             "a member imported {bytes} bytes in {duration:?}, with a peak of {peak} bytes of memory"
         );
         assert_eq!(digest, expected);
-        assert!(peak < READER_BYTES_MAX, "the member took {peak} bytes of memory");
+        assert!(peak < IMPORT_BYTES_MAX, "the member took {peak} bytes of memory");
         drop(ours);
 
         let builder = MemberBuilder::new(Binary::MetaStore);
@@ -186,7 +181,7 @@ async fn importing_an_etcd_snapshot_uses_little_memory() {
             "metastoreutl restored {bytes} bytes in {duration:?}, with a peak of {peak} bytes of memory"
         );
         assert!(status.success());
-        assert!(peak < READER_BYTES_MAX, "metastoreutl took {peak} bytes of memory");
+        assert!(peak < IMPORT_BYTES_MAX, "metastoreutl took {peak} bytes of memory");
         let ours = builder.data_dir(&data).start().await;
         assert_eq!(Digest::of(&ours.client()).await, expected);
     })
@@ -203,7 +198,7 @@ async fn an_export_stops_when_its_client_disconnects() {
             client.maintenance.clone().snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
         stream.message().await.unwrap().expect("a first message");
         drop(stream);
-        eventually("the member notices", Duration::from_secs(20), || async {
+        eventually("the disconnect is logged", Duration::from_secs(20), || async {
             if member.log().contains("the client disconnected before the") {
                 Ok(())
             } else {

@@ -76,8 +76,8 @@ async fn bump_revision_matches_etcdutl() {
             let builder = MemberBuilder::new(Binary::MetaStore).flag(format!("--engine={engine}"));
             let data = dir.path(engine);
             let engine_flag = format!("--engine={engine}");
-            let more = [bump[0], bump[1], &engine_flag];
-            restore(&metastoreutl(), &file, &builder, &data, &more);
+            let flags = [bump[0], bump[1], &engine_flag];
+            restore(&metastoreutl(), &file, &builder, &data, &flags);
             let mut restored = builder.data_dir(&data).start().await;
             assert_eq!(Digest::of(&restored.client()).await, expected, "{engine}");
             restored.kill();
@@ -174,10 +174,10 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
         let intact = std::fs::read(&file).unwrap();
         let damaged = dir.path("damaged.db");
         let data = dir.path("data");
-        let restored = |more: &str| {
+        let try_restore = |flag: &str| {
             try_run(
                 &metastoreutl(),
-                &["snapshot", "restore", text(&damaged), "--data-dir", text(&data), more],
+                &["snapshot", "restore", text(&damaged), "--data-dir", text(&data), flag],
             )
         };
         // A flipped bit, a truncated file, a missing digest, and an unrelated file.
@@ -190,7 +190,7 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
             (b"hello".to_vec(), "snapshot missing hash"),
         ] {
             std::fs::write(&damaged, bytes).unwrap();
-            let output = restored("--skip-hash-check=false");
+            let output = try_restore("--skip-hash-check=false");
             assert!(!output.success);
             assert!(output.stderr.contains(expected), "{}", output.stderr);
             assert!(!data.exists(), "a failed restore leaves nothing behind");
@@ -200,7 +200,7 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
             (b"hello".to_vec(), "is not a bbolt database"),
         ] {
             std::fs::write(&damaged, bytes).unwrap();
-            let output = restored("--skip-hash-check");
+            let output = try_restore("--skip-hash-check");
             assert!(!output.success);
             assert!(output.stderr.contains(expected), "{}", output.stderr);
         }
@@ -210,7 +210,7 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
         restore(&tool("etcdutl"), &file, &builder, &data, &[]);
         let database = data.join("member/snap/db");
         let bytes = std::fs::read(&database).unwrap();
-        // bbolt preallocates its file, so only a deep truncation loses pages.
+        // bbolt preallocates its file, so truncate most of it to lose pages that are in use.
         std::fs::write(&database, &bytes[..3 * 4096]).unwrap();
         let (status, log) = builder.data_dir(&data).run_until_exit().await;
         assert!(!status.success());
@@ -222,7 +222,7 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
 }
 
 /// bbolt has no data checksums, so a flipped bit in a value goes unnoticed. Any other corruption must give a clear
-/// error, leave no partial member behind, and never panic or hang.
+/// error, leave no half-initialized member behind, and never panic or hang.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_database_with_flipped_bits_is_imported_or_rejected() {
@@ -255,14 +255,14 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
             )
         };
         let output = migrate();
-        assert!(output.success, "{}", output.all());
-        let check = |what: &str| {
+        assert!(output.success, "{}", output.combined());
+        let is_imported = |case: &str| {
             let output = migrate();
-            let message = output.all();
-            assert!(!message.contains("panicked"), "{what}: {message}");
+            let message = output.combined();
+            assert!(!message.contains("panicked"), "{case}: {message}");
             if !output.success {
-                assert!(!message.trim().is_empty(), "{what}: no error message, or a timeout");
-                assert!(!target.join("member/identity.json").exists(), "{what}");
+                assert!(!message.trim().is_empty(), "{case}: no error message, or a timeout");
+                assert!(!target.join("member/identity.json").exists(), "{case}");
             }
             output.success
         };
@@ -274,22 +274,22 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
             }
         }
         std::fs::write(&database, &foreign).unwrap();
-        assert!(!check("a foreign database"));
+        assert!(!is_imported("a foreign database"));
         for garbage in [&b""[..], b"hello", &[0; 65536], &[0xff; 65536]] {
             std::fs::write(&database, garbage).unwrap();
-            assert!(!check("no database"));
+            assert!(!is_imported("no database"));
         }
         let mut rejected = 0;
         for number in 0..60_usize {
-            // Page headers and element headers matter most.
+            // Flip bits near the start of a page, where the page and element headers are.
             let page = number % (intact.len() / 4096).max(1);
             let at = page * 4096 + (number * 7) % 120;
             let mut flipped = intact.clone();
             flipped[at] ^= 1 << (number % 8);
             std::fs::write(&database, &flipped).unwrap();
-            rejected += usize::from(!check(&format!("bit {} of byte {at}", number % 8)));
+            rejected += usize::from(!is_imported(&format!("bit {} of byte {at}", number % 8)));
         }
-        assert!(rejected > 0, "no damage was noticed");
+        assert!(rejected > 0, "no corruption was detected");
         eprintln!("{rejected} of 60 rejected");
     })
     .await;

@@ -15,7 +15,6 @@ use serde_json::Value;
 
 use super::{ENGINES, TestDir, metastoreutl, restore, run, text, try_run, within};
 
-/// How long the members may take to converge.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for another test that uses the same ports.
 const PORTS_TIMEOUT: Duration = Duration::from_secs(120);
@@ -24,11 +23,10 @@ const PORTS_TIMEOUT: Duration = Duration::from_secs(120);
 struct Fixture {
     dir: TestDir,
     engine: &'static str,
-    /// Held while this cluster may be running, because its ports are fixed in its files.
-    _ports: File,
+    /// Keeps other tests from running this fixture concurrently, since its ports are stored in its data directories.
+    _ports_lock: File,
 }
 
-/// An entry of the member list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ListedMember {
     id: u64,
@@ -40,8 +38,8 @@ struct ListedMember {
 
 fn port_of(urls: &[String]) -> u16 {
     let url = urls.first().expect("a member has a URL");
-    let (_, port) = url.rsplit_once(':').expect("with a port");
-    port.parse().expect("a number")
+    let (_, port) = url.rsplit_once(':').expect("the URL has a port");
+    port.parse().expect("a numeric port")
 }
 
 fn strings(value: &Value) -> Vec<String> {
@@ -62,17 +60,17 @@ impl Fixture {
         let file = tests.join(format!("{state}.tar.gz"));
         let directory = format!("--directory={}", text(&dir.path("")));
         run(Path::new("tar"), &["--extract", "--gzip", "--file", text(&file), &directory]);
-        Self { dir, engine, _ports: ports }
+        Self { dir, engine, _ports_lock: ports }
     }
 
-    fn response(&self, name: &str) -> Value {
+    fn etcd_response(&self, name: &str) -> Value {
         let text = std::fs::read(self.dir.path("expected").join(name)).unwrap();
         serde_json::from_slice(&text).unwrap()
     }
 
     /// Returns the member list that real etcd reported.
     fn members(&self) -> BTreeSet<ListedMember> {
-        let response = self.response("members.json");
+        let response = self.etcd_response("members.json");
         let members = response["members"].as_array().unwrap().iter();
         members
             .map(|member| ListedMember {
@@ -129,15 +127,15 @@ impl Fixture {
     }
 
     async fn compare(&self, members: &[Member], listed: &BTreeSet<ListedMember>) {
-        let hash = &self.response("hash.json")[0]["HashKV"];
+        let hash = &self.etcd_response("hash.json")[0]["HashKV"];
         let revision = hash["header"]["revision"].as_i64().unwrap();
-        let leases = self.response("leases.json");
+        let leases = self.etcd_response("leases.json");
         let leases = leases["leases"].as_array().into_iter().flatten();
         let leases: Vec<i64> = leases.map(|lease| lease["id"].as_i64().unwrap()).collect();
         for member in members {
             let client = member.client();
             eventually("a member agrees with etcd", CONVERGENCE_TIMEOUT, || async {
-                let actual = list(&client).await?;
+                let actual = list_members(&client).await?;
                 if actual != *listed {
                     return Err(format!("members {actual:?}, in etcd {listed:?}"));
                 }
@@ -170,7 +168,7 @@ impl Fixture {
     }
 }
 
-async fn list(client: &Client) -> Result<BTreeSet<ListedMember>, String> {
+async fn list_members(client: &Client) -> Result<BTreeSet<ListedMember>, String> {
     let request = pb::MemberListRequest { linearizable: true };
     let response = client.cluster.clone().member_list(request).await;
     let members = response.map_err(|error| error.to_string())?.into_inner().members;
@@ -200,7 +198,7 @@ async fn clusters_killed_soon_after_bootstrap_are_imported() {
     .await;
 }
 
-/// Killed even earlier, etcd has no WAL, or one without entries. MetaStore then bootstraps a new member.
+/// If etcd is killed during bootstrap, its WAL is missing or has no entries. MetaStore then bootstraps a new member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_killed_before_their_first_entry_start_as_new() {
     within(async {
@@ -261,7 +259,7 @@ async fn membership_changes_survive_the_import() {
     .await;
 }
 
-/// After a restore, etcd 3.4 leaves the old cluster's members in the database, and etcd 3.5 its voters.
+/// After a restore, etcd 3.4 leaves the old cluster's members in the database, and etcd 3.5 leaves the old voters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn members_restored_from_a_snapshot_are_imported() {
@@ -331,7 +329,7 @@ async fn a_snapshot_with_unrecorded_promotions_lists_its_voters() {
         let restored = builder.data_dir(&data).start().await;
         let (pair, _) = restored.client().get("key/1").await.unwrap();
         assert_eq!(&pair.unwrap().value[..], b"second 1");
-        let listed = list(&restored.client()).await.unwrap();
+        let listed = list_members(&restored.client()).await.unwrap();
         assert!(listed.iter().all(|member| !member.is_learner) && listed.len() == 1);
     })
     .await;

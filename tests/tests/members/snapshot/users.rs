@@ -79,13 +79,13 @@ fn describe_auth(member: &Member) -> Vec<String> {
 }
 
 fn save(member: &Member, file: &Path) {
-    let file = file.to_str().expect("a plain name");
+    let file = file.to_str().expect("test paths are UTF-8");
     Etcdctl { member, user: Some("root:rootpw") }.run_ok(&["snapshot", "save", file]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn users_and_roles_survive_both_ways() {
+async fn users_and_roles_survive_migration_from_and_to_etcd() {
     within(async {
         let dir = TestDir::new();
         let etcd = Member::start(Binary::Etcd).await;
@@ -100,13 +100,13 @@ async fn users_and_roles_survive_both_ways() {
             let ours = builder.data_dir(&data).start().await;
             assert_eq!(describe_auth(&ours), expected, "{engine}");
 
-            let back = dir.path("ours.db");
-            save(&ours, &back);
+            let our_snapshot = dir.path("ours.db");
+            save(&ours, &our_snapshot);
             let builder = MemberBuilder::new(Binary::Etcd);
             let data = dir.path(&format!("etcd-{engine}"));
-            restore(&tool("etcdutl"), &back, &builder, &data, &[]);
-            let again = builder.data_dir(&data).start().await;
-            assert_eq!(describe_auth(&again), expected, "{engine}");
+            restore(&tool("etcdutl"), &our_snapshot, &builder, &data, &[]);
+            let restored_etcd = builder.data_dir(&data).start().await;
+            assert_eq!(describe_auth(&restored_etcd), expected, "{engine}");
         }
     })
     .await;
@@ -167,7 +167,7 @@ async fn a_restore_can_reset_the_root_password() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn users_only_in_the_wal_of_a_killed_etcd_survive() {
+async fn users_are_imported_from_the_wal_of_a_killed_etcd() {
     within(async {
         let mut etcd = Member::start(Binary::Etcd).await;
         make_users(&etcd);

@@ -41,7 +41,7 @@ async fn post(
     format!("{status}: {body}")
 }
 
-/// Masks the legitimate differences between two stores.
+/// Masks the header fields and whitespace that may differ between etcd and MetaStore.
 fn normalize(response: &str) -> String {
     // Go's protojson inserts random spaces.
     let mut response = response.replace(", \"", ",\"");
@@ -56,7 +56,7 @@ fn normalize(response: &str) -> String {
     response
 }
 
-/// Adds users and enables auth. alice can read `r`.
+/// Adds users and enables auth. The user `alice` may read the key `r`.
 async fn add_users(member: &Member, certificates: &Certificates, root: &CertPair) {
     let ca = certificates.ca.as_path();
     for line in [
@@ -207,7 +207,6 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
     assert!(transcripts[1].contains("\"kvs\":[{\"key\":\"cg==\""), "{}", transcripts[1]);
 }
 
-/// The HTTP API takes the user from the client certificate.
 #[tokio::test]
 #[ignore = "needs external tools"]
 async fn the_http_api_authenticates_by_certificate() {

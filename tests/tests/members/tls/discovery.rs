@@ -21,7 +21,7 @@ fn member(registry: &Member, name: &str, token: &str) -> MemberBuilder {
 
 #[tokio::test]
 #[ignore = "needs external tools"]
-async fn members_find_each_other_through_a_real_etcd() {
+async fn cluster_bootstraps_with_etcd_discovery() {
     let registry = Member::start(Binary::Etcd).await;
     let client = registry.client();
     client.put("/_etcd/registry/abc/_config/size", "3").await.unwrap();
@@ -41,7 +41,7 @@ async fn members_find_each_other_through_a_real_etcd() {
         listed.iter().map(entry).collect()
     });
     members[0].client().put("a", "b").await.unwrap();
-    eventually("the write is everywhere", TIMEOUT, || async {
+    eventually("the write is replicated", TIMEOUT, || async {
         let (pair, _) = members[2].client().get("a").await.map_err(|error| error.to_string())?;
         pair.map(|_| ()).ok_or_else(|| "no key".to_owned())
     })
@@ -85,7 +85,7 @@ async fn entries(client: &Client) -> BTreeSet<(String, String)> {
 
 /// The domain that the fake name server serves.
 const DOMAIN: &str = "example.test";
-/// The name server's address. Port 53 is fixed, so use an unusual IP address.
+/// The name server's address. resolv.conf implies port 53, so use a loopback address that is likely to be free.
 const NAME_SERVER: &str = "127.0.0.77:53";
 
 /// Hosts and ports of each service.
@@ -97,18 +97,18 @@ fn serve_dns(socket: &std::net::UdpSocket, services: &Services) {
     while let Ok((length, client)) = socket.recv_from(&mut query) {
         let query = &query[..length];
         let mut labels = Vec::new();
-        let mut at = 12;
-        while at < length && query[at] != 0 {
-            let end = at + 1 + usize::from(query[at]);
-            labels.push(String::from_utf8_lossy(&query[at + 1..end]).to_lowercase());
-            at = end;
+        let mut offset = 12;
+        while offset < length && query[offset] != 0 {
+            let end = offset + 1 + usize::from(query[offset]);
+            labels.push(String::from_utf8_lossy(&query[offset + 1..end]).to_lowercase());
+            offset = end;
         }
         let name = labels.join(".");
-        let kind = query[at + 2];
-        let mut responses = Vec::new();
+        let record_type = query[offset + 2];
+        let mut records = Vec::new();
         let service = services.get(&name);
         let is_host = services.values().flatten().any(|(host, _)| *host == name);
-        if let (33, Some(targets)) = (kind, service) {
+        if let (33, Some(targets)) = (record_type, service) {
             for (host, port) in targets {
                 let mut data = vec![0, 0, 0, 0];
                 data.extend(port.to_be_bytes());
@@ -117,18 +117,18 @@ fn serve_dns(socket: &std::net::UdpSocket, services: &Services) {
                     data.extend(label.as_bytes());
                 }
                 data.push(0);
-                responses.push((33, data));
+                records.push((33, data));
             }
-        } else if kind == 1 && is_host {
-            responses.push((1, vec![127, 0, 0, 1]));
+        } else if record_type == 1 && is_host {
+            records.push((1, vec![127, 0, 0, 1]));
         }
         let code = if service.is_some() || is_host { 0x80 } else { 0x83 };
         let mut response = query[..2].to_vec();
-        response.extend([0x81, code, 0, 1, 0, u8::try_from(responses.len()).unwrap()]);
+        response.extend([0x81, code, 0, 1, 0, u8::try_from(records.len()).unwrap()]);
         response.extend([0; 4]);
-        response.extend(&query[12..at + 5]);
-        for (kind, data) in responses {
-            response.extend([0xc0, 12, 0, kind, 0, 1, 0, 0, 0, 60, 0]);
+        response.extend(&query[12..offset + 5]);
+        for (record_type, data) in records {
+            response.extend([0xc0, 12, 0, record_type, 0, 1, 0, 0, 0, 60, 0]);
             response.push(u8::try_from(data.len()).unwrap());
             response.extend(data);
         }
@@ -136,7 +136,6 @@ fn serve_dns(socket: &std::net::UdpSocket, services: &Services) {
     }
 }
 
-/// Kills a process when dropped.
 struct KillOnDrop(std::process::Child);
 
 impl Drop for KillOnDrop {
@@ -148,7 +147,7 @@ impl Drop for KillOnDrop {
 
 #[tokio::test]
 #[ignore = "needs external tools"]
-async fn members_find_each_other_by_dns() {
+async fn cluster_bootstraps_with_dns_discovery() {
     // This requires root, both for a mount namespace with its own resolv.conf and for binding port 53.
     let may_mount = std::process::Command::new("unshare")
         .args(["-m", "true"])
@@ -222,11 +221,11 @@ async fn members_find_each_other_by_dns() {
     let mut names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
     names.sort_unstable();
     assert_eq!(names, ["a", "b"]);
-    clients_find_members_by_dns(&with_resolver).await;
+    assert_client_dns_discovery(&with_resolver).await;
 }
 
-/// Checks `--discovery-srv` in etcdctl, metastorectl and both proxies.
-async fn clients_find_members_by_dns(with_resolver: &dyn Fn(&Path) -> std::process::Command) {
+/// Checks `--discovery-srv` in etcdctl, metastorectl and the `gateway` and `grpc-proxy` subcommands.
+async fn assert_client_dns_discovery(with_resolver: &dyn Fn(&Path) -> std::process::Command) {
     let srv_flags = [format!("--discovery-srv={DOMAIN}"), "--discovery-srv-name=named".to_owned()];
     for binary in [tool("etcdctl"), metastorectl()] {
         let run_cli = |flags: &[&str]| {
@@ -235,7 +234,7 @@ async fn clients_find_members_by_dns(with_resolver: &dyn Fn(&Path) -> std::proce
         };
         let output = run_cli(&["put", "found", "by dns"]);
         assert_eq!(output.stdout, b"OK\n", "{binary:?}: {output:?}");
-        // If insecure endpoints are excluded, those from the command line are used.
+        // If all discovered endpoints are ignored as insecure, the client falls back to `--endpoints`.
         let output = run_cli(&[
             "--insecure-discovery=false",
             "--endpoints=127.0.0.1:9",

@@ -211,17 +211,17 @@ async fn clients_that_ping_too_often_are_disconnected() {
     // GOAWAY with ENHANCE_YOUR_CALM and grpc-go's debug data.
     assert!(contains(&response, b"\0\0\0\x0btoo_many_pings"), "{response:?}");
 
-    // Three quick pings are tolerated: the first, and two strikes.
+    // Three pings in a row are tolerated: the first is valid, and gRPC allows two violations ("ping strikes").
     let mut stream = http2(&member.address()).await;
     for _ in 0..3 {
         stream.write_all(&PING).await.unwrap();
     }
-    let mut responses = 0;
+    let mut acks = 0;
     let mut bytes = Vec::new();
-    while responses < 3 {
+    while acks < 3 {
         let read = stream.read_buf(&mut bytes).await.unwrap();
-        assert!(read > 0, "disconnected after {responses} responses");
-        responses = bytes.windows(8).filter(|window| *window == [1, 2, 3, 4, 5, 6, 7, 8]).count();
+        assert!(read > 0, "disconnected after {acks} acks");
+        acks = bytes.windows(8).filter(|window| *window == [1, 2, 3, 4, 5, 6, 7, 8]).count();
     }
 }
 
@@ -273,7 +273,7 @@ async fn a_header_bomb_is_harmless() {
     member.client().put("a", "b").await.unwrap();
 }
 
-/// Resets each connection immediately, either before the server accepts it or while it waits for the TLS handshake.
+/// The TCP reset may arrive before the server accepts the connection, or while the server awaits the TLS handshake.
 #[tokio::test]
 async fn reset_connections_are_logged_with_the_client_address() {
     let certificates = Certificates::new();

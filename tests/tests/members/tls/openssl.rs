@@ -16,11 +16,11 @@ set -euo pipefail
 exec 2>errors
 key=key issuer_key=key
 make_key() { openssl genpkey -algorithm "$2" ${3:+-pkeyopt "$3"} -out "$1.pem"; }
-# A self-signed certificate: name, options of `openssl req`.
+# make_ca NAME [REQ_OPTION]...: creates a self-signed certificate.
 make_ca() {
   openssl req -x509 -new -key "$key.pem" -subj "/CN=$1" -days 9 -out "$1.pem" "${@:2}"
 }
-# A certificate: name, CA, extensions (none: version 1), options of `openssl x509`.
+# sign NAME CA [EXTENSIONS [X509_OPTION]...]: issues a certificate, which is X.509 v1 if there are no extensions.
 sign() {
   printf '%b' "${3:-}" >extensions
   openssl req -new -key "$key.pem" -subj "/CN=$1" -out request
@@ -128,7 +128,6 @@ const CLIENTS: &[(&str, bool, &str)] = &[
     ("issuer-pathlen-0", true, "sign $name ca-pathlen-0"),
 ];
 
-/// Runs shell commands in `dir`.
 fn shell(dir: &Path, commands: &str) {
     let output = Command::new("bash")
         .args(["-c", &format!("{FUNCTIONS}{commands}")])
@@ -227,7 +226,7 @@ const SERVERS: &[(&str, &str)] = &[
 ];
 
 /// Creates the certificates of [`SERVERS`], and returns each with its key.
-fn servers(dir: &Path) -> Vec<(PathBuf, PathBuf)> {
+fn create_server_certs(dir: &Path) -> Vec<(PathBuf, PathBuf)> {
     let names = "subjectAltName=IP:127.0.0.1,DNS:localhost";
     SERVERS
         .iter()
@@ -245,7 +244,7 @@ async fn server_certificates_that_work_with_etcd_are_accepted() {
     let dir = create_cas();
     let dir = dir.path();
     let ca = dir.join("ca.pem");
-    for (cert, key) in servers(dir) {
+    for (cert, key) in create_server_certs(dir) {
         for binary in [Binary::Etcd, subject()] {
             let member = MemberBuilder::new(binary)
                 .secure_clients()
@@ -262,10 +261,10 @@ async fn server_certificates_that_work_with_etcd_are_accepted() {
 async fn peer_certificates_that_work_with_etcd_are_accepted() {
     let dir = create_cas();
     let dir = dir.path();
-    let servers = servers(dir);
-    for three in servers.chunks(3) {
+    let servers = create_server_certs(dir);
+    for pairs in servers.chunks(3) {
         let members: Vec<Member> = start_three(|builder, index| {
-            let (cert, key) = &three[index];
+            let (cert, key) = &pairs[index];
             builder
                 .flag(format!("--peer-cert-file={}", cert.display()))
                 .flag(format!("--peer-key-file={}", key.display()))

@@ -13,12 +13,12 @@ use super::{Certificates, http_get, wait_for_log};
 
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Starts three members with `https` peer URLs. `with` customizes each builder.
-pub async fn start_three(with: impl Fn(MemberBuilder, usize) -> MemberBuilder) -> Vec<Member> {
+/// Starts three members with `https` peer URLs.
+pub async fn start_three(setup: impl Fn(MemberBuilder, usize) -> MemberBuilder) -> Vec<Member> {
     let builders: Vec<_> = (0..3)
         .map(|index| {
             let builder = MemberBuilder::new(subject()).name(&format!("m{index}")).secure_peers();
-            with(builder, index)
+            setup(builder, index)
         })
         .collect();
     let all: Vec<_> = builders
@@ -66,7 +66,7 @@ async fn three_members_use_peer_tls_and_reload_certificates() {
     .await;
     assert_replicates(&members, "first").await;
 
-    // Try plaintext, a certificate from another CA, and one with the wrong name.
+    // Try plaintext, a certificate from another CA, and one with a CN that is not allowed.
     let address = members[0].builder().peer_address();
     let plain = http_get(&address, "/version", None).await;
     assert!(!plain.contains("etcdserver"), "{plain}");
@@ -122,7 +122,7 @@ fn cpu_time(member: &Member) -> (u64, u64) {
     times
 }
 
-/// A handshake is expensive before the client has authenticated, so it must not delay heartbeats or requests.
+/// Unauthenticated clients can trigger CPU-intensive handshakes, which must not delay heartbeats or requests.
 #[tokio::test]
 async fn handshakes_run_on_their_own_threads() {
     const HANDSHAKES: usize = 1000;
@@ -148,12 +148,12 @@ async fn handshakes_run_on_their_own_threads() {
         for _ in 0..HANDSHAKES {
             let mut stream = TcpStream::connect(&address).unwrap();
             stream.write_all(&hello).unwrap();
-            // The first byte shows that the member has done its expensive part.
+            // The member responds only after the key exchange and signing, which are the expensive steps.
             stream.read_exact(&mut [0]).unwrap();
         }
         let after = cpu_time(&member);
         let (handshakes, others) = (after.0 - before.0, after.1 - before.1);
-        eprintln!("{address}: {handshakes} and {others} hundredths of a second");
+        eprintln!("{address}: {handshakes} ticks on handshake threads, {others} on others");
         assert!(
             others < handshakes,
             "{others} ticks on other threads, {handshakes} on handshake threads"
@@ -217,7 +217,7 @@ async fn a_peer_certificate_for_another_address_is_rejected() {
 }
 
 #[tokio::test]
-async fn three_members_generate_their_certificates_and_keep_them() {
+async fn peer_auto_tls_certificates_survive_a_restart() {
     let mut members = start_three(|builder, _| builder.flag("--peer-auto-tls")).await;
     assert_replicates(&members, "first").await;
     let cert = members[0].data_dir().join("fixtures/peer/cert.pem");
@@ -235,7 +235,7 @@ async fn three_members_generate_their_certificates_and_keep_them() {
     assert_eq!(std::fs::read(&cert).unwrap(), before);
 }
 
-/// If two members reject each other, both log the reason.
+/// The member whose certificate is rejected logs the TLS alert that it receives.
 #[tokio::test]
 async fn a_rejected_peer_certificate_is_logged() {
     let certificates = Certificates::new();
@@ -268,7 +268,7 @@ async fn a_rejected_peer_certificate_is_logged() {
     wait_for_log(&members[1], &["\"level\":\"warn\"", "remote error: tls: bad certificate"]).await;
 }
 
-/// A rolling migration to peer TLS: accept both, switch the peer URLs, then accept only TLS. The cluster stays
+/// A rolling migration: accept TLS and plaintext, switch the peer URLs, then accept only TLS. The cluster stays
 /// available throughout, and a client certificate from the same CA gives no access to the peer port.
 #[tokio::test]
 async fn a_running_cluster_migrates_from_plaintext_to_peer_tls() {
@@ -290,7 +290,7 @@ async fn a_running_cluster_migrates_from_plaintext_to_peer_tls() {
         member.add_flag("--peer-client-cert-auth");
         member.add_flag("--peer-cert-allowed-hostname=any.members.example");
     }
-    restart_listening(&mut cluster, &["https", "http"]).await;
+    restart_with_peer_schemes(&mut cluster, &["https", "http"]).await;
 
     let client = cluster.members[0].client();
     for member in client.members().await.unwrap() {
@@ -298,11 +298,11 @@ async fn a_running_cluster_migrates_from_plaintext_to_peer_tls() {
             id: member.id,
             peer_ur_ls: vec![member.peer_ur_ls[0].replace("http:", "https:")],
         };
-        let mut changes = client.cluster.clone();
-        changes.member_update(request).await.unwrap();
-        assert_replicates(&cluster.members, "by either").await;
+        let mut cluster_client = client.cluster.clone();
+        cluster_client.member_update(request).await.unwrap();
+        assert_replicates(&cluster.members, "mixed schemes").await;
     }
-    restart_listening(&mut cluster, &["https"]).await;
+    restart_with_peer_schemes(&mut cluster, &["https"]).await;
 
     let trusted = [certificates.issuer.pem()];
     let is_served = async |identity: Option<&CertPair>| {
@@ -315,7 +315,7 @@ async fn a_running_cluster_migrates_from_plaintext_to_peer_tls() {
     assert!(!is_served(Some(&certificates.client("alice"))).await);
 }
 
-async fn restart_listening(cluster: &mut Cluster, schemes: &[&str]) {
+async fn restart_with_peer_schemes(cluster: &mut Cluster, schemes: &[&str]) {
     for index in 0..cluster.members.len() {
         let member = &mut cluster.members[index];
         let address = member.builder().peer_address();

@@ -84,12 +84,12 @@ async fn invalid_tls_files_fail_the_start_with_the_reason() {
         ),
     ] {
         let (status, log) = builder.run_until_exit().await;
-        assert!(!status.success(), "{reason}: it started");
+        assert!(!status.success(), "{reason}: the member started");
         assert!(log.contains(reason), "{reason} is not in\n{log}");
     }
 }
 
-/// A minimal image has no system CAs. Where they would be used, no certificate is trusted.
+/// A minimal image has no system CAs. The member still starts, and trusts no client unless a CA is configured.
 #[tokio::test]
 #[ignore = "needs external tools"]
 async fn system_cas_are_not_required() {
@@ -115,7 +115,7 @@ async fn system_cas_are_not_required() {
 
 #[tokio::test]
 #[ignore = "needs external tools"]
-async fn generated_certificates_serve_clients_and_are_kept() {
+async fn auto_tls_certificates_survive_a_restart() {
     let mut member =
         MemberBuilder::new(subject()).secure_clients().flag("--auto-tls").start().await;
     let cert = member.data_dir().join("fixtures/client/cert.pem");
@@ -139,7 +139,7 @@ async fn suites_and_versions_can_be_restricted() {
         .start()
         .await;
     let trusted = [certificates.issuer.pem()];
-    let limited = |suite| {
+    let config_with = |suite| {
         let mut provider = rustls::crypto::ring::default_provider();
         provider.cipher_suites = vec![suite];
         let mut roots = rustls::RootCertStore::empty();
@@ -159,7 +159,7 @@ async fn suites_and_versions_can_be_restricted() {
         (suites::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, false),
         (suites::TLS13_AES_128_GCM_SHA256, false),
     ] {
-        let client = metastore_tests::Client::secure(&member.address(), limited(suite));
+        let client = metastore_tests::Client::secure(&member.address(), config_with(suite));
         assert_eq!(client.put("a", "b").await.is_ok(), is_served, "{suite:?}");
     }
 }

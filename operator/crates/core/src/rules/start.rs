@@ -153,10 +153,10 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
     let observed = context.observed;
     let name = &seed.name;
     let response = seed.probe.response().filter(|response| response.leader_id != 0);
-    let is_forming = seed.phase == MemberPhase::Forming;
+    let is_bootstrapping = seed.phase == MemberPhase::Bootstrapping;
     if let (Some(response), Some(_)) = (response, &observed.list) {
         // Recording the id marks the cluster as bootstrapped, so first make sure the seed cannot bootstrap again.
-        return if is_forming {
+        return if is_bootstrapping {
             Step::act(
                 Action::set_start_mode(name, StartMode::Run, Some(response.member_id)),
                 "the first member is serving: it must never start without its data",
@@ -168,7 +168,7 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
             )
         };
     }
-    if is_forming && is_pending_on_old_storage_class(context, seed) {
+    if is_bootstrapping && is_pending_on_old_storage_class(context, seed) {
         let action = Action::DeleteMember { name: name.clone(), deletes_claim: true };
         let why =
             "the first member is waiting for a volume whose storage class is no longer in the spec";
@@ -176,7 +176,7 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
     }
     if seed.desired_replicas == 0 && !context.spec.hibernated {
         Step::act(Action::scale(name, 1), "starting the first member")
-    } else if seed.has_config_drift && is_forming {
+    } else if seed.has_config_drift && is_bootstrapping {
         Step::act(
             Action::set_start_mode(name, StartMode::Bootstrap, None),
             "the configuration of the first member is missing",

@@ -155,7 +155,7 @@ fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
     let (spec, mut observed) = healthy(1);
     let identity = observed.identity.as_mut().unwrap();
     (identity.cluster_id, identity.restored) = (None, Some("n/c/7/b.db".into()));
-    observed.members[0].phase = MemberPhase::Forming;
+    observed.members[0].phase = MemberPhase::Bootstrapping;
     assert_eq!(condition_of(&decide(&spec, &observed, now()), "Accepted").0, "True");
     fail(&mut observed, 1);
     observed.list = None;

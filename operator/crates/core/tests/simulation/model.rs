@@ -593,7 +593,7 @@ impl World {
             }
         }
         let phase = match start {
-            StartMode::Bootstrap => MemberPhase::Forming,
+            StartMode::Bootstrap => MemberPhase::Bootstrapping,
             StartMode::Join(_) => MemberPhase::Joining,
             StartMode::Run => MemberPhase::Running,
         };

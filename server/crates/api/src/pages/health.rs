@@ -25,6 +25,18 @@ const LIVENESS_CHECKS: &[Check] = &[Check::SerializableRead];
 const READINESS_CHECKS: &[Check] =
     &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
 
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error("alarm activated: CORRUPT")]
+    CorruptAlarm,
+    #[error("{0}")]
+    Storage(String),
+    #[error("{0}")]
+    Read(RequestError),
+    #[error("not supported for learner")]
+    Learner,
+}
+
 impl Check {
     const fn name(self) -> &'static str {
         match self {
@@ -35,17 +47,17 @@ impl Check {
         }
     }
 
-    async fn run(self, member: &Member) -> Result<(), String> {
+    async fn run(self, member: &Member) -> Result<(), CheckError> {
         match self {
             Self::DataCorruption => {
                 if alarms(member).contains(&AlarmType::Corrupt) {
-                    return Err("alarm activated: CORRUPT".into());
+                    return Err(CheckError::CorruptAlarm);
                 }
-                member.health.problem().map_or(Ok(()), Err)
+                member.health.problem().map(CheckError::Storage).map_or(Ok(()), Err)
             }
-            Self::SerializableRead => read(member, true).await.map_err(|error| error.to_string()),
-            Self::LinearizableRead => read(member, false).await.map_err(|error| error.to_string()),
-            Self::NonLearner if member.is_learner() => Err("not supported for learner".into()),
+            Self::SerializableRead => read(member, true).await.map_err(CheckError::Read),
+            Self::LinearizableRead => read(member, false).await.map_err(CheckError::Read),
+            Self::NonLearner if member.is_learner() => Err(CheckError::Learner),
             Self::NonLearner => Ok(()),
         }
     }

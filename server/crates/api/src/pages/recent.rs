@@ -11,7 +11,7 @@ use metastore_member::Member;
 use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_revision_model::{key_text, prefix_end};
-use metastore_store::{Names, PrefixStats};
+use metastore_store::{KeyPage, PrefixStats};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Code;
@@ -105,7 +105,7 @@ async fn authorized<B, T>(
 /// Returns the revision that deleted a key, if the client may read that key.
 async fn deletion<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
     let key = parameter(request, "key");
-    let read = async { Ok(member.keyspace.reader().deletion(&key)?) };
+    let read = async { Ok(member.keyspace.reader().deletion_revision(&key)?) };
     let revision = authorized(member, request, &key, b"", read).await?;
     Ok(json!({ "revision": revision }))
 }
@@ -168,7 +168,7 @@ async fn scan<B>(
         let words = words.split(u8::is_ascii_whitespace);
         let words = words.filter(|word| !word.is_empty()).map(<[u8]>::to_vec);
         let words: Vec<_> = words.collect();
-        let names = reader.names(&prefix, &words, &after, NAMES_MAX, &|| sender.is_closed());
+        let names = reader.search_keys(&prefix, &words, &after, NAMES_MAX, &|| sender.is_closed());
         names.map(names_json)
     });
     Ok(work.await.map_err(|_| EtcdError::Stopped)??)
@@ -187,8 +187,8 @@ fn prefixes_json(prefixes: Vec<PrefixStats>) -> Value {
     json!({ "prefixes": prefixes.collect::<Vec<_>>() })
 }
 
-fn names_json(names: Names) -> Value {
-    let items = names.names.into_iter().map(|name| {
+fn names_json(names: KeyPage) -> Value {
+    let items = names.matches.into_iter().map(|name| {
         json!({
             "key": key_text::encode(&name.key),
             "bytes": name.bytes,

@@ -266,7 +266,7 @@ impl AppendClient {
                         yield Ok(Err(rejected));
                         return;
                     }
-                    Err(reason) => break reason,
+                    Err(error) => break error.to_string(),
                 }
             };
             connection.reusable = false;
@@ -282,7 +282,7 @@ impl Link {
         &self,
         term: u64,
         response: peer::AppendResponse,
-    ) -> std::result::Result<Response, String> {
+    ) -> std::result::Result<Response, ResponseError> {
         use peer::append_response::Result as Outcome;
         match response.result {
             Some(Outcome::Matched(matched)) => {
@@ -307,12 +307,22 @@ impl Link {
             }
             Some(Outcome::Recovering(nonce)) => {
                 *self.recovering.lock() = Some(nonce);
-                Err("the member is recovering".into())
+                Err(ResponseError::Recovering)
             }
-            Some(Outcome::Failed(reason)) => Err(reason),
-            None => Err("the response has no result".into()),
+            Some(Outcome::Failed(reason)) => Err(ResponseError::Failed(reason)),
+            None => Err(ResponseError::Empty),
         }
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ResponseError {
+    #[error("the member is recovering")]
+    Recovering,
+    #[error("{0}")]
+    Failed(String),
+    #[error("the response has no result")]
+    Empty,
 }
 
 fn request_to_message(

@@ -186,7 +186,7 @@ impl<S: LocalService> Gateway<S> {
         }
         let next = |buffer: &mut JsonReader| {
             let message = buffer.next_message(&route.input);
-            message.map_err(Status::invalid_argument)
+            message.map_err(|error| Status::invalid_argument(error.to_string()))
         };
         let is_open_ended = parts.extensions.get::<websocket::OpenEnded>().is_some();
         let mut buffer = JsonReader::default();
@@ -205,7 +205,7 @@ impl<S: LocalService> Gateway<S> {
         if let Some(message) = next(&mut buffer)? {
             return Ok(message);
         }
-        buffer.check_end().map_err(Status::invalid_argument)?;
+        buffer.check_end().map_err(|error| Status::invalid_argument(error.to_string()))?;
         Ok(Vec::new())
     }
 
@@ -226,7 +226,7 @@ impl<S: LocalService> Gateway<S> {
                         continue;
                     }
                     Ok(None) => {}
-                    Err(text) => break undecodable(&text),
+                    Err(error) => break undecodable(&error),
                 }
                 match body.frame().await {
                     Some(Ok(frame)) => {
@@ -237,7 +237,7 @@ impl<S: LocalService> Gateway<S> {
                     None => match buffer.check_end() {
                         // Dropping the sender means that there was no failure.
                         Ok(()) => return,
-                        Err(text) => break undecodable(&text),
+                        Err(error) => break undecodable(&error),
                     },
                 }
                 if buffer.len() > gateway.json_bytes_max() {
@@ -251,8 +251,8 @@ impl<S: LocalService> Gateway<S> {
     }
 }
 
-fn undecodable(text: &str) -> Status {
-    Status::invalid_argument(format!("Failed to decode request: {text}"))
+fn undecodable(error: &transcode::JsonError) -> Status {
+    Status::invalid_argument(format!("Failed to decode request: {error}"))
 }
 
 fn internal_error(error: prost::DecodeError) -> Status {

@@ -13,6 +13,14 @@ use prost_reflect::{
 };
 use serde::de::IgnoredAny;
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum JsonError {
+    #[error("malformed JSON: {0}")]
+    Malformed(String),
+    #[error("malformed JSON: the body ends inside a value")]
+    Truncated,
+}
+
 /// An incremental reader for a body of concatenated JSON values.
 ///
 /// A client may send a value byte by byte. To avoid quadratic work, a value is parsed only when it may be complete.
@@ -46,12 +54,12 @@ impl JsonReader {
     pub(super) fn next_message(
         &mut self,
         descriptor: &MessageDescriptor,
-    ) -> Result<Option<Vec<u8>>, String> {
+    ) -> Result<Option<Vec<u8>>, JsonError> {
         // Also parse whenever the buffer has doubled, so that malformed input fails early.
         if !self.scan_to_end() && self.bytes.len() < 2 * self.last_attempt_len {
             return Ok(None);
         }
-        let malformed = |error: serde_json::Error| format!("malformed JSON: {error}");
+        let malformed = |error: serde_json::Error| JsonError::Malformed(error.to_string());
         let mut values =
             serde_json::Deserializer::from_slice(&self.bytes).into_iter::<IgnoredAny>();
         match values.next() {
@@ -96,11 +104,11 @@ impl JsonReader {
     }
 
     /// Checks that a body ended after a whole value.
-    pub(super) fn check_end(&self) -> Result<(), String> {
+    pub(super) fn check_end(&self) -> Result<(), JsonError> {
         if self.bytes.iter().all(u8::is_ascii_whitespace) {
             Ok(())
         } else {
-            Err("malformed JSON: the body ends inside a value".to_owned())
+            Err(JsonError::Truncated)
         }
     }
 }
@@ -294,7 +302,8 @@ mod tests {
 
     fn round_trip(name: &str, json: &str) -> Result<String, String> {
         let descriptor = message(name);
-        let bytes = buffer(json.as_bytes()).next_message(&descriptor)?;
+        let bytes =
+            buffer(json.as_bytes()).next_message(&descriptor).map_err(|error| error.to_string())?;
         let bytes = bytes.ok_or("incomplete")?;
         let mut out = String::new();
         decode(bytes.into(), &descriptor, &mut out).map_err(|error| error.to_string())?;

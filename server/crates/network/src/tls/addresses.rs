@@ -1,6 +1,7 @@
 //! Checks that a client certificate matches the address it connects from. etcd requires this of peers and metrics
 //! clients.
 
+use std::io;
 use std::net::IpAddr;
 
 use hickory_resolver::TokioResolver;
@@ -8,7 +9,7 @@ use hickory_resolver::proto::rr::RData;
 use metastore_certificates::Certificate;
 
 /// Checks a certificate's subject alternative names against an address. A certificate without SANs always passes.
-pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> Result<(), String> {
+pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> io::Result<()> {
     let addresses: Vec<_> = certificate.ip_addresses().collect();
     let dns_names: Vec<_> = certificate.dns_names().collect();
     if addresses.is_empty() && dns_names.is_empty() {
@@ -20,10 +21,10 @@ pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> Result<
         }
         if dns_names.is_empty() {
             let valid: Vec<_> = addresses.iter().map(IpAddr::to_string).collect();
-            return Err(format!(
+            return Err(io::Error::other(format!(
                 "x509: certificate is valid for {}, not {address}",
                 valid.join(", ")
-            ));
+            )));
         }
     }
     let (wildcards, names): (Vec<&str>, Vec<&str>) =
@@ -39,7 +40,7 @@ pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> Result<
             }
             String::new()
         }
-        Err(error) => error,
+        Err(error) => format!(" ({error})"),
     };
     for name in names {
         if let Ok(mut addresses) = tokio::net::lookup_host((name, 0)).await
@@ -49,22 +50,20 @@ pub(super) async fn check(certificate: &Certificate, address: IpAddr) -> Result<
         }
     }
     let quoted: Vec<_> = dns_names.iter().map(|name| format!("{name:?}")).collect();
-    let lookup_error =
-        if lookup_error.is_empty() { String::new() } else { format!(" ({lookup_error})") };
-    Err(format!(
+    Err(io::Error::other(format!(
         "tls: \"{address}\" does not match any of DNSNames [{}]{lookup_error}",
         quoted.join(" ")
-    ))
+    )))
 }
 
-async fn reverse_lookup(address: IpAddr) -> Result<Vec<String>, String> {
+async fn reverse_lookup(address: IpAddr) -> io::Result<Vec<String>> {
     let resolver = TokioResolver::builder_tokio()
         .and_then(|builder| builder.build())
-        .map_err(|error| error.to_string())?;
+        .map_err(|error| io::Error::other(error.to_string()))?;
     let lookup = resolver
         .reverse_lookup(address)
         .await
-        .map_err(|error| format!("lookup {address}: {error}"))?;
+        .map_err(|error| io::Error::other(format!("lookup {address}: {error}")))?;
     Ok(lookup
         .answers()
         .iter()

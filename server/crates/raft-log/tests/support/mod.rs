@@ -153,7 +153,7 @@ impl Driver {
         }
     }
 
-    fn change(&mut self, change: Change) {
+    fn record_change(&mut self, change: Change) {
         self.model.apply(&change);
         self.changes.push(change);
     }
@@ -186,7 +186,7 @@ impl Driver {
 
     pub fn append(&mut self, log: &RaftLog, random: &mut StdRng) {
         let count = random.random_range(1..6);
-        let largest = match random.random_range(0..20) {
+        let payload_bytes_max = match random.random_range(0..20) {
             0 => 20_000,
             1..5 => 2_000,
             _ => 100,
@@ -194,13 +194,13 @@ impl Driver {
         let entries: Vec<LogEntry> = (self.model.next()..)
             .take(count)
             .map(|index| {
-                let mut payload = vec![0; random.random_range(0..=largest)];
+                let mut payload = vec![0; random.random_range(0..=payload_bytes_max)];
                 random.fill(&mut payload[..]);
                 LogEntry { index, term: self.term, payload: payload.into() }
             })
             .collect();
         for entry in &entries {
-            self.change(Change::Entry(entry.clone()));
+            self.record_change(Change::Entry(entry.clone()));
         }
         log.append(entries, self.acknowledge());
     }
@@ -210,7 +210,7 @@ impl Driver {
         let mut vote = self.term.to_be_bytes().to_vec();
         vote.resize(random.random_range(8..40), 0);
         let vote = Bytes::from(vote);
-        self.change(Change::Vote(vote.clone()));
+        self.record_change(Change::Vote(vote.clone()));
         log.save_vote(vote, self.acknowledge());
     }
 
@@ -236,7 +236,7 @@ impl Driver {
                 None => return,
             },
         };
-        self.change(Change::Truncate(position));
+        self.record_change(Change::Truncate(position));
         log.truncate_after(position, self.acknowledge());
     }
 
@@ -249,7 +249,7 @@ impl Driver {
             _ => self.random_position(random),
         };
         let Some(position) = position else { return };
-        self.change(Change::Purge(position));
+        self.record_change(Change::Purge(position));
         log.purge(position, self.acknowledge());
     }
 
@@ -278,7 +278,7 @@ impl Driver {
         if let Some(committed) = log.state().committed {
             assert!(
                 actual.last.is_some_and(|last| committed.index <= last.index),
-                "a committed hint beyond the end"
+                "the commit hint is past the last entry"
             );
         }
         let term = self.term;

@@ -107,8 +107,8 @@ impl Model {
     pub fn scan_rows(&self, table: Table, prefix: &[u8], from: &[u8]) -> Vec<(Bytes, Bytes)> {
         self.rows
             .iter()
-            .filter(|((of, key), _)| {
-                *of == table && key.starts_with(prefix) && key.as_ref() >= from
+            .filter(|((row_table, key), _)| {
+                *row_table == table && key.starts_with(prefix) && key.as_ref() >= from
             })
             .map(|((_, key), value)| (key.clone(), value.clone()))
             .collect()
@@ -198,14 +198,14 @@ pub fn numbered_batch(number: i64) -> WriteBatch {
     let changes = 1 + number % 3;
     for sub in 0..changes {
         let revision = Revision::new(number, sub);
-        // The 64-bit golden ratio spreads the numbers over keys and lengths.
-        let spread = (number * 8 + sub) as u64;
-        let spread = spread.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-        let key = Bytes::from(format!("key-{}", spread % 200));
-        let value = vec![b'v'; (spread % 700) as usize];
-        let tombstone = spread.is_multiple_of(7);
+        // Fibonacci hashing gives pseudo-random keys and value lengths.
+        let hash = (number * 8 + sub) as u64;
+        let hash = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        let key = Bytes::from(format!("key-{}", hash % 200));
+        let value = vec![b'v'; (hash % 700) as usize];
+        let tombstone = hash.is_multiple_of(7);
         batch.put_revisions.push((revision, tombstone, record(Revision::NONE, &value)));
-        let row = (!spread.is_multiple_of(11)).then(|| latest_row(revision, &value));
+        let row = (!hash.is_multiple_of(11)).then(|| latest_row(revision, &value));
         batch.latest.push((key, row));
     }
     // Delete most old records, but leave some in between.
@@ -223,7 +223,7 @@ pub fn numbered_batch(number: i64) -> WriteBatch {
 /// The number of the last batch that the engine holds; asserts that all tables agree.
 pub fn counter(engine: &dyn Engine) -> i64 {
     let counters = Table::ALL.map(|table| {
-        let row = engine.get_row(table, COUNTER).expect("the row reads");
+        let row = engine.get_row(table, COUNTER).expect("read the row");
         row.map_or(0, |row| i64::from_be_bytes(row.as_ref().try_into().expect("eight bytes")))
     });
     assert!(

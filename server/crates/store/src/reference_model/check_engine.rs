@@ -18,7 +18,6 @@ use crate::response::{Committed, RevisionEvents};
 use crate::{Applier, ReadError, Reader};
 use crate::{StoreOptions, encoding, history_index, open};
 
-/// The maximum number of commands per commit.
 const BATCH_COMMANDS_MAX: u64 = 6;
 
 /// Runs `steps` rounds of random commands and reads on an empty engine and on the model. Compares responses, events,
@@ -91,7 +90,7 @@ pub fn check_wrong_key_counts(engine: SharedEngine) {
         count_only: true,
         ..RangeRequest::default()
     };
-    let count = |reader: &Reader| reader.range(&everything).expect("it is readable").count;
+    let count = |reader: &Reader| reader.range(&everything).expect("read succeeds").count;
     let key = |number: usize| format!("key-{number:05}");
     let (mut applier, _) =
         open(engine.clone(), StoreOptions::default()).expect("an empty store opens");
@@ -114,7 +113,7 @@ pub fn check_wrong_key_counts(engine: SharedEngine) {
             .expect("the engine works");
         engine.write(batch).expect("the engine works");
         let options = StoreOptions::default();
-        let (mut applier, reader) = open(engine.clone(), options.clone()).expect("it opens");
+        let (mut applier, reader) = open(engine.clone(), options.clone()).expect("store reopens");
         let mut counts_rebuilt = false;
         // Deletions detect counts that are too small. Block splits detect those that are too large.
         for number in 0..KEYS / 2 {
@@ -130,7 +129,7 @@ pub fn check_wrong_key_counts(engine: SharedEngine) {
         assert!(counts_rebuilt, "{stored:?}");
         assert_eq!(count(&reader), live, "{stored:?}");
         applier.commit().expect("the engine works");
-        let (mut applier, reader) = open(engine.clone(), options).expect("it opens");
+        let (mut applier, reader) = open(engine.clone(), options).expect("store reopens");
         assert_eq!(count(&reader), live, "{stored:?} after opening it again");
         for number in 0..KEYS / 2 {
             execute(&mut applier, put(key(number), "value"));
@@ -152,7 +151,7 @@ pub fn check_old_reads(engine: SharedEngine, seed: u64) {
     let mut live = vec![0, 0];
     for round in 1..=4 {
         for _ in 0..2000 {
-            let before = *live.last().expect("it is not empty");
+            let before = *live.last().expect("never empty");
             let revision = live.len() as i64;
             let request = match random.below(20) {
                 0 if before != 0 => {
@@ -184,7 +183,7 @@ pub fn check_old_reads(engine: SharedEngine, seed: u64) {
         check_history_index(&reader);
         for revision in reader.compact_revision().max(1)..=reader.revision() {
             let request = RangeRequest { key: "k".into(), revision, ..RangeRequest::default() };
-            let response = reader.range(&request).expect("it is readable");
+            let response = reader.range(&request).expect("read succeeds");
             let actual = response
                 .kvs
                 .first()
@@ -329,13 +328,12 @@ impl Run {
         // Changes that were written and compacted in one batch are in the events and not in the model.
         if self.model.compact_revision() <= before {
             let batches: Vec<_> =
-                committed.events.iter().map(|batch| self.complete(batch)).collect();
+                committed.events.iter().map(|batch| self.fill_omitted(batch)).collect();
             self.check_batches(&batches, before + 1, self.preload_prev_kv);
         }
     }
 
-    /// Adds the omitted events from the history.
-    fn complete(&self, batch: &RevisionEvents) -> RevisionEvents {
+    fn fill_omitted(&self, batch: &RevisionEvents) -> RevisionEvents {
         let mut complete = batch.clone();
         if let Some(range) = &batch.omitted {
             let scan = self.reader.events(
@@ -345,7 +343,7 @@ impl Run {
                 &|key| range.contains(key),
                 true,
             );
-            complete.events.append(&mut scan.expect("it is readable").batches[0].events);
+            complete.events.append(&mut scan.expect("read succeeds").batches[0].events);
             complete.events.sort_by_key(|event| event.revision);
             complete.events.dedup_by_key(|event| event.revision);
         }
@@ -492,8 +490,8 @@ impl Run {
     fn check_leases(&mut self) {
         let id = self.random.lease_id();
         let lease = self.reader.lease(id).expect("the engine works");
-        let times = lease.map(|lease| (lease.granted_ttl, lease.remaining_ttl));
-        assert_eq!(times, self.model.leases().get(&id).copied());
+        let ttls = lease.map(|lease| (lease.granted_ttl, lease.remaining_ttl));
+        assert_eq!(ttls, self.model.leases().get(&id).copied());
         let keys = self.reader.lease_keys(id).expect("the engine works");
         assert_eq!(keys, self.model.lease_keys(id));
         assert_eq!(
@@ -530,7 +528,7 @@ impl Run {
             count_only: true,
             ..RangeRequest::default()
         };
-        let counted = self.reader.range(&everything).expect("it is readable");
+        let counted = self.reader.range(&everything).expect("read succeeds");
         assert_eq!(counted.count, self.model.live().len() as i64);
     }
 }

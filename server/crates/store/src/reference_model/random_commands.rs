@@ -12,7 +12,6 @@ use metastore_proto::internal::{Command, LeaseRevokeCommand};
 
 use crate::validate;
 
-/// The limit on operations per transaction.
 const TXN_OPS_MAX: usize = 128;
 
 /// The distribution of keys.
@@ -20,7 +19,7 @@ const TXN_OPS_MAX: usize = 128;
 pub enum Shape {
     /// A few dozen keys, so that commands collide.
     Narrow,
-    /// Thousands of keys, so that counted blocks are split and merged.
+    /// Thousands of keys, so that blocks of the count index are split and merged.
     Wide,
 }
 
@@ -190,7 +189,7 @@ impl RandomCommands {
         }
     }
 
-    /// A Range with any options, around the current revision.
+    /// A Range with random options. `revision` is the current revision.
     pub fn range_request(&mut self, revision: i64) -> RangeRequest {
         let (key, range_end) = self.range();
         let mut request = RangeRequest { key, range_end, ..RangeRequest::default() };
@@ -235,7 +234,7 @@ impl RandomCommands {
         }
     }
 
-    /// A key and a range end of any kind.
+    /// A random `key` and `range_end`: a single key, or an empty, bounded or unbounded range.
     pub fn range(&mut self) -> (Bytes, Bytes) {
         let key = self.key();
         match self.below(12) {
@@ -251,7 +250,7 @@ impl RandomCommands {
         }
     }
 
-    /// A key.
+    /// A random key.
     pub fn key(&mut self) -> Bytes {
         match self.shape {
             Shape::Wide => {
@@ -274,7 +273,7 @@ impl RandomCommands {
         }
     }
 
-    /// One of a few leases.
+    /// A lease id from a small fixed set.
     pub fn lease_id(&mut self) -> i64 {
         self.choose(&[1, 2, 3, -4, i64::MAX])
     }

@@ -8,7 +8,7 @@
 //! txn v(a)=0 val(a..c)>x ? put a 1 , get a : del a          -> @4 then [@4] [@4 a=1 /1]
 //! compact 3   grant 7 10   revoke 7   checkpoint 7 5   lease 7   deletion a   gc
 //! prefixes [a/]                         (name=keys/bytes, `+`: has children) -> a/b/=3/12 a/c/+=9/90
-//! names a/ word+word after                                -> up to two names with their value sizes /total
+//! names a/ word+word after                                -> up to two keys with their value sizes /total
 //! ```
 //!
 //! `full` shows a pair as `a=1(create,mod,version,lease)`. An error is shown by its name.
@@ -55,9 +55,9 @@ fn show_prefixes(prefixes: &[PrefixStats]) -> String {
         return "none".to_owned();
     }
     let prefixes = prefixes.iter().map(|stats| {
-        let inner = if stats.has_children { "+" } else { "" };
+        let marker = if stats.has_children { "+" } else { "" };
         let prefix = text(&stats.prefix);
-        format!("{prefix}{inner}={}/{}", stats.keys, stats.bytes)
+        format!("{prefix}{marker}={}/{}", stats.keys, stats.bytes)
     });
     prefixes.collect::<Vec<_>>().join(" ")
 }
@@ -114,14 +114,14 @@ impl Store {
                 let terms = word(2).split(|byte| *byte == b'+');
                 let terms: Vec<_> =
                     terms.filter(|word| !word.is_empty()).map(<[u8]>::to_vec).collect();
-                let page = self.reader.names(word(1), &terms, word(3), 2, &|| false);
+                let page = self.reader.search_keys(word(1), &terms, word(3), 2, &|| false);
                 let page = page.expect("the engine works");
-                let names = page.names.iter();
+                let names = page.matches.iter();
                 let names = names.map(|name| format!("{}={} ", text(&name.key), name.bytes));
                 return format!("{}/{}", names.collect::<String>(), page.count);
             }
             "deletion" => {
-                let revision = self.reader.deletion(words[1].as_bytes());
+                let revision = self.reader.deletion_revision(words[1].as_bytes());
                 let revision = revision.expect("the engine works");
                 return revision.map_or("none".to_owned(), |revision| format!("@{revision}"));
             }
@@ -149,7 +149,7 @@ impl Store {
         let before = self.applier.revision();
         let result = self.applier.execute(&command, TERM).expect("the engine works");
         if result.is_err() {
-            assert_eq!(self.applier.revision(), before, "a failure leaves no trace");
+            assert_eq!(self.applier.revision(), before, "a failure keeps the revision");
         }
         let committed = self.applier.commit().expect("the engine works");
         assert_eq!(committed.revision, self.reader.revision());
@@ -304,8 +304,8 @@ fn get(words: &[&str]) -> RangeRequest {
 /// Parses `txn compares ? ops : ops`. A nested transaction is in braces.
 fn txn(statement: &str) -> TxnRequest {
     let rest = statement.split_once(' ').map_or("", |(_, rest)| rest);
-    let (compares, branches) = split_outside(rest, '?');
-    let (success, failure) = split_outside(branches, ':');
+    let (compares, branches) = split_top_level(rest, '?');
+    let (success, failure) = split_top_level(branches, ':');
     TxnRequest {
         compare: compares.split_whitespace().map(compare).collect(),
         success: ops(success),
@@ -314,7 +314,7 @@ fn txn(statement: &str) -> TxnRequest {
 }
 
 /// Splits at the first separator that is not inside braces.
-fn split_outside(text: &str, separator: char) -> (&str, &str) {
+fn split_top_level(text: &str, separator: char) -> (&str, &str) {
     let mut depth = 0;
     for (position, character) in text.char_indices() {
         match character {
@@ -332,7 +332,7 @@ fn split_outside(text: &str, separator: char) -> (&str, &str) {
 fn ops(mut list: &str) -> Vec<RequestOp> {
     let mut parsed = Vec::new();
     while !list.trim().is_empty() {
-        let (op, rest) = split_outside(list, ',');
+        let (op, rest) = split_top_level(list, ',');
         list = rest;
         let op = op.trim().trim_start_matches('{').trim_end_matches('}').trim();
         let words: Vec<&str> = op.split_whitespace().collect();
@@ -349,7 +349,7 @@ fn ops(mut list: &str) -> Vec<RequestOp> {
     parsed
 }
 
-/// `v(a)=0`, `m(a..c)>3`, `val(a)!x`…: v, c, m, l, val; `=`, `>`, `<`, `!`.
+/// Parses a compare such as `m(a..c)>3`. Targets: v(ersion), c(reate), m(od), l(ease), val(ue). `!` means not equal.
 fn compare(word: &str) -> Compare {
     let (target, rest) = word.split_once('(').expect("a target");
     let (keys, rest) = rest.split_once(')').expect("a key");

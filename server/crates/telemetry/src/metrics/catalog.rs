@@ -14,7 +14,7 @@ pub use super::metric::{Kind, Metric};
 /// Finds a metric by name.
 ///
 /// # Panics
-/// If there is none. Names are literals, and a test looks up each one.
+/// If the name is not in the catalog. Names are literals, and a test looks up each one.
 #[must_use]
 pub fn find(name: &str) -> &'static Metric {
     GROUPS
@@ -117,7 +117,7 @@ metrics! {
         health_checks: IntCounterVec = counter("etcd_server_healthchecks_total",
             "How often each check behind /livez and /readyz passed and failed.").labels(&["type", "name", "status"]);
         request_duration: Durations = histogram("etcd_server_request_duration_seconds", exponential(0.001, 14),
-            "Time from a request to its result, by kind, in seconds. `success` is false when there was no result: too large, no leader, or timed out (etcd counts timeouts as successes).")
+            "Request latency by type, in seconds. `success` is false if the request was too large, found no leader or timed out (etcd counts timeouts as successes).")
             .labels(&["type", "success"]);
         _ = counter("grpc_server_handled_total",
             "Completed calls, by method and gRPC code.")
@@ -165,7 +165,7 @@ metrics! {
         _ = gauge("etcd_network_snapshot_send_inflights_total",
             "Snapshots currently being sent to a peer.").labels(&["To"]);
         _ = counter("etcd_network_snapshot_send_success",
-            "Snapshots delivered to another member. Several in a row mean that it cannot keep up.").labels(&["To"]);
+            "Snapshots delivered to another member. Several in a row mean that the recipient cannot keep up.").labels(&["To"]);
         _ = histogram("etcd_network_snapshot_send_total_duration_seconds", exponential(0.1, 10),
             "Time to send a snapshot, in seconds.").labels(&["To"]);
         _ = gauge("etcd_server_has_leader",
@@ -210,7 +210,7 @@ metrics! {
     }
     "Log, engine and snapshots" {
         snapshot_save: Histogram = histogram("etcd_debugging_snap_save_total_duration_seconds", exponential(0.001, 14),
-            "Time to build a snapshot for the log, in seconds.");
+            "Time to build a Raft snapshot, in seconds.");
         engine_commit: Histogram = histogram("etcd_disk_backend_commit_duration_seconds", exponential(0.001, 14),
             "Time to write one batch of applied requests to the storage engine, in seconds.");
         engine_defragmentation: Histogram = histogram("etcd_disk_backend_defrag_duration_seconds", exponential(0.1, 13),
@@ -230,7 +230,7 @@ metrics! {
         snapshot_flush: Histogram = histogram("etcd_snap_fsync_duration_seconds", exponential(0.001, 14),
             "Time to flush the storage engine before a snapshot is built, in seconds.");
         log_segments_started: IntCounter = counter("metastore_log_segments_started_total",
-            "Log segments started.");
+            "WAL segments started.");
         log_sync_records: Histogram = histogram("metastore_log_sync_records", exponential(1.0, 12),
             "Records made durable by one log sync (the group commit size).");
         _ = counter("metastore_snapshots_built_total", "Snapshots built on this member.");
@@ -251,7 +251,7 @@ metrics! {
         snapshots_rejected: IntCounter = counter("metastore_snapshots_rejected_total",
             "Received snapshots that failed their verification. Either the sender's disk or this member's is failing.");
         hash_mismatches: IntCounter = counter("metastore_hash_mismatches_total",
-            "Hash checks that found diverging members without an agreeing quorum, so that nothing was repaired.");
+            "Hash checks that found a mismatch but triggered no repair, because no quorum agreed on one hash.");
     }
     "Keys and compaction" {
         _ = gauge("etcd_debugging_mvcc_compact_revision",
@@ -269,9 +269,9 @@ metrics! {
         _ = gauge("etcd_debugging_mvcc_total_put_size_in_bytes",
             "Bytes of all keys and values that were put since startup.");
         _ = gauge("etcd_mvcc_db_total_size_in_bytes",
-            "Size of the store, in bytes: the engine's files and memtables. Writes are rejected when the records alone reach etcd_server_quota_backend_bytes.");
+            "Size of the store, in bytes: the engine's files and memtables. Writes are rejected when the logical size of the records reaches etcd_server_quota_backend_bytes.");
         _ = gauge("etcd_mvcc_db_total_size_in_use_in_bytes",
-            "Bytes of the records in the store, with a fixed overhead for each, or of the live rows in its files if that is more. A defragmentation can free the rest of the store's size.");
+            "Bytes in use: the logical size of all records (including a fixed overhead per record) or the live data in the engine's files, whichever is larger. Defragmentation can reclaim the rest of the total size.");
         _ = counter("etcd_mvcc_delete_total", "Deletions that this member has executed, including those in transactions.");
         hash: Histogram = histogram("etcd_mvcc_hash_duration_seconds", exponential(0.01, 15),
             "Time to compute the hash of the whole store, in seconds.");
@@ -296,9 +296,9 @@ metrics! {
         _ = gauge("metastore_apply_backlog_entries",
             "Entries that are committed and not yet applied on this member. At 5000, new requests are rejected.");
         _ = gauge("metastore_disk_free_bytes",
-            "Free bytes on the disk of the store, or on that of the log if it has less. A member exits when its disk is full.");
+            "Free bytes on the data disk or the WAL disk, whichever has less. A member exits when its disk is full.");
         _ = gauge("metastore_disk_size_bytes",
-            "Size of the same disk, in bytes, excluding the space reserved for root.");
+            "Size of the disk that metastore_disk_free_bytes refers to, in bytes, excluding the space reserved for root.");
         apply_batch_entries: Histogram = histogram("metastore_apply_batch_entries", exponential(1.0, 10),
             "Entries that the apply thread executed as one batch.");
     }
@@ -358,12 +358,12 @@ working. The last column is also the `# HELP` line.
 
 These etcd metrics are omitted because they do not apply: `go_*` other than
 `go_goroutines` and `go_threads`, `etcd_server_go_version` (there is no Go), `etcd_grpc_proxy_*`, `etcd_debugging_store_*` (the v2 store),
-`etcd_debugging_disk_backend_commit_*` (parts of a commit of bbolt),
+`etcd_debugging_disk_backend_commit_*` (bbolt commit phases),
 `etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds` (there is no index in memory),
 `etcd_debugging_snap_save_marshalling_duration_seconds` and `etcd_snap_db_fsync_duration_seconds` (snapshots are files of
 the engine), `etcd_mvcc_db_open_read_transactions` (reads hold nothing open).
 
-A metric with labels is shown once there is something to count. `grpc_server_handling_seconds` needs
+A metric with labels appears after its first sample. `grpc_server_handling_seconds` needs
 `--metrics=extensive`.
 ",
     );

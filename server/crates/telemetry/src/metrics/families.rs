@@ -18,7 +18,7 @@ pub struct Families {
 }
 
 impl Families {
-    /// Adds the one sample of a metric without labels.
+    /// Adds the value of a metric without labels.
     pub fn add(&mut self, name: &str, value: f64) {
         self.add_all(name, [(Labels::new(), value)]);
     }
@@ -93,7 +93,7 @@ impl Families {
             },
             "labels of {name}"
         );
-        // Sorted, as in Go.
+        // Go's Prometheus client also sorts labels.
         labels.sort_unstable_by_key(|(name, _)| *name);
         let pairs = labels
             .into_iter()
@@ -123,7 +123,7 @@ impl Families {
         family.mut_metric().push(sample);
     }
 
-    /// All families together with those of a registry, in the order of their names.
+    /// Merges these families with a registry's, sorted by name.
     pub(super) fn merge(self, registered: Vec<MetricFamily>) -> Vec<MetricFamily> {
         let mut all: Vec<_> = self.by_name.into_values().chain(registered).collect();
         all.sort_by(|left, right| left.name().cmp(right.name()));

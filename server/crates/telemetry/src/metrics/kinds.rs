@@ -82,10 +82,9 @@ pub const fn request_kind(request: &Request) -> RequestKind {
 /// One metric's histograms by kind and success. Each is created on first use, so that unused ones are not exported.
 pub struct Durations {
     vector: HistogramVec,
-    /// Whether the version of the API is a label, too.
-    has_version: bool,
+    has_version_label: bool,
     children: [[OnceLock<Histogram>; 2]; KINDS],
-    /// All kinds together, with finer buckets than etcd's.
+    /// Recent latencies across all request kinds, with finer buckets than etcd's.
     pub recent: Latencies,
 }
 
@@ -93,7 +92,7 @@ impl Handle for Durations {
     fn of(metric: &Metric, registry: &Registry) -> Self {
         Self {
             vector: HistogramVec::of(metric, registry),
-            has_version: metric.labels.contains(&"version"),
+            has_version_label: metric.labels.contains(&"version"),
             children: [const { [const { OnceLock::new() }; 2] }; KINDS],
             recent: Latencies::default(),
         }
@@ -107,7 +106,7 @@ impl Durations {
         self.children[kind as usize][usize::from(success)]
             .get_or_init(|| {
                 let labels = ["v3", &format!("{kind:?}"), &success.to_string()];
-                let first = usize::from(!self.has_version);
+                let first = usize::from(!self.has_version_label);
                 self.vector.with_label_values(&labels[first..])
             })
             .observe(seconds);

@@ -37,10 +37,10 @@ pub enum Buckets {
     Exponential {
         /// The first bound.
         start: f64,
-        /// How many there are.
+        /// The number of bounds.
         count: usize,
     },
-    /// Go's default buckets.
+    /// The Prometheus client's default buckets.
     Default,
 }
 
@@ -114,7 +114,7 @@ fn register<C: Collector + Clone + 'static>(
     collector: prometheus::Result<C>,
 ) -> C {
     let collector = collector.expect("the catalog holds valid names");
-    registry.register(Box::new(collector.clone())).expect("a name has one handle");
+    registry.register(Box::new(collector.clone())).expect("metric names are unique");
     collector
 }
 
@@ -154,7 +154,7 @@ impl Handle for HistogramVec {
     }
 }
 
-/// By success: `false`, `true`.
+/// Indexed by the `success` label: 0 is `false`, 1 is `true`.
 impl Handle for [Histogram; 2] {
     fn of(metric: &Metric, registry: &Registry) -> Self {
         let histograms = HistogramVec::of(metric, registry);

@@ -1,14 +1,14 @@
 //! The metrics of `/metrics`.
 //!
 //! ```text
-//! catalog (names, labels, help, handles) ◄── code that counts
+//! catalog (names, labels, help, handles) ◄── instrumented code
 //!          ▲
 //!          └── families ◄── render ◄── GET /metrics
 //!                 ▲
 //!                 counters that live elsewhere, /proc
 //! ```
 //!
-//! Per-request events are counted at a fixed address or through a cached handle. Values that the server tracks anyway
+//! Per-request events update a static counter or a cached handle. Values that the server tracks anyway
 //! are read at scrape time.
 
 pub mod catalog;
@@ -36,14 +36,14 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escapi
 /// ```
 pub static METRICS: LazyLock<Handles> = LazyLock::new(|| {
     let handles = Handles::new();
-    // Go's handler exports these from the start.
+    // Like promhttp, export these series before their first increment.
     for code in ["200", "500", "503"] {
         handles.scrapes.with_label_values(&[code]);
     }
     handles
 });
 
-/// Renders these families, the registry's and the process metrics in the text format.
+/// Renders `families`, `registry` and the process metrics in the Prometheus text format.
 pub fn render(mut families: Families, registry: &Registry) -> Vec<u8> {
     process::collect(&mut families);
     let families = families.merge(registry.gather());

@@ -29,7 +29,7 @@ pub(super) fn collect(families: &mut Families) {
 
 /// Number of open file descriptors.
 pub fn open_files() -> Option<u64> {
-    // The directory that is being read is one of them.
+    // Exclude the descriptor that `read_dir` itself opens.
     Some((fs::read_dir("/proc/self/fd").ok()?.count() as u64).saturating_sub(1))
 }
 
@@ -38,7 +38,7 @@ pub fn open_files_max() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// This process's command line with passwords redacted, since the endpoints that show it need no login.
+/// This process's command line with passwords redacted, since the endpoints that show it are unauthenticated.
 pub fn command_line() -> Vec<String> {
     redact_passwords(std::env::args())
 }
@@ -72,7 +72,7 @@ pub fn resident_bytes() -> Option<u64> {
     Some(stat()?.get(field::RESIDENT_PAGES)? * page_size() as u64)
 }
 
-/// The numbers of `/proc/self/stat`.
+/// The fields of `/proc/self/stat` after the command name.
 fn stat() -> Option<Vec<u64>> {
     let text = fs::read_to_string("/proc/self/stat").ok()?;
     // The command name is in parentheses and may contain anything.
@@ -108,7 +108,7 @@ fn boot_time_seconds() -> Option<f64> {
 }
 
 fn collect_limits(families: &mut Families) {
-    // Go shows "no limit" as the largest number.
+    // Like Go's collector, report "unlimited" as `u64::MAX`.
     let limit = |resource| getrlimit(resource).current.unwrap_or(u64::MAX) as f64;
     let files = limit(Resource::Nofile);
     families.add("process_max_fds", files);
@@ -120,7 +120,7 @@ fn collect_limits(families: &mut Families) {
     }
 }
 
-/// Bytes of the network namespace, which is what Go's collector shows too.
+/// Reports the traffic of the whole network namespace, like Go's collector.
 fn collect_network(families: &mut Families) {
     let Ok(text) = fs::read_to_string("/proc/self/net/netstat") else {
         return;

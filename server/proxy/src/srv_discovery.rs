@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use metastore_network::dial;
 use metastore_network::dns::{DnsError, client_endpoints};
 use metastore_network::tls::{ClientTls, TlsSettings};
@@ -18,7 +19,7 @@ pub struct SrvDiscovery<'a> {
     pub name: &'a str,
     /// Accept every endpoint, not only those that present a certificate for the domain.
     pub accepts_insecure: bool,
-    /// The CA bundle for those certificates. Empty: the system's.
+    /// The CA bundle for verifying the endpoints. If empty, the system trust store is used.
     pub ca_file: &'a str,
 }
 
@@ -51,7 +52,7 @@ impl SrvDiscovery<'_> {
         for endpoint in endpoints {
             match self.validate(&endpoint).await {
                 Ok(()) => secure.push(endpoint),
-                Err(error) => errors.push(error),
+                Err(error) => errors.push(error.to_string()),
             }
         }
         if errors.is_empty() {
@@ -71,28 +72,28 @@ impl SrvDiscovery<'_> {
         Ok(secure)
     }
 
-    async fn validate(&self, endpoint: &str) -> Result<(), String> {
+    async fn validate(&self, endpoint: &str) -> anyhow::Result<()> {
         let Some(address) = endpoint.strip_prefix("https://") else {
-            return Err(format!("{endpoint:?} is insecure"));
+            bail!("{endpoint:?} is insecure");
         };
         let settings = TlsSettings {
             trusted_ca_file: Some(self.ca_file).filter(|path| !path.is_empty()).map(Into::into),
             ..TlsSettings::default()
         };
         let dialled = async {
-            let tls = ClientTls::open(&settings)
-                .map_err(|error| error.to_string())?
-                .with_server_name(Some(self.domain.to_owned()));
+            let tls = ClientTls::open(&settings)?.with_server_name(Some(self.domain.to_owned()));
             let handshake = async {
                 let stream = dial::connect_to(address).await?;
                 tls.connect(Box::new(stream), self.domain).await
             };
             match tokio::time::timeout(DIAL_TIMEOUT, handshake).await {
                 Ok(Ok(_)) => Ok(()),
-                Ok(Err(error)) => Err(error.to_string()),
-                Err(_) => Err("i/o timeout".to_owned()),
+                Ok(Err(error)) => Err(anyhow!(error)),
+                Err(_) => Err(anyhow!("i/o timeout")),
             }
         };
-        dialled.await.map_err(|error: String| format!("{endpoint:?} failed to dial ({error})"))
+        dialled
+            .await
+            .map_err(|error: anyhow::Error| anyhow!("{endpoint:?} failed to dial ({error})"))
     }
 }

@@ -16,12 +16,12 @@ use super::namespace::Namespace;
 /// Attempts per endpoint to get a recent enough revision, as in clientv3.
 const ATTEMPTS_PER_ENDPOINT: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(10);
-/// clientv3's text.
+/// The same error message as clientv3's.
 const NO_GREATER_REVISION: &str =
     "etcdclient: no cluster members have a revision higher than the previously received revision";
 
 /// Sends key-value calls upstream, adding the namespace and optionally keeping reads monotonic.
-pub struct ClusterKeys {
+pub struct UpstreamKv {
     pub upstream: Cluster,
     pub namespace: Namespace,
     /// The highest revision returned so far, or `None` if reads need not be monotonic.
@@ -42,8 +42,8 @@ pub fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
-impl ClusterKeys {
-    /// With `is_monotonic`, reads are monotonic (`--experimental-serializable-ordering`).
+impl UpstreamKv {
+    /// Creates the client. `is_monotonic` corresponds to `--experimental-serializable-ordering`.
     pub fn new(upstream: Cluster, namespace: Namespace, is_monotonic: bool) -> Self {
         Self { upstream, namespace, highest_revision: is_monotonic.then(AtomicI64::default) }
     }
@@ -92,12 +92,12 @@ impl ClusterKeys {
         let Some(highest) = &self.highest_revision else {
             return self.upstream.unary(path, headers, message).await;
         };
-        let before = highest.load(Ordering::Acquire);
+        let min_revision = highest.load(Ordering::Acquire);
         for _ in 0..ATTEMPTS_PER_ENDPOINT * self.upstream.endpoint_count() + 1 {
             let response = self.upstream.unary(path, headers, message.clone()).await?;
             let decoded: RangeResponse = decode(response.clone())?;
             let revision = decoded.header.map_or(0, |header| header.revision);
-            if revision >= before {
+            if revision >= min_revision {
                 highest.fetch_max(revision, Ordering::AcqRel);
                 return Ok(response);
             }
