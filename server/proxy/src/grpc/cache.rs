@@ -91,6 +91,13 @@ struct Entry {
     used_at: u64,
 }
 
+impl Entry {
+    fn bytes(&self) -> usize {
+        let CacheKey { encoded, interval, .. } = &self.cache_key;
+        encoded.len() + interval.key.len() + interval.range_end.len() + self.response.len()
+    }
+}
+
 /// A read in flight.
 pub struct Read<'a> {
     cache: &'a Cache,
@@ -188,10 +195,10 @@ impl State {
     fn insert(&mut self, cache_key: CacheKey, response: Bytes) {
         self.remove(&cache_key.encoded);
         let used_at = self.tick();
-        self.bytes += response.len();
         self.lru.insert(used_at, cache_key.encoded.clone());
         let key = cache_key.encoded.clone();
         let entry = Entry { cache_key, response, used_at };
+        self.bytes += entry.bytes();
         self.entries.insert(key, entry);
         while self.entries.len() > ENTRIES_MAX || self.bytes > BYTES_MAX {
             let Some((_, oldest)) = self.lru.first_key_value() else {
@@ -205,7 +212,7 @@ impl State {
     fn remove(&mut self, cache_key: &Bytes) {
         if let Some(entry) = self.entries.remove(cache_key) {
             self.lru.remove(&entry.used_at);
-            self.bytes -= entry.response.len();
+            self.bytes -= entry.bytes();
         }
     }
 }
@@ -284,6 +291,16 @@ mod tests {
         let latest = cache_key_of("a", "", 0);
         fill(&cache, &latest);
         assert!(is_cached(&cache, &latest));
+    }
+
+    #[test]
+    fn requests_count_towards_the_size_limit() {
+        let cache = Cache::default();
+        for byte in 0..4 {
+            let encoded = vec![byte; BYTES_MAX / 4].into();
+            fill(&cache, &CacheKey { encoded, ..cache_key_of("a", "", 0) });
+        }
+        assert_eq!(cache.size(), 3);
     }
 
     #[test]
