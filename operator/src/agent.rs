@@ -78,8 +78,7 @@ struct AgentSettings {
 }
 
 impl AgentSettings {
-    /// Reads the backup store's encryption key, if it has one.
-    fn key(&self) -> anyhow::Result<Option<String>> {
+    fn encryption_key(&self) -> anyhow::Result<Option<String>> {
         let Some(file) = &self.key_file else {
             return Ok(None);
         };
@@ -177,7 +176,7 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
     let created_at = Some(Timestamp::now());
     download_snapshot(&client, &file, SNAPSHOT_IDLE_TIMEOUT).await?;
     let status: SnapshotStatus =
-        run_utility(&["snapshot", "status", &path_string(&file)?, "--write-out=json"])
+        run_metastoreutl(&["snapshot", "status", &path_string(&file)?, "--write-out=json"])
             .await
             .and_then(|output| Ok(serde_json::from_str(&output)?))
             .context("failed to read the snapshot")?;
@@ -185,7 +184,12 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
     let hash = client.hash_kv(status.revision).await;
     let hash = hash.inspect_err(|error| tracing::warn!(%error, "the backup has no KV hash")).ok();
     let file = std::fs::File::open(file)?;
-    let upload = artifact::upload(store.clone(), settings.artifact.clone(), settings.key()?, file);
+    let upload = artifact::upload(
+        store.clone(),
+        settings.artifact.clone(),
+        settings.encryption_key()?,
+        file,
+    );
     let (size_bytes, sha256) = upload.await.context("failed to upload the artifact")?;
     let report = BackupReport {
         artifact: settings.artifact.clone(),
@@ -290,7 +294,7 @@ async fn download(settings: &AgentSettings, target: &Path) -> anyhow::Result<Bac
     let report: BackupReport = serde_json::from_slice(&manifest.bytes().await?)?;
     let (name, sha256) = (settings.artifact.clone(), Some(report.sha256.clone()));
     let file = std::fs::File::create(target)?;
-    artifact::download(&store, name, settings.key()?, sha256, file).await?;
+    artifact::download(&store, name, settings.encryption_key()?, sha256, file).await?;
     Ok(report)
 }
 
@@ -308,7 +312,7 @@ async fn restore_and_compare(
     let started = Instant::now();
     let target = settings.scratch_directory.join("restored");
     let _ = std::fs::remove_dir_all(&target);
-    run_utility(&[
+    run_metastoreutl(&[
         "snapshot",
         "restore",
         &path_string(file)?,
@@ -326,7 +330,7 @@ async fn restore_and_compare(
         None => "restored; there was no hash of the live data to compare with".to_owned(),
         Some(expected) => {
             // Hash the restored data, not the snapshot file.
-            let output = run_utility(&[
+            let output = run_metastoreutl(&[
                 "hashkv",
                 &path_string(data)?,
                 "--rev",
@@ -439,7 +443,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
     if bump > 0 {
         arguments.extend(["--bump-revision", &bump_text, "--mark-compacted"]);
     }
-    let restored = run_utility(&arguments).await;
+    let restored = run_metastoreutl(&arguments).await;
     for file in [&file, &password_file] {
         let _ = std::fs::remove_file(file);
     }
@@ -515,7 +519,7 @@ fn path_string(path: &Path) -> anyhow::Result<String> {
 }
 
 /// Runs `metastoreutl` and returns its standard output.
-async fn run_utility(arguments: &[&str]) -> anyhow::Result<String> {
+async fn run_metastoreutl(arguments: &[&str]) -> anyhow::Result<String> {
     let binary = std::env::var("METASTORE_UTILITY").unwrap_or_else(|_| "metastoreutl".into());
     let output = tokio::process::Command::new(&binary)
         .args(arguments)

@@ -12,14 +12,14 @@ use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, PostParams};
 use metastore_operator_api::{JobPhase, MetaStoreCluster, names};
 use metastore_operator_core::{
-    Action, Identity, IdentityChange, Login, MemberObservation, change_identity,
+    Action, Identity, IdentityChange, LoginState, MemberObservation, change_identity,
 };
 use metastore_operator_resources::{Cluster, history_test_restore, string_map};
 
 use crate::context::Context;
 use crate::kubernetes::{
-    apply, children_of, delete, display_name, ignore_missing, is_ours, is_up_to_date, merge,
-    merge_metadata, secret_text,
+    apply, child_selector, delete, display_name, ignore_not_found, is_managed, is_up_to_date,
+    merge, merge_metadata, secret_text,
 };
 use crate::long_calls::Outcome;
 use crate::member_client::{CallError, MemberClient};
@@ -220,7 +220,7 @@ impl Applier<'_> {
         {
             // An administrator may have changed root's password directly in the cluster.
             if let Some(password) = &password
-                && observed.login == Login::Operator
+                && observed.login == LoginState::Operator
             {
                 self.leader()?.set_password(user, password).await?;
             }
@@ -229,7 +229,9 @@ impl Applier<'_> {
         for name in &self.observed.orphaned {
             let owner_references = Some(vec![self.cluster.owner()]);
             let metadata = ObjectMeta { owner_references, ..Default::default() };
-            ignore_missing(merge_metadata(&self.api::<ConfigMap>(), name, metadata.clone()).await)?;
+            ignore_not_found(
+                merge_metadata(&self.api::<ConfigMap>(), name, metadata.clone()).await,
+            )?;
             merge_metadata(&self.api::<StatefulSet>(), name, metadata).await?;
         }
         for object in desired_objects(self.context, self.cluster, observed) {
@@ -382,9 +384,9 @@ impl Applier<'_> {
 
     async fn delete_data(&self) -> anyhow::Result<()> {
         let api = self.api::<PersistentVolumeClaim>();
-        let selector = children_of(self.cluster.name);
+        let selector = child_selector(self.cluster.name);
         for claim in api.list(&ListParams::default().labels(&selector)).await? {
-            ignore_missing(api.delete(&claim.name_any(), &DeleteParams::default()).await)?;
+            ignore_not_found(api.delete(&claim.name_any(), &DeleteParams::default()).await)?;
         }
         let secrets = self.api::<Secret>();
         for name in [
@@ -395,12 +397,12 @@ impl Applier<'_> {
         ] {
             // A Secret with this name may belong to cert-manager or to the user.
             let existing = secrets.get_opt(&name).await?;
-            if existing.is_some_and(|secret| is_ours(&secret, self.cluster.name)) {
-                ignore_missing(secrets.delete(&name, &DeleteParams::default()).await)?;
+            if existing.is_some_and(|secret| is_managed(&secret, self.cluster.name)) {
+                ignore_not_found(secrets.delete(&name, &DeleteParams::default()).await)?;
             }
         }
         let name = names::identity(self.cluster.name);
-        ignore_missing(self.api::<ConfigMap>().delete(&name, &DeleteParams::default()).await)?;
+        ignore_not_found(self.api::<ConfigMap>().delete(&name, &DeleteParams::default()).await)?;
         self.set_finalizer(false).await
     }
 }

@@ -29,8 +29,8 @@ use crate::context::{Context, ReconcileError, error_policy};
 use crate::identity;
 use crate::job_state::{delete_lingering_job, job_state};
 use crate::kubernetes::{
-    apply, children, error_text, ignore_missing, merge_annotations, scoped, uid_of, write_status,
-    write_status_at,
+    apply, child_watch_config, error_text, ignore_not_found, merge_annotations, scoped_api, uid_of,
+    write_status, write_status_at,
 };
 use crate::reconcile::observe_cluster;
 
@@ -44,9 +44,9 @@ pub(crate) fn backups_controller(
     client: &Client,
     namespace: Option<&str>,
 ) -> BoxFuture<'static, ()> {
-    let backups: Api<MetaStoreBackup> = scoped(client, namespace);
+    let backups: Api<MetaStoreBackup> = scoped_api(client, namespace);
     Controller::new(backups, watcher::Config::default())
-        .watches(scoped::<Job>(client, namespace), children(), |job| {
+        .watches(scoped_api::<Job>(client, namespace), child_watch_config(), |job| {
             let owner = job.owner_references().first()?.name.clone();
             Some(ObjectRef::new(&owner).within(&job.namespace()?))
         })
@@ -61,10 +61,10 @@ pub(crate) fn schedules_controller(
     client: &Client,
     namespace: Option<&str>,
 ) -> BoxFuture<'static, ()> {
-    let schedules: Api<MetaStoreBackupSchedule> = scoped(client, namespace);
+    let schedules: Api<MetaStoreBackupSchedule> = scoped_api(client, namespace);
     Controller::new(schedules, watcher::Config::default())
         .watches(
-            scoped::<MetaStoreBackup>(client, namespace),
+            scoped_api::<MetaStoreBackup>(client, namespace),
             watcher::Config::default(),
             |backup| {
                 let name = backup.labels().get(names::SCHEDULE_LABEL)?.clone();
@@ -83,7 +83,7 @@ pub(crate) fn tasks_controller(
     client: &Client,
     namespace: Option<&str>,
 ) -> BoxFuture<'static, ()> {
-    let api: Api<MetaStoreTask> = scoped(client, namespace);
+    let api: Api<MetaStoreTask> = scoped_api(client, namespace);
     Controller::new(api, watcher::Config::default())
         .shutdown_on_signal()
         .run(reconcile_task, error_policy, context.clone())
@@ -136,7 +136,7 @@ pub async fn reconcile_task_once(
             u64::try_from(remaining_seconds).unwrap_or(1),
         )));
     }
-    ignore_missing(api.delete(&task.name_any(), &DeleteParams::default()).await)?;
+    ignore_not_found(api.delete(&task.name_any(), &DeleteParams::default()).await)?;
     Ok(Requeue::await_change())
 }
 
@@ -209,7 +209,7 @@ pub async fn reconcile_backup_once(
         BackupAction::Delete => {
             tracing::info!(backup = observed.name, "deleting expired backup");
             let parameters = DeleteParams::background();
-            ignore_missing(api.delete(&observed.name, &parameters).await)?;
+            ignore_not_found(api.delete(&observed.name, &parameters).await)?;
             None
         }
         BackupAction::StartJob { purpose, artifact, member } => {
@@ -365,7 +365,7 @@ pub async fn reconcile_schedule_once(
             break;
         }
         let annotations = string_map([(names::EXPIRED_ANNOTATION, "true")]);
-        ignore_missing(merge_annotations(&backups, name, annotations).await)?;
+        ignore_not_found(merge_annotations(&backups, name, annotations).await)?;
     }
     let requeue_after = decision.requeue_after;
     Ok(requeue_after.map_or_else(Requeue::await_change, Requeue::requeue))

@@ -12,7 +12,9 @@ use kube::{Client, ResourceExt, api::PostParams};
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{OperatorCa, names};
 use metastore_operator_core::CertificatesObservation;
-use metastore_operator_resources::{Cluster, annotate, peer_names, server_names, string_map};
+use metastore_operator_resources::{
+    Cluster, annotate, peer_alt_names, server_alt_names, string_map,
+};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
@@ -23,7 +25,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 
-use crate::kubernetes::{is_ours, patch_with_deletions, secret_text};
+use crate::kubernetes::{is_managed, patch_with_deletions, secret_text};
 use crate::member_client::TlsFiles;
 
 const CA_VALIDITY_DAYS: i64 = 3650;
@@ -57,7 +59,7 @@ pub struct Leaf {
 impl Leaf {
     /// Whether the certificate must be issued: it is missing, is not valid from `now` to `renewal_horizon`, lacks a
     /// required SAN, or was signed by another CA. Losing the CA's Secret does not by itself make a certificate due.
-    pub fn is_due(
+    pub fn needs_issuing(
         &self,
         secret: Option<&Secret>,
         ca: Option<&CertificateAuthority>,
@@ -73,7 +75,7 @@ impl Leaf {
         let is_valid = issued.not_before <= now && issued.not_after >= renewal_horizon;
         let needs_renewal = !is_valid || !self.dns_names.iter().all(has_san);
         match ca {
-            Some(ca) => !ca.has_signed(secret) || (needs_renewal && ca.may_sign()),
+            Some(ca) => !ca.has_signed(secret) || (needs_renewal && ca.has_signing_key()),
             None => needs_renewal || secret.annotations().contains_key(CERT_MANAGER_ANNOTATION),
         }
     }
@@ -93,7 +95,7 @@ fn leaves(cluster: &Cluster<'_>) -> Vec<Leaf> {
     if cluster.spec.tls.client.mode.is_encrypted() {
         leaves.push(Leaf {
             secret: secrets.server,
-            dns_names: server_names(cluster),
+            dns_names: server_alt_names(cluster),
             is_server: true,
             ca: ca.clone(),
         });
@@ -102,7 +104,7 @@ fn leaves(cluster: &Cluster<'_>) -> Vec<Leaf> {
     if cluster.spec.tls.peer.mode.is_encrypted() {
         leaves.push(Leaf {
             secret: secrets.peer,
-            dns_names: peer_names(cluster),
+            dns_names: peer_alt_names(cluster),
             is_server: true,
             // Peers get their own CA: a cert-manager issuer could let other namespaces obtain a certificate for a
             // member's host name, and peer traffic must not depend on the issuer's availability.
@@ -136,14 +138,14 @@ pub(crate) async fn observe(
         observed.is_enabled = true;
         let secret = api.get_opt(&leaf.secret).await?;
         if let Some(ca) = &leaf.ca {
-            if secret.as_ref().is_some_and(|s| is_foreign(s, cluster)) {
+            if secret.as_ref().is_some_and(|s| has_other_owner(s, cluster)) {
                 observed.is_ready = false;
                 let problem = format!("the Secret {} was not created by the operator", leaf.secret);
                 observed.problem = Some((reasons::NAME_CONFLICT.to_owned(), problem));
                 continue;
             }
             let ca = cas.get(ca);
-            if leaf.is_due(secret.as_ref(), ca, now, renewal_horizon) {
+            if leaf.needs_issuing(secret.as_ref(), ca, now, renewal_horizon) {
                 observed.due.push(leaf.secret.clone());
             }
         }
@@ -182,9 +184,9 @@ fn ca_secret_names(leaves: &[Leaf]) -> BTreeSet<&String> {
 }
 
 /// Whether the Secret has another owner. cert-manager's Secrets are adopted when the spec switches to the built-in CA.
-fn is_foreign(secret: &Secret, cluster: &Cluster<'_>) -> bool {
+fn has_other_owner(secret: &Secret, cluster: &Cluster<'_>) -> bool {
     secret.data.as_ref().is_some_and(|data| !data.is_empty())
-        && !is_ours(secret, cluster.name)
+        && !is_managed(secret, cluster.name)
         && !secret.annotations().contains_key(CERT_MANAGER_ANNOTATION)
 }
 
@@ -283,7 +285,7 @@ async fn reconcile_ca(
                 ?step,
                 "rotating the CA"
             );
-            let after = ca.after(step, cluster)?;
+            let after = ca.after_step(step, cluster)?;
             let patch = after.patch(secret.metadata.resource_version.as_deref(), cluster, now);
             crate::kubernetes::merge(&api, ca_name, &patch).await?;
         }
@@ -296,7 +298,7 @@ async fn reconcile_ca(
             continue;
         }
         let existing = api.get_opt(&leaf.secret).await?;
-        let issued = existing.as_ref().filter(|_| !ca.may_sign());
+        let issued = existing.as_ref().filter(|_| !ca.has_signing_key());
         let issued = issued.and_then(|existing| {
             Some((secret_text(existing, "tls.crt")?, secret_text(existing, "tls.key")?))
         });
@@ -402,11 +404,11 @@ pub struct CertificateAuthority {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum RotationStep {
     /// Add a new CA to the trust bundle.
-    Introduce,
+    TrustNew,
     /// Start signing with the new CA.
-    Switch,
+    SignWithNew,
     /// Remove the old CA from the trust bundle.
-    Retire,
+    DistrustOld,
 }
 
 impl CertificateAuthority {
@@ -466,14 +468,14 @@ impl CertificateAuthority {
     /// The next step of the rotation, if one is due.
     pub fn next_step(&self, cluster: &Cluster<'_>, now: Timestamp) -> Option<RotationStep> {
         let pause = match ca_spec(cluster) {
-            Some(spec) if self.may_sign() => spec.rotation_pause.or(ROTATION_DELAY),
+            Some(spec) if self.has_signing_key() => spec.rotation_pause.or(ROTATION_DELAY),
             _ => PEER_ROTATION_DELAY,
         };
         let pause = to_signed(pause);
         let is_delay_over = self.step_at.is_none_or(|step_at| now.duration_since(step_at) >= pause);
         match (&self.next, &self.previous) {
-            (Some(_), _) => is_delay_over.then_some(RotationStep::Switch),
-            (None, Some(_)) => is_delay_over.then_some(RotationStep::Retire),
+            (Some(_), _) => is_delay_over.then_some(RotationStep::SignWithNew),
+            (None, Some(_)) => is_delay_over.then_some(RotationStep::DistrustOld),
             (None, None) => {
                 let needs_renewal =
                     ca_validity(&self.current.0).is_some_and(|(not_before, not_after)| {
@@ -481,7 +483,7 @@ impl CertificateAuthority {
                             || not_after.duration_since(now) < to_signed(CA_RENEW_BEFORE)
                     });
                 let is_requested = desired_rotation(cluster) > self.rotation;
-                (needs_renewal || is_requested).then_some(RotationStep::Introduce)
+                (needs_renewal || is_requested).then_some(RotationStep::TrustNew)
             }
         }
     }
@@ -490,17 +492,17 @@ impl CertificateAuthority {
     ///
     /// # Errors
     /// Fails if a new key or certificate cannot be generated. Retry in the next reconciliation.
-    pub fn after(&self, step: RotationStep, cluster: &Cluster<'_>) -> anyhow::Result<Self> {
+    pub fn after_step(&self, step: RotationStep, cluster: &Cluster<'_>) -> anyhow::Result<Self> {
         let mut after = self.clone();
         match step {
-            RotationStep::Introduce => after.next = Some(new_ca(cluster)?),
-            RotationStep::Switch => {
+            RotationStep::TrustNew => after.next = Some(new_ca(cluster)?),
+            RotationStep::SignWithNew => {
                 if let Some(next) = after.next.take() {
                     let old = std::mem::replace(&mut after.current, next);
                     after.previous = Some(old.0);
                 }
             }
-            RotationStep::Retire => after.previous = None,
+            RotationStep::DistrustOld => after.previous = None,
         }
         Ok(after)
     }
@@ -536,7 +538,7 @@ impl CertificateAuthority {
     }
 
     /// Whether the operator has the current CA's key. If not, it only issues missing certificates, using the next CA.
-    pub fn may_sign(&self) -> bool {
+    pub fn has_signing_key(&self) -> bool {
         !self.current.1.is_empty()
     }
 
@@ -545,7 +547,7 @@ impl CertificateAuthority {
     /// # Errors
     /// Fails if the CA's certificate or key is not valid PEM. Restore or delete its Secret.
     pub fn issuer(&self) -> anyhow::Result<Issuer<'static, KeyPair>> {
-        let next = self.next.as_ref().filter(|_| !self.may_sign());
+        let next = self.next.as_ref().filter(|_| !self.has_signing_key());
         let (certificate, key) = next.unwrap_or(&self.current);
         Ok(Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?)
     }
@@ -559,8 +561,8 @@ impl CertificateAuthority {
         let authority_key_id =
             file("tls.crt").and_then(|certificate| key_ids(certificate)?.authority_key_id);
         let subject_key_id = key_ids(self.current.0.as_bytes()).and_then(|ids| ids.subject_key_id);
-        let is_signer =
-            !self.may_sign() || (subject_key_id.is_some() && authority_key_id == subject_key_id);
+        let is_signer = !self.has_signing_key()
+            || (subject_key_id.is_some() && authority_key_id == subject_key_id);
         is_signer && file("ca.crt") == Some(self.trust_bundle().as_bytes())
     }
 }

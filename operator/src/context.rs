@@ -8,8 +8,8 @@ use arc_swap::ArcSwap;
 use kube::runtime::controller::Action as Requeue;
 use kube::runtime::events::Recorder;
 use kube::{Client, Resource};
-use metastore_operator_core::{Backoff, ClusterName, Rollouts};
-use metastore_operator_resources::{Capabilities, Platform};
+use metastore_operator_core::{Backoff, ClusterName, RolloutLimiter};
+use metastore_operator_resources::{Capabilities, PlatformSettings};
 use parking_lot::Mutex;
 
 use crate::lease::Leadership;
@@ -23,7 +23,7 @@ const ERROR_INTERVAL: Duration = Duration::from_secs(3);
 /// State shared by all reconciliations.
 pub struct Context {
     pub(crate) client: Client,
-    pub(crate) platform: Platform,
+    pub(crate) platform: PlatformSettings,
     pub(crate) leadership: Leadership,
     /// Identifies this installation of the operator: the namespace of its Lease.
     pub(crate) installation: String,
@@ -34,7 +34,7 @@ pub struct Context {
     pub(crate) uids: Mutex<BTreeMap<ClusterName, String>>,
     /// Cache of the Kubernetes nodes.
     pub nodes: Nodes,
-    pub(crate) rollouts: Mutex<Rollouts>,
+    pub(crate) rollouts: Mutex<RolloutLimiter>,
     pub(crate) long_calls: LongCalls,
     pub(crate) capabilities: ArcSwap<Capabilities>,
     /// The members' client port. Always [`metastore_operator_api::names::CLIENT_PORT`], except in tests.
@@ -51,7 +51,7 @@ impl Context {
     }
 
     /// Drops the state of an earlier cluster with this name, in case it was recreated between reconciliations.
-    pub(crate) fn track(&self, cluster: &ClusterName, uid: &str) {
+    pub(crate) fn reset_if_recreated(&self, cluster: &ClusterName, uid: &str) {
         if self.uids.lock().get(cluster).is_some_and(|known| known == uid) {
             return;
         }

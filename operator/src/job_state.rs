@@ -7,7 +7,7 @@ use kube::{Client, ResourceExt};
 use metastore_operator_api::names;
 use metastore_operator_core::{JobPurpose, JobReport, JobState};
 
-use crate::kubernetes::ignore_missing;
+use crate::kubernetes::ignore_not_found;
 use crate::waiting::{detailed_waiting_reason, is_setup_reason, last_warning};
 
 /// Returns the state of a Job, including the report in its latest termination message. A Job that belongs to another
@@ -126,7 +126,7 @@ pub(crate) async fn delete_lingering_job(
     let job = api.get_opt(name).await?;
     let status = job.and_then(|job| job.status);
     if status.is_some_and(|status| status.active.unwrap_or(0) > 0) {
-        ignore_missing(api.delete(name, &DeleteParams::background()).await)?;
+        ignore_not_found(api.delete(name, &DeleteParams::background()).await)?;
     }
     Ok(())
 }

@@ -69,7 +69,7 @@ pub(crate) fn error_text(error: &kube::Error) -> String {
 
 pub(crate) async fn delete(client: &Client, object: &Value) -> kube::Result<()> {
     let parameters = DeleteParams::default();
-    ignore_missing(api_of(client, object).delete(name_of(object), &parameters).await)
+    ignore_not_found(api_of(client, object).delete(name_of(object), &parameters).await)
 }
 
 /// How a live object compares with the desired one.
@@ -87,7 +87,7 @@ pub(crate) enum ObjectState {
 }
 
 /// Whether the operator created the object for this cluster.
-pub(crate) fn is_ours<K: ResourceExt>(object: &K, cluster: &str) -> bool {
+pub(crate) fn is_managed<K: ResourceExt>(object: &K, cluster: &str) -> bool {
     let has_label =
         |label: &str, expected: &str| object.labels().get(label).is_some_and(|v| v == expected);
     has_label(names::MANAGED_BY_LABEL, names::MANAGED_BY)
@@ -95,7 +95,7 @@ pub(crate) fn is_ours<K: ResourceExt>(object: &K, cluster: &str) -> bool {
 }
 
 /// Fetches the live object and compares it with the desired one.
-pub(crate) async fn find(client: &Client, desired: &Value) -> kube::Result<ObjectState> {
+pub(crate) async fn object_state(client: &Client, desired: &Value) -> kube::Result<ObjectState> {
     let Some(live) = api_of(client, desired).get_opt(name_of(desired)).await? else {
         return Ok(ObjectState::Missing);
     };
@@ -138,18 +138,18 @@ pub(crate) fn is_up_to_date(live: &Value, desired: &Value) -> bool {
     if let Some(template) = desired.pointer_mut("/spec/template") {
         *template = Map::new().into();
     }
-    contains(live, &desired)
+    is_superset(live, &desired)
 }
 
 /// Whether `live` is a superset of `desired`. Lists must have the same length.
-pub fn contains(live: &Value, desired: &Value) -> bool {
+pub fn is_superset(live: &Value, desired: &Value) -> bool {
     match (live, desired) {
         (Value::Object(live), Value::Object(desired)) => desired
             .iter()
-            .all(|(key, desired)| live.get(key).is_some_and(|live| contains(live, desired))),
+            .all(|(key, desired)| live.get(key).is_some_and(|live| is_superset(live, desired))),
         (Value::Array(live), Value::Array(desired)) => {
             live.len() == desired.len()
-                && live.iter().zip(desired).all(|(live, desired)| contains(live, desired))
+                && live.iter().zip(desired).all(|(live, desired)| is_superset(live, desired))
         }
         _ => live == desired,
     }
@@ -249,7 +249,7 @@ where
 }
 
 /// Treats 404 Not Found as success.
-pub(crate) fn ignore_missing<T>(result: kube::Result<T>) -> kube::Result<()> {
+pub(crate) fn ignore_not_found<T>(result: kube::Result<T>) -> kube::Result<()> {
     match result {
         Ok(_) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
@@ -259,7 +259,7 @@ pub(crate) fn ignore_missing<T>(result: kube::Result<T>) -> kube::Result<()> {
 
 /// Lists custom resources, treating a missing CRD as an empty list. During an uninstall, a cluster with a finalizer can
 /// outlive the other CRDs.
-pub(crate) async fn list_if_defined<K>(api: &Api<K>) -> kube::Result<Vec<K>>
+pub(crate) async fn list_if_crd_exists<K>(api: &Api<K>) -> kube::Result<Vec<K>>
 where
     K: Clone + DeserializeOwned + Debug,
 {
@@ -290,7 +290,7 @@ pub fn client_with_timeout(config: &Config, timeout: Duration) -> kube::Result<C
 }
 
 /// Returns an API for one namespace, or for all namespaces.
-pub(crate) fn scoped<K>(client: &Client, namespace: Option<&str>) -> Api<K>
+pub(crate) fn scoped_api<K>(client: &Client, namespace: Option<&str>) -> Api<K>
 where
     K: Resource<Scope = k8s_openapi::NamespaceResourceScope>,
     <K as Resource>::DynamicType: Default,
@@ -309,18 +309,18 @@ pub(crate) fn secret_text(secret: &Secret, key: &str) -> Option<String> {
 }
 
 /// Returns the label selector for the objects that the operator created for a cluster.
-pub(crate) fn children_of(cluster: &str) -> String {
+pub(crate) fn child_selector(cluster: &str) -> String {
     let (managed_by, cluster_label) = (names::MANAGED_BY_LABEL, names::CLUSTER_LABEL);
     format!("{managed_by}={},{cluster_label}={cluster}", names::MANAGED_BY)
 }
 
 /// Restricts a watch to objects that the operator manages.
-pub(crate) fn children() -> watcher::Config {
+pub(crate) fn child_watch_config() -> watcher::Config {
     watcher::Config::default().labels(&format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY))
 }
 
 /// Formats an error chain for a status or an Event. Kubernetes API errors are reduced to their message.
-pub fn failure_text(error: &anyhow::Error) -> String {
+pub fn format_error_chain(error: &anyhow::Error) -> String {
     let mut parts = Vec::new();
     for cause in error.chain() {
         if let Some(error @ kube::Error::Api(_)) = cause.downcast_ref() {

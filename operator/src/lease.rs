@@ -28,12 +28,12 @@ pub(crate) struct Leadership {
 
 impl Leadership {
     /// Leader election is disabled, so this replica always leads.
-    pub(crate) fn standalone() -> Self {
+    pub(crate) fn without_election() -> Self {
         Self { renewed: Arc::default(), is_election_enabled: false }
     }
 
     /// Leader election is enabled.
-    pub(crate) fn elected() -> Self {
+    pub(crate) fn with_election() -> Self {
         Self { renewed: Arc::default(), is_election_enabled: true }
     }
 
@@ -45,7 +45,7 @@ impl Leadership {
 }
 
 /// Acquires the Lease and keeps renewing it. Never returns.
-pub(crate) async fn hold(api: Api<Lease>, identity: String, leadership: Leadership) {
+pub(crate) async fn run_leader_election(api: Api<Lease>, identity: String, leadership: Leadership) {
     // The Lease's resource version and when we first saw it. Expiry uses the local clock, to tolerate clock skew.
     let mut observed: Option<(String, Instant)> = None;
     loop {

@@ -30,7 +30,7 @@ mod telemetry;
 mod users;
 mod waiting;
 
-pub use kubernetes::failure_text;
+pub use kubernetes::format_error_chain;
 
 /// Internals exposed for this crate's integration tests.
 #[doc(hidden)]
@@ -46,7 +46,7 @@ pub mod testing {
     pub use crate::context::Context;
     pub use crate::identity::{data as identity_data, read as read_identity};
     pub use crate::job_state::job_state;
-    pub use crate::kubernetes::{client_with_timeout, contains};
+    pub use crate::kubernetes::{client_with_timeout, is_superset};
     pub use crate::long_calls::LongCalls;
     pub use crate::manager::{capabilities, check_crds, listen, make_context, missing_field};
     pub use crate::member_client::MemberClient;

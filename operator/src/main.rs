@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use metastore_operator::settings::{Command, Settings};
-use metastore_operator::{agent, failure_text, manager};
+use metastore_operator::{agent, format_error_chain, manager};
 
 fn main() -> ExitCode {
     let settings = Settings::parse();
@@ -36,7 +36,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         // Print plain text, since this is shown by `kubectl metastore plan`.
         Err(error) if matches!(settings.command, Some(Command::Plan { .. })) => {
-            eprintln!("error: {}", failure_text(&error));
+            eprintln!("error: {}", format_error_chain(&error));
             ExitCode::FAILURE
         }
         Err(error) => {

@@ -22,12 +22,12 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::{Controller, watcher};
 use kube::{Client, Config, ResourceExt};
 use metastore_operator_api::{MetaStoreCluster, MetaStoreTask, MetaStoreUser, names};
-use metastore_operator_core::{Action, Rollouts, decide};
-use metastore_operator_resources::{Capabilities, Platform};
+use metastore_operator_core::{Action, RolloutLimiter, decide};
+use metastore_operator_resources::{Capabilities, PlatformSettings};
 use parking_lot::Mutex;
 
 use crate::context::{Context, error_policy};
-use crate::kubernetes::{children, client_with_timeout, error_text, scoped};
+use crate::kubernetes::{child_watch_config, client_with_timeout, error_text, scoped_api};
 use crate::lease::{self, Leadership};
 use crate::long_calls::LongCalls;
 use crate::nodes::Nodes;
@@ -91,7 +91,7 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     };
     let renewal_task = leases.clone().map(|api| {
         let leadership = context.leadership.clone();
-        tokio::spawn(lease::hold(api, identity(settings), leadership))
+        tokio::spawn(lease::run_leader_election(api, identity(settings), leadership))
     });
     let mut controllers: Vec<BoxFuture<'static, ()>> = Vec::new();
     if settings.namespaces.is_empty() {
@@ -130,16 +130,16 @@ pub async fn make_context(
     client_port: u16,
 ) -> anyhow::Result<Context> {
     let leadership = if settings.lease_namespace.is_empty() {
-        Leadership::standalone()
+        Leadership::without_election()
     } else {
-        Leadership::elected()
+        Leadership::with_election()
     };
     let reporter = Reporter {
         controller: names::FIELD_MANAGER.to_owned(),
         instance: Some(identity(settings)),
     };
     Ok(Context {
-        platform: Platform {
+        platform: PlatformSettings {
             server_repository: settings.server_repository.clone(),
             server_version: settings.server_version.clone(),
             operator_image: settings.operator_image.clone(),
@@ -154,7 +154,7 @@ pub async fn make_context(
         backoff: Mutex::default(),
         uids: Mutex::default(),
         nodes: Nodes::default(),
-        rollouts: Mutex::new(Rollouts::new(settings.max_concurrent_rollouts)),
+        rollouts: Mutex::new(RolloutLimiter::new(settings.max_concurrent_rollouts)),
         long_calls: LongCalls::default(),
         capabilities: ArcSwap::from_pointee(capabilities(&client, Capabilities::default()).await),
         client_port,
@@ -186,7 +186,7 @@ pub async fn check_crds(namespaces: &[String], client: &Client) -> anyhow::Resul
 }
 
 async fn require_crds(client: &Client, namespace: Option<&str>) -> anyhow::Result<()> {
-    let clusters = scoped::<MetaStoreCluster>(client, namespace);
+    let clusters = scoped_api::<MetaStoreCluster>(client, namespace);
     match clusters.list(&ListParams::default().limit(1)).await {
         Ok(_) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 404 => Err(anyhow!(
@@ -344,35 +344,29 @@ fn clusters_controller(
     client: &Client,
     namespace: Option<&str>,
 ) -> BoxFuture<'static, ()> {
-    let controller =
-        Controller::new(scoped::<MetaStoreCluster>(client, namespace), watcher::Config::default())
-            .watches(scoped::<StatefulSet>(client, namespace), children(), |set| {
-                owning_cluster(&set)
-            })
-            .watches(scoped::<Pod>(client, namespace), children(), |pod| owning_cluster(&pod))
-            .watches(scoped::<Job>(client, namespace), children(), |job| owning_cluster(&job))
-            .watches(
-                scoped::<MetaStoreTask>(client, namespace),
-                watcher::Config::default(),
-                |task| {
-                    let namespace = task.namespace()?;
-                    Some(ObjectRef::new(&task.spec.cluster_ref.name).within(&namespace))
-                },
-            )
-            .watches(
-                scoped::<MetaStoreUser>(client, namespace),
-                watcher::Config::default(),
-                |user| {
-                    let namespace = user.namespace()?;
-                    Some(ObjectRef::new(&user.spec.cluster_ref.name).within(&namespace))
-                },
-            )
-            .with_config(
-                kube::runtime::controller::Config::default()
-                    .debounce(Duration::from_millis(200))
-                    .concurrency(8),
-            )
-            .shutdown_on_signal();
+    let controller = Controller::new(
+        scoped_api::<MetaStoreCluster>(client, namespace),
+        watcher::Config::default(),
+    )
+    .watches(scoped_api::<StatefulSet>(client, namespace), child_watch_config(), |set| {
+        owning_cluster(&set)
+    })
+    .watches(scoped_api::<Pod>(client, namespace), child_watch_config(), |pod| owning_cluster(&pod))
+    .watches(scoped_api::<Job>(client, namespace), child_watch_config(), |job| owning_cluster(&job))
+    .watches(scoped_api::<MetaStoreTask>(client, namespace), watcher::Config::default(), |task| {
+        let namespace = task.namespace()?;
+        Some(ObjectRef::new(&task.spec.cluster_ref.name).within(&namespace))
+    })
+    .watches(scoped_api::<MetaStoreUser>(client, namespace), watcher::Config::default(), |user| {
+        let namespace = user.namespace()?;
+        Some(ObjectRef::new(&user.spec.cluster_ref.name).within(&namespace))
+    })
+    .with_config(
+        kube::runtime::controller::Config::default()
+            .debounce(Duration::from_millis(200))
+            .concurrency(8),
+    )
+    .shutdown_on_signal();
     let context = context.clone();
     let results = controller.run(reconcile, error_policy, context.clone());
     let forget_deleted = move |result| {

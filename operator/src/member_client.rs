@@ -43,12 +43,12 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 #[error("{0}")]
 pub enum CallError {
     /// A transient failure. Retry later or on another member.
-    Retry(String),
+    Transient(String),
     /// The member rejected the request. Do not retry it unchanged.
     Rejected(String),
     /// The request may have taken effect. Observe the cluster before doing anything else.
     #[error("outcome unknown: {0}")]
-    Unknown(String),
+    UnknownOutcome(String),
 }
 
 impl CallError {
@@ -63,9 +63,9 @@ impl From<Status> for CallError {
         let text = status.message().to_owned();
         match status.code() {
             Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal => {
-                Self::Unknown(text)
+                Self::UnknownOutcome(text)
             }
-            Code::Unavailable | Code::ResourceExhausted => Self::Retry(text),
+            Code::Unavailable | Code::ResourceExhausted => Self::Transient(text),
             // This includes an aborted cutover. A retry would pause writes again, so it requires a new task.
             _ => Self::Rejected(text),
         }
@@ -198,7 +198,7 @@ impl MemberClient {
     }
 
     /// Queries another member's storage state through this member. `None` if that member does not respond.
-    pub(crate) async fn storage_of(&self, member: u64) -> Option<StorageState> {
+    pub(crate) async fn peer_storage_state(&self, member: u64) -> Option<StorageState> {
         let request = self.request(pb::StatusRequest { member }, PROBE_TIMEOUT);
         let status = with_timeout(PROBE_TIMEOUT, self.maintenance().status(request)).await.ok()?;
         // A server that does not support the `member` field returns its own status.
@@ -477,6 +477,6 @@ async fn with_timeout<T>(
 ) -> Result<T, CallError> {
     match tokio::time::timeout(timeout, call).await {
         Ok(response) => Ok(response?.into_inner()),
-        Err(_) => Err(CallError::Unknown(format!("no response within {timeout:?}"))),
+        Err(_) => Err(CallError::UnknownOutcome(format!("no response within {timeout:?}"))),
     }
 }

@@ -25,10 +25,10 @@ pub(crate) use self::members::DEFRAGMENTED_ANNOTATION;
 pub use self::members::tag_of;
 pub(crate) use self::objects::{desired_objects, obsolete_display_name, obsolete_objects};
 pub(crate) use self::secrets::{Passwords, missing_passwords};
-pub(crate) use self::tasks::{safety_backup, test_restore_job, undo_job};
+pub(crate) use self::tasks::{safety_backup_name, test_restore_job_name, undo_job_name};
 pub(crate) use self::volumes::RETIRED_LABEL;
 use crate::context::Context;
-use crate::kubernetes::children_of;
+use crate::kubernetes::child_selector;
 use crate::member_client::MemberClient;
 use crate::random::{NAME_SUFFIX_LENGTH, random_text};
 use crate::{certificates, identity};
@@ -65,7 +65,7 @@ impl Children {
         namespace: &str,
         cluster: &str,
     ) -> kube::Result<Self> {
-        let selector = ListParams::default().labels(&children_of(cluster));
+        let selector = ListParams::default().labels(&child_selector(cluster));
         let sets: Api<StatefulSet> = Api::namespaced(client.clone(), namespace);
         let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
@@ -141,7 +141,7 @@ pub(crate) async fn observe(
 
     let template = member_template(cluster).and_then(|text| Ok((text, template_hash(cluster)?)));
     let template = template.map_err(|error| error.to_string());
-    let (template_text, desired_template_hash) = template.clone().unwrap_or_default();
+    let (serialized_template, desired_template_hash) = template.clone().unwrap_or_default();
     for member in &mut members {
         member.has_config_drift =
             members::has_config_drift(cluster, member, all_maps, &desired_template_hash);
@@ -174,7 +174,7 @@ pub(crate) async fn observe(
         nodes,
         orphan_claims,
         unlabelled_members: unlabelled_members.clone(),
-        list,
+        member_list: list,
         alarms,
         mirror,
         is_auth_enabled,
@@ -187,13 +187,13 @@ pub(crate) async fn observe(
             artifact.map_err(Clone::clone)
         }),
         template_error: template.err(),
-        template_text,
+        serialized_template,
         desired_template_hash,
-        spec_text: spec_text(cluster)?,
+        serialized_spec: serialized_spec(cluster)?,
         desired_storage_bytes: cluster.spec.storage.size.units().unwrap_or(0),
         quota_bytes: cluster.quota_bytes(),
         next_member_name: format!("{}-{}", cluster.name, random_text(NAME_SUFFIX_LENGTH)),
-        previous: object.status.clone().unwrap_or_default(),
+        previous_status: object.status.clone().unwrap_or_default(),
         tasks,
         backups: backups::observe(context, cluster, now).await?,
         history: history::observe(client, cluster, pods).await?,
@@ -216,7 +216,7 @@ pub(crate) async fn observe(
     stale.extend(orphans.map(|name| format!("StatefulSet/{name} (orphaned)")));
     observation.stale_objects = stale;
     observation.missing_objects = missing;
-    observation.foreign_objects = foreign;
+    observation.name_conflicts = foreign;
     Ok(ClusterView {
         observation,
         passwords,
@@ -227,7 +227,7 @@ pub(crate) async fn observe(
 }
 
 /// Serializes the spec with its version resolved, so that a newer operator knows which version the members ran.
-fn spec_text(cluster: &Cluster<'_>) -> kube::Result<String> {
+fn serialized_spec(cluster: &Cluster<'_>) -> kube::Result<String> {
     let version = Some(cluster.server_version().to_owned());
     let spec = ClusterSpec { version, ..cluster.spec.clone() };
     serde_json::to_string(&spec).map_err(kube::Error::SerdeError)

@@ -12,15 +12,15 @@ use kube::{Resource, ResourceExt};
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterStatus, MetaStoreCluster, names};
 use metastore_operator_core::{
-    Action, Decision, EffectiveSpec, Failure, Observation, StartMode, StatusChange, StorageEvent,
-    decide, status_after, status_after_failed_observation, storage_events,
+    Action, Decision, EffectiveSpec, Observation, ReconcileFailure, StartMode, StatusChange,
+    StorageEvent, decide, status_after_action, status_after_failed_observation, storage_events,
 };
 use metastore_operator_resources::{Cluster, has_pod_monitor};
 
 use crate::apply::Applier;
 use crate::assignment;
 use crate::context::{Context, ReconcileError};
-use crate::kubernetes::{failure_text, uid_of, write_status};
+use crate::kubernetes::{format_error_chain, uid_of, write_status};
 use crate::observe::{Children, ClusterView, observe};
 use crate::users;
 
@@ -68,7 +68,7 @@ pub async fn reconcile_once(
         return Ok(Requeue::await_change());
     };
     let uid = uid_of(&object);
-    context.track(&full_name, &uid);
+    context.reset_if_recreated(&full_name, &uid);
     let now = Timestamp::now();
     let previous = object.status.clone().unwrap_or_default();
     let assignment = match assignment::sync(context, &namespace, &name, now).await {
@@ -95,8 +95,9 @@ pub async fn reconcile_once(
             return Err(report_observation_failure(&api, &name, &previous, error, now).await);
         }
     };
-    let other_operator = assignment.as_ref().and_then(|assignment| assignment.other_operator(now));
-    observed.observation.other_operator = other_operator.map(ToOwned::to_owned);
+    let duplicate_operator =
+        assignment.as_ref().and_then(|assignment| assignment.duplicate_operator(now));
+    observed.observation.duplicate_operator = duplicate_operator.map(ToOwned::to_owned);
     observed.observation.backed_off = context.backoff.lock().next_pass(&full_name);
     let may_roll = {
         let mut rollouts = context.rollouts.lock();
@@ -143,12 +144,12 @@ pub async fn reconcile_once(
         report_action(context, &object, &decision, outcome.as_ref().err()).await;
     }
     if outcome.is_ok()
-        && let Some(note) = bootstrap_note(action, &observed.observation)
+        && let Some(note) = bootstrap_restore_result(action, &observed.observation)
     {
         publish(context, &object, EventType::Normal, reasons::BOOTSTRAPPED, note).await;
     }
     let failure = outcome.as_ref().err().map(failure);
-    let status = status_after(&decision, &previous, failure.as_ref(), now);
+    let status = status_after_action(&decision, &previous, failure.as_ref(), now);
     let is_scraped = has_pod_monitor(&cluster, context.capabilities());
     context.telemetry.record_cluster(&namespace, &name, &status, is_scraped);
     // Write the status after the action. The status may differ on every reconciliation, so if it were written first, an
@@ -270,14 +271,16 @@ async fn report_action(
     }
     let (kind, note) = match error {
         None => (EventType::Normal, decision.why.clone()),
-        Some(error) => (EventType::Warning, format!("{}: {}", decision.why, failure_text(error))),
+        Some(error) => {
+            (EventType::Warning, format!("{}: {}", decision.why, format_error_chain(error)))
+        }
     };
     publish(context, object, kind, action_name(action), &note).await;
 }
 
 /// Returns the restore container's result if this action completes the first member's bootstrap. The result is
 /// published as an Event because it is lost when the Pod is replaced.
-fn bootstrap_note<'a>(action: &Action, observed: &'a Observation) -> Option<&'a str> {
+fn bootstrap_restore_result<'a>(action: &Action, observed: &'a Observation) -> Option<&'a str> {
     let Action::SetStartMode { name, start: StartMode::Run, .. } = action else {
         return None;
     };
@@ -364,10 +367,10 @@ fn is_permanent_failure(action: &Action, error: &anyhow::Error) -> bool {
     }
 }
 
-fn failure(error: &anyhow::Error) -> Failure {
+fn failure(error: &anyhow::Error) -> ReconcileFailure {
     let forbidden = error.chain().find_map(|cause| match cause.downcast_ref() {
         Some(kube::Error::Api(status)) if status.code == 403 => Some(status.message.clone()),
         _ => None,
     });
-    Failure { message: failure_text(error), forbidden }
+    ReconcileFailure { message: format_error_chain(error), forbidden }
 }

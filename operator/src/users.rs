@@ -24,7 +24,7 @@ use metastore_revision_model::prefix_end;
 use crate::apply::{Applier, PASSWORD_LENGTH};
 use crate::certificates::secret_object;
 use crate::context::{Context, ReconcileError, error_policy};
-use crate::kubernetes::{failure_text, scoped, secret_text, write_status};
+use crate::kubernetes::{format_error_chain, scoped_api, secret_text, write_status};
 use crate::member_client::{CallError, MemberClient};
 use crate::random::random_text;
 
@@ -45,7 +45,7 @@ pub(crate) fn users_controller(
     client: &Client,
     namespace: Option<&str>,
 ) -> BoxFuture<'static, ()> {
-    let api: Api<MetaStoreUser> = scoped(client, namespace);
+    let api: Api<MetaStoreUser> = scoped_api(client, namespace);
     Controller::new(api, watcher::Config::default())
         .shutdown_on_signal()
         .run(reconcile_user, error_policy, context.clone())
@@ -134,7 +134,8 @@ pub async fn sync_users(
         update_status(context, user, outcome.as_ref(), now).await?;
         // The member is unavailable, so the remaining users would fail too.
         if let Err(error) = outcome
-            && let Some(CallError::Retry(_) | CallError::Unknown(_)) = error.downcast_ref()
+            && let Some(CallError::Transient(_) | CallError::UnknownOutcome(_)) =
+                error.downcast_ref()
         {
             return Err(error);
         }
@@ -157,7 +158,7 @@ async fn sync_user(
 ) -> anyhow::Result<AppliedPassword> {
     let name = user.login_name();
     let observed = client.user(&name).await?;
-    if observed.is_foreign() {
+    if observed.is_unmanaged() {
         let message = format!(
             "the cluster has a user {name} that the operator did not create. Delete it or choose another name"
         );
@@ -230,7 +231,7 @@ async fn update_status(
 ) -> kube::Result<()> {
     let outcome = outcome.map_err(|error| match error.downcast_ref::<Rejection>() {
         Some(rejection) => (rejection.reason, rejection.message.clone()),
-        None => (reasons::RECONCILE_FAILED, failure_text(error)),
+        None => (reasons::RECONCILE_FAILED, format_error_chain(error)),
     });
     let status = user_status(user, outcome, now);
     if user.status.as_ref() == Some(&status) {

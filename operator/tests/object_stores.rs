@@ -14,7 +14,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::member::free_port;
 use metastore_tests::{Client, Member, MemberBuilder, eventually};
 use serde_json::{Value, json};
@@ -107,7 +107,7 @@ impl LocalJob<'_> {
             .args(["agent", command])
             .env("METASTORE_AGENT_SETTINGS", settings.to_string())
             .env("METASTORE_TERMINATION_LOG", &message)
-            .env("METASTORE_UTILITY", subject().path().with_file_name("metastoreutl"))
+            .env("METASTORE_UTILITY", server_under_test().path().with_file_name("metastoreutl"))
             .envs(self.target.secret.iter().map(|(name, value)| (name, value)))
             .output()
             .unwrap();
@@ -118,7 +118,7 @@ impl LocalJob<'_> {
 
 /// Starts a member with small and large values, and returns it with their digests.
 async fn populated_member() -> (Member, Vec<String>) {
-    let member = Member::start(subject()).await;
+    let member = Member::start(server_under_test()).await;
     let client = member.client();
     for number in 0..20 {
         client.put(format!("key/{number:02}"), "small").await.unwrap();
@@ -187,7 +187,7 @@ async fn back_up_and_restore(target: Target, unauthorized: Target) {
 
 /// Runs the restore init container, starts a member on its output and checks the data.
 async fn assert_restores(job: &LocalJob<'_>, expected: &[String]) {
-    let builder = MemberBuilder::new(subject());
+    let builder = MemberBuilder::new(server_under_test());
     let data = job.dir.join("volume/data");
     fs::create_dir_all(data.parent().unwrap()).unwrap();
     let config = job.dir.join("metastore.yaml");
@@ -273,7 +273,8 @@ async fn two_archivers_write_one_history_to_azure() {
     let (_server, port) = start_azurite(dir.path()).await;
     let (member, expected) = populated_member().await;
     let command = |arguments: &[&str]| {
-        let mut command = Command::new(subject().path().with_file_name("metastore-history"));
+        let mut command =
+            Command::new(server_under_test().path().with_file_name("metastore-history"));
         command.args(arguments).current_dir(dir.path()).envs([
             ("ETCDCTL_ENDPOINTS", member.endpoint().as_str()),
             ("AZURE_STORAGE_ACCOUNT_NAME", AZURE_ACCOUNT),

@@ -14,7 +14,7 @@ pub fn is_idempotent(path: &str) -> bool {
 }
 
 /// Whether a call failed because the member is unreachable, stopping or leaderless, rather than because of the request.
-pub fn is_lost(status: &Status) -> bool {
+pub fn is_member_unavailable(status: &Status) -> bool {
     status.code() == Code::Unavailable
 }
 

@@ -71,19 +71,19 @@ impl Version {
 
     /// Sets the patch version to 0, as in a cluster version.
     #[must_use]
-    pub const fn of_cluster(self) -> Self {
+    pub const fn to_cluster_version(self) -> Self {
         Self::new(self.major, self.minor)
     }
 
     /// `major.minor`, as used in Downgrade responses and log messages.
-    pub fn short(self) -> String {
+    pub fn major_minor(self) -> String {
         format!("{}.{}", self.major, self.minor)
     }
 
     /// This binary's cluster version: `major.minor.0` of [`ETCD_VERSION`].
     pub fn of_this_binary() -> Self {
         let version: Self = ETCD_VERSION.parse().expect("ETCD_VERSION is valid");
-        version.of_cluster()
+        version.to_cluster_version()
     }
 
     /// The version that this one can be downgraded to.
@@ -99,7 +99,7 @@ impl Version {
     }
 
     /// Whether both have the same major version.
-    pub const fn has_major_of(self, other: Self) -> bool {
+    pub const fn has_same_major(self, other: Self) -> bool {
         self.major == other.major
     }
 }

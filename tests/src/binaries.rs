@@ -36,7 +36,7 @@ impl Binary {
 
 /// Returns the server under test: MetaStore, or etcd with `METASTORE_TEST_SUBJECT=etcd`, which verifies that a test's
 /// expectations match etcd.
-pub fn subject() -> Binary {
+pub fn server_under_test() -> Binary {
     match std::env::var("METASTORE_TEST_SUBJECT").as_deref() {
         Ok("etcd") => Binary::Etcd,
         Ok("metastore") | Err(_) => Binary::MetaStore,

@@ -71,7 +71,7 @@ impl Request {
     }
 
     /// Restricts the extended key usage to server authentication.
-    pub fn servers_only(mut self) -> Self {
+    pub fn server_auth_only(mut self) -> Self {
         self.usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         self
     }
@@ -136,7 +136,7 @@ impl TestCa {
     }
 
     /// Returns a certificate revocation list (CRL) in DER.
-    pub fn revocations(&self, serials: &[u64]) -> Vec<u8> {
+    pub fn crl(&self, serials: &[u64]) -> Vec<u8> {
         let now = SystemTime::now();
         let params = CertificateRevocationListParams {
             this_update: (now - DAY).into(),

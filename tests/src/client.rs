@@ -61,13 +61,13 @@ impl Client {
     }
 
     /// Creates a TLS client for `host:port` that connects lazily.
-    pub fn secure(address: &str, config: Arc<ClientConfig>) -> Self {
+    pub fn tls(address: &str, config: Arc<ClientConfig>) -> Self {
         let name = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        Self::secure_as(address, name, config)
+        Self::tls_with_server_name(address, name, config)
     }
 
-    /// Like [`secure`](Self::secure), with an explicit server name.
-    pub fn secure_as(address: &str, name: &str, config: Arc<ClientConfig>) -> Self {
+    /// Like [`tls`](Self::tls), with an explicit server name.
+    pub fn tls_with_server_name(address: &str, name: &str, config: Arc<ClientConfig>) -> Self {
         let name = ServerName::try_from(name.to_owned()).expect("fixtures make valid names");
         let connector = TlsConnector::from(config);
         let target = address.to_owned();

@@ -18,7 +18,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Flags for tests that cannot tolerate an election. A busy machine can stall a member for longer than the default
 /// election timeout.
-pub const STABLE_LEADER: [&str; 2] = ["--heartbeat-interval=500", "--election-timeout=5000"];
+pub const STABLE_LEADER_FLAGS: [&str; 2] = ["--heartbeat-interval=500", "--election-timeout=5000"];
 
 /// A cluster of real processes on this machine.
 ///
@@ -71,7 +71,7 @@ impl ClusterOptions {
         }
         let relay = self.link.map(|link| Relay::start(&builder.peer_address(), link));
         if let Some(relay) = &relay {
-            builder = builder.behind(relay.address());
+            builder = builder.behind_relay(relay.address());
         }
         (builder, relay)
     }

@@ -57,7 +57,7 @@ pub enum Action {
         revision: Option<i64>,
     },
     /// Compare-and-swap on the key's mod revision.
-    Swap {
+    CompareAndSwap {
         /// The expected mod revision, or 0 if the key must not exist.
         expected: i64,
         /// The value to write.
@@ -104,7 +104,7 @@ pub struct WatchRecord {
     /// The requested start revision.
     pub start_revision: i64,
     /// Whether the watch requested `prev_kv`.
-    pub with_previous: bool,
+    pub with_prev_kv: bool,
     /// The responses, in order. Progress notifications have no changes.
     pub responses: Vec<WatchBatch>,
 }
@@ -147,7 +147,9 @@ impl History {
     fn applied_writes(&self) -> Result<HashMap<Value, &Change>, String> {
         let mut written = HashMap::new();
         for operation in &self.operations {
-            if let Action::Put { value, .. } | Action::Swap { value, .. } = operation.action {
+            if let Action::Put { value, .. } | Action::CompareAndSwap { value, .. } =
+                operation.action
+            {
                 written.insert(value, &operation.key);
             }
         }
@@ -179,10 +181,10 @@ impl History {
         for operation in &self.operations {
             let contradicts_events = match operation.action {
                 Action::Put { value, revision: Some(revision) }
-                | Action::Swap { value, response: Some((true, revision)), .. } => {
+                | Action::CompareAndSwap { value, response: Some((true, revision)), .. } => {
                     applied.get(&value).is_none_or(|change| change.revision != revision)
                 }
-                Action::Swap { value, response: Some((false, _)), .. } => {
+                Action::CompareAndSwap { value, response: Some((false, _)), .. } => {
                     applied.contains_key(&value)
                 }
                 Action::Delete { response: Some((true, revision)) } => {
@@ -272,7 +274,7 @@ impl History {
                     *revision = Some(change.revision);
                     end = i64::MAX;
                 }
-                Action::Swap { value, response, .. } if response.is_none() => {
+                Action::CompareAndSwap { value, response, .. } if response.is_none() => {
                     let Some(change) = applied.get(value) else {
                         continue;
                     };
@@ -372,7 +374,7 @@ impl History {
                     };
                     return Err(format!("{name}: {received:?} instead of {change:?}"));
                 }
-                if watch.with_previous && received.previous != before {
+                if watch.with_prev_kv && received.previous != before {
                     return Err(format!("wrong prev_kv: {received:?}, expected {before:?}"));
                 }
                 if received.value.is_some() && received.created != before.is_none() {
@@ -398,7 +400,7 @@ impl History {
 fn with_revision(operation: &RecordedOp) -> Option<(&RecordedOp, i64, bool)> {
     match operation.action {
         Action::Put { revision, .. } => revision.map(|revision| (operation, revision, true)),
-        Action::Swap { response, .. } | Action::Delete { response } => {
+        Action::CompareAndSwap { response, .. } | Action::Delete { response } => {
             response.map(|(changed, revision)| (operation, revision, changed))
         }
         Action::Get { revision, .. } => Some((operation, revision, false)),
@@ -425,17 +427,17 @@ impl Model for KeyModel {
             Action::Put { value, revision: Some(revision) } => {
                 (revision > current, Some((value, revision)))
             }
-            Action::Swap { expected, value, response: Some((true, revision)) } => {
+            Action::CompareAndSwap { expected, value, response: Some((true, revision)) } => {
                 (expected == current && revision > current, Some((value, revision)))
             }
-            Action::Swap { expected, response: Some((false, _)), .. } => {
+            Action::CompareAndSwap { expected, response: Some((false, _)), .. } => {
                 (expected != current, *state)
             }
             Action::Delete { response: Some((deleted, _)) } => (deleted == state.is_some(), None),
             Action::Delete { response: None } => (true, None),
             Action::Get { observed, .. } => (observed == *state, *state),
             // Unreachable in practice: indeterminate writes are dropped, or given the revision of their event.
-            Action::Put { revision: None, .. } | Action::Swap { response: None, .. } => {
+            Action::Put { revision: None, .. } | Action::CompareAndSwap { response: None, .. } => {
                 (true, *state)
             }
         }
@@ -514,7 +516,7 @@ mod tests {
     #[test]
     fn an_impossible_order_is_detected_by_the_search() {
         // The swap cannot have seen revision 2 after the write of revision 3 had completed.
-        let swap = Action::Swap { expected: 2, value: 3, response: Some((true, 4)) };
+        let swap = Action::CompareAndSwap { expected: 2, value: 3, response: Some((true, 4)) };
         let operations = vec![
             put(0, 1, 1, Some(2)),
             put(2, 3, 2, Some(3)),
@@ -525,14 +527,14 @@ mod tests {
     }
 
     fn check_responses(responses: Vec<(i64, Vec<Change>)>) -> Result<(), String> {
-        let with_previous = |mut change: Change, previous| {
+        let with_prev_kv = |mut change: Change, previous| {
             change.previous = previous;
             change
         };
         let events = vec![
             change(2, 1),
-            with_previous(change(3, 2), Some(1)),
-            with_previous(change(4, 3), Some(2)),
+            with_prev_kv(change(3, 2), Some(1)),
+            with_prev_kv(change(4, 3), Some(2)),
         ];
         let responses = responses
             .into_iter()
@@ -552,7 +554,7 @@ mod tests {
         let watch = WatchRecord {
             prefix: "k".into(),
             start_revision: 2,
-            with_previous: true,
+            with_prev_kv: true,
             responses,
             ..WatchRecord::default()
         };

@@ -43,7 +43,7 @@ pub fn get(address: &str, path: &str) -> HttpResponse {
 /// If there is no response.
 pub fn request(address: &str, method: &str, path: &str, body: &str) -> HttpResponse {
     let mut stream = TcpStream::connect(address).expect("a server listens");
-    stream.set_read_timeout(Some(crate::deadline(READ_TIMEOUT))).expect("a non-zero timeout");
+    stream.set_read_timeout(Some(crate::scaled_timeout(READ_TIMEOUT))).expect("a non-zero timeout");
     write!(
         stream,
         "{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",

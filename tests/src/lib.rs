@@ -36,5 +36,5 @@ pub use binaries::Binary;
 pub use client::Client;
 pub use cluster::Cluster;
 pub use member::{Member, MemberBuilder};
-pub use metastore_mutations::{effort, seed, seeds};
-pub use wait::{deadline, eventually, within};
+pub use metastore_mutations::{iteration_multiplier, seed, seeds};
+pub use wait::{eventually, scaled_timeout, with_test_timeout};

@@ -24,7 +24,7 @@ use tonic::Status;
 
 use self::checker::{History, Lists, Operation, Outcome, Transaction};
 use crate::client::{Client, decode, is_definite_failure, revision};
-use crate::{Cluster, deadline, eventually};
+use crate::{Cluster, eventually, scaled_timeout};
 
 const CLIENTS_PER_ENDPOINT: usize = 3;
 /// Longer than the server's request timeout. Otherwise clients would cancel before the server resends a write.
@@ -113,18 +113,18 @@ impl Workload {
     }
 
     /// Waits until each endpoint has acknowledged some more writes.
-    pub async fn progress(&self) {
-        self.progress_at(0..self.endpoints.len()).await;
+    pub async fn wait_for_progress(&self) {
+        self.wait_for_progress_at(0..self.endpoints.len()).await;
     }
 
     /// Waits until each of these endpoints has acknowledged some more writes.
-    pub async fn progress_at(&self, endpoints: impl IntoIterator<Item = usize>) {
+    pub async fn wait_for_progress_at(&self, endpoints: impl IntoIterator<Item = usize>) {
         let endpoints: Vec<_> = endpoints.into_iter().collect();
         let mut counts = self.shared.acknowledged.subscribe();
         let before = counts.borrow().clone();
         let reached =
             counts.wait_for(|now| endpoints.iter().all(|&i| now[i] >= before[i] + PROGRESS_WRITES));
-        let reached = tokio::time::timeout(deadline(PROGRESS_TIMEOUT), reached);
+        let reached = tokio::time::timeout(scaled_timeout(PROGRESS_TIMEOUT), reached);
         let is_reached = self.at_full_load(reached).await.is_ok();
         assert!(
             is_reached,
@@ -137,14 +137,15 @@ impl Workload {
     /// acknowledged writes, and brings the old leader back. The workload's endpoint list must start with the members.
     pub async fn fail_leader(&self, cluster: &mut Cluster, fault: Fault) {
         let leader = cluster.leader().await;
-        self.progress().await;
+        self.wait_for_progress().await;
         match fault {
             Fault::Kill => cluster.members[leader].kill(),
             Fault::Pause => cluster.members[leader].pause(),
             Fault::Terminate => drop(self.at_full_load(cluster.members[leader].terminate()).await),
         }
         cluster.leader_except(Some(leader)).await;
-        self.progress_at((0..cluster.members.len()).filter(|&member| member != leader)).await;
+        self.wait_for_progress_at((0..cluster.members.len()).filter(|&member| member != leader))
+            .await;
         match fault {
             Fault::Pause => cluster.members[leader].resume(),
             Fault::Kill | Fault::Terminate => cluster.members[leader].restart().await,
@@ -157,7 +158,7 @@ impl Workload {
     ///
     /// If the history is not strictly serializable, or a write was lost, duplicated, or applied despite an error.
     pub async fn stop_and_check(self) -> Summary {
-        self.progress().await;
+        self.wait_for_progress().await;
         self.shared.stop.store(true, Ordering::Relaxed);
         self.shared.full_load.send_replace(true);
         let transactions = self.clients.join_all().await.concat();

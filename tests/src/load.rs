@@ -116,7 +116,7 @@ impl Load {
     }
 
     /// Waits until `count` more writes are acknowledged.
-    pub async fn progress(&self, count: u64, reason: &str) {
+    pub async fn wait_for_progress(&self, count: u64, reason: &str) {
         let before = self.acknowledged();
         eventually(reason, RECOVERY_TIMEOUT, || async {
             let now = self.acknowledged();
@@ -156,7 +156,7 @@ impl Load {
         self.shared.last_revision.store(last.unsigned_abs(), Ordering::Relaxed);
         let mut watches = Vec::new();
         for watcher in self.watchers {
-            let records = tokio::time::timeout(crate::deadline(RECOVERY_TIMEOUT), watcher)
+            let records = tokio::time::timeout(crate::scaled_timeout(RECOVERY_TIMEOUT), watcher)
                 .await
                 .expect("each watcher reaches the last revision")
                 .expect("a watcher does not panic");
@@ -207,7 +207,7 @@ async fn run_client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<R
         let response = match random.random_range(0..20) {
             0..8 => put(client, &key, value).await,
             8..14 => get(client, &key).await,
-            14..19 => swap(client, &key, mod_revisions[key_index], value).await,
+            14..19 => compare_and_swap(client, &key, mod_revisions[key_index], value).await,
             _ => delete(client, &key).await,
         };
         let end = shared.now();
@@ -233,7 +233,7 @@ async fn run_client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<R
                 mod_revisions[key_index] = observed.map_or(0, |(_, revision)| revision)
             }
             Action::Put { revision: Some(revision), .. }
-            | Action::Swap { response: Some((true, revision)), .. } => {
+            | Action::CompareAndSwap { response: Some((true, revision)), .. } => {
                 mod_revisions[key_index] = revision
             }
             _ => {}
@@ -263,7 +263,7 @@ async fn get(client: &Client, key: &str) -> Outcome {
     }
 }
 
-async fn swap(client: &Client, key: &str, expected: i64, value: Value) -> Outcome {
+async fn compare_and_swap(client: &Client, key: &str, expected: i64, value: Value) -> Outcome {
     let compare = pb::Compare {
         result: pb::compare::CompareResult::Equal.into(),
         target: pb::compare::CompareTarget::Mod.into(),
@@ -285,9 +285,11 @@ async fn swap(client: &Client, key: &str, expected: i64, value: Value) -> Outcom
         Ok(response) => {
             let response = response.into_inner();
             let response = Some((response.succeeded, revision(response.header)));
-            Ok(Action::Swap { expected, value, response })
+            Ok(Action::CompareAndSwap { expected, value, response })
         }
-        Err(status) => Err((status, Some(Action::Swap { expected, value, response: None }))),
+        Err(status) => {
+            Err((status, Some(Action::CompareAndSwap { expected, value, response: None })))
+        }
     }
 }
 
@@ -338,7 +340,7 @@ async fn watch_until(
         name: endpoint.to_owned(),
         prefix: PREFIX.into(),
         start_revision,
-        with_previous: true,
+        with_prev_kv: true,
         responses: Vec::new(),
     };
     let mut client = Client::new(endpoint);

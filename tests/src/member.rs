@@ -126,13 +126,13 @@ impl MemberBuilder {
     }
 
     /// Uses an `https` client URL. Pass the certificate with flags.
-    pub fn secure_clients(mut self) -> Self {
+    pub fn client_tls(mut self) -> Self {
         self.client_scheme = "https";
         self
     }
 
     /// Uses an `https` peer URL. Pass the certificate with flags.
-    pub fn secure_peers(mut self) -> Self {
+    pub fn peer_tls(mut self) -> Self {
         self.peer_scheme = "https";
         self
     }
@@ -148,7 +148,7 @@ impl MemberBuilder {
     }
 
     /// Advertises a relay's `host:port` to peers. The relay must forward to [`peer_address`](Self::peer_address).
-    pub fn behind(mut self, relay: String) -> Self {
+    pub fn behind_relay(mut self, relay: String) -> Self {
         self.relay = Some(relay);
         self
     }
@@ -397,7 +397,7 @@ impl Member {
                 panic!("{name} exited ({status}) before it was ready");
             }
             assert!(
-                start.elapsed() < crate::deadline(START_TIMEOUT),
+                start.elapsed() < crate::scaled_timeout(START_TIMEOUT),
                 "timed out after {START_TIMEOUT:?} waiting until {name} logs `{READY_TEXT}`"
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -419,7 +419,7 @@ impl Member {
                 return status;
             }
             assert!(
-                start.elapsed() < crate::deadline(timeout),
+                start.elapsed() < crate::scaled_timeout(timeout),
                 "timed out after {timeout:?} waiting until {} exits because {reason}",
                 self.builder.name
             );

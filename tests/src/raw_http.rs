@@ -100,10 +100,13 @@ impl HttpRequest {
 
 async fn read_line(reader: &mut BufReader<TcpStream>) -> String {
     let mut line = Vec::new();
-    tokio::time::timeout(crate::deadline(RESPONSE_TIMEOUT), reader.read_until(b'\n', &mut line))
-        .await
-        .expect("timed out reading a line")
-        .expect("an open connection");
+    tokio::time::timeout(
+        crate::scaled_timeout(RESPONSE_TIMEOUT),
+        reader.read_until(b'\n', &mut line),
+    )
+    .await
+    .expect("timed out reading a line")
+    .expect("an open connection");
     String::from_utf8_lossy(&line).into_owned()
 }
 
@@ -187,7 +190,7 @@ impl HttpStream {
                 let line: Vec<u8> = self.pending.drain(..=end).collect();
                 return Some(String::from_utf8_lossy(&line[..end]).into_owned());
             }
-            let chunk = tokio::time::timeout(crate::deadline(RESPONSE_TIMEOUT), self.chunk())
+            let chunk = tokio::time::timeout(crate::scaled_timeout(RESPONSE_TIMEOUT), self.chunk())
                 .await
                 .expect("timed out reading a line");
             match chunk {
@@ -215,7 +218,7 @@ impl HttpStream {
                 }
             }
         };
-        tokio::time::timeout(crate::deadline(RESPONSE_TIMEOUT), reading)
+        tokio::time::timeout(crate::scaled_timeout(RESPONSE_TIMEOUT), reading)
             .await
             .expect("timed out reading the body");
         body

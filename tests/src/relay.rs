@@ -31,7 +31,7 @@ pub struct Direction {
     /// Bandwidth per connection. `None` is unlimited.
     pub bytes_per_second: Option<u32>,
     /// Holds back all data while both ends keep the connection open. The data is delivered once this is cleared.
-    pub is_silent: bool,
+    pub is_blackholed: bool,
 }
 
 /// A link, as seen from the client (the side that connects).
@@ -42,7 +42,7 @@ pub struct Link {
     /// Server to client.
     pub responses: Direction,
     /// Resets existing connections and refuses new ones.
-    pub refuses: bool,
+    pub refuses_connections: bool,
     /// New connections hang, as behind a firewall that only passes established ones.
     pub established_only: bool,
     /// Stalls a connection permanently once one side sends this many bytes at once, like an MTU black hole.
@@ -69,8 +69,8 @@ impl Link {
     }
 
     /// A link that delivers nothing, like an unplugged cable.
-    pub fn silent() -> Self {
-        Self::both_ways(Direction { is_silent: true, ..Direction::default() })
+    pub fn blackholed() -> Self {
+        Self::both_ways(Direction { is_blackholed: true, ..Direction::default() })
     }
 }
 
@@ -119,14 +119,14 @@ async fn accept(
     loop {
         let connections = link.clone();
         tokio::select! {
-            _ = link.wait_for(|link| link.refuses) => {}
+            _ = link.wait_for(|link| link.refuses_connections) => {}
             Ok((client, _)) = listener.accept() => {
                 tokio::spawn(connect(client, target, connections));
                 continue;
             }
         }
         drop(listener);
-        if link.wait_for(|link| !link.refuses).await.is_err() {
+        if link.wait_for(|link| !link.refuses_connections).await.is_err() {
             return;
         }
         listener = listen(address).expect("the port is still free");
@@ -170,7 +170,7 @@ async fn connect(mut client: TcpStream, target: SocketAddr, mut link: watch::Rec
                 forward(from_server, to_client, responses, |link| link.responses),
             ) } => return,
             // An error means that the relay is gone.
-            _ = link.wait_for(|link| link.refuses) => {}
+            _ = link.wait_for(|link| link.refuses_connections) => {}
         }
     }
     let _ = (client.set_zero_linger(), server.set_zero_linger());
@@ -214,7 +214,7 @@ async fn forward(
     let deliver = async move {
         while let Some((arrival, chunk)) = in_flight.recv().await {
             sleep_until(arrival).await;
-            let unblocked = delivery_link.wait_for(|link| !direction(link).is_silent);
+            let unblocked = delivery_link.wait_for(|link| !direction(link).is_blackholed);
             if unblocked.await.is_err() || to.write_all(&chunk).await.is_err() {
                 return;
             }
@@ -266,7 +266,7 @@ mod tests {
         let expected = Duration::from_secs_f64(SENT_BYTES as f64 / f64::from(BYTES_PER_SECOND));
         assert!(echo(&mut stream, SENT_BYTES).await.unwrap() >= expected - TIMER_SLACK);
 
-        relay.set(Link::silent());
+        relay.set(Link::blackholed());
         tokio::select! {
             response = echo(&mut stream, 1) => panic!("{response:?}"),
             () = tokio::time::sleep(ROUND_TRIP) => relay.set(Link::default()),
@@ -275,7 +275,7 @@ mod tests {
         stream.read_exact(&mut delayed).await.unwrap();
         assert_eq!(delayed, [7]);
 
-        relay.set(Link { refuses: true, ..Link::default() });
+        relay.set(Link { refuses_connections: true, ..Link::default() });
         let reset = stream.read_exact(&mut delayed).await.unwrap_err();
         assert_eq!(reset.kind(), io::ErrorKind::ConnectionReset);
         crate::eventually("new connections are refused", Duration::from_secs(10), || async {

@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 
 use crate::client::{Client, decode};
 use crate::script::{Step, Symbols, parse, split};
-use crate::wait::deadline;
+use crate::wait::scaled_timeout;
 
 /// A watch stream is quiet after this long without a response. etcd syncs lagging watchers every 100 ms.
 const QUIET_PERIOD: Duration = Duration::from_millis(150);
@@ -88,18 +88,18 @@ pub async fn compare(stores: &mut [Store], script: &str) -> Result<(), Box<Diffe
     for text in split(script) {
         let _ = write!(executed, "{}{text}", if executed.is_empty() { "" } else { "; " });
         if depends_on_watch_progress(text) {
-            settle(stores, &executed).await?;
+            compare_watches(stores, &executed).await?;
         }
         let responses = join_all(stores.iter_mut().map(|store| async move {
             let step = parse(text, Symbols { base, member: store.member });
-            tokio::time::timeout(deadline(RESPONSE_TIMEOUT), store.execute(step))
+            tokio::time::timeout(scaled_timeout(RESPONSE_TIMEOUT), store.execute(step))
                 .await
                 .unwrap_or_else(|_| "NO RESPONSE".into())
         }))
         .await;
         check(stores, &executed, text, &responses)?;
     }
-    settle(stores, &executed).await?;
+    compare_watches(stores, &executed).await?;
     let hashes = join_all(
         stores.iter_mut().map(|store| store.execute(Step::HashKv(pb::HashKvRequest::default()))),
     )
@@ -143,7 +143,7 @@ async fn wait_for_lower_version(client: &Client, version: String) {
 }
 
 /// Waits until all watch streams are quiet, then compares them.
-async fn settle(stores: &[Store], script: &str) -> Result<(), Box<Difference>> {
+async fn compare_watches(stores: &[Store], script: &str) -> Result<(), Box<Difference>> {
     if stores.iter().all(|store| store.streams.is_empty()) {
         return Ok(());
     }
@@ -152,7 +152,7 @@ async fn settle(stores: &[Store], script: &str) -> Result<(), Box<Difference>> {
         let quiet = stores.iter().all(|store| store.streams.values().all(WatchStream::is_quiet));
         let received: Vec<_> = stores.iter().map(Store::describe_watches).collect();
         let result = check(stores, script, "(watch streams)", &received);
-        let timed_out = start.elapsed() > deadline(SETTLE_TIMEOUT);
+        let timed_out = start.elapsed() > scaled_timeout(SETTLE_TIMEOUT);
         if timed_out || (quiet && result.is_ok() && start.elapsed() > QUIET_PERIOD) {
             return result;
         }
@@ -337,7 +337,7 @@ impl Store {
                     header(response.header)
                 })
             }
-            Step::Raw { path, message } => raw(client, &path, message).await,
+            Step::Raw { path, message } => send_raw(client, &path, message).await,
         }
     }
 
@@ -446,7 +446,7 @@ impl WatchStream {
                 if ready(&received.responses) {
                     return true;
                 }
-                if received.end.is_some() || start.elapsed() > deadline(timeout) {
+                if received.end.is_some() || start.elapsed() > scaled_timeout(timeout) {
                     return false;
                 }
             }
@@ -769,7 +769,7 @@ fn members(
 }
 
 /// Sends arbitrary bytes as a message. Returns only the status code, since error texts differ between gRPC libraries.
-async fn raw(client: Client, path: &str, message: Bytes) -> String {
+async fn send_raw(client: Client, path: &str, message: Bytes) -> String {
     let mut grpc = tonic::client::Grpc::new(client.channel);
     if let Err(failure) = grpc.ready().await {
         return format!("no connection: {failure}");

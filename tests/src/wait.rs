@@ -13,7 +13,7 @@ const DEFAULT_TIMEOUT_FACTOR: f64 = 3.0;
 /// # Panics
 ///
 /// If the variable is not a number.
-pub fn deadline(duration: Duration) -> Duration {
+pub fn scaled_timeout(duration: Duration) -> Duration {
     let factor = std::env::var("METASTORE_TEST_TIMEOUT_FACTOR")
         .map_or(DEFAULT_TIMEOUT_FACTOR, |text| {
             text.parse().expect("METASTORE_TEST_TIMEOUT_FACTOR is a number")
@@ -25,13 +25,13 @@ pub fn deadline(duration: Duration) -> Duration {
 ///
 /// # Panics
 ///
-/// If `timeout` (scaled by [`deadline`]) expires. The message includes `reason` and the last failure.
+/// If `timeout` (scaled by [`scaled_timeout`]) expires. The message includes `reason` and the last failure.
 pub async fn eventually<T, F, Fut>(reason: &str, timeout: Duration, mut attempt: F) -> T
 where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<T, String>>,
 {
-    let timeout = deadline(timeout);
+    let timeout = scaled_timeout(timeout);
     let start = Instant::now();
     let mut last_error = String::from("never tried");
     while start.elapsed() < timeout {
@@ -45,15 +45,15 @@ where
     panic!("timed out after {timeout:?} waiting until {reason}: {last_error}");
 }
 
-/// Runs a test with a timeout, scaled by [`deadline`]. The test's state is dropped during unwinding, so that members
+/// Runs a test with a timeout, scaled by [`scaled_timeout`]. The test's state is dropped during unwinding, so that members
 /// print their logs.
 ///
 /// # Panics
 ///
 /// If the test times out.
-pub async fn within(timeout: Duration, test: impl Future<Output = ()>) {
+pub async fn with_test_timeout(timeout: Duration, test: impl Future<Output = ()>) {
     let mut test = std::pin::pin!(test);
-    if tokio::time::timeout(deadline(timeout), &mut test).await.is_err() {
+    if tokio::time::timeout(scaled_timeout(timeout), &mut test).await.is_err() {
         panic!("the test timed out after {timeout:?}");
     }
 }

@@ -62,7 +62,7 @@ fn read(path: &Path) -> String {
 
 /// Reports all problems at once, so that they can be fixed in one go.
 #[track_caller]
-fn assert_none(problems: &[String], rule: &str) {
+fn assert_no_violations(problems: &[String], rule: &str) {
     assert!(problems.is_empty(), "{rule}\n  {}\n", problems.join("\n  "));
 }
 
@@ -142,7 +142,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
 const TEST_CRATE: &str = "metastore-tests";
 
 /// Crates with no clock, threads, sockets or randomness of their own, so that a simulation can drive them.
-const PURE_CRATES: &[&str] = &[
+const DETERMINISTIC_CRATES: &[&str] = &[
     "metastore-revision-model",
     "metastore-store",
     "metastore-watch",
@@ -200,7 +200,10 @@ fn crate_dependencies_follow_the_layers() {
             }
         }
     }
-    assert_none(&problems, "ALLOWED_DEPENDENCIES in this file does not allow these dependencies:");
+    assert_no_violations(
+        &problems,
+        "ALLOWED_DEPENDENCIES in this file does not allow these dependencies:",
+    );
 }
 
 #[test]
@@ -227,7 +230,10 @@ fn modules_of_a_crate_form_no_cycle() {
             Some(format!("{}: {}", dir.display(), cycle.join(" → ")))
         })
         .collect();
-    assert_none(&problems, "these modules form a cycle; move what they share into its own module:");
+    assert_no_violations(
+        &problems,
+        "these modules form a cycle; move what they share into its own module:",
+    );
 }
 
 #[test]
@@ -238,7 +244,7 @@ fn only_consensus_depends_on_openraft() {
         .filter(|(_, uses)| uses.iter().any(|used| used.starts_with("openraft")))
         .map(|(name, _)| name)
         .collect();
-    assert_none(
+    assert_no_violations(
         &problems,
         "openraft is pinned to an alpha and may be replaced, so only consensus may depend on it; found in:",
     );
@@ -259,7 +265,7 @@ fn pure_crates_have_no_clock_thread_socket_or_randomness() {
     ];
     let mut problems = Vec::new();
     for (name, uses) in dependencies() {
-        if !PURE_CRATES.contains(&name.as_str()) {
+        if !DETERMINISTIC_CRATES.contains(&name.as_str()) {
             continue;
         }
         for used in ["tokio", "rand", "openraft", "tonic", "rocksdb"] {
@@ -280,7 +286,7 @@ fn pure_crates_have_no_clock_thread_socket_or_randomness() {
             }
         }
     }
-    assert_none(
+    assert_no_violations(
         &problems,
         "time, randomness and I/O must be passed in, so that a seed can replay a run:",
     );
@@ -307,7 +313,7 @@ fn keyspace_has_no_socket_file_or_process() {
             }
         }
     }
-    assert_none(
+    assert_no_violations(
         &problems,
         "sockets, files and processes belong to the member, not to the keyspace:",
     );
@@ -371,7 +377,7 @@ fn operator_decision_logic_stays_in_the_core_crate() {
             }
         }
     }
-    assert_none(
+    assert_no_violations(
         &problems,
         "decisions based on a cluster's state and policies belong in operator/crates/core:",
     );
@@ -403,7 +409,7 @@ fn every_channel_of_the_server_is_bounded() {
             }
         }
     }
-    assert_none(
+    assert_no_violations(
         &problems,
         "an unbounded queue can exhaust memory; give it a named capacity, and document what happens when it is full:",
     );
@@ -449,7 +455,7 @@ fn libraries_have_typed_errors() {
             }
         }
     }
-    assert_none(&problems, "A public function must return an error type, not a String:");
+    assert_no_violations(&problems, "A public function must return an error type, not a String:");
 }
 
 #[test]
@@ -464,7 +470,7 @@ fn every_crate_inherits_the_workspace_lints() {
         .filter(|path| !read(path).contains("[lints]\nworkspace = true"))
         .map(|path| path.display().to_string())
         .collect();
-    assert_none(&problems, "`[lints] workspace = true` is missing in:");
+    assert_no_violations(&problems, "`[lints] workspace = true` is missing in:");
 }
 
 // ---------------------------------------------------------------------------------------------
@@ -478,7 +484,7 @@ fn every_crate_has_documentation() {
         .filter(|path| !read(path).starts_with("//! "))
         .map(|path| path.display().to_string())
         .collect();
-    assert_none(&problems, "crate-level documentation is missing in:");
+    assert_no_violations(&problems, "crate-level documentation is missing in:");
 }
 
 #[test]
@@ -504,7 +510,7 @@ fn no_todo_markers_are_left_in_the_sources() {
             }
         }
     }
-    assert_none(&problems, "document missing features in docs/limitations.md instead:");
+    assert_no_violations(&problems, "document missing features in docs/limitations.md instead:");
 }
 
 #[test]
@@ -522,7 +528,7 @@ fn no_machine_specific_paths_are_in_the_repository() {
             }
         }
     }
-    assert_none(&problems, "machine-specific paths:");
+    assert_no_violations(&problems, "machine-specific paths:");
 }
 
 #[test]
@@ -537,7 +543,7 @@ fn shell_scripts_parse() {
             problems.push(String::from_utf8_lossy(&output.stderr).into_owned());
         }
     }
-    assert_none(&problems, "syntax errors:");
+    assert_no_violations(&problems, "syntax errors:");
 }
 
 // ---------------------------------------------------------------------------------------------
@@ -564,7 +570,7 @@ fn links_in_documents_resolve() {
             }
         }
     }
-    assert_none(&problems, "broken links:");
+    assert_no_violations(&problems, "broken links:");
 }
 
 /// Documents mentioned in sources and messages must exist, since users follow these references when in trouble.
@@ -590,7 +596,7 @@ fn documents_mentioned_in_sources_exist() {
         }
     }
     let problems: Vec<_> = problems.into_iter().collect();
-    assert_none(&problems, "these documents do not exist:");
+    assert_no_violations(&problems, "these documents do not exist:");
 }
 
 /// Removes fenced and inline code, which can look like links.
@@ -640,12 +646,15 @@ fn limitations_list_every_unsupported_option() {
         .iter()
         .filter_map(|option| match option.status {
             Status::Unsupported(missing) => Some((option.name, missing)),
-            Status::Used | Status::Ignored(_) => None,
+            Status::Supported | Status::Ignored(_) => None,
         })
         .filter(|(_, missing)| !page.contains(&missing.to_lowercase()))
         .map(|(name, missing)| format!("--{name}: {missing}"))
         .collect();
-    assert_none(&problems, "docs/limitations.md does not mention these unsupported features:");
+    assert_no_violations(
+        &problems,
+        "docs/limitations.md does not mention these unsupported features:",
+    );
 }
 
 #[test]
@@ -659,7 +668,7 @@ fn troubleshooting_lists_every_error_with_its_code() {
         })
         .filter(|row| !page.contains(row))
         .collect();
-    assert_none(
+    assert_no_violations(
         &problems,
         "docs/troubleshooting.md needs a row with the cause and the remedy, starting with:",
     );
@@ -684,10 +693,10 @@ fn options_marked_as_used_are_read() {
     };
     let problems: Vec<_> = OPTIONS
         .iter()
-        .filter(|option| option.status == Status::Used && !is_read(option.field))
+        .filter(|option| option.status == Status::Supported && !is_read(option.field))
         .map(|option| format!("--{}", option.name))
         .collect();
-    assert_none(
+    assert_no_violations(
         &problems,
         "the server never reads these options; mark them as ignored or unsupported in options.rs:",
     );

@@ -5,14 +5,16 @@ use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, PersistentVolumeClaimSpec};
 use kube::api::{DeleteParams, ObjectMeta, PropagationPolicy};
 use metastore_operator_api::{QuantityText, TlsMode, names};
-use metastore_operator_core::{FORCED_TEMPLATE_HASH, MemberPhase, PASSWORD_HASH_PREFIX, StartMode};
+use metastore_operator_core::{
+    FORCE_NEW_CLUSTER_HASH, MemberPhase, PASSWORD_HASH_PREFIX, StartMode,
+};
 use metastore_operator_resources::{
     MemberStart, StringMap, annotate, claim, config_map, mount_root_password, set_template_hash,
     stateful_set, storage_request, string_map,
 };
 
 use super::Applier;
-use crate::kubernetes::{apply, ignore_missing, merge, merge_annotations, merge_metadata};
+use crate::kubernetes::{apply, ignore_not_found, merge, merge_annotations, merge_metadata};
 use crate::observe::RETIRED_LABEL;
 
 /// The merge patch that sets the replicas of a StatefulSet. Its empty selector and template change nothing.
@@ -118,7 +120,7 @@ impl Applier<'_> {
         apply(client, &config_map(self.cluster, name, &MemberStart::ForceNewCluster)).await?;
         let mut set = stateful_set(self.cluster, name, phase, 1, None)?;
         // Use a different hash, so that the member restarts now, and again later without `force-new-cluster`.
-        set_template_hash(&mut set, FORCED_TEMPLATE_HASH);
+        set_template_hash(&mut set, FORCE_NEW_CLUSTER_HASH);
         apply(client, &set).await?;
         Ok(())
     }
@@ -155,12 +157,12 @@ impl Applier<'_> {
     ) -> anyhow::Result<()> {
         // Handle the PVC first: after a crash, the remaining StatefulSet shows that cleanup is unfinished.
         self.retire_claim(name, deletes_claim).await?;
-        ignore_missing(self.api::<ConfigMap>().delete(name, &DeleteParams::default()).await)?;
+        ignore_not_found(self.api::<ConfigMap>().delete(name, &DeleteParams::default()).await)?;
         let parameters = DeleteParams {
             propagation_policy: Some(PropagationPolicy::Background),
             ..DeleteParams::default()
         };
-        ignore_missing(self.api::<StatefulSet>().delete(name, &parameters).await)?;
+        ignore_not_found(self.api::<StatefulSet>().delete(name, &parameters).await)?;
         Ok(())
     }
 
@@ -168,11 +170,11 @@ impl Applier<'_> {
         let api = self.api::<PersistentVolumeClaim>();
         let claim = names::claim(name);
         if deletes_claim {
-            ignore_missing(api.delete(&claim, &DeleteParams::default()).await)?;
+            ignore_not_found(api.delete(&claim, &DeleteParams::default()).await)?;
         } else {
             let labels = Some(string_map([(RETIRED_LABEL, "true")]));
             let metadata = ObjectMeta { labels, ..Default::default() };
-            ignore_missing(merge_metadata(&api, &claim, metadata).await)?;
+            ignore_not_found(merge_metadata(&api, &claim, metadata).await)?;
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use crate::job_state::delete_lingering_job;
 use crate::kubernetes::{apply, merge_annotations, uid_of, write_status};
 use crate::long_calls::Outcome;
 use crate::member_client::{CallError, KeysHash, MemberClient};
-use crate::observe::{safety_backup, test_restore_job, undo_job};
+use crate::observe::{safety_backup_name, test_restore_job_name, undo_job_name};
 use crate::redirect;
 
 /// Compares the members' data at one revision.
@@ -143,7 +143,7 @@ impl Applier<'_> {
             self.start_safety_backup(&task).await?;
         }
         if task.spec.undo.is_some() && status.finished_at.is_some() {
-            let job = undo_job(self.cluster.name, &uid_of(&task));
+            let job = undo_job_name(self.cluster.name, &uid_of(&task));
             delete_lingering_job(&self.context.client, self.cluster.namespace, &job).await?;
         }
         Ok(true)
@@ -157,13 +157,13 @@ impl Applier<'_> {
 
     async fn start_test_restore(&self, task: &MetaStoreTask) -> anyhow::Result<()> {
         let source = self.restore_source()?;
-        let name = test_restore_job(self.cluster.name, &uid_of(task));
+        let name = test_restore_job_name(self.cluster.name, &uid_of(task));
         self.start_job(task, |builder| builder.verify(&name, source)).await
     }
 
     async fn start_undo(&self, task: &MetaStoreTask) -> anyhow::Result<()> {
         let undo = task.spec.undo.as_ref().ok_or_else(|| anyhow!("the task no longer exists"))?;
-        let name = undo_job(self.cluster.name, &uid_of(task));
+        let name = undo_job_name(self.cluster.name, &uid_of(task));
         let uses_tls = self.observed.observation.service_uses_tls(self.cluster.spec);
         self.start_job(task, |builder| builder.undo(&name, self.cluster, undo, uses_tls)).await
     }
@@ -189,12 +189,12 @@ impl Applier<'_> {
     }
 
     pub(crate) async fn clean_up_test_restore(&self, task_uid: &str) -> kube::Result<()> {
-        let job = test_restore_job(self.cluster.name, task_uid);
+        let job = test_restore_job_name(self.cluster.name, task_uid);
         delete_lingering_job(&self.context.client, self.cluster.namespace, &job).await
     }
 
     async fn start_safety_backup(&self, task: &MetaStoreTask) -> anyhow::Result<()> {
-        let name = safety_backup(self.cluster.name, &uid_of(task));
+        let name = safety_backup_name(self.cluster.name, &uid_of(task));
         let store = self.restore_source()?.store.clone();
         let spec = BackupSpec { cluster_ref: task.spec.cluster_ref.clone(), store, verify: false };
         let mut object = MetaStoreBackup::new(&name, spec);

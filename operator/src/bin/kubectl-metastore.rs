@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret};
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config, ResourceExt};
-use metastore_operator::{failure_text, table};
+use metastore_operator::{format_error_chain, table};
 use metastore_operator_api::{
     BackupSpec, BackupStore, ClusterSpec, CompactTask, DefragTask, DurationText, JobPhase,
     LocalReference, MetaStoreBackup, MetaStoreCluster, MetaStoreTask, MetaStoreUser,
@@ -28,7 +28,7 @@ const OPERATOR_LABEL: &str = "app.kubernetes.io/name=metastore-operator";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// Exit status of an undo that skips keys. Matches `metastore-history`.
-const INCOMPLETE: u8 = 3;
+const EXIT_INCOMPLETE: u8 = 3;
 
 /// Show, back up, restore and maintain MetaStore clusters.
 #[derive(Parser)]
@@ -338,7 +338,7 @@ fn main() -> ExitCode {
     match outcome {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("error: {}", failure_text(&error));
+            eprintln!("error: {}", format_error_chain(&error));
             ExitCode::FAILURE
         }
     }
@@ -607,12 +607,14 @@ impl Plugin {
         if options.diff {
             let arguments = undo.arguments().into_iter().chain(["--diff".to_owned()]).map(Some);
             let code = self.read_history(cluster, "undo", arguments).await?;
-            if options.dry_run || ![ExitCode::SUCCESS, ExitCode::from(INCOMPLETE)].contains(&code) {
+            if options.dry_run
+                || ![ExitCode::SUCCESS, ExitCode::from(EXIT_INCOMPLETE)].contains(&code)
+            {
                 return Ok(code);
             }
         }
         let code = |report: &UndoStatus| {
-            ExitCode::from(if report.not_written > 0 { INCOMPLETE } else { 0 })
+            ExitCode::from(if report.not_written > 0 { EXIT_INCOMPLETE } else { 0 })
         };
         let plan = self.run_undo(cluster, &undo).await?;
         if options.dry_run || plan.create + plan.change + plan.delete == 0 {

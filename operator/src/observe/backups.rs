@@ -11,7 +11,7 @@ use metastore_operator_core::schedule::Schedule;
 use metastore_operator_resources::{Cluster, SeedRestore};
 
 use crate::context::Context;
-use crate::kubernetes::list_if_defined;
+use crate::kubernetes::list_if_crd_exists;
 
 pub(crate) async fn observe(
     context: &Context,
@@ -21,12 +21,12 @@ pub(crate) async fn observe(
     let schedules: Api<MetaStoreBackupSchedule> =
         Api::namespaced(context.client.clone(), cluster.namespace);
     let backups: Api<MetaStoreBackup> = Api::namespaced(context.client.clone(), cluster.namespace);
-    let schedules: Vec<_> = list_if_defined(&schedules)
+    let schedules: Vec<_> = list_if_crd_exists(&schedules)
         .await?
         .into_iter()
         .filter(|s| s.spec.cluster_ref.name == cluster.name && !s.spec.suspend)
         .collect();
-    let backups = list_if_defined(&backups)
+    let backups = list_if_crd_exists(&backups)
         .await?
         .into_iter()
         .filter(|backup| backup.spec.cluster_ref.name == cluster.name)

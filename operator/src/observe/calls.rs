@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use metastore_operator_api::{MirrorStatus, names};
-use metastore_operator_core::{Login, MemberObservation, Probe, StorageState};
+use metastore_operator_core::{LoginState, MemberObservation, Probe, StorageState};
 use metastore_operator_resources::{CONFIG_FILE, Cluster};
 use metastore_proto::error_text::EtcdError;
 
@@ -51,28 +51,28 @@ pub(crate) async fn log_in(
     cluster: &Cluster<'_>,
     passwords: &Passwords,
     clients: &mut BTreeMap<String, MemberClient>,
-) -> (Option<bool>, Login) {
+) -> (Option<bool>, LoginState) {
     let Passwords { operator, desired_root, applied_root, root_secret_version: _ } = passwords;
     // Even an empty password reveals whether authentication is enabled.
     let has_no_password = operator.is_none() && desired_root.is_none();
     let empty_password = (has_no_password && cluster.spec.auth.enabled).then(String::new);
     let operator_login = if desired_root.is_some() && desired_root != applied_root {
-        Login::RootPasswordChanged
+        LoginState::RootPasswordChanged
     } else {
-        Login::Operator
+        LoginState::Operator
     };
     let attempts = [
         (names::OPERATOR_USER, operator, operator_login),
-        ("root", desired_root, Login::OnlyRoot),
-        ("root", applied_root, Login::OnlyRoot),
-        ("root", &empty_password, Login::Rejected),
+        ("root", desired_root, LoginState::OnlyRoot),
+        ("root", applied_root, LoginState::OnlyRoot),
+        ("root", &empty_password, LoginState::Rejected),
     ];
-    let mut outcome = (None, Login::Unknown);
+    let mut outcome = (None, LoginState::Unknown);
     for (user, password, login) in attempts {
         let Some(password) = password else { continue };
         for client in clients.values() {
             match client.log_in(user, password).await {
-                Ok(None) => return (Some(false), Login::Unknown),
+                Ok(None) => return (Some(false), LoginState::Unknown),
                 Ok(Some(token)) => {
                     for client in clients.values_mut() {
                         *client = client.with_token(Some(token.clone()));
@@ -80,7 +80,7 @@ pub(crate) async fn log_in(
                     return (Some(true), login);
                 }
                 Err(error) if error.is(EtcdError::AuthFailed) => {
-                    outcome = (Some(true), Login::Rejected);
+                    outcome = (Some(true), LoginState::Rejected);
                     // The other members would reject it too.
                     break;
                 }
@@ -122,7 +122,7 @@ async fn probe_through_peers(
     let failed = members.iter_mut().filter(|member| matches!(member.probe, Probe::Failed(_)));
     let probes = failed.map(|member| async move {
         if let Some(id) = member.recorded_id {
-            let reports = join_all(peers.iter().map(|peer| peer.storage_of(id))).await;
+            let reports = join_all(peers.iter().map(|peer| peer.peer_storage_state(id))).await;
             member.storage = reports.into_iter().flatten().next().unwrap_or_default();
         }
     });

@@ -14,9 +14,9 @@ pub(crate) fn desired_objects(
     observed: &Observation,
 ) -> Vec<serde_json::Value> {
     let voters = observed
-        .list
+        .member_list
         .as_ref()
-        .map_or(usize::try_from(observed.previous.voters).unwrap_or(0), |list| {
+        .map_or(usize::try_from(observed.previous_status.voters).unwrap_or(0), |list| {
             list.iter().filter(|member| !member.is_learner).count()
         });
     let may_serve = observed.may_serve_clients(cluster.spec);
@@ -55,7 +55,7 @@ pub(crate) async fn stale_objects(
     let (mut missing, mut foreign) = (Vec::new(), Vec::new());
     let desired = desired_objects(context, cluster, observed);
     let obsolete = obsolete_objects(context, cluster, observed);
-    let find = |object| kubernetes::find(&context.client, object);
+    let find = |object| kubernetes::object_state(&context.client, object);
     let (desired_states, obsolete_states) = tokio::try_join!(
         try_join_all(desired.iter().map(find)),
         try_join_all(obsolete.iter().map(find)),

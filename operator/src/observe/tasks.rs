@@ -12,7 +12,7 @@ use metastore_operator_resources::{Cluster, claim};
 use super::backups::artifact;
 use crate::context::Context;
 use crate::job_state::{job_state, undo_state};
-use crate::kubernetes::{dry_run_error, list_if_defined, uid_of};
+use crate::kubernetes::{dry_run_error, list_if_crd_exists, uid_of};
 
 pub(crate) async fn observe(
     context: &Context,
@@ -20,7 +20,7 @@ pub(crate) async fn observe(
     identity: Option<&Identity>,
 ) -> kube::Result<Vec<TaskObservation>> {
     let api: Api<MetaStoreTask> = Api::namespaced(context.client.clone(), cluster.namespace);
-    let mut tasks: Vec<_> = list_if_defined(&api)
+    let mut tasks: Vec<_> = list_if_crd_exists(&api)
         .await?
         .into_iter()
         .filter(|task| {
@@ -37,8 +37,13 @@ pub(crate) async fn observe(
         let uid = uid_of(&task);
         let job = match task.spec.undo {
             Some(_) => {
-                undo_state(&context.client, cluster.namespace, &undo_job(cluster.name, &uid), &uid)
-                    .await?
+                undo_state(
+                    &context.client,
+                    cluster.namespace,
+                    &undo_job_name(cluster.name, &uid),
+                    &uid,
+                )
+                .await?
             }
             None => JobState::Missing,
         };
@@ -56,19 +61,19 @@ pub(crate) async fn observe(
 }
 
 /// Name of an undo Job.
-pub(crate) fn undo_job(cluster: &str, task_uid: &str) -> String {
-    format!("{}-undo", safety_backup(cluster, task_uid))
+pub(crate) fn undo_job_name(cluster: &str, task_uid: &str) -> String {
+    format!("{}-undo", safety_backup_name(cluster, task_uid))
 }
 
 /// Name of the backup taken before a task discards the current data.
-pub(crate) fn safety_backup(cluster: &str, task_uid: &str) -> String {
+pub(crate) fn safety_backup_name(cluster: &str, task_uid: &str) -> String {
     let uid_chars = task_uid.chars().filter(char::is_ascii_alphanumeric);
     format!("{cluster}-{}", uid_chars.take(8).collect::<String>())
 }
 
 /// Name of the Job that test-restores a backup.
-pub(crate) fn test_restore_job(cluster: &str, task_uid: &str) -> String {
-    format!("{}-test", safety_backup(cluster, task_uid))
+pub(crate) fn test_restore_job_name(cluster: &str, task_uid: &str) -> String {
+    format!("{}-test", safety_backup_name(cluster, task_uid))
 }
 
 pub(crate) async fn observe_restore(
@@ -87,8 +92,8 @@ pub(crate) async fn observe_restore(
     let source =
         artifact(context, cluster.namespace, request.backup_ref.as_ref(), request.source.as_ref());
     let backups: Api<MetaStoreBackup> = Api::namespaced(context.client.clone(), cluster.namespace);
-    let safety = backups.get_opt(&safety_backup(cluster.name, &task.uid)).await?;
-    let job = test_restore_job(cluster.name, &task.uid);
+    let safety = backups.get_opt(&safety_backup_name(cluster.name, &task.uid)).await?;
+    let job = test_restore_job_name(cluster.name, &task.uid);
     let client = &context.client;
     let mut recorded = task.status.conditions.iter();
     let test_restore = if recorded.any(|condition| condition.type_ == conditions::VERIFIED) {

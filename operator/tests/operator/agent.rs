@@ -12,7 +12,7 @@ use metastore_operator::testing::{
 use metastore_operator_core::BackupReport;
 use metastore_proto::etcdserverpb::SnapshotResponse;
 use metastore_tests::Member;
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use prost::Message;
 
 const SHORT_IDLE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -117,7 +117,7 @@ async fn bootstrap_selects_newest_complete_backup_across_cluster_ids() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn latest_or_empty_does_not_restore_a_backup_that_fails_verification() {
-    let member = Member::start(subject()).await;
+    let member = Member::start(server_under_test()).await;
     member.client().put("key", "value").await.unwrap();
     let directory = tempfile::tempdir().unwrap();
     let dir = directory.path();
@@ -130,7 +130,7 @@ async fn latest_or_empty_does_not_restore_a_backup_that_fails_verification() {
             "scratchDirectory": dir, "dataDirectory": dir.join("data"), "configFile": dir.join("config"),
         });
         let mut agent = tokio::process::Command::new("metastore-operator");
-        agent.args(["agent", command]).env("PATH", subject().path().parent().unwrap());
+        agent.args(["agent", command]).env("PATH", server_under_test().path().parent().unwrap());
         agent.env("METASTORE_AGENT_SETTINGS", settings.to_string());
         agent.env("METASTORE_BACKUP_DIRECTORY", dir);
         agent.env("METASTORE_TERMINATION_LOG", dir.join("message"));

@@ -9,7 +9,7 @@ use metastore_operator::testing::{
     CertificateAuthority, Leaf, RotationStep, new_ca, renew_before, secret_object, sign,
 };
 use metastore_operator_api::{CertManagerIssuer, ClusterSpec, OperatorCa, TlsIssuer};
-use metastore_operator_resources::{Cluster, Platform};
+use metastore_operator_resources::{Cluster, PlatformSettings};
 
 fn with_cluster(rotation: i64, body: impl FnOnce(&Cluster<'_>)) {
     let mut spec = ClusterSpec::default();
@@ -17,12 +17,12 @@ fn with_cluster(rotation: i64, body: impl FnOnce(&Cluster<'_>)) {
         operator_ca: Some(OperatorCa { rotation, rotation_pause: "1h".into() }),
         ..TlsIssuer::default()
     });
-    let platform = Platform {
+    let platform = PlatformSettings {
         server_repository: "a".into(),
         server_version: "0.1.0".into(),
         operator_image: "b".into(),
         operator_namespace: "o".into(),
-        ..Platform::default()
+        ..PlatformSettings::default()
     };
     body(&Cluster {
         name: "c",
@@ -77,16 +77,16 @@ fn certificate_is_reissued_for_a_new_name_and_before_expiry() {
     with_cluster(0, |cluster| {
         let ca = test_ca(cluster);
         let secret = leaf_secret(&ca);
-        let is_due = |names: &[&str], minutes: i64| {
+        let needs_issuing = |names: &[&str], minutes: i64| {
             let now = Timestamp::now();
             let renewal_horizon = now + jiff::SignedDuration::from_mins(minutes);
-            leaf(names).is_due(Some(&secret), Some(&ca), now, renewal_horizon)
+            leaf(names).needs_issuing(Some(&secret), Some(&ca), now, renewal_horizon)
         };
-        assert!(!is_due(&["c.n.svc"], 30));
-        assert!(!is_due(&["c.n.svc", "127.0.0.1"], 30));
-        assert!(is_due(&["c.n.svc", "store.example.org"], 30));
-        assert!(is_due(&["c.n.svc", "192.0.2.7"], 30));
-        assert!(is_due(&["c.n.svc"], 90));
+        assert!(!needs_issuing(&["c.n.svc"], 30));
+        assert!(!needs_issuing(&["c.n.svc", "127.0.0.1"], 30));
+        assert!(needs_issuing(&["c.n.svc", "store.example.org"], 30));
+        assert!(needs_issuing(&["c.n.svc", "192.0.2.7"], 30));
+        assert!(needs_issuing(&["c.n.svc"], 90));
     });
 }
 
@@ -97,11 +97,12 @@ fn not_yet_valid_certificates_are_reissued() {
     with_cluster(0, |cluster| {
         let ca = test_ca(cluster);
         let secret = leaf_secret(&ca);
-        for (hours, is_due, step) in [(23, false, None), (25, true, Some(RotationStep::Introduce))]
+        for (hours, needs_issuing, step) in
+            [(23, false, None), (25, true, Some(RotationStep::TrustNew))]
         {
             let now = before(hours);
             let leaf = leaf(&["c.n.svc"]);
-            assert_eq!(leaf.is_due(Some(&secret), Some(&ca), now, now), is_due);
+            assert_eq!(leaf.needs_issuing(Some(&secret), Some(&ca), now, now), needs_issuing);
             assert_eq!(ca.next_step(cluster, now), step);
         }
     });
@@ -114,35 +115,35 @@ fn ca_rotates_in_three_steps_with_delays() {
         let first = test_ca(cluster);
         // Each step round-trips the CA through its Secret.
         let step = |before: &CertificateAuthority, step: RotationStep, hours: i64| {
-            let after = before.after(step, cluster).unwrap();
+            let after = before.after_step(step, cluster).unwrap();
             let mut secret = after.patch(None, cluster, later(hours));
             let data = secret["data"].as_object_mut().unwrap();
             data.retain(|_, value| !value.is_null());
             secret["metadata"]["resourceVersion"].take();
             CertificateAuthority::read(&serde_json::from_value(secret).unwrap()).unwrap()
         };
-        assert_eq!(first.next_step(cluster, later(0)), Some(RotationStep::Introduce));
+        assert_eq!(first.next_step(cluster, later(0)), Some(RotationStep::TrustNew));
         let old_leaf = leaf_secret(&first);
         assert!(first.has_signed(&old_leaf));
 
-        let both = step(&first, RotationStep::Introduce, 0);
+        let both = step(&first, RotationStep::TrustNew, 0);
         assert_eq!(both.next_step(cluster, later(0)), None);
-        assert_eq!(both.next_step(cluster, later(2)), Some(RotationStep::Switch));
+        assert_eq!(both.next_step(cluster, later(2)), Some(RotationStep::SignWithNew));
         // The signer is unchanged but the trust bundle has grown, so the Secret must be rewritten.
         assert_eq!(both.current, first.current);
         assert!(!both.has_signed(&old_leaf));
         assert_eq!(both.trust_bundle().matches("BEGIN CERTIFICATE").count(), 2);
 
-        let switched = step(&both, RotationStep::Switch, 2);
+        let switched = step(&both, RotationStep::SignWithNew, 2);
         assert_eq!(switched.next_step(cluster, later(2)), None);
-        assert_eq!(switched.next_step(cluster, later(4)), Some(RotationStep::Retire));
+        assert_eq!(switched.next_step(cluster, later(4)), Some(RotationStep::DistrustOld));
         assert_ne!(switched.current, first.current);
         assert!(!switched.has_signed(&leaf_secret(&both)), "signed by the old CA");
         let trust_bundle = both.trust_bundle();
         assert!(trust_bundle.contains(&switched.current.0), "the new CA was already trusted");
         assert!(switched.trust_bundle().contains(&first.current.0));
 
-        let done = step(&switched, RotationStep::Retire, 4);
+        let done = step(&switched, RotationStep::DistrustOld, 4);
         assert_eq!(done.trust_bundle(), switched.current.0);
         assert_eq!(
             done.next_step(cluster, later(100)),
@@ -151,7 +152,7 @@ fn ca_rotates_in_three_steps_with_delays() {
         );
         // The CA also rotates automatically before it expires.
         let nine_years = 9 * 366 * 24;
-        assert_eq!(done.next_step(cluster, later(nine_years)), Some(RotationStep::Introduce));
+        assert_eq!(done.next_step(cluster, later(nine_years)), Some(RotationStep::TrustNew));
     });
 }
 
@@ -169,8 +170,8 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
         let other = test_ca(&cluster);
         let mut presented = leaf_secret(&other);
         let leaf = leaf(&["c.n.svc"]);
-        let is_due = |presented: &Secret, ca: &CertificateAuthority| {
-            leaf.is_due(Some(presented), Some(ca), later(0), later(30))
+        let needs_issuing = |presented: &Secret, ca: &CertificateAuthority| {
+            leaf.needs_issuing(Some(presented), Some(ca), later(0), later(30))
         };
         // The initial state of the CA when members already have certificates.
         let both = CertificateAuthority {
@@ -179,17 +180,17 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
             step_at: Some(later(0)),
             ..other.clone()
         };
-        assert!(is_due(&presented, &both), "the trust bundle lacks the new CA");
+        assert!(needs_issuing(&presented, &both), "the trust bundle lacks the new CA");
         let trust_bundle = ByteString(both.trust_bundle().into_bytes());
         presented.data.as_mut().unwrap().insert("ca.crt".into(), trust_bundle);
-        assert!(!is_due(&presented, &both), "the certificate is not reissued yet");
+        assert!(!needs_issuing(&presented, &both), "the certificate is not reissued yet");
         assert_eq!(both.next_step(&cluster, later(5)), None);
-        assert_eq!(both.next_step(&cluster, later(11)), Some(RotationStep::Switch));
+        assert_eq!(both.next_step(&cluster, later(11)), Some(RotationStep::SignWithNew));
 
-        let switched = both.after(RotationStep::Switch, &cluster).unwrap();
-        assert!(is_due(&presented, &switched), "the new CA must reissue the certificate");
+        let switched = both.after_step(RotationStep::SignWithNew, &cluster).unwrap();
+        assert!(needs_issuing(&presented, &switched), "the new CA must reissue the certificate");
         assert!(switched.trust_bundle().contains(&other.current.0));
-        assert!(!is_due(&leaf_secret(&switched), &switched));
+        assert!(!needs_issuing(&leaf_secret(&switched), &switched));
     });
 }
 
@@ -205,7 +206,7 @@ fn displaced_ca_is_rotated_before_signing() {
         assert_eq!(after(Some(other.trust_bundle() + &former.trust_bundle())), None);
         let successor = after(Some(other.trust_bundle())).unwrap();
         assert!(successor.trust_bundle().contains(&other.current.0));
-        assert!(!successor.may_sign());
+        assert!(!successor.has_signing_key());
         // Idempotent, in case the operator crashes before it writes the certificates.
         let again = successor.rotate_if_displaced(Some(other.trust_bundle()), cluster);
         assert_eq!(again.unwrap(), None);

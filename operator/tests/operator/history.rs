@@ -10,10 +10,10 @@ use metastore_operator::testing::MemberClient;
 use metastore_operator_api::{ClusterSpec, RestoreSource, UndoStatus};
 use metastore_operator_core::{HistoryReport, VerifyReport};
 use metastore_operator_resources::{
-    Cluster, JobBuilder, JobOwner, Platform, history_objects, history_test_restore,
+    Cluster, JobBuilder, JobOwner, PlatformSettings, history_objects, history_test_restore,
 };
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::member::free_port;
 use metastore_tests::{Member, eventually};
 use serde_json::{Value, json};
@@ -30,7 +30,7 @@ struct Node {
     member: Member,
     port: u16,
     spec: ClusterSpec,
-    platform: Platform,
+    platform: PlatformSettings,
 }
 
 impl Node {
@@ -42,9 +42,9 @@ impl Node {
         #[allow(deprecated, reason = "users have X25519 keys")]
         let key = age::x25519::Identity::generate().to_string();
         fs::write(dir.path().join("key/age.key"), key.expose_secret()).unwrap();
-        let platform = Platform::default();
+        let platform = PlatformSettings::default();
         let (member, spec) =
-            (Member::start(subject()).await, serde_json::from_value(spec).unwrap());
+            (Member::start(server_under_test()).await, serde_json::from_value(spec).unwrap());
         Self { dir, member, port: free_port(), spec, platform }
     }
 
@@ -81,7 +81,7 @@ impl Node {
             let value = variable["value"].as_str().unwrap_or("password");
             command.env(variable["name"].as_str().unwrap(), value);
         }
-        command.env("PATH", subject().path().parent().unwrap());
+        command.env("PATH", server_under_test().path().parent().unwrap());
         command.env("METASTORE_TERMINATION_LOG", dir.join("message"));
         command.stdin(Stdio::null()).kill_on_drop(true);
         command

@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectM
 use kube::runtime::controller::Action as Requeue;
 use metastore_operator::settings::Settings;
 use metastore_operator::testing::{
-    Context, client_with_timeout, contains, counters_are_due, make_context, reconcile_once,
+    Context, client_with_timeout, counters_are_due, is_superset, make_context, reconcile_once,
 };
 use metastore_operator_api::{
     ClusterSpec, ClusterStatus, MemberStatus, MetaStoreCluster, MirrorStatus, names,
@@ -37,7 +37,7 @@ mod user_errors;
 mod users;
 
 use faults::{Fault, FaultInjector};
-use members::{Addresses, ClusterState, Running};
+use members::{Addresses, ClusterState, RunningMember};
 
 const MAX_BODY_BYTES: usize = 1 << 20;
 const MAX_PASSES: usize = 60;
@@ -51,7 +51,7 @@ struct World {
     objects: BTreeMap<String, Value>,
     state: ClusterState,
     /// Keyed by Pod name.
-    running: BTreeMap<String, Running>,
+    running: BTreeMap<String, RunningMember>,
     addresses: Addresses,
     /// Pods that are not members.
     other_pods: Vec<Value>,
@@ -60,9 +60,9 @@ struct World {
     /// Whether a service mesh sidecar keeps Job Pods running.
     has_sidecars: bool,
     /// An RPC that hangs on all members.
-    slow_method: Option<&'static str>,
+    hanging_rpc: Option<&'static str>,
     /// An RPC that fails on all members.
-    broken_method: Option<&'static str>,
+    failing_rpc: Option<&'static str>,
     /// A member that is repairing its storage, so only other members can return its status.
     repairing: Option<u64>,
     /// The reasons of the recorded Events.
@@ -76,9 +76,9 @@ enum CrashPolicy {
     #[default]
     None,
     /// Crashes after every write.
-    Each,
+    AfterEachWrite,
     /// Crashes after the write with this index.
-    One(usize),
+    AfterWrite(usize),
 }
 
 #[derive(Default)]
@@ -87,8 +87,8 @@ struct Server {
     /// Writes that changed state.
     changes: Mutex<Vec<String>>,
     noop_calls: Mutex<Vec<String>>,
-    /// The number of calls to `World::slow_method`.
-    slow_calls: Mutex<u32>,
+    /// The number of calls to `World::hanging_rpc`.
+    hanging_calls: Mutex<u32>,
     crash_policy: Mutex<CrashPolicy>,
     /// Notified when the operator crashes.
     crashed: Notify,
@@ -107,8 +107,8 @@ impl Server {
         changes.push(call);
         let crashes = match *self.crash_policy.lock() {
             CrashPolicy::None => false,
-            CrashPolicy::Each => true,
-            CrashPolicy::One(index) => changes.len() == index + 1,
+            CrashPolicy::AfterEachWrite => true,
+            CrashPolicy::AfterWrite(index) => changes.len() == index + 1,
         };
         if crashes {
             self.crashed.notify_one();
@@ -220,7 +220,7 @@ impl Server {
             if image.as_str().is_some_and(|image| image.starts_with("nowhere")) {
                 continue;
             }
-            if let Some(id) = world.start_with(name, &claim, &config) {
+            if let Some(id) = world.start_on_volume(name, &claim, &config) {
                 if config.contains("root-password-file") {
                     let desired = &world.object("secrets/c-root")["data"]["password"];
                     let desired: k8s_openapi::ByteString =
@@ -289,7 +289,7 @@ impl World {
         for (path, claim) in &mut self.objects {
             if path.starts_with("persistentvolumeclaims/") && claim["status"]["phase"] != "Lost" {
                 let size = match &claim["status"]["capacity"]["storage"] {
-                    Value::String(size) if self.state.has_fixed_volumes => json!(size),
+                    Value::String(size) if self.state.forbids_volume_expansion => json!(size),
                     _ => claim["spec"]["resources"]["requests"]["storage"].clone(),
                 };
                 claim["status"] = json!({"phase": "Bound", "capacity": {"storage": size}});
@@ -573,9 +573,11 @@ impl Harness {
 
 #[tokio::test]
 async fn operator_crashing_after_each_write_creates_the_seed_and_goes_idle() {
-    let harness =
-        Harness::new(Server { crash_policy: Mutex::new(CrashPolicy::Each), ..Server::default() })
-            .await;
+    let harness = Harness::new(Server {
+        crash_policy: Mutex::new(CrashPolicy::AfterEachWrite),
+        ..Server::default()
+    })
+    .await;
     harness.settle().await;
     assert_eq!(harness.paths("statefulsets").len(), 1);
     assert!(harness.get("metastoreclusters/c")["status"]["conditions"].is_array());
@@ -617,7 +619,7 @@ async fn flapping_pod_status_does_not_starve_actions() {
     let old = hash(&harness);
     let objects = harness.server.world.lock().objects.clone();
     let flapping = Server {
-        crash_policy: Mutex::new(CrashPolicy::Each),
+        crash_policy: Mutex::new(CrashPolicy::AfterEachWrite),
         has_flapping_pod: true,
         ..Server::default()
     };

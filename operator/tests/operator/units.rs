@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use metastore_operator::testing::{
-    Telemetry, capabilities, check_crds, client_with_timeout, contains, identity_data, listen,
+    Telemetry, capabilities, check_crds, client_with_timeout, identity_data, is_superset, listen,
     missing_field, read_identity, summarize_backups, tag_of,
 };
 use metastore_operator_api::conditions::reasons;
@@ -20,9 +20,9 @@ fn identity_round_trips_through_its_config_map() {
     let now = Timestamp::from_second(1_700_000_000).unwrap();
     let identity = Identity {
         seed: "a-xyz".into(),
-        full_percent: 120,
+        peak_usage_percent: 120,
         compacted_revision: 7,
-        compacted_percent: 85,
+        live_data_percent: 85,
         is_relocating: true,
         relocation_abandoned: Some(now),
         planned_compaction: Some((9, Timestamp::UNIX_EPOCH)),
@@ -110,11 +110,11 @@ fn server_side_defaults_do_not_count_as_drift() {
     let desired = json!({"spec": {"ports": [{"port": 1}], "clusterIP": "None"}});
     let found =
         json!({"spec": {"ports": [{"port": 1, "protocol": "TCP"}], "clusterIP": "None", "x": 1}});
-    assert!(contains(&found, &desired));
+    assert!(is_superset(&found, &desired));
     let other = json!({"spec": {"ports": [{"port": 2, "protocol": "TCP"}], "clusterIP": "None"}});
-    assert!(!contains(&other, &desired));
+    assert!(!is_superset(&other, &desired));
     let more = json!({"spec": {"ports": [{"port": 1}, {"port": 2}], "clusterIP": "None"}});
-    assert!(!contains(&more, &desired));
+    assert!(!is_superset(&more, &desired));
 }
 
 #[test]

@@ -36,7 +36,7 @@ use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::snapshot::state_directory;
 use crate::text::{self, now_ms};
-use crate::timeline::End;
+use crate::timeline::TimelineEnd;
 
 /// How long the archiver waits for the bucket at startup and at shutdown.
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(10);
@@ -194,13 +194,13 @@ async fn record_and_upload(archiver: &Archiver, stop: &CancellationToken) {
         .newest()
         .and_then(|file| archiver.bucket.decode(&file.name, &archiver.spool.read(&file)).ok());
     let mut start = match spooled {
-        Some(file) => Some(End { position: file.end(), complete_ms: file.complete_ms }),
+        Some(file) => Some(TimelineEnd { position: file.end(), complete_ms: file.complete_ms }),
         None => timeout(BUCKET_TIMEOUT, uploader.end()).await.ok().and_then(Result::ok).flatten(),
     };
     loop {
         let record = async {
             record::run(archiver, start, stop).await;
-            upload::drained(archiver).await;
+            upload::wait_until_spool_empty(archiver).await;
         };
         tokio::select! {
             () = record => return,

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use serde::Deserialize;
 
-use crate::kubernetes::Name;
+use crate::kubernetes::ObjectKey;
 use crate::text::SECOND_MS;
 
 /// Maximum time between a change and the request in the audit log that is matched with it.
@@ -17,9 +17,9 @@ pub const AUDIT_TOLERANCE_MS: i64 = 5 * SECOND_MS;
 type Requests = HashMap<[String; 3], Vec<(bool, i64, String)>>;
 
 #[derive(Default)]
-pub struct Audit(Requests);
+pub struct AuditLog(Requests);
 
-impl Audit {
+impl AuditLog {
     /// Reads the audit log at `path`. Returns an empty log for `None`.
     pub fn read(path: Option<&Path>) -> anyhow::Result<Self> {
         let Some(path) = path else { return Ok(Self::default()) };
@@ -27,7 +27,7 @@ impl Audit {
     }
 
     /// Finds the write request for this object (or its collection) closest to `time_ms`, and returns its user.
-    pub fn user(&self, name: Name, deletes: bool, time_ms: i64) -> Option<&str> {
+    pub fn user(&self, name: ObjectKey, deletes: bool, time_ms: i64) -> Option<&str> {
         let requests = |object: &str| {
             self.0.get(
                 &[name.plural(), name.namespace.unwrap_or_default(), object].map(str::to_owned),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures::TryStreamExt;
-use metastore_object_stores::artifact::{self, COMPRESSED, ENCRYPTED};
+use metastore_object_stores::artifact::{self, COMPRESSED_SUFFIX, ENCRYPTED_SUFFIX};
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use prost::Message;
 use serde::de::DeserializeOwned;
@@ -74,7 +74,7 @@ pub struct SnapshotFile {
 /// The error for a file that is damaged, or encrypted with another key.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-pub struct Unreadable {
+pub struct UnreadableFile {
     message: String,
     pub is_wrong_key: bool,
 }
@@ -235,7 +235,7 @@ impl Bucket {
 
 /// Returns the file name extension, which depends on whether files are encrypted.
 pub fn extension(key: Option<&str>) -> String {
-    format!("{COMPRESSED}{}", if key.is_some() { ENCRYPTED } else { "" })
+    format!("{COMPRESSED_SUFFIX}{}", if key.is_some() { ENCRYPTED_SUFFIX } else { "" })
 }
 
 /// Compresses and encrypts a file.
@@ -249,9 +249,9 @@ pub fn encode(history: &History, key: Option<&str>) -> anyhow::Result<Bytes> {
 /// Decrypts and decompresses a file.
 ///
 /// # Errors
-/// [`Unreadable`] if the file is damaged or the key is wrong; callers may skip it. Any other error means that no key was given.
+/// [`UnreadableFile`] if the file is damaged or the key is wrong; callers may skip it. Any other error means that no key was given.
 pub fn decode(name: &str, stored: &[u8], key: Option<&str>) -> anyhow::Result<History> {
-    if name.ends_with(ENCRYPTED) && key.is_none() {
+    if name.ends_with(ENCRYPTED_SUFFIX) && key.is_none() {
         bail!("the archive is encrypted; use --age-key-file");
     }
     let history = tokio::task::block_in_place(|| {
@@ -261,16 +261,17 @@ pub fn decode(name: &str, stored: &[u8], key: Option<&str>) -> anyhow::Result<Hi
         anyhow::ensure!(history.base.revision > 0, "it is empty");
         Ok(history)
     });
-    Ok(history.map_err(|error| Unreadable {
+    Ok(history.map_err(|error| UnreadableFile {
         message: format!("cannot read {name}: {error:#}"),
-        is_wrong_key: error.is::<artifact::WrongKey>(),
+        is_wrong_key: error.is::<artifact::WrongDecryptionKey>(),
     })?)
 }
 
 fn directory_and_stem(object: &ObjectMeta) -> Option<(&str, &str)> {
     let (_, name) = object.location.as_ref().split_once('/')?;
     let (directory, name) = name.split_once('/')?;
-    let name = name.strip_suffix(ENCRYPTED).unwrap_or(name).strip_suffix(COMPRESSED)?;
+    let name =
+        name.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(name).strip_suffix(COMPRESSED_SUFFIX)?;
     Some((directory, name))
 }
 

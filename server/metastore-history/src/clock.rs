@@ -4,15 +4,14 @@ use crate::format::Event;
 use crate::kubernetes::Registry;
 use crate::text::{MINUTE_MS, now_ms, time};
 
-/// A revision and its time.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct When {
+pub struct RevisionTime {
     pub revision: i64,
     pub time_ms: Option<i64>,
     pub is_estimate: bool,
 }
 
-impl When {
+impl RevisionTime {
     /// Returns the time, with a tilde if it is an estimate.
     pub fn time(&self) -> Option<String> {
         Some(format!("{}{}", if self.is_estimate { "~" } else { "" }, time(self.time_ms?)))
@@ -20,28 +19,28 @@ impl When {
 }
 
 /// Tracks the latest timestamp in Kubernetes objects. Lease renewals advance it every few seconds.
-pub struct Clock {
+pub struct RevisionClock {
     registry: Registry,
     time_ms: Option<i64>,
 }
 
-impl Clock {
+impl RevisionClock {
     pub fn new(registry: Registry) -> Self {
         Self { registry, time_ms: None }
     }
 
     /// Returns the time of the next revision. `known_ms` comes from an archive.
-    pub fn advance(&mut self, events: &[Event], known_ms: Option<i64>) -> When {
+    pub fn advance(&mut self, events: &[Event], known_ms: Option<i64>) -> RevisionTime {
         let revision = events.first().map_or(0, Event::revision);
         if known_ms.is_some() {
             self.time_ms = None;
-            return When { revision, time_ms: known_ms, is_estimate: false };
+            return RevisionTime { revision, time_ms: known_ms, is_estimate: false };
         }
         // A revision with several keys is not from the API server, so its timestamps are old.
         if let [event] = events {
             self.time_ms = self.time_ms.max(self.newest_timestamp(event));
         }
-        When { revision, time_ms: self.time_ms, is_estimate: true }
+        RevisionTime { revision, time_ms: self.time_ms, is_estimate: true }
     }
 
     fn newest_timestamp(&self, event: &Event) -> Option<i64> {

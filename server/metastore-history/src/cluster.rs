@@ -26,9 +26,9 @@ use tokio::time::{Instant, timeout};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status, Streaming};
 
-use crate::format::{Event, History, Position, PreviousBudget};
-use crate::kubernetes::{RANGES, Registry, reserve_node_ports};
-use crate::selection::{Selection, State, Subject, detached, prefixed};
+use crate::format::{Event, History, Position, PrevKvBudget};
+use crate::kubernetes::{RANGE_ALLOCATIONS, Registry, reserve_node_ports};
+use crate::selection::{Selection, State, Subject, deep_copy, prefix_range};
 
 /// A call fails if the cluster sends nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -206,7 +206,8 @@ impl Cluster {
     /// Returns the selected keys at a revision.
     pub async fn state(&self, selection: &Selection, revision: i64) -> anyhow::Result<State> {
         let (mut state, mut keys) = (State::new(), selection.keys.clone());
-        let mut ranges: Vec<_> = selection.prefixes.iter().map(|prefix| prefixed(prefix)).collect();
+        let mut ranges: Vec<_> =
+            selection.prefixes.iter().map(|prefix| prefix_range(prefix)).collect();
         let subject = selection.has_subject.then_some(&selection.subject);
         if let Some(Subject::Range(range)) = subject {
             ranges.push(range.clone());
@@ -214,10 +215,11 @@ impl Cluster {
         // Scan keys only, because the selected objects are usually a small fraction of all objects.
         if !selection.containers.is_empty() || matches!(subject, Some(Subject::Objects { .. })) {
             let collect = |pair: KeyValue| {
-                keys.extend(selection.contains(&pair.key).then(|| detached(&pair).key));
+                keys.extend(selection.contains(&pair.key).then(|| deep_copy(&pair).key));
                 true
             };
-            self.scan(&prefixed(selection.registry.0.as_bytes()), revision, true, collect).await?;
+            self.scan(&prefix_range(selection.registry.0.as_bytes()), revision, true, collect)
+                .await?;
         }
         if let Some((first, last)) =
             keys.first().zip(keys.last()).filter(|_| keys.len() > POINT_READS_MAX)
@@ -226,7 +228,7 @@ impl Cluster {
         }
         for range in &ranges {
             let collect = |pair: KeyValue| {
-                let pair = selection.contains(&pair.key).then(|| detached(&pair));
+                let pair = selection.contains(&pair.key).then(|| deep_copy(&pair));
                 state.extend(pair.map(|pair| (pair.key.clone(), pair)));
                 true
             };
@@ -241,8 +243,9 @@ impl Cluster {
 
     /// Reads the current values of the selected keys. Retries once if a compaction interrupts the read.
     pub async fn current_state(&self, selection: &Selection) -> anyhow::Result<State> {
-        let read =
-            async || self.state(selection, self.header(&selection.probe()).await?.revision).await;
+        let read = async || {
+            self.state(selection, self.header(&selection.probe_key()).await?.revision).await
+        };
         match read().await {
             Err(error) if is_revision_unavailable(&error) => read().await,
             state => state,
@@ -263,7 +266,9 @@ impl Cluster {
         ports: &[u64],
     ) -> anyhow::Result<()> {
         for _ in 0..RESERVATION_ATTEMPTS_MAX {
-            let Some(bitmap) = self.get(registry.key(RANGES, "servicenodeports"), 0).await? else {
+            let Some(bitmap) =
+                self.get(registry.key(RANGE_ALLOCATIONS, "servicenodeports"), 0).await?
+            else {
                 return Ok(());
             };
             let Some(value) = reserve_node_ports(&bitmap.value, ports) else { return Ok(()) };
@@ -378,7 +383,7 @@ impl Cluster {
             requests,
             has_previous,
             fragments: Vec::new(),
-            budget: PreviousBudget::default(),
+            budget: PrevKvBudget::default(),
             received,
             progress_revision: 0,
         })
@@ -439,7 +444,7 @@ pub struct Watch {
     /// Whether the member sends previous values.
     pub has_previous: bool,
     fragments: Vec<Event>,
-    budget: PreviousBudget,
+    budget: PrevKvBudget,
     /// When the last response arrived.
     pub received: Instant,
     /// The member has reported that it has sent all events up to this revision.

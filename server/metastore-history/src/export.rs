@@ -81,7 +81,7 @@ pub async fn run(flags: Flags, bucket: &Bucket, scratch_dir: &Path) -> anyhow::R
         let step = step.clone();
         move || step.lock().clone()
     });
-    let mut timelines = Timeline::chosen(bucket, flags.timeline).await?;
+    let mut timelines = Timeline::open_selected(bucket, flags.timeline).await?;
     // The cluster may have been lost before the archiver took the first snapshot of a new timeline.
     while flags.at.is_none()
         && timelines.len() > 1

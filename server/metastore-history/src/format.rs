@@ -83,7 +83,7 @@ impl Event {
         self.pair.mod_revision
     }
 
-    /// Whether the key had a previous value that a compaction or [`PreviousBudget`] has removed.
+    /// Whether the key had a previous value that a compaction or [`PrevKvBudget`] has removed.
     pub fn lacks_previous(&self) -> bool {
         self.previous.is_none() && (self.is_deletion || self.pair.version > 1)
     }
@@ -92,12 +92,12 @@ impl Event {
 /// Caps the size of the previous values per revision, since one small DeleteRange can delete every key. No data is
 /// lost: the deleted values are in a snapshot or in earlier changes.
 #[derive(Default)]
-pub struct PreviousBudget {
+pub struct PrevKvBudget {
     revision: i64,
     bytes: usize,
 }
 
-impl PreviousBudget {
+impl PrevKvBudget {
     pub fn apply(&mut self, event: &mut Event) {
         if self.revision != event.revision() {
             *self = Self { revision: event.revision(), bytes: 0 };

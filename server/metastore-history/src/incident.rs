@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use bytes::Bytes;
 use metastore_proto::KeyValue;
 
-use crate::clock::When;
+use crate::clock::RevisionTime;
 use crate::format::Event;
-use crate::kubernetes::{DEFINITIONS, NAMESPACES, Name, Object, RANGES, Registry};
-use crate::selection::detached;
+use crate::kubernetes::{CRDS, NAMESPACES, Object, ObjectKey, RANGE_ALLOCATIONS, Registry};
+use crate::selection::deep_copy;
 use crate::text::{HOUR_MS, MINUTE_MS, SECOND_MS, count, printable};
 
 /// The maximum gap between two changes of one incident, depending on how they are related.
@@ -36,7 +36,7 @@ const APPLICATION_MARKERS: [&str; 4] = [
 /// An incident's first change of one key.
 #[derive(Clone)]
 pub struct Change {
-    pub when: When,
+    pub when: RevisionTime,
     /// The Kubernetes kind; empty for other keys.
     pub kind: String,
     /// Whether this is normal churn. A routine change can join an incident, but cannot start or extend one.
@@ -48,7 +48,7 @@ pub struct Change {
     /// Helm's release record, before Helm marked it as `uninstalling`.
     pub helm_release: Option<KeyValue>,
     /// The fingerprint after an edit.
-    pub edited: Option<u64>,
+    pub edit_fingerprint: Option<u64>,
     /// Whether the deleted key was created again.
     pub is_recreated: bool,
     /// A hash of the deleted value.
@@ -58,8 +58,8 @@ pub struct Change {
 /// A series of related deletions, or of related edits. Its id is its first revision.
 #[derive(Clone)]
 pub struct Incident {
-    pub first: When,
-    pub last: When,
+    pub first: RevisionTime,
+    pub last: RevisionTime,
     pub is_edit: bool,
     pub changes: BTreeMap<Bytes, Change>,
     /// The clients that made the changes, where known.
@@ -74,7 +74,7 @@ impl Incident {
     }
 
     /// Returns the changes that are not routine.
-    pub fn notable(&self) -> impl Iterator<Item = (&Bytes, &Change)> {
+    pub fn non_routine_changes(&self) -> impl Iterator<Item = (&Bytes, &Change)> {
         self.changes.iter().filter(|(_, change)| !change.is_routine)
     }
 
@@ -94,7 +94,7 @@ impl Incident {
     pub fn describe(&self, registry: &Registry, is_counted: impl Fn(&[u8]) -> bool) -> String {
         let verb = if self.is_edit { "changed" } else { "deleted" };
         let (mut kinds, mut namespaces, mut keys) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
-        for (key, change) in self.notable().filter(|(key, _)| is_counted(key)) {
+        for (key, change) in self.non_routine_changes().filter(|(key, _)| is_counted(key)) {
             match registry.name(key).filter(|_| !change.kind.is_empty()) {
                 Some(name) => {
                     // If the value is unavailable, `kind` is the resource name. `min` prefers the capitalised kind.
@@ -152,7 +152,7 @@ fn pluralize(kind: &str, number: usize) -> String {
 }
 
 /// Returns an object's namespace, or its name if it is a Namespace.
-fn scope(name: Name<'_>) -> Option<&str> {
+fn scope(name: ObjectKey<'_>) -> Option<&str> {
     name.namespace.or((name.resource == NAMESPACES).then_some(name.name))
 }
 
@@ -169,7 +169,7 @@ enum Link {
     Container(Bytes),
     Namespace(String),
     /// A namespace in which any object was deleted, also by a cascade.
-    Nearby(String),
+    AffectedNamespace(String),
     Application(String),
     /// The resource of a deletion, or the writer of an edit: one command can cover many namespaces.
     Command(String),
@@ -177,24 +177,24 @@ enum Link {
     AnyObject,
     Directory(Vec<u8>),
     /// The first path segment of a non-Kubernetes key, and whether its revision changed several keys.
-    Tree(Vec<u8>, bool),
+    TopLevelPrefix(Vec<u8>, bool),
 }
 
 /// The most recent change that has a given [`Link`]. Later changes with the same link join its incident.
 struct Anchor {
     incident: usize,
-    when: When,
+    when: RevisionTime,
     key: Bytes,
 }
 
-fn is_within(earlier: When, later: When, gap_ms: i64) -> bool {
+fn is_within(earlier: RevisionTime, later: RevisionTime, gap_ms: i64) -> bool {
     let by_time = earlier.time_ms.zip(later.time_ms).map(|(a, b)| b - a);
     let by_revisions = (later.revision - earlier.revision) / REVISIONS_PER_SECOND * SECOND_MS;
     by_time.unwrap_or(by_revisions) <= gap_ms
 }
 
 /// Whether two changes are close enough for one incident.
-pub fn are_adjacent(earlier: When, later: When) -> bool {
+pub fn are_adjacent(earlier: RevisionTime, later: RevisionTime) -> bool {
     is_within(earlier, later, SERIES_MS)
 }
 
@@ -208,10 +208,10 @@ pub struct Detector {
     /// The incident that has last deleted each key.
     deleted: HashMap<Bytes, usize>,
     /// The last edit of each key, and the number of edits in quick succession.
-    edits: HashMap<Bytes, (When, u32)>,
+    edits: HashMap<Bytes, (RevisionTime, u32)>,
     routinely_edited: HashSet<Bytes>,
     /// Helm's release records, before Helm marked them as `uninstalling`.
-    releases: HashMap<Bytes, (When, KeyValue)>,
+    releases: HashMap<Bytes, (RevisionTime, KeyValue)>,
 }
 
 /// A change that is not assigned to an incident yet.
@@ -240,7 +240,9 @@ impl Detector {
     /// Returns the incidents, oldest first. Each is paired with whether it is large enough to be listed.
     pub fn incidents(self) -> Vec<(Incident, bool)> {
         let is_listed = |incident: &Incident| {
-            let keys = incident.notable().filter(|(key, _)| !self.routinely_edited.contains(*key));
+            let keys = incident
+                .non_routine_changes()
+                .filter(|(key, _)| !self.routinely_edited.contains(*key));
             !incident.is_edit || keys.count() >= BULK_EDITS
         };
         let incidents = self.incidents.into_iter().flatten();
@@ -255,7 +257,7 @@ impl Detector {
     }
 
     /// Adds the events of one revision.
-    pub fn add(&mut self, events: &[Event], when: When) {
+    pub fn add(&mut self, events: &[Event], when: RevisionTime) {
         // Several keys in one revision are an incident of their own, unless they finish the deletion of a namespace or a CRD.
         let is_cascade = |event: &Event| {
             let mut containers = self.registry.containers(&event.pair.key);
@@ -272,8 +274,10 @@ impl Detector {
                 let name = self.registry.name(&event.pair.key);
                 let is_routine =
                     event.previous.as_ref().map_or(event.pair.lease, |pair| pair.lease) != 0
-                        || name.is_some_and(|name| name.is_transient() || name.resource == RANGES);
-                let is_ignored = |name: Name| {
+                        || name.is_some_and(|name| {
+                            name.is_transient() || name.resource == RANGE_ALLOCATIONS
+                        });
+                let is_ignored = |name: ObjectKey| {
                     name.resource == "events" || !event.is_deletion && name.resource == "leases"
                 };
                 if is_routine == routine && !name.is_some_and(is_ignored) {
@@ -285,7 +289,13 @@ impl Detector {
         self.anchors.remove(&(true, Link::Revision(when.revision)));
     }
 
-    fn add_event(&mut self, event: &Event, mut when: When, is_routine: bool, is_batch: bool) {
+    fn add_event(
+        &mut self,
+        event: &Event,
+        mut when: RevisionTime,
+        is_routine: bool,
+        is_batch: bool,
+    ) {
         let registry = self.registry.clone();
         let before = event.previous.as_ref().and_then(|pair| registry.object(pair));
         let after = registry.object(&event.pair);
@@ -318,7 +328,7 @@ impl Detector {
             cause: None,
             previous_revision: event.previous.as_ref().map(|pair| pair.mod_revision),
             helm_release: None,
-            edited: None,
+            edit_fingerprint: None,
             is_recreated: false,
             deleted: event.previous.as_ref().map_or(0, |pair| hash(&pair.value)),
         };
@@ -342,7 +352,7 @@ impl Detector {
                 let key = &event.pair.key;
                 let slash = key.iter().skip(1).position(|byte| *byte == b'/');
                 let tree = key[..slash.map_or(0, |slash| slash + 1)].to_vec();
-                candidate.link(Link::Tree(tree, is_batch), BURST_MS / 5);
+                candidate.link(Link::TopLevelPrefix(tree, is_batch), BURST_MS / 5);
                 if !is_batch {
                     candidate.link(Link::Directory(parent(key).to_vec()), gap_ms);
                 }
@@ -382,7 +392,7 @@ impl Detector {
                     event.pair.version >= 3 || hash(&previous.value) == self.deleted_hash(key)
                 };
                 if is_uninstalling {
-                    self.releases.insert(key.clone(), (when, detached(previous)));
+                    self.releases.insert(key.clone(), (when, deep_copy(previous)));
                 }
                 return false;
             }
@@ -413,7 +423,7 @@ impl Detector {
             candidate.change.is_routine = true;
             self.routinely_edited.insert(key.clone());
         }
-        candidate.change.edited = Some(fingerprint);
+        candidate.change.edit_fingerprint = Some(fingerprint);
         true
     }
 
@@ -430,7 +440,7 @@ impl Detector {
     fn classify_deletion(
         &mut self,
         candidate: &mut Candidate,
-        name: Name,
+        name: ObjectKey,
         object: Option<&Object>,
         version: i64,
     ) -> bool {
@@ -465,7 +475,9 @@ impl Detector {
                 break;
             }
         }
-        if let Some(nearby) = name.namespace.map(|namespace| Link::Nearby(namespace.to_owned())) {
+        if let Some(nearby) =
+            name.namespace.map(|namespace| Link::AffectedNamespace(namespace.to_owned()))
+        {
             // The owners of an encrypted object are unknown, so any recent deletion in its namespace may be the cause.
             if !object.is_some_and(Object::is_readable)
                 && candidate.change.cause.is_none()
@@ -510,7 +522,13 @@ impl Detector {
         index
     }
 
-    fn anchor(&self, is_edit: bool, link: &Link, when: When, gap_ms: i64) -> Option<&Anchor> {
+    fn anchor(
+        &self,
+        is_edit: bool,
+        link: &Link,
+        when: RevisionTime,
+        gap_ms: i64,
+    ) -> Option<&Anchor> {
         let earlier = self.anchors.get(&(is_edit, link.clone()))?;
         let incident = self.incidents[self.resolve(earlier.incident)].as_ref().ok()?;
         (!incident.is_closed && is_within(earlier.when, when, gap_ms)).then_some(earlier)
@@ -576,7 +594,7 @@ impl Detector {
 }
 
 /// Links a client's change of an object with others of the same namespace or application.
-fn link_object(candidate: &mut Candidate, name: Name, object: Option<&Object>, gap_ms: i64) {
+fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Object>, gap_ms: i64) {
     if let Some(namespace) = scope(name) {
         candidate.link(Link::Namespace(namespace.to_owned()), gap_ms);
     }
@@ -586,7 +604,7 @@ fn link_object(candidate: &mut Candidate, name: Name, object: Option<&Object>, g
     if name.namespace.is_none() {
         candidate.link(Link::ClusterScoped, BURST_MS);
     }
-    let command = if candidate.change.edited.is_some() {
+    let command = if candidate.change.edit_fingerprint.is_some() {
         candidate.by.clone()
     } else {
         Some(name.resource.to_owned())
@@ -612,9 +630,7 @@ fn link_object(candidate: &mut Candidate, name: Name, object: Option<&Object>, g
     // Only timing links a plain manifest to its CRDs and ClusterRoles.
     let has_application =
         candidate.lookup_links.iter().any(|(link, _)| matches!(link, Link::Application(_)));
-    if !has_application
-        && (name.resource == DEFINITIONS || name.resource.starts_with("clusterrole"))
-    {
+    if !has_application && (name.resource == CRDS || name.resource.starts_with("clusterrole")) {
         candidate.lookup_links.push((Link::AnyObject, BURST_MS / 5));
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use crate::audit::Audit;
+use crate::audit::AuditLog;
 use crate::incident::{Detector, Incident};
 use crate::past::{MARGIN_REVISIONS, search_range};
 use crate::progress::ProgressLines;
@@ -49,7 +49,7 @@ pub async fn run(
     json_output: bool,
 ) -> anyhow::Result<()> {
     let progress = ProgressLines::of("Searching the history");
-    let audit = Audit::read(flags.audit_log.as_deref())?;
+    let audit = AuditLog::read(flags.audit_log.as_deref())?;
     let is_archive = matches!(reader.source, Source::Archive(_));
     let since = flags.since.or(is_archive.then(|| RestorePoint::TimeMs(now_ms() - DAY_MS)));
     let start = match since {
@@ -69,16 +69,20 @@ pub async fn run(
             }
             _ => incident.last.revision >= start,
         };
-        *is_listed && is_recent && incident.notable().any(|(key, _)| selection.contains(key))
+        *is_listed
+            && is_recent
+            && incident.non_routine_changes().any(|(key, _)| selection.contains(key))
     };
     let line = |(incident, _): (Incident, bool)| {
         let Incident { first, last, .. } = incident;
-        let start = incident.notable().find(|(_, change)| change.when.revision == first.revision);
+        let start = incident
+            .non_routine_changes()
+            .find(|(_, change)| change.when.revision == first.revision);
         let user = start.and_then(|(key, _)| {
             audit.user(selection.registry.name(key)?, !incident.is_edit, first.time_ms?)
         });
         let by: Vec<_> = incident.by.iter().cloned().collect();
-        let is_back = incident.notable().all(|(_, change)| change.is_recreated);
+        let is_back = incident.non_routine_changes().all(|(_, change)| change.is_recreated);
         Line {
             id: incident.id(),
             last_revision: last.revision,
@@ -88,7 +92,7 @@ pub async fn run(
                 .time_ms
                 .zip(last.time_ms)
                 .map(|(first, last)| (last - first).max(0) / SECOND_MS + 1),
-            keys: incident.notable().count(),
+            keys: incident.non_routine_changes().count(),
             what: incident.describe(&selection.registry, |_| true),
             by: user.map_or_else(|| by.join(", "), |user| printable(user.as_bytes())),
             is_back,

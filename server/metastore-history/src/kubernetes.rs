@@ -25,10 +25,10 @@ const CBOR: &[u8] = b"\xd9\xd9\xf7";
 const INFLATED_BYTES_MAX: u64 = (1536 - 64) << 10;
 
 pub const NAMESPACES: &str = "namespaces";
-pub const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
+pub const CRDS: &str = "apiextensions.k8s.io/customresourcedefinitions";
 pub const SERVICES: &str = "services/specs";
 /// The API server's allocation bitmaps.
-pub const RANGES: &str = "ranges";
+pub const RANGE_ALLOCATIONS: &str = "ranges";
 pub const CLAIMS: &str = "persistentvolumeclaims";
 pub const VOLUMES: &str = "persistentvolumes";
 /// A VolumeSnapshot is a claim on a VolumeSnapshotContent, and the same rules apply to both pairs.
@@ -42,7 +42,7 @@ const AGGREGATOR: &str = "clusterrole-aggregation-controller";
 const CONTROLLERS: [&str; 5] =
     ["kube-controller-manager", AGGREGATOR, "kube-scheduler", "kube-apiserver", "kubelet"];
 /// Annotations that controllers maintain.
-const BOOKKEEPING: [&str; 5] = [
+const CONTROLLER_ANNOTATIONS: [&str; 5] = [
     "deployment.kubernetes.io/",
     "deprecated.daemonset.",
     "pv.kubernetes.io/",
@@ -78,7 +78,7 @@ pub struct Registry(pub String);
 
 /// The parts of an object's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Name<'a> {
+pub struct ObjectKey<'a> {
     /// As in the key: `secrets`, `services/specs`, or `example.com/parcels`.
     pub resource: &'a str,
     pub namespace: Option<&'a str>,
@@ -106,21 +106,21 @@ impl Registry {
     }
 
     /// Splits a key. `None` if it is not the key of an object.
-    pub fn name<'a>(&self, key: &'a [u8]) -> Option<Name<'a>> {
+    pub fn name<'a>(&self, key: &'a [u8]) -> Option<ObjectKey<'a>> {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(&self.0)?;
         let (first, rest) = path.split_once('/')?;
         let rest =
             if first.contains('.') || first == "services" { rest.split_once('/')?.1 } else { rest };
         let resource = &path[..path.len() - rest.len() - 1];
         let (namespace, name) = rest.split_once('/').map_or((None, rest), |(a, b)| (Some(a), b));
-        Some(Name { resource, namespace, name })
+        Some(ObjectKey { resource, namespace, name })
     }
 
     /// Returns the keys of an object's *containers*: its Namespace and its CRD. Deleting either deletes the object.
     pub fn containers(&self, key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
         let name = self.name(key);
         let namespace = name.and_then(|name| Some(self.key(NAMESPACES, name.namespace?)));
-        let definition = name.and_then(|name| Some(self.key(DEFINITIONS, &name.definition()?)));
+        let definition = name.and_then(|name| Some(self.key(CRDS, &name.crd_name()?)));
         namespace.into_iter().chain(definition)
     }
 
@@ -151,7 +151,7 @@ impl Registry {
     pub fn fingerprint(&self, pair: &KeyValue) -> u64 {
         let mut hasher = DefaultHasher::new();
         match self.object(pair).filter(Object::is_readable) {
-            Some(object) => (object.uid(), object.content()).hash(&mut hasher),
+            Some(object) => (object.uid(), object.user_fields()).hash(&mut hasher),
             None => pair.value.hash(&mut hasher),
         }
         hasher.finish()
@@ -191,7 +191,7 @@ impl Registry {
             claim: claim(),
             deletes_data: spec[policy] == "Delete" || spec[policy] == "Recycle",
             is_released: phase == "Released" || phase == "Failed",
-            disk: handle.is_string().then(|| format!("{driver} {handle}")),
+            csi_handle: handle.is_string().then(|| format!("{driver} {handle}")),
         })
     }
 }
@@ -204,10 +204,10 @@ pub struct Volume {
     pub deletes_data: bool,
     pub is_released: bool,
     /// The CSI driver and its handle.
-    pub disk: Option<String>,
+    pub csi_handle: Option<String>,
 }
 
-impl<'a> Name<'a> {
+impl<'a> ObjectKey<'a> {
     /// Returns the name of the resource in URLs and for kubectl.
     pub fn plural(&self) -> &'a str {
         match self.resource {
@@ -232,7 +232,7 @@ impl<'a> Name<'a> {
     pub fn matches_resource(&self, word: &str) -> bool {
         let word = word.to_ascii_lowercase();
         let (word, group) = word.split_once('.').map_or((&word[..], None), |(a, b)| (a, Some(b)));
-        let resource_group = self.resource.split_once('/').filter(|_| self.definition().is_some());
+        let resource_group = self.resource.split_once('/').filter(|_| self.crd_name().is_some());
         let plural = self.plural();
         let is_singular = plural
             .strip_prefix(word)
@@ -247,7 +247,7 @@ impl<'a> Name<'a> {
     }
 
     /// Returns the name of the CustomResourceDefinition. `None` if the resource is built in.
-    pub fn definition(&self) -> Option<String> {
+    pub fn crd_name(&self) -> Option<String> {
         let (group, plural) = self.resource.split_once('/')?;
         let is_built_in = ["services", "apiextensions.k8s.io", "apiregistration.k8s.io"];
         (!is_built_in.contains(&group)).then(|| format!("{plural}.{group}"))
@@ -278,7 +278,7 @@ impl<'a> Name<'a> {
     }
 
     pub fn is_container(&self) -> bool {
-        [NAMESPACES, DEFINITIONS].contains(&self.resource)
+        [NAMESPACES, CRDS].contains(&self.resource)
     }
 
     pub fn is_claim(&self) -> bool {
@@ -292,7 +292,7 @@ impl<'a> Name<'a> {
 
 #[derive(Debug)]
 pub struct Object<'a> {
-    pub name: Name<'a>,
+    pub name: ObjectKey<'a>,
     pub api_version: String,
     pub kind: String,
     /// `None` if the value is encrypted, or CBOR.
@@ -315,7 +315,7 @@ impl Object<'_> {
         Some(&self.metadata.as_ref()?.uid)
     }
 
-    pub fn owners(&self) -> &[Owner] {
+    pub fn owners(&self) -> &[OwnerReference] {
         self.metadata.as_ref().map_or(&[], |metadata| &metadata.owner_references)
     }
 
@@ -336,7 +336,7 @@ impl Object<'_> {
         let lacks = |field: &str| self.is_readable() && self.json()[field].is_null();
         match (self.name.resource, self.name.name) {
             ("serviceaccounts", "default") => {
-                lacks("imagePullSecrets") && self.managers().iter().all(Manager::is_controller)
+                lacks("imagePullSecrets") && self.managers().iter().all(FieldManager::is_controller)
             }
             ("clusterroles", _) => {
                 lacks("aggregationRule")
@@ -367,14 +367,15 @@ impl Object<'_> {
         Some(self.metadata.as_ref()?.deletion_timestamp?.milliseconds())
     }
 
-    pub fn managers(&self) -> &[Manager] {
+    pub fn managers(&self) -> &[FieldManager] {
         self.metadata.as_ref().map_or(&[], |metadata| &metadata.managed_fields)
     }
 
     /// Returns the field manager that wrote this version: the latest entry that differs from `before`.
-    pub fn writer(&self, before: Option<&Object>) -> Option<&Manager> {
-        let is_new =
-            |manager: &&Manager| before.is_none_or(|before| !before.managers().contains(manager));
+    pub fn writer(&self, before: Option<&Object>) -> Option<&FieldManager> {
+        let is_new = |manager: &&FieldManager| {
+            before.is_none_or(|before| !before.managers().contains(manager))
+        };
         self.managers().iter().filter(is_new).max_by_key(|manager| manager.time)
     }
 
@@ -389,12 +390,13 @@ impl Object<'_> {
     }
 
     /// Returns the fields that users set: no status, and of the metadata only labels and annotations.
-    pub fn content(&self) -> Value {
+    pub fn user_fields(&self) -> Value {
         let Value::Object(mut fields) = self.json() else { return Value::Null };
         fields.remove("status");
         let metadata = fields.remove("metadata").unwrap_or_default();
         let mut annotations = metadata["annotations"].as_object().cloned().unwrap_or_default();
-        annotations.retain(|name, _| !BOOKKEEPING.iter().any(|start| name.starts_with(start)));
+        annotations
+            .retain(|name, _| !CONTROLLER_ANNOTATIONS.iter().any(|start| name.starts_with(start)));
         json!([fields, metadata["labels"], annotations])
     }
 
@@ -424,7 +426,7 @@ pub enum Encoding {
 
 impl Encoding {
     /// Whether the prefix does not identify the encryption key. KMS v1 stores only the provider name.
-    pub fn hides_key(&self) -> bool {
+    pub fn lacks_key_id(&self) -> bool {
         matches!(self, Self::Encrypted(name) if name.starts_with(KMS_V1))
     }
 
@@ -493,17 +495,16 @@ struct Metadata {
     #[prost(message, optional, tag = "9")]
     deletion_timestamp: Option<Time>,
     #[prost(message, repeated, tag = "13")]
-    owner_references: Vec<Owner>,
+    owner_references: Vec<OwnerReference>,
     #[prost(string, repeated, tag = "14")]
     finalizers: Vec<String>,
     #[prost(message, repeated, tag = "17")]
-    managed_fields: Vec<Manager>,
+    managed_fields: Vec<FieldManager>,
 }
 
-/// `OwnerReference`.
 #[derive(PartialEq, Message, Deserialize)]
 #[serde(default)]
-pub struct Owner {
+pub struct OwnerReference {
     #[prost(string, tag = "1")]
     pub kind: String,
     #[prost(string, tag = "3")]
@@ -515,7 +516,7 @@ pub struct Owner {
 /// `ManagedFieldsEntry`.
 #[derive(PartialEq, Message, Deserialize)]
 #[serde(default)]
-pub struct Manager {
+pub struct FieldManager {
     #[prost(string, tag = "1")]
     pub manager: String,
     #[prost(message, optional, tag = "4")]
@@ -524,7 +525,7 @@ pub struct Manager {
     pub subresource: String,
 }
 
-impl Manager {
+impl FieldManager {
     pub fn is_controller(&self) -> bool {
         CONTROLLERS.contains(&&self.manager[..])
     }

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use crate::audit::{AUDIT_TOLERANCE_MS, Audit};
-use crate::clock::{Clock, When};
+use crate::audit::{AUDIT_TOLERANCE_MS, AuditLog};
+use crate::clock::{RevisionClock, RevisionTime};
 use crate::cluster::Cluster;
 use crate::format::{Event, History};
 use crate::kubernetes::{Object, Time};
@@ -43,10 +43,10 @@ struct Line {
 
 struct Printer<'a> {
     selection: &'a Selection,
-    audit: Audit,
+    audit: AuditLog,
     json_output: bool,
     lines: usize,
-    clock: Clock,
+    clock: RevisionClock,
     since_ms: i64,
     /// The UIDs of the objects that were deleted or are terminating. The API server never clears a `deletionTimestamp`.
     deleted: HashSet<String>,
@@ -64,8 +64,8 @@ pub async fn run(
         Some(RestorePoint::TimeMs(time_ms)) => (1, time_ms),
         None => (1, 0),
     };
-    let audit = Audit::read(flags.audit_log.as_deref())?;
-    let (clock, deleted) = (Clock::new(selection.registry.clone()), HashSet::new());
+    let audit = AuditLog::read(flags.audit_log.as_deref())?;
+    let (clock, deleted) = (RevisionClock::new(selection.registry.clone()), HashSet::new());
     let mut printer = Printer { selection, audit, json_output, lines: 0, clock, since_ms, deleted };
     if since_ms > 0 && !selection.has_objects() && !matches!(source, Source::Archive(_)) {
         eprintln!(
@@ -159,7 +159,7 @@ impl Printer<'_> {
         }
     }
 
-    fn print_event(&mut self, event: &Event, mut when: When, is_batch: bool) {
+    fn print_event(&mut self, event: &Event, mut when: RevisionTime, is_batch: bool) {
         let Event { pair, previous, .. } = event;
         let registry = &self.selection.registry;
         let deletes = self.selection.begins_deletion(event);
@@ -173,7 +173,7 @@ impl Printer<'_> {
         if let Some(deletion_ms) =
             terminating.and_then(Object::deletion_ms).filter(|_| when.is_estimate)
         {
-            when = When { time_ms: Some(deletion_ms), is_estimate: false, ..when };
+            when = RevisionTime { time_ms: Some(deletion_ms), is_estimate: false, ..when };
         }
         // The `managedFields` of a restored value name the client that wrote it long ago.
         let was_deleted =

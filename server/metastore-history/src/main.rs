@@ -59,7 +59,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The exit status of an undo that restores less than was requested.
-const INCOMPLETE: u8 = 3;
+const EXIT_INCOMPLETE: u8 = 3;
 
 const EXAMPLES: &str = "Examples:
   metastore-history incidents --since=2h
@@ -278,7 +278,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     // Collect flags for the revert command that `undo` prints. Omit the password, and a user set by ETCDCTL_USER.
     let user = user.as_ref().filter(|user| std::env::var("ETCDCTL_USER").as_ref() != Ok(user));
     let user = user.and_then(|user| user.split(':').next()).map(|name| format!("--user={name}"));
-    let repeated = [format!("--endpoints={}", endpoints.join(","))]
+    let revert_flags = [format!("--endpoints={}", endpoints.join(","))]
         .into_iter()
         .chain(user)
         .chain(files)
@@ -294,11 +294,11 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             incidents::run(&flags, &reader, selection, json_output).await
         }
         Command::Undo { keys, mut flags } => {
-            flags.repeated = repeated;
+            flags.revert_flags = revert_flags;
             let (selection, cluster) = (&keys.selection()?, &Cluster::new(&endpoints, options?)?);
             // Fails early for wrong endpoints or credentials. The keys of a revert are not known yet.
             if !matches!(selection.subject, Subject::Revert(_)) {
-                cluster.header(&selection.probe()).await?;
+                cluster.header(&selection.probe_key()).await?;
             }
             let source = flags.source.open(key.clone(), &scratch_dir).await?;
             let reader = Reader::new(cluster, &source, selection, &scratch_dir).await?;
@@ -313,7 +313,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             }
             if report.not_written > 0 {
                 eprintln!("Incomplete: {} not written", text::count(report.not_written, "key"));
-                return Ok(ExitCode::from(INCOMPLETE));
+                return Ok(ExitCode::from(EXIT_INCOMPLETE));
             }
             Ok(())
         }
@@ -321,7 +321,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             let (selection, cluster) = (&keys.selection()?, &Cluster::new(&endpoints, options?)?);
             let source = source.open(key.clone(), &scratch_dir).await?;
             let reader = &Reader::new(cluster, &source, selection, &scratch_dir).await?;
-            let search = past::Search {
+            let search = past::RestorePointSearch {
                 reader,
                 selection,
                 reverts_edits: true,
@@ -329,7 +329,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
                 key: key.as_deref(),
             };
             let progress = ProgressLines::of("Searching the history");
-            let past = search.past(at).await?;
+            let past = search.past_state(at).await?;
             drop(progress);
             let pairs: Vec<_> =
                 past.state.values().filter(|pair| selection.contains(&pair.key)).collect();

@@ -8,14 +8,14 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use metastore_revision_model::KeyRange;
 
-use crate::clock::When;
+use crate::clock::RevisionTime;
 use crate::cluster::MAX_CONCURRENT_CALLS;
 use crate::format::Event;
 use crate::incident::{Detector, Incident, are_adjacent};
 use crate::kubernetes::{API_SERVER_LEASES, SNAPSHOT_VOLUMES, VOLUMES};
-use crate::reader::{Coverage, Reader, USE_FROM};
+use crate::reader::{Coverage, FROM_FLAG_HINT, Reader};
 use crate::saved;
-use crate::selection::{Selection, State, Subject, apply, detached, prefixed};
+use crate::selection::{Selection, State, Subject, apply, deep_copy, prefix_range};
 use crate::source::Source;
 use crate::text::{HOUR_MS, RestorePoint, SECOND_MS, now_ms, printable};
 
@@ -24,7 +24,7 @@ pub const MARGIN_REVISIONS: i64 = 10_000;
 /// Another incident within this window before the latest one makes the target of an undo ambiguous.
 const AMBIGUITY_WINDOW_MS: i64 = HOUR_MS;
 /// An incident with a change this recent may still be in progress.
-const RECENT_MS: i64 = 5 * SECOND_MS;
+const IN_PROGRESS_WINDOW_MS: i64 = 5 * SECOND_MS;
 const MAX_CANDIDATES_SHOWN: usize = 10;
 
 /// The target of an undo.
@@ -51,7 +51,7 @@ pub struct PastState {
     /// Whether `reclaimed` is known to be complete.
     pub has_volume_history: bool,
     /// Whether the values may come from another cluster.
-    pub is_foreign: bool,
+    pub may_be_other_cluster: bool,
 }
 
 impl PastState {
@@ -66,7 +66,8 @@ impl PastState {
             reclaimed,
             observed_deletions,
         ) = Default::default();
-        let (has_same_api_servers, has_volume_history, is_foreign) = (false, false, false);
+        let (has_same_api_servers, has_volume_history, may_be_other_cluster) =
+            (false, false, false);
         Self {
             selection,
             revision,
@@ -81,7 +82,7 @@ impl PastState {
             reclaimed,
             observed_deletions,
             has_volume_history,
-            is_foreign,
+            may_be_other_cluster,
         }
     }
 
@@ -95,7 +96,7 @@ impl PastState {
 #[error("{0}")]
 pub struct NoDeletion(String);
 
-pub struct Search<'a> {
+pub struct RestorePointSearch<'a> {
     pub reader: &'a Reader<'a>,
     pub selection: &'a Selection,
     /// Whether the undo also reverts edits, instead of only deletions.
@@ -109,12 +110,12 @@ pub struct Search<'a> {
 /// Returns the key range to search for incidents. For Kubernetes objects, that is the whole registry prefix.
 pub fn search_range(selection: &Selection) -> KeyRange {
     let (bounds, registry) = (selection.bounds(), selection.registry.0.as_bytes());
-    if bounds.start.starts_with(registry) { prefixed(registry) } else { bounds }
+    if bounds.start.starts_with(registry) { prefix_range(registry) } else { bounds }
 }
 
-impl Search<'_> {
+impl RestorePointSearch<'_> {
     /// Reads the keys at a restore point, or by default just before the incident that affected them.
-    pub async fn past(&self, point: Option<RestorePoint>) -> anyhow::Result<PastState> {
+    pub async fn past_state(&self, point: Option<RestorePoint>) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
         let mut past = match (&selection.subject, point, reader.source) {
             (Subject::Incident(_) | Subject::Revert(_), Some(_), _) => {
@@ -123,11 +124,13 @@ impl Search<'_> {
             (Subject::Revert(writes), ..) => self.before_undo(writes).await?,
             (Subject::Incident(id), ..) => self.before_incident_id(*id).await?,
             (_, Some(point), _) => self.at(selection.clone(), point).await?,
-            (_, None, Source::Snapshot(snapshot)) => self.in_snapshot(snapshot.revision).await?,
-            _ => self.before_last().await?,
+            (_, None, Source::Snapshot(snapshot)) => {
+                self.read_from_snapshot(snapshot.revision).await?
+            }
+            _ => self.before_last_incident().await?,
         };
-        past.is_foreign = reader.is_foreign() && !past.is_revert();
-        if past.is_foreign {
+        past.may_be_other_cluster = reader.may_be_other_cluster() && !past.is_revert();
+        if past.may_be_other_cluster {
             let text = "this cluster does not continue the history in --from: it is a different cluster, it was restored, or you lack permission to check";
             past.warnings.insert(0, text.to_owned());
         }
@@ -145,7 +148,7 @@ impl Search<'_> {
             wider.prefixes =
                 vec![registry.key(VOLUMES, ""), registry.key(SNAPSHOT_VOLUMES, ""), leases.clone()];
         }
-        let view = self.reader.view(&wider, point).await?;
+        let view = self.reader.state_at(&wider, point).await?;
         let mut past = PastState::new(selection, view.revision, view.state);
         let selected = past.state.values().filter(|pair| past.selection.contains(&pair.key));
         let volumes: Vec<_> =
@@ -165,7 +168,7 @@ impl Search<'_> {
 
     /// Reads a snapshot at its latest revision or, if the selection was already deleted, just before that deletion.
     /// Fails if any other incident affected the selection, because the user must decide whether to undo it.
-    async fn in_snapshot(&self, newest: i64) -> anyhow::Result<PastState> {
+    async fn read_from_snapshot(&self, newest: i64) -> anyhow::Result<PastState> {
         let past = self.at(self.selection.clone(), RestorePoint::Revision(newest)).await?;
         let is_deleted = match self.selection.root() {
             Some(root) => {
@@ -181,7 +184,7 @@ impl Search<'_> {
             past.state.get(key).is_none_or(|pair| self.selection.registry.is_terminating(pair))
         };
         let hint = format!("--at={newest} selects the snapshot's newest revision");
-        match (Self { reverts_edits, ..*self }).before_last().await {
+        match (Self { reverts_edits, ..*self }).before_last_incident().await {
             Err(error) if error.is::<NoDeletion>() => Ok(past),
             before if is_deleted => before,
             Err(error) => bail!("{}; {hint}", crate::text::cause(&error)),
@@ -215,8 +218,9 @@ impl Search<'_> {
             self.advice()
         );
         // Later changes can merge two incidents. Both ids stay valid.
-        let has_id =
-            |incident: &&Incident| incident.notable().any(|(_, change)| change.when.revision == id);
+        let has_id = |incident: &&Incident| {
+            incident.non_routine_changes().any(|(_, change)| change.when.revision == id)
+        };
         let incident = incidents
             .iter()
             .map(|(incident, _)| incident)
@@ -224,7 +228,7 @@ impl Search<'_> {
             .min_by_key(|incident| incident.is_edit);
         let incident = incident
             .with_context(|| format!("there is no incident/{id}; `incidents` lists them"))?;
-        self.before(incident, coverage).await
+        self.before_incident(incident, coverage).await
     }
 
     fn advice(&self) -> &'static str {
@@ -233,7 +237,7 @@ impl Search<'_> {
                 "there is a gap before that; choose an older timeline with --timeline"
             }
             Source::Archive(_) => "`log` shows the changes, and --at takes any restore point",
-            _ => USE_FROM,
+            _ => FROM_FLAG_HINT,
         }
     }
 
@@ -253,7 +257,7 @@ impl Search<'_> {
         let mut revisions = MARGIN_REVISIONS;
         loop {
             let (start, mut last) = (reader.start_of_last(revisions), None);
-            let collect = |events: &[Event], when: When| {
+            let collect = |events: &[Event], when: RevisionTime| {
                 if let Some(event) = events.iter().find(|event| selection.contains(&event.pair.key))
                     && (self.reverts_edits || selection.begins_deletion(event))
                     && self.planned_at.is_none_or(|planned| when.revision <= planned)
@@ -275,9 +279,9 @@ impl Search<'_> {
                 (false, false) => "written",
             };
             let state =
-                event.previous.iter().map(|pair| (pair.key.clone(), detached(pair))).collect();
+                event.previous.iter().map(|pair| (pair.key.clone(), deep_copy(pair))).collect();
             // A time estimated from a single key is unreliable.
-            let when = When { time_ms: when.time_ms.filter(|_| !when.is_estimate), ..when };
+            let when = RevisionTime { time_ms: when.time_ms.filter(|_| !when.is_estimate), ..when };
             return Ok(PastState {
                 cause: Some(format!(
                     "{} was {verb} at {}",
@@ -314,7 +318,7 @@ impl Search<'_> {
     ///
     /// # Errors
     /// [`NoDeletion`] if there is no such incident. If there are several, it lists them and fails: the user must choose.
-    async fn before_last(&self) -> anyhow::Result<PastState> {
+    async fn before_last_incident(&self) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
         if selection.is_single_key() {
             return self.before_last_change_of_key().await;
@@ -387,7 +391,7 @@ impl Search<'_> {
                 selection.text
             );
         }
-        let mut past = self.before(&last, coverage).await?;
+        let mut past = self.before_incident(&last, coverage).await?;
         past.warnings.extend(alternatives.iter().map(|other| {
             format!("this undo does not include an earlier incident: {}", self.summary(other))
         }));
@@ -397,13 +401,17 @@ impl Search<'_> {
     /// Describes an incident's changes of the selection.
     fn summary(&self, incident: &Incident) -> String {
         let Self { selection, .. } = *self;
-        let is_hit = incident.notable().any(|(key, _)| selection.contains(key));
+        let is_hit = incident.non_routine_changes().any(|(key, _)| selection.contains(key));
         let what = incident.describe(&selection.registry, |key| !is_hit || selection.contains(key));
         format!("incident/{} {what}, at {}", incident.id(), format_when(incident.first))
     }
 
     /// Reads the selected keys as they were just before an incident changed each of them.
-    async fn before(&self, incident: &Incident, coverage: Coverage) -> anyhow::Result<PastState> {
+    async fn before_incident(
+        &self,
+        incident: &Incident,
+        coverage: Coverage,
+    ) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
         let registry = &selection.registry;
         let mut keys: BTreeSet<_> =
@@ -442,7 +450,7 @@ impl Search<'_> {
                     .and_then(|object| registry.volume(&object))
                     .is_some_and(|volume| volume.is_released)
             };
-            let apply_earlier_edits = |events: &[Event], when: When| {
+            let apply_earlier_edits = |events: &[Event], when: RevisionTime| {
                 for event in events.iter().filter(|event| !event.is_deletion) {
                     if incident
                         .changes
@@ -459,10 +467,12 @@ impl Search<'_> {
         }
         for (key, change) in changes {
             past.state.extend(change.helm_release.clone().map(|pair| (key.clone(), pair)));
-            past.edited.extend(change.edited.map(|fingerprint| (key.clone(), Some(fingerprint))));
+            past.edited.extend(
+                change.edit_fingerprint.map(|fingerprint| (key.clone(), Some(fingerprint))),
+            );
         }
         if incident
-            .notable()
+            .non_routine_changes()
             .any(|(key, change)| !past.selection.contains(key) && !change.is_recreated)
         {
             let rest = incident.describe(registry, |key| !past.selection.contains(key));
@@ -472,13 +482,19 @@ impl Search<'_> {
             ));
         }
         if coverage.oldest > 2
-            && are_adjacent(When { revision: coverage.oldest, ..coverage.first }, incident.first)
+            && are_adjacent(
+                RevisionTime { revision: coverage.oldest, ..coverage.first },
+                incident.first,
+            )
         {
             past.warnings.push(format!("the revisions before {} are not available, and the incident may have begun earlier", coverage.oldest));
         }
         if past.selection.containers.is_empty()
             && incident.first.revision < incident.last.revision
-            && incident.last.time_ms.is_some_and(|time_ms| now_ms() - time_ms < RECENT_MS)
+            && incident
+                .last
+                .time_ms
+                .is_some_and(|time_ms| now_ms() - time_ms < IN_PROGRESS_WINDOW_MS)
         {
             past.warnings.push("the incident may still be in progress. Stop its client, and repeat the undo afterwards".into());
         }
@@ -494,7 +510,7 @@ impl Search<'_> {
             Ok(revisions) => {
                 let (first, mut events) =
                     (revisions.first().copied().unwrap_or(1).max(1), Vec::new());
-                let collect = |all: &[Event], when: When| {
+                let collect = |all: &[Event], when: RevisionTime| {
                     events
                         .extend(all.iter().filter(|_| revisions.contains(&when.revision)).cloned())
                 };
@@ -502,7 +518,7 @@ impl Search<'_> {
                 let available: BTreeSet<_> = events.iter().map(Event::revision).collect();
                 ensure!(
                     available == revisions
-                        && !reader.is_foreign()
+                        && !reader.may_be_other_cluster()
                         && !events.iter().any(Event::lacks_previous),
                     "these revisions are compacted, or their previous values are not available"
                 );
@@ -541,15 +557,15 @@ impl Search<'_> {
         let keys: Vec<_> = past.state.keys().filter(is_volume).cloned().collect();
         let reads = stream::iter(keys).map(|key| cluster.get(key, 0));
         let current: Vec<_> = reads.buffer_unordered(MAX_CONCURRENT_CALLS).try_collect().await?;
-        if past.is_foreign
+        if past.may_be_other_cluster
             || current
                 .iter()
                 .all(|pair| pair.as_ref().is_some_and(|pair| !registry.is_terminating(pair)))
         {
-            past.has_volume_history = !past.is_foreign;
+            past.has_volume_history = !past.may_be_other_cluster;
             return Ok(());
         }
-        let (range, first) = (prefixed(registry.0.as_bytes()), past.revision + 1);
+        let (range, first) = (prefix_range(registry.0.as_bytes()), past.revision + 1);
         let collect =
             |events: &[Event]| {
                 for event in events.iter().filter(|event| {
@@ -587,10 +603,11 @@ impl Search<'_> {
         let registry = &self.selection.registry;
         let known: HashSet<_> =
             past.api_servers.values().filter_map(|pair| registry.lease_holder(pair)).collect();
-        if known.is_empty() || past.is_foreign {
+        if known.is_empty() || past.may_be_other_cluster {
             return Ok(());
         }
-        let (range, mut is_wiped) = (prefixed(&registry.key("leases", API_SERVER_LEASES)), true);
+        let (range, mut is_wiped) =
+            (prefix_range(&registry.key("leases", API_SERVER_LEASES)), true);
         let stop = |_| {
             is_wiped = false;
             false
@@ -628,6 +645,6 @@ impl Search<'_> {
 }
 
 /// Returns "TIME, revision 8".
-fn format_when(when: When) -> String {
+fn format_when(when: RevisionTime) -> String {
     format!("{}revision {}", when.time().map(|time| time + ", ").unwrap_or_default(), when.revision)
 }

@@ -16,7 +16,7 @@ use metastore_proto::KeyValue;
 
 use self::reason::*;
 use crate::cluster::Cluster;
-use crate::kubernetes::{DEFINITIONS, NAMESPACES, Object, RANGES, Registry, SERVICES};
+use crate::kubernetes::{CRDS, NAMESPACES, Object, RANGE_ALLOCATIONS, Registry, SERVICES};
 use crate::past::PastState;
 use crate::selection::{State, Subject};
 use crate::text::printable;
@@ -80,7 +80,7 @@ impl Protection {
     fn of(object: &Object) -> Option<Self> {
         match object.name.resource {
             NAMESPACES => Some(Self::Namespaces),
-            DEFINITIONS => Some(Self::Crds),
+            CRDS => Some(Self::Crds),
             "minions" => Some(Self::Nodes),
             _ if object.name.is_claim() => Some(Self::Claims),
             _ if object.name.is_volume() => Some(Self::Volumes),
@@ -234,12 +234,12 @@ struct Planner<'a> {
     past: &'a PastState,
     current: &'a State,
     /// Keys outside the selection. This and the following fields cache reads of the cluster.
-    outside: HashMap<Bytes, Option<KeyValue>>,
+    unselected_keys: HashMap<Bytes, Option<KeyValue>>,
     resources: HashMap<String, State>,
     /// All Kubernetes keys by object name.
     by_name: Option<HashMap<String, Vec<Bytes>>>,
-    inventory: Option<after::Inventory>,
-    evidence: encoding::Evidence,
+    ownership_index: Option<after::OwnershipIndex>,
+    encoding_cache: encoding::EncodingCache,
     leases: HashMap<i64, bool>,
 }
 
@@ -250,7 +250,7 @@ pub async fn plan(
     past: &PastState,
     current: &State,
 ) -> anyhow::Result<Plan> {
-    let (outside, resources, by_name, inventory, evidence) = Default::default();
+    let (unselected_keys, resources, by_name, ownership_index, encoding_cache) = Default::default();
     let (registry, leases) = (&past.selection.registry, HashMap::from([(0, true)]));
     let mut planner = Planner {
         cluster,
@@ -258,11 +258,11 @@ pub async fn plan(
         options,
         past,
         current,
-        outside,
+        unselected_keys,
         resources,
         by_name,
-        inventory,
-        evidence,
+        ownership_index,
+        encoding_cache,
         leases,
     };
     past.state.values().chain(current.values()).try_for_each(|pair| registry.check_covers(pair))?;
@@ -282,7 +282,7 @@ pub async fn plan(
     }
     // Leaving out one object can make others unsafe: its dependents, its volume, the objects in its namespace.
     loop {
-        let mut rejected = planner.check_after(&writes).await?;
+        let mut rejected = planner.unsafe_writes(&writes).await?;
         if rejected.is_empty() {
             rejected = planner.assign_waves(&mut writes).await?;
         }
@@ -298,7 +298,7 @@ pub async fn plan(
     }
     planner.empty_deleted_namespaces(&mut writes).await?;
     plan.warnings = planner.warnings(&writes).await?;
-    plan.writes = planner.in_order(writes).await?;
+    plan.writes = planner.sort_writes(writes).await?;
     for word in options.with.iter().chain(&options.without).chain(&options.only) {
         let mut objects =
             past.state.values().chain(current.values()).filter_map(|pair| registry.object(pair));
@@ -315,14 +315,18 @@ impl Planner<'_> {
         if self.past.selection.contains(key) {
             return Ok(self.current.get(key).cloned());
         }
-        if !self.outside.contains_key(key) {
-            self.outside.insert(key.clone(), self.cluster.get(key.clone(), 0).await?);
+        if !self.unselected_keys.contains_key(key) {
+            self.unselected_keys.insert(key.clone(), self.cluster.get(key.clone(), 0).await?);
         }
-        Ok(self.outside[key].clone())
+        Ok(self.unselected_keys[key].clone())
     }
 
     /// Reads the state that a key will have after the plan.
-    async fn after(&mut self, key: &Bytes, writes: &Writes) -> anyhow::Result<Option<KeyValue>> {
+    async fn read_after_plan(
+        &mut self,
+        key: &Bytes,
+        writes: &Writes,
+    ) -> anyhow::Result<Option<KeyValue>> {
         match writes.get(key) {
             Some(write) => Ok(write.pair.clone()),
             None => self.read_current(key).await,
@@ -375,7 +379,7 @@ impl Planner<'_> {
     }
 
     /// Returns why an object is not written at all, whatever its state.
-    fn excluded(&self, object: &Object, state: &State) -> Option<Reason> {
+    fn exclusion_reason(&self, object: &Object, state: &State) -> Option<Reason> {
         let name = object.name;
         if !self.is_selected(object) {
             return Some(FILTERED_OUT);
@@ -440,9 +444,9 @@ impl Planner<'_> {
         let object = restored.as_ref().or(existing.as_ref());
         let is_filtered = !options.only.is_empty() || !options.selector.is_empty();
         let state = if target.is_some() { &past.state } else { self.current };
-        if let Some(reason) = object
-            .map_or(is_filtered.then_some(FILTERED_OUT), |object| self.excluded(object, state))
-        {
+        if let Some(reason) = object.map_or(is_filtered.then_some(FILTERED_OUT), |object| {
+            self.exclusion_reason(object, state)
+        }) {
             let is_unknown =
                 object.is_some_and(|object| !object.is_readable()) && !options.selector.is_empty();
             return Ok((action == Action::Create).then_some(Err(if is_unknown {
@@ -452,7 +456,8 @@ impl Planner<'_> {
             })));
         }
         // The API server repairs its bitmaps. An old one would free addresses that are in use.
-        if live.is_some() && object.is_some_and(|object| object.name.resource == RANGES) {
+        if live.is_some() && object.is_some_and(|object| object.name.resource == RANGE_ALLOCATIONS)
+        {
             return Ok(None);
         }
         if is_terminating(&restored) {
@@ -471,7 +476,7 @@ impl Planner<'_> {
         }
 
         let overwrites = options.overwrite || options.exact;
-        let is_same_content = matches!((&restored, &existing), (Some(restored), Some(existing)) if uids.is_some() && restored.content() == existing.content());
+        let is_same_content = matches!((&restored, &existing), (Some(restored), Some(existing)) if uids.is_some() && restored.user_fields() == existing.user_fields());
         let is_storage =
             object.is_some_and(|object| object.name.is_claim() || object.name.is_volume());
         let is_default = object.is_some_and(|object| object.name.is_namespace_default());
@@ -562,7 +567,7 @@ impl Planner<'_> {
                 );
             }
             let Some(key) = registry.volume_of(&object) else { continue };
-            let pair = self.after(&key, writes).await?;
+            let pair = self.read_after_plan(&key, writes).await?;
             match pair.as_ref().and_then(|pair| registry.object(pair)) {
                 None => warn("its volume is not restored, so the claim has no data"),
                 Some(volume)

@@ -10,17 +10,17 @@ use metastore_proto::rpc;
 use metastore_revision_model::KeyRange;
 use prost::Message;
 
-use crate::clock::{Clock, When};
+use crate::clock::{RevisionClock, RevisionTime};
 use crate::cluster::{Cluster, is_revision_unavailable};
 use crate::format::{Event, History};
 use crate::kubernetes::Registry;
-use crate::selection::{Selection, State, apply, detached};
+use crate::selection::{Selection, State, apply, deep_copy};
 use crate::snapshot::Snapshot;
 use crate::source::Source;
 use crate::text::{RestorePoint, SECOND_MS, time};
-use crate::timeline::{End, MissingRevisions, Timeline, locate};
+use crate::timeline::{MissingRevisions, Timeline, TimelineEnd, locate};
 
-pub const USE_FROM: &str = "use --from with an archive or a snapshot file";
+pub const FROM_FLAG_HINT: &str = "use --from with an archive or a snapshot file";
 /// If the archiver received a change with a longer delay than this, its time counts as unknown.
 const DELAY_MAX_MS: i64 = 10 * SECOND_MS;
 /// How many of the cluster's first keys are compared with a snapshot file.
@@ -41,7 +41,7 @@ enum Continuity {
 #[derive(Default)]
 pub struct Coverage {
     /// The first revision with a change.
-    pub first: When,
+    pub first: RevisionTime,
     /// The search began at this revision.
     pub oldest: i64,
     /// Descriptions of the later revisions that were unavailable.
@@ -49,7 +49,7 @@ pub struct Coverage {
 }
 
 /// The selected keys at a restore point.
-pub struct View {
+pub struct StateAtRevision {
     pub revision: i64,
     pub timeline: Option<u32>,
     pub state: State,
@@ -62,7 +62,7 @@ pub struct Reader<'a> {
     registry: Registry,
     scratch_dir: &'a Path,
     /// The end of the readable files of the newest timeline.
-    end: Option<End>,
+    end: Option<TimelineEnd>,
     damage: Option<String>,
     continuity: Continuity,
 }
@@ -89,7 +89,7 @@ impl<'a> Reader<'a> {
             Source::Archive(timelines) => {
                 let newest = timelines.last().context("there is no timeline")?;
                 let (end, damage) = newest.end().await?;
-                reader.continuity = reader.continuity(newest, &end, &selection.probe()).await;
+                reader.continuity = reader.continuity(newest, &end, &selection.probe_key()).await;
                 (reader.end, reader.damage) = (Some(end), damage.map(|damage| damage.to_string()));
             }
         }
@@ -97,11 +97,16 @@ impl<'a> Reader<'a> {
     }
 
     /// Whether the source may come from another cluster.
-    pub fn is_foreign(&self) -> bool {
+    pub fn may_be_other_cluster(&self) -> bool {
         self.continuity == Continuity::Foreign
     }
 
-    async fn continuity(&self, timeline: &Timeline, end: &End, probe: &KeyRange) -> Continuity {
+    async fn continuity(
+        &self,
+        timeline: &Timeline,
+        end: &TimelineEnd,
+        probe: &KeyRange,
+    ) -> Continuity {
         match self.cluster.position(end.position.revision).await {
             Ok(Some(position))
                 if position == end.position
@@ -184,10 +189,10 @@ impl<'a> Reader<'a> {
         &self,
         range: &KeyRange,
         first: i64,
-        mut visit: impl FnMut(&[Event], When),
+        mut visit: impl FnMut(&[Event], RevisionTime),
     ) -> anyhow::Result<Coverage> {
-        let mut clock = Clock::new(self.registry.clone());
-        let mut first_visited: Option<When> = None;
+        let mut clock = RevisionClock::new(self.registry.clone());
+        let mut first_visited: Option<RevisionTime> = None;
         let mut visit = |events: &[Event], known_ms: Option<i64>| {
             let when = clock.advance(events, known_ms);
             let first_visited = first_visited.get_or_insert(when);
@@ -209,7 +214,7 @@ impl<'a> Reader<'a> {
                 let (start, last) = (newest.oldest_revision(), end.position.revision);
                 let mut oldest = first.max(start + 1);
                 if first <= start
-                    && !self.is_foreign()
+                    && !self.may_be_other_cluster()
                     && self.cluster.try_header_at(range, start.max(1)).await?.is_some()
                 {
                     let earlier = |events: &[Event]| {
@@ -238,7 +243,7 @@ impl<'a> Reader<'a> {
                 gaps.extend(self.damage.clone());
                 let next = first.max(last + 1);
                 // Events at the compact revision may be incomplete.
-                if self.is_foreign()
+                if self.may_be_other_cluster()
                     || self.cluster.replay(range, next, |events| visit(events, None)).await? > next
                 {
                     gaps.push(format!(
@@ -253,10 +258,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the selected keys at a restore point.
-    pub async fn view(&self, selection: &Selection, point: RestorePoint) -> anyhow::Result<View> {
+    pub async fn state_at(
+        &self,
+        selection: &Selection,
+        point: RestorePoint,
+    ) -> anyhow::Result<StateAtRevision> {
         let revision = match (self.source, point) {
             (Source::Archive(timelines), _) => {
-                return self.in_archive(timelines, selection, point).await;
+                return self.read_from_archive(timelines, selection, point).await;
             }
             (_, RestorePoint::TimeMs(time_ms)) => self.estimate_revision(time_ms).await?,
             (_, RestorePoint::Revision(revision)) => revision,
@@ -270,27 +279,28 @@ impl<'a> Reader<'a> {
                 );
                 snapshot.state(selection, revision)?
             }
-            _ => self.in_cluster(selection, revision).await?.with_context(|| {
-                format!("the cluster does not have revision {revision}: it is compacted or in the future; {USE_FROM}")
+            _ => self.read_from_cluster(selection, revision).await?.with_context(|| {
+                format!("the cluster does not have revision {revision}: it is compacted or in the future; {FROM_FLAG_HINT}")
             })?,
         };
-        Ok(View { revision, timeline: None, state })
+        Ok(StateAtRevision { revision, timeline: None, state })
     }
 
     /// Returns the last revision whose estimated time is at or before `time_ms`.
     async fn estimate_revision(&self, time_ms: i64) -> anyhow::Result<i64> {
         let (mut last_revision, mut oldest_ms) = (None, None);
-        let collect = |_: &[Event], when: When| {
+        let collect = |_: &[Event], when: RevisionTime| {
             oldest_ms = oldest_ms.or(when.time_ms);
             if when.time_ms.is_some_and(|estimate| estimate <= time_ms) {
                 last_revision = Some(when.revision);
             }
         };
-        self.revisions(&crate::selection::prefixed(self.registry.0.as_bytes()), 1, collect).await?;
+        self.revisions(&crate::selection::prefix_range(self.registry.0.as_bytes()), 1, collect)
+            .await?;
         match (last_revision, oldest_ms) {
             (Some(revision), _) => Ok(revision),
             (None, Some(oldest_ms)) => {
-                bail!("the revisions before ~{} are compacted; {USE_FROM}", time(oldest_ms))
+                bail!("the revisions before ~{} are compacted; {FROM_FLAG_HINT}", time(oldest_ms))
             }
             (None, None) => bail!(
                 "without Kubernetes objects, only an archive has times; use --from, or a revision that `incidents` or `log` shows"
@@ -299,7 +309,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the cluster. `None` if it does not have the revision.
-    async fn in_cluster(
+    async fn read_from_cluster(
         &self,
         selection: &Selection,
         revision: i64,
@@ -311,19 +321,19 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an archive. The cluster is the quickest source for the revisions that it still has.
-    async fn in_archive(
+    async fn read_from_archive(
         &self,
         timelines: &[Timeline],
         selection: &Selection,
         point: RestorePoint,
-    ) -> anyhow::Result<View> {
+    ) -> anyhow::Result<StateAtRevision> {
         let (newest, end) = timelines.last().zip(self.end).context("there is no timeline")?;
         let end = end.position.revision;
         if let RestorePoint::Revision(revision) = point
-            && !self.is_foreign()
+            && !self.may_be_other_cluster()
         {
-            if let Some(state) = self.in_cluster(selection, revision).await? {
-                return Ok(View { revision, timeline: Some(newest.number), state });
+            if let Some(state) = self.read_from_cluster(selection, revision).await? {
+                return Ok(StateAtRevision { revision, timeline: Some(newest.number), state });
             }
             ensure!(
                 revision <= end
@@ -333,7 +343,7 @@ impl<'a> Reader<'a> {
             );
         }
         let (timeline, revision) = locate(timelines, Some(point)).await?;
-        let view = |state| View { revision, timeline: Some(timeline.number), state };
+        let view = |state| StateAtRevision { revision, timeline: Some(timeline.number), state };
         if timeline.number == newest.number && self.continuity == Continuity::Continues {
             let forward_bytes = |file: &crate::bucket::SnapshotFile| {
                 file.bytes + timeline.bytes_between(file.revision, revision)
@@ -374,7 +384,7 @@ impl<'a> Reader<'a> {
             for event in history.events().filter(|event| selection.contains(&event.pair.key)) {
                 before.entry(event.pair.key.to_vec()).or_insert_with(|| {
                     is_complete &= !event.lacks_previous();
-                    event.previous.as_ref().map(detached)
+                    event.previous.as_ref().map(deep_copy)
                 });
             }
             Ok(())

@@ -8,7 +8,7 @@ use metastore_proto::KeyValue;
 use metastore_revision_model::{KeyRange, prefix_end};
 
 use crate::format::Event;
-use crate::kubernetes::{DEFINITIONS, NAMESPACES, Registry};
+use crate::kubernetes::{CRDS, NAMESPACES, Registry};
 use crate::text::printable;
 
 /// The selected keys at one revision.
@@ -16,7 +16,7 @@ pub type State = BTreeMap<Bytes, KeyValue>;
 
 pub fn apply(state: &mut State, event: &Event) {
     // Copy the pair, because a slice would keep the whole file in memory.
-    let pair = detached(&event.pair);
+    let pair = deep_copy(&event.pair);
     if event.is_deletion {
         state.remove(&pair.key)
     } else {
@@ -25,7 +25,7 @@ pub fn apply(state: &mut State, event: &Event) {
 }
 
 /// Returns a pair that shares no memory with the buffer from which it was decoded.
-pub fn detached(pair: &KeyValue) -> KeyValue {
+pub fn deep_copy(pair: &KeyValue) -> KeyValue {
     let (key, value) = (Bytes::copy_from_slice(&pair.key), Bytes::copy_from_slice(&pair.value));
     KeyValue { key, value, ..*pair }
 }
@@ -63,7 +63,7 @@ pub struct Selection {
 }
 
 /// Returns the range of all keys with a prefix.
-pub fn prefixed(prefix: &[u8]) -> KeyRange {
+pub fn prefix_range(prefix: &[u8]) -> KeyRange {
     match prefix {
         b"" => KeyRange::all(),
         _ => KeyRange::new(Bytes::copy_from_slice(prefix), prefix_end(prefix)),
@@ -82,7 +82,7 @@ impl Selection {
             && word.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
             && name.is_none_or(|name| !name.is_empty() && !name.contains('/'));
         let subject = if let Some(prefix) = text.strip_prefix(b"prefix=") {
-            Subject::Range(prefixed(prefix))
+            Subject::Range(prefix_range(prefix))
         } else if let Some(key) = text.strip_prefix(b"key=").filter(|key| !key.is_empty()) {
             Subject::Range(KeyRange::single(Bytes::copy_from_slice(key)))
         } else if let Some(writes) = shown.strip_prefix("revert=") {
@@ -98,7 +98,7 @@ impl Selection {
                 (
                     "crd" | "crds" | "customresourcedefinition" | "customresourcedefinitions",
                     Some(name),
-                ) if is_word => Subject::Container(registry.key(DEFINITIONS, name)),
+                ) if is_word => Subject::Container(registry.key(CRDS, name)),
                 (resource, name) if is_word && resource != "incident" => Subject::Objects {
                     resource: resource.to_owned(),
                     name: name.map(str::to_owned),
@@ -183,19 +183,21 @@ impl Selection {
     pub fn bounds(&self) -> KeyRange {
         match &self.subject {
             Subject::Range(range) => range.clone(),
-            Subject::Container(_) | Subject::Objects { .. } => prefixed(self.registry.0.as_bytes()),
+            Subject::Container(_) | Subject::Objects { .. } => {
+                prefix_range(self.registry.0.as_bytes())
+            }
             Subject::Incident(_) | Subject::Revert(_) => KeyRange::all(),
         }
     }
 
     /// Returns a key within the selection, so that reading a response header needs no extra permission.
-    pub fn probe(&self) -> KeyRange {
+    pub fn probe_key(&self) -> KeyRange {
         KeyRange::single(self.keys.first().cloned().unwrap_or_else(|| self.bounds().start))
     }
 
     /// Whether the subject may include Kubernetes objects.
     pub fn has_objects(&self) -> bool {
-        self.bounds().overlaps(&prefixed(self.registry.0.as_bytes()))
+        self.bounds().overlaps(&prefix_range(self.registry.0.as_bytes()))
     }
 
     /// Whether an event deletes a key, or marks an object for deletion for the first time.

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use metastore_object_stores::Location;
-use metastore_object_stores::artifact::{COMPRESSED, ENCRYPTED};
+use metastore_object_stores::artifact::{COMPRESSED_SUFFIX, ENCRYPTED_SUFFIX};
 
 use crate::bucket::Bucket;
 use crate::progress::ProgressLines;
@@ -34,7 +34,7 @@ impl Flags {
     pub async fn open(&self, key: Option<String>, scratch_dir: &Path) -> anyhow::Result<Source> {
         let Some(from) = &self.from else { return Ok(Source::Cluster) };
         let _progress = ProgressLines::of("Reading --from");
-        let is_artifact = from.ends_with(COMPRESSED) || from.ends_with(ENCRYPTED);
+        let is_artifact = from.ends_with(COMPRESSED_SUFFIX) || from.ends_with(ENCRYPTED_SUFFIX);
         let is_remote = from.contains("://");
         let is_file = if is_remote {
             is_artifact || from.ends_with(".db")
@@ -43,7 +43,7 @@ impl Flags {
         };
         if !is_file {
             let bucket = Bucket { store: Location::parse(from)?.open()?, key };
-            return Ok(Source::Archive(Timeline::chosen(&bucket, self.timeline).await?));
+            return Ok(Source::Archive(Timeline::open_selected(&bucket, self.timeline).await?));
         }
         anyhow::ensure!(
             self.timeline.is_none(),

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::bucket::Bucket;
 use crate::text::{now_ms, time};
-use crate::timeline::{End, MissingRevisions, Timeline};
+use crate::timeline::{MissingRevisions, Timeline, TimelineEnd};
 
 /// The state of an archive.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -70,14 +70,14 @@ impl Status {
     }
 
     /// Sets the end of the newest timeline.
-    pub fn set_end(&mut self, end: End) {
+    pub fn set_end(&mut self, end: TimelineEnd) {
         (self.until, self.revision) = (Some(time(end.complete_ms)), end.position.revision);
         self.lag_seconds = seconds_since(end.complete_ms);
     }
 
     /// Reads the status from the bucket. If `scratch_dir` is given, also verifies all files.
     pub async fn read(bucket: &Bucket, scratch_dir: Option<&Path>) -> anyhow::Result<Self> {
-        let timelines = Timeline::chosen(bucket, None).await?;
+        let timelines = Timeline::open_selected(bucket, None).await?;
         let mut status = Self::of(&timelines);
         for (index, timeline) in timelines.iter().enumerate() {
             let (mut end, damage) = timeline.end().await?;

@@ -16,7 +16,7 @@ pub fn now_ms() -> i64 {
 }
 
 /// Returns the later of two times. Ignores a time far in the future, which comes from a wrong clock.
-pub fn later(first_ms: i64, second_ms: i64) -> i64 {
+pub fn latest_plausible(first_ms: i64, second_ms: i64) -> i64 {
     let now = now_ms();
     [first_ms, second_ms]
         .into_iter()
@@ -39,7 +39,7 @@ pub fn time(ms: i64) -> String {
 }
 
 /// Formats a duration in the largest unit that divides it evenly. [`duration`] parses this format.
-pub fn span(ms: i64) -> String {
+pub fn format_duration(ms: i64) -> String {
     let units = [(DAY_MS, "d"), (HOUR_MS, "h"), (MINUTE_MS, "m"), (SECOND_MS, "s")];
     match units.into_iter().find(|(unit, _)| ms % unit == 0) {
         _ if ms == i64::MAX => "unlimited".to_owned(),

@@ -7,11 +7,11 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::{StreamExt, stream};
 use tokio::time::timeout;
 
-use crate::bucket::{Bucket, ChangeFile, Heartbeat, SnapshotFile, TimelineStart, Unreadable};
+use crate::bucket::{Bucket, ChangeFile, Heartbeat, SnapshotFile, TimelineStart, UnreadableFile};
 use crate::cluster::Cluster;
 use crate::format::{Changes, Event, History, Position};
 use crate::snapshot::Snapshot;
-use crate::text::{RestorePoint, SECOND_MS, later, time};
+use crate::text::{RestorePoint, SECOND_MS, latest_plausible, time};
 
 const MAX_CONCURRENT_FETCHES: usize = 8;
 /// How many extra unmerged files to read before the start revision: the files of two archivers can overlap.
@@ -28,7 +28,7 @@ const TOO_OLD: &str = "the restore point is older than the archive; `status` sho
 
 /// The end of a timeline.
 #[derive(Clone, Copy, Debug)]
-pub struct End {
+pub struct TimelineEnd {
     pub position: Position,
     /// The timeline has every change up to this time.
     pub complete_ms: i64,
@@ -106,7 +106,7 @@ impl Timeline {
     }
 
     /// Returns timeline `number`, or all timelines if it is `None`. Fails if the result would be empty.
-    pub async fn chosen(bucket: &Bucket, number: Option<u32>) -> anyhow::Result<Vec<Self>> {
+    pub async fn open_selected(bucket: &Bucket, number: Option<u32>) -> anyhow::Result<Vec<Self>> {
         let mut timelines = Self::all(bucket).await?;
         ensure!(!timelines.is_empty(), "--from is not an archive; use the --to of `archive`");
         timelines.retain(|timeline| number.is_none_or(|number| timeline.number == number));
@@ -124,7 +124,7 @@ impl Timeline {
     }
 
     /// Returns the last readable position of the timeline, and any damage beyond that position.
-    pub async fn end(&self) -> anyhow::Result<(End, Option<Damage>)> {
+    pub async fn end(&self) -> anyhow::Result<(TimelineEnd, Option<Damage>)> {
         let mut result = self.end_as_listed().await?;
         // An archiver may have merged the last files during or after the listing.
         for _ in 1..LIST_ATTEMPTS_MAX {
@@ -138,8 +138,9 @@ impl Timeline {
     }
 
     /// Finds the end among the listed files. `None` if one of them was deleted.
-    async fn end_as_listed(&self) -> anyhow::Result<Option<(End, Option<Damage>)>> {
-        let mut end = End { position: self.start.position, complete_ms: self.start.time_ms };
+    async fn end_as_listed(&self) -> anyhow::Result<Option<(TimelineEnd, Option<Damage>)>> {
+        let mut end =
+            TimelineEnd { position: self.start.position, complete_ms: self.start.time_ms };
         let mut damage = None;
         // An unmerged file can overlap the last merged one.
         for is_merged in [true, false] {
@@ -148,14 +149,14 @@ impl Timeline {
                     Ok(Some(history)) => history,
                     Ok(None) => return Ok(None),
                     Err(error) => {
-                        let error: Unreadable = error.downcast()?;
+                        let error: UnreadableFile = error.downcast()?;
                         let found = (file.first_revision, error.to_string(), error.is_wrong_key);
                         damage = damage.max(Some(found));
                         if error.is_wrong_key { break } else { continue }
                     }
                 };
                 if history.last_revision() > end.position.revision {
-                    end = End { position: history.end(), complete_ms: history.complete_ms };
+                    end = TimelineEnd { position: history.end(), complete_ms: history.complete_ms };
                 }
                 break;
             }
@@ -167,7 +168,7 @@ impl Timeline {
         };
         match self.heartbeat {
             Some(heartbeat) if heartbeat.revision <= revision => {
-                end.complete_ms = later(end.complete_ms, heartbeat.time_ms)
+                end.complete_ms = latest_plausible(end.complete_ms, heartbeat.time_ms)
             }
             Some(heartbeat) => {
                 damage = damage.or(Some(Damage::Missing { revision, until: heartbeat.revision }))
@@ -184,7 +185,7 @@ impl Timeline {
                 Ok(Some(history)) if history.position(revision).is_some() => {
                     return Ok(Some(history));
                 }
-                Err(error) if !error.is::<Unreadable>() => return Err(error),
+                Err(error) if !error.is::<UnreadableFile>() => return Err(error),
                 _ => {}
             }
         }
@@ -259,7 +260,7 @@ impl Timeline {
                     Ok(history) if history.last_revision() <= after => continue,
                     Ok(history) => history,
                     // Another file may have the same revisions.
-                    Err(error) if error.is::<Unreadable>() => {
+                    Err(error) if error.is::<UnreadableFile>() => {
                         cause = format!(": {error}");
                         continue;
                     }
@@ -316,7 +317,7 @@ impl Timeline {
     }
 
     /// Returns the revision that was current at `time_ms`, which must not be later than `end`.
-    pub async fn revision_at(&self, time_ms: i64, end: &End) -> anyhow::Result<i64> {
+    pub async fn revision_at(&self, time_ms: i64, end: &TimelineEnd) -> anyhow::Result<i64> {
         // A damaged file before this snapshot does not matter.
         let snapshot = self.snapshots.iter().rfind(|snapshot| snapshot.time_ms <= time_ms);
         let mut low = snapshot.map_or(0, |snapshot| snapshot.revision).max(self.oldest_revision());

@@ -13,7 +13,7 @@ use metastore_proto::etcdserverpb::response_op::Response;
 use metastore_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse,
 };
-use metastore_proto::retry::is_lost;
+use metastore_proto::retry::is_member_unavailable;
 use metastore_proto::v1::{ArchivedVersion, ReportRequest};
 use metastore_proto::{KeyValue, rpc};
 use serde::Serialize;
@@ -22,14 +22,14 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::cluster::{Cluster, RpcError, is_etcd_error, is_unchanged};
 use crate::format::{Changes, Event, History, Position};
 use crate::kubernetes::{NAMESPACES, SERVICES};
-use crate::past::{NoDeletion, PastState, Search};
+use crate::past::{NoDeletion, PastState, RestorePointSearch};
 use crate::plan::reason::{
     DIFFERS, FILTERED_OUT, MAYBE_RECLAIMED, RECLAIMED, RECREATED, REPLACED, Reason, TRANSIENT,
 };
 use crate::plan::{self, Action, Item, Options, Plan, Write};
 use crate::progress::ProgressLines;
 use crate::reader::Reader;
-use crate::selection::{Selection, State, prefixed};
+use crate::selection::{Selection, State, prefix_range};
 use crate::snapshot::state_directory;
 use crate::source::{self, Source};
 use crate::text::{self, DAY_MS, RestorePoint, count, now_ms, shell_quote};
@@ -99,7 +99,7 @@ pub struct Flags {
     command_name: Option<String>,
     /// The common flags that the "to revert it" line must repeat.
     #[arg(skip)]
-    pub repeated: Vec<String>,
+    pub revert_flags: Vec<String>,
 }
 
 /// The result of an undo.
@@ -148,14 +148,15 @@ pub async fn preview(
     scratch_dir: &Path,
 ) -> anyhow::Result<ReportRequest> {
     let reader = &Reader::new(cluster, source, selection, scratch_dir).await?;
-    let search = Search { reader, selection, reverts_edits: false, planned_at: None, key: None };
+    let search =
+        RestorePointSearch { reader, selection, reverts_edits: false, planned_at: None, key: None };
     let mut past = match search.last_change_of_key().await {
         Err(error) if error.is::<NoDeletion>() => return Ok(ReportRequest::default()),
         past => past?,
     };
     // Planning for a Kubernetes object needs the full past state, not only the key's last value.
     if past.state.is_empty() || selection.has_objects() {
-        past = search.past(None).await?;
+        past = search.past_state(None).await?;
     }
     let flags = &Flags::default();
     let mut undo = Undo::new(cluster, &past, flags, None, |_| {});
@@ -193,9 +194,10 @@ pub async fn run(
     print: fn(&str),
 ) -> anyhow::Result<Report> {
     let reverts_edits = flags.options.exact || flags.options.overwrite;
-    let search = Search { reader, selection, reverts_edits, planned_at: flags.planned_at, key };
+    let search =
+        RestorePointSearch { reader, selection, reverts_edits, planned_at: flags.planned_at, key };
     let progress = ProgressLines::of("Searching the history");
-    let past = search.past(flags.at).await?;
+    let past = search.past_state(flags.at).await?;
     drop(progress);
     let mut undo = Undo::new(reader.cluster, &past, flags, key, print);
     undo.run().await?;
@@ -238,7 +240,7 @@ impl<'a> Undo<'a> {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         let Self { cluster, past, flags, .. } = *self;
-        let header = cluster.header(&past.selection.probe()).await?;
+        let header = cluster.header(&past.selection.probe_key()).await?;
         self.saved.base =
             Position { cluster_id: header.cluster_id, revision: header.revision, digest: 0 };
         let progress = ProgressLines::of("Planning");
@@ -414,11 +416,11 @@ impl<'a> Undo<'a> {
 
     /// Prints the command that reverts the writes so far, without the flags that allow deleting protected objects.
     fn print_revert_command(&mut self) {
-        let Flags { command_name, repeated, source, .. } = self.flags;
+        let Flags { command_name, revert_flags, source, .. } = self.flags;
         let registry = &self.past.selection.registry.0;
         let revisions: Vec<_> = self.report.revisions.iter().map(i64::to_string).collect();
         let mut words = match &self.report.saved {
-            Some(path) => [&[format!("revert={}", path.display())][..], repeated].concat(),
+            Some(path) => [&[format!("revert={}", path.display())][..], revert_flags].concat(),
             None if revisions.is_empty() => return,
             None => vec![format!("revert={}", revisions.join(","))],
         };
@@ -627,7 +629,7 @@ impl<'a> Undo<'a> {
     async fn wait_for_deletion_passes(&self, terminating: &BTreeSet<Bytes>) -> anyhow::Result<()> {
         let (cluster, past, selection) = (self.cluster, self.past, &self.past.selection);
         let _progress = ProgressLines::of("Waiting for the controller to pause");
-        let range = prefixed(selection.registry.0.as_bytes());
+        let range = prefix_range(selection.registry.0.as_bytes());
         let newest = cluster.header(&range).await?.revision;
         let mut first = newest;
         for key in terminating {
@@ -768,7 +770,7 @@ impl<'a> Undo<'a> {
                     && !needs_manual_undo(&write.key)
             });
             plan.writes
-                .extend(terminating.iter().filter_map(|key| self.lost_finalizer(&current, key)));
+                .extend(terminating.iter().filter_map(|key| self.finalizer_repair(&current, key)));
             let items: Vec<_> = plan.writes.iter().map(|write| write.item.clone()).collect();
             if !items.is_empty() && repairs < MAX_REPAIRS {
                 self.row("repair", &items, true, "");
@@ -807,7 +809,7 @@ impl<'a> Undo<'a> {
 
     /// Returns the write that restores a Namespace's finalizer. The namespace controller removes it at the end of its pass, even if
     /// the Namespace is no longer marked for deletion. Without it, a later deletion would leave the objects behind.
-    fn lost_finalizer(&self, current: &State, key: &Bytes) -> Option<Write> {
+    fn finalizer_repair(&self, current: &State, key: &Bytes) -> Option<Write> {
         let (old, live) = (self.past.state.get(key)?, current.get(key)?);
         let [before, after] = [old, live].map(|pair| self.past.selection.registry.object(pair));
         let (before, after) = (before?, after?);
@@ -853,7 +855,10 @@ impl<'a> Undo<'a> {
             pending.reverse();
             while let Some(batch) = pending.pop() {
                 let started = Instant::now();
-                let outcome = match self.guarded(batch, |key| failed.contains_key(key)).await {
+                let outcome = match self
+                    .with_prerequisite_guards(batch, |key| failed.contains_key(key))
+                    .await
+                {
                     Ok(guarded) => self.send(&guarded).await,
                     Err(error) => Err(error),
                 };
@@ -896,7 +901,7 @@ impl<'a> Undo<'a> {
                         );
                     }
                     Err(error) => {
-                        let units: Vec<_> = units(batch).collect();
+                        let units: Vec<_> = atomic_units(batch).collect();
                         let (first, second) = batch
                             .split_at(units[..units.len() / 2].iter().map(|unit| unit.len()).sum());
                         if first.is_empty() {
@@ -935,12 +940,12 @@ impl<'a> Undo<'a> {
     }
 
     /// Adds the conditions that keep an object from being written without its prerequisites.
-    async fn guarded(
+    async fn with_prerequisite_guards(
         &self,
         batch: &[Write],
         has_failed: impl Fn(&Bytes) -> bool,
     ) -> anyhow::Result<Vec<Write>> {
-        let unit_of: HashMap<_, _> = units(batch)
+        let unit_of: HashMap<_, _> = atomic_units(batch)
             .flat_map(|unit| unit.iter().map(move |write| (&write.key, unit)))
             .collect();
         let mut guarded = batch.to_vec();
@@ -981,15 +986,15 @@ impl<'a> Undo<'a> {
 
     /// Sends a batch as one transaction. Returns, for each write, whether its key now has the planned value.
     async fn send(&mut self, batch: &[Write]) -> anyhow::Result<Vec<bool>> {
-        let units: Vec<_> = units(batch).collect();
+        let units: Vec<_> = atomic_units(batch).collect();
         let nested = |success| TxnRequest { success, ..TxnRequest::default() };
         let operation = |request| RequestOp { request: Some(Request::RequestTxn(request)) };
         let group = |units: &[&[Write]]| {
-            operation(nested(units.iter().map(|unit| operation(conditional(unit))).collect()))
+            operation(nested(units.iter().map(|unit| operation(conditional_txn(unit))).collect()))
         };
         // A single unit is sent without nesting, so that it can use the member's full limits.
         let request = match units[..] {
-            [unit] => conditional(unit),
+            [unit] => conditional_txn(unit),
             _ => nested(units.chunks(GROUP_KEYS).map(group).collect()),
         };
         let mut attempts = 1;
@@ -997,7 +1002,9 @@ impl<'a> Undo<'a> {
             match self.cluster.call(&rpc::TXN, &request).await {
                 Err(error)
                     if attempts < MAX_ATTEMPTS
-                        && error.downcast_ref().is_some_and(|RpcError(status)| is_lost(status)) =>
+                        && error
+                            .downcast_ref()
+                            .is_some_and(|RpcError(status)| is_member_unavailable(status)) =>
                 {
                     attempts += 1;
                 }
@@ -1035,7 +1042,7 @@ impl<'a> Undo<'a> {
 }
 
 /// Splits writes into atomic units: a single write, or a PersistentVolume together with its PVC.
-fn units(writes: &[Write]) -> impl Iterator<Item = &[Write]> {
+fn atomic_units(writes: &[Write]) -> impl Iterator<Item = &[Write]> {
     writes.chunk_by(|_, next| next.is_in_previous_unit)
 }
 
@@ -1047,7 +1054,7 @@ fn nested_txns(response: &TxnResponse) -> impl Iterator<Item = &TxnResponse> {
 }
 
 /// Returns the transaction that writes a unit only if its keys are unchanged since the plan.
-fn conditional(unit: &[Write]) -> TxnRequest {
+fn conditional_txn(unit: &[Write]) -> TxnRequest {
     let conditions: BTreeSet<_> = unit.iter().flat_map(Write::conditions).collect();
     let operation = |write: &Write| {
         let key = write.key.clone();

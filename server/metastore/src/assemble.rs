@@ -169,7 +169,7 @@ pub fn state_machine(
             State::open(engines.open()?, tokens, last_index, PendingRequests::new(seed), options)?;
         StateMachine::open(identity.member_id, engines, Arc::new(state), PendingRequests::new(seed))
     };
-    open().map(Arc::new).inspect_err(|error| health.check(error))
+    open().map(Arc::new).inspect_err(|error| health.report_if_corruption(error))
 }
 
 /// Builds the member around a running Raft node. `stopping` becomes true at shutdown.
@@ -181,7 +181,7 @@ pub fn member(
     stopping: watch::Receiver<bool>,
 ) -> Arc<Member> {
     let gates = &config.feature_gates;
-    let has_threads = !consensus.is_simulated();
+    let use_os_threads = !consensus.is_simulated();
     let replication = Replication::new(
         identity.member_id,
         consensus,
@@ -207,7 +207,7 @@ pub fn member(
                 options::AutoCompaction::Periodic(period) => AutoCompaction::Periodic(period),
                 options::AutoCompaction::Revision(count) => AutoCompaction::Revision(count),
             },
-            client_max: [
+            per_client_limits: [
                 config.client_max_watches,
                 config.client_max_streams,
                 config.client_max_inflight_bytes,
@@ -231,7 +231,7 @@ pub fn member(
         scrub_interval: config.scrub_interval,
         scrub_bytes_per_second: config.scrub_bytes_per_second,
         quarantine_directories: vec![config.member_dir(), log_directory(config)],
-        has_threads,
+        use_os_threads,
         downgrade_check_interval: config.downgrade_check_time,
         defragment_threshold_bytes: (threshold > 0).then(|| threshold.saturating_mul(MEBIBYTE)),
         watch_progress_interval: config.watch_progress_notify_interval,

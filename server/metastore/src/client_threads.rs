@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use metastore_grpc::Traffic;
-use metastore_grpc::connection::{ClientEndpoint, ConnectionOptions, Serving, serve};
+use metastore_grpc::connection::{ClientEndpoint, ConnectionContext, ConnectionOptions, serve};
 use metastore_network::sockets::{self, DetachedSocket, Socket};
 use metastore_replication::Mailbox;
 use metastore_telemetry::metrics::runtimes;
@@ -37,7 +37,7 @@ type AcceptedConnection = (DetachedSocket, Arc<ClientEndpoint>);
 /// The threads that serve clients.
 pub struct ClientThreads {
     connections: Vec<mpsc::Sender<AcceptedConnection>>,
-    serving: Arc<Serving>,
+    serving: Arc<ConnectionContext>,
     ready: watch::Receiver<bool>,
 }
 
@@ -52,7 +52,7 @@ impl ClientThreads {
         count: usize,
     ) -> std::io::Result<Self> {
         let ready = routes.services.member().ready.subscribe();
-        let serving = Arc::new(Serving::new(routes, options));
+        let serving = Arc::new(ConnectionContext::new(routes, options));
         let mut connections = Vec::with_capacity(count);
         for number in 0..count.max(1) {
             let (sender, mut receiver) =

@@ -11,8 +11,8 @@ use futures::stream::FuturesUnordered;
 use http::{HeaderMap, Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
-use metastore_api::pages::{
-    CLUSTER_ID_HEADER, DOWNGRADE_ENABLED_PATH, HttpMember, INTACT_HEADER, MEMBERS_PATH,
+use metastore_api::http_endpoints::{
+    CLUSTER_ID_HEADER, DOWNGRADE_ENABLED_PATH, HttpMember, MEMBERS_PATH, STORAGE_INTACT_HEADER,
     VERSION_PATH,
 };
 use metastore_data_directory::identity::{Identity, SeedMember};
@@ -56,7 +56,10 @@ pub enum BootstrapError {
 ///
 /// # Errors
 /// On [`BootstrapError::Configuration`], fix the flags. The other errors may be transient.
-pub async fn identify(config: &Config, dialer: &PeerDialer) -> Result<Identity, BootstrapError> {
+pub async fn resolve_identity(
+    config: &Config,
+    dialer: &PeerDialer,
+) -> Result<Identity, BootstrapError> {
     let (cluster, token) = configured_members(config).await?;
     let seeds = seeds_of(&cluster, token);
     match config.initial_cluster_state {
@@ -420,7 +423,7 @@ pub async fn wait_for_intact_peer(dialer: &PeerDialer, cluster_id: u64, peer_url
         let mut probes: FuturesUnordered<_> = probes.collect();
         while let Some(response) = probes.next().await {
             if response.is_ok_and(|(_, headers, _)| {
-                headers.contains_key(INTACT_HEADER)
+                headers.contains_key(STORAGE_INTACT_HEADER)
                     && headers.get(CLUSTER_ID_HEADER).is_some_and(|id| *id == *cluster_id)
             }) {
                 return;

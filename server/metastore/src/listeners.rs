@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use metastore_api::pages::Pages;
+use metastore_api::http_endpoints::HttpEndpoints;
 use metastore_grpc::Traffic;
 use metastore_grpc::connection::ClientEndpoint;
 use metastore_member::peers::transport::{PeerSocket, server_tls};
@@ -71,7 +71,7 @@ fn generate(
     let directory =
         std::path::absolute(directory).map_err(|error| TlsError::Settings(error.to_string()))?;
     let generated = tls::generate(&directory, hosts, years)?;
-    settings.use_generated(&generated.cert_file, &generated.key_file);
+    settings.use_self_signed(&generated.cert_file, &generated.key_file);
     Ok(())
 }
 
@@ -159,7 +159,7 @@ pub struct ClientSocket {
     /// `None` after accepting starts, or while the source cluster of a live migration may still hold the address.
     socket: Option<BoundSocket>,
     /// The bound address, once connections are being accepted.
-    accepting_on: Option<String>,
+    bound_address: Option<String>,
     /// `--socket-reuse-port`.
     reuses_port: bool,
     plan: EndpointPlan,
@@ -201,7 +201,7 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
             };
             Ok(ClientSocket {
                 socket,
-                accepting_on: None,
+                bound_address: None,
                 reuses_port: config.socket_reuse_port,
                 endpoint: Arc::new(ClientEndpoint {
                     traffic: plan.traffic,
@@ -234,7 +234,7 @@ fn is_in_use(error: &io::Error) -> bool {
 impl ClientSocket {
     /// Whether the source cluster must release the address before this member can serve on it.
     pub const fn waits_for_address(&self) -> bool {
-        self.socket.is_none() && self.accepting_on.is_none()
+        self.socket.is_none() && self.bound_address.is_none()
     }
 
     /// The socket's URLs.
@@ -265,7 +265,7 @@ impl ClientSocket {
     /// An I/O error if the socket cannot be registered with the runtime. The socket is then closed, so do not retry.
     pub fn accept(&mut self, threads: &Arc<ClientThreads>) -> io::Result<()> {
         let Some(socket) = self.socket.take() else { return Ok(()) };
-        self.accepting_on = Some(socket.address().to_string());
+        self.bound_address = Some(socket.address().to_string());
         let socket = socket.register(match self.plan.traffic {
             Traffic::Metrics => ListenerKind::Metrics,
             Traffic::Both | Traffic::Grpc | Traffic::Http => ListenerKind::Clients,
@@ -281,8 +281,8 @@ impl ClientSocket {
     /// `AddrInUse` if the address is not bound, or an I/O error if the socket cannot be registered. Neither can be retried.
     pub fn serve(mut self, threads: &Arc<ClientThreads>) -> io::Result<()> {
         self.accept(threads)?;
-        let Self { accepting_on, plan, .. } = self;
-        let address = accepting_on.ok_or(io::ErrorKind::AddrInUse)?;
+        let Self { bound_address, plan, .. } = self;
+        let address = bound_address.ok_or(io::ErrorKind::AddrInUse)?;
         if plan.traffic == Traffic::Metrics {
             for url in &plan.urls {
                 tracing::info!(address = %url, bound = address, "serving metrics");
@@ -305,7 +305,10 @@ impl ClientSocket {
 }
 
 /// Serves HTTP on the peer port.
-pub async fn serve_peer_http(pages: Pages, mut connections: mpsc::Receiver<BoxedStream>) {
+pub async fn serve_peer_http(
+    http_endpoints: HttpEndpoints,
+    mut connections: mpsc::Receiver<BoxedStream>,
+) {
     let mut tasks: VecDeque<JoinHandle<()>> = VecDeque::new();
     while let Some(stream) = connections.recv().await {
         tasks.retain(|connection| !connection.is_finished());
@@ -314,10 +317,10 @@ pub async fn serve_peer_http(pages: Pages, mut connections: mpsc::Receiver<Boxed
         {
             oldest.abort();
         }
-        let pages = pages.clone();
+        let http_endpoints = http_endpoints.clone();
         tasks.push_back(tokio::spawn(async move {
             let service = service_fn(move |request| {
-                let response = pages.handle_peer(&request);
+                let response = http_endpoints.handle_peer(&request);
                 std::future::ready(Ok::<_, Infallible>(response))
             });
             // An error only ends this connection.

@@ -52,7 +52,7 @@ fn main() -> ExitCode {
         notice.log();
     }
     config.log_effective();
-    if MemoryBudget::from_option(config.memory_budget_bytes).is_tight {
+    if MemoryBudget::from_option(config.memory_budget_bytes).is_low_memory {
         release_memory_eagerly();
     }
     // The umask can only be read by setting it. The member changes it, but a restart must inherit the original.

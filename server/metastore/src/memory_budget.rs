@@ -9,7 +9,7 @@ const DEFAULT_BYTES: u64 = 512 * MEBIBYTE;
 /// Below this, the buffers would not hold one large request.
 const BYTES_MIN: u64 = 64 * MEBIBYTE;
 /// With a budget this small, freed memory that the allocator retains can get the member OOM-killed.
-const TIGHT_BYTES_MAX: u64 = 256 * MEBIBYTE;
+const LOW_MEMORY_BYTES_MAX: u64 = 256 * MEBIBYTE;
 
 /// The shares of the budget, in bytes. The rest is for requests in flight, the log, and the allocator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct MemoryBudget {
     /// Events between the apply thread and the watch hub.
     pub watch_inbox: usize,
     /// Whether the allocator should spend CPU time to save memory.
-    pub is_tight: bool,
+    pub is_low_memory: bool,
 }
 
 impl MemoryBudget {
@@ -42,20 +42,21 @@ impl MemoryBudget {
 
     fn of(bytes: u64) -> Self {
         let bytes = bytes.max(BYTES_MIN);
-        let is_tight = bytes <= TIGHT_BYTES_MAX;
+        let is_low_memory = bytes <= LOW_MEMORY_BYTES_MAX;
         let share =
             |divisor: u64, mebibytes_max: u64| (bytes / divisor).min(mebibytes_max * MEBIBYTE);
         let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
         Self {
             // Beyond the default, only the caches benefit from more memory.
             engine: size(
-                share(if is_tight { 8 } else { 4 }, 80) + bytes.saturating_sub(DEFAULT_BYTES) / 2,
+                share(if is_low_memory { 8 } else { 4 }, 80)
+                    + bytes.saturating_sub(DEFAULT_BYTES) / 2,
             ),
             metadata_cache: size(share(32, 256)),
             deletions: size(share(32, 256)),
             recent_events: size(share(32, 16)),
             watch_inbox: size(share(8, 64)),
-            is_tight,
+            is_low_memory,
         }
     }
 }

@@ -6,7 +6,7 @@ use rustix::thread::{CapabilitySet, capabilities};
 
 use crate::run_error::RunError;
 
-const ADVICE: &str = "raise its limit (`ulimit -l unlimited`, LimitMEMLOCK=infinity for systemd, the capability \
+const MEMLOCK_HINT: &str = "raise its limit (`ulimit -l unlimited`, LimitMEMLOCK=infinity for systemd, the capability \
     IPC_LOCK for containers), or remove --memory-mlock";
 
 /// Locks all current and future pages. They are locked on first use, so reserved address space costs no memory.
@@ -20,11 +20,12 @@ pub fn lock() -> Result<(), RunError> {
         capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
     if let (Some(limit), false) = (limit, has_ipc_lock) {
         return Err(RunError::Fatal(format!(
-            "cannot lock the memory: this process may lock {limit} bytes; {ADVICE}"
+            "cannot lock the memory: this process may lock {limit} bytes; {MEMLOCK_HINT}"
         )));
     }
-    mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)
-        .map_err(|error| RunError::Fatal(format!("cannot lock the memory: {error}; {ADVICE}")))?;
+    mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT).map_err(
+        |error| RunError::Fatal(format!("cannot lock the memory: {error}; {MEMLOCK_HINT}")),
+    )?;
     tracing::info!("locked the memory of this process");
     Ok(())
 }

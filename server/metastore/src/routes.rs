@@ -8,14 +8,14 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode, Version, header};
 use metastore_api::Services;
-use metastore_api::pages::Pages;
+use metastore_api::http_endpoints::HttpEndpoints;
 use metastore_gateway::access::{self, AccessRules};
 use metastore_gateway::clean_path::clean_path;
 use metastore_gateway::json::{self, Gateway};
 use metastore_gateway::plain::{self, PlainApi};
 use metastore_gateway::ui::Ui;
-use metastore_grpc::connection::{ClientAddress, OverTls};
-use metastore_grpc::precheck::{is_grpc, not_grpc, rejection};
+use metastore_grpc::connection::{ClientAddress, TlsMarker};
+use metastore_grpc::precheck::{is_grpc, non_grpc_response, rejection};
 use metastore_grpc::{
     ConnectionService, RequestBody, ResponseBody, Traffic, compression, http_response,
 };
@@ -33,7 +33,7 @@ pub struct Routes {
     /// The gRPC services.
     pub services: Services,
     /// Health, metrics and the other plain HTTP endpoints.
-    pub pages: Pages,
+    pub http_endpoints: HttpEndpoints,
     /// Which hosts and origins may use HTTP.
     pub access: AccessRules,
     /// The JSON gateway. `None` with `--enable-grpc-gateway=false`.
@@ -105,7 +105,7 @@ impl Routes {
         traffic: Traffic,
     ) -> Response<ResponseBody> {
         if traffic == Traffic::Grpc {
-            return not_grpc(&request);
+            return non_grpc_response(&request);
         }
         // hyper adds the Date header itself for HTTP/1.1.
         let needs_date = request.version() == Version::HTTP_2;
@@ -123,14 +123,14 @@ impl Routes {
         mut request: Request<RequestBody>,
         traffic: Traffic,
     ) -> Response<ResponseBody> {
-        if self.plain.is_none() || !plain::owns(request.uri().path()) {
+        if self.plain.is_none() || !plain::is_api_path(request.uri().path()) {
             clean_path(&mut request);
         }
         if traffic == Traffic::Metrics {
-            return self.pages.handle_metrics(&request.map(drop)).await;
+            return self.http_endpoints.handle_metrics(&request.map(drop)).await;
         }
         access::rewrite_beta_path(&mut request);
-        let is_secure = request.extensions().get::<OverTls>().is_some();
+        let is_secure = request.extensions().get::<TlsMarker>().is_some();
         if let Some(rejection) = self.access.rejection(&request, is_secure) {
             request.into_body().drain_if_small().await;
             return rejection;
@@ -142,14 +142,14 @@ impl Routes {
         let origin = request.headers().get(header::ORIGIN).cloned();
         let mut response = if request.method() == Method::OPTIONS {
             let mut preflight = Response::new(ResponseBody::default());
-            if self.plain.is_some() && plain::owns(request.uri().path()) {
-                plain::allow_headers(preflight.headers_mut());
+            if self.plain.is_some() && plain::is_api_path(request.uri().path()) {
+                plain::add_cors_headers(preflight.headers_mut());
             }
             preflight
         } else {
             self.handle_client(request).await
         };
-        self.access.allow_origin(origin, response.headers_mut());
+        self.access.add_cors_headers(origin, response.headers_mut());
         response
     }
 
@@ -173,7 +173,7 @@ impl Routes {
         {
             return gateway.call_or_upgrade(request).await;
         }
-        if plain::owns(path)
+        if plain::is_api_path(path)
             && let Some(plain) = &self.plain
         {
             return plain.call(request).await;
@@ -186,7 +186,7 @@ impl Routes {
             body.drain_if_small().await;
             return response;
         }
-        let response = self.pages.handle_client(&request).await;
+        let response = self.http_endpoints.handle_client(&request).await;
         body.drain_if_small().await;
         response
     }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use metastore_api::pages::Pages;
+use metastore_api::http_endpoints::HttpEndpoints;
 use metastore_api::{Services, ServicesOptions};
 use metastore_consensus::{Consensus, PeerHandler};
 use metastore_data_directory::engines::EngineDirectory;
@@ -19,7 +19,7 @@ use metastore_data_directory::health::Health;
 use metastore_data_directory::identity::{self as identity_file, Identity};
 use metastore_data_directory::marker;
 use metastore_data_directory::repair::{RepairError, Storage};
-use metastore_etcd_files::etcd_directory::{ImportAtStart, import_at_start};
+use metastore_etcd_files::etcd_directory::{StartupImportOptions, import_at_start};
 use metastore_etcd_files::placeholders;
 use metastore_gateway::Limits;
 use metastore_gateway::access::AccessRules;
@@ -97,7 +97,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     // RocksDB's file modes can only be set through the umask. Set it late, so that sockets and logs stay accessible.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let source = crate::mirror::source(&config);
-    let identity = identify(&config, &directory, &sockets, &source, &mut signals);
+    let identity = resolve_identity(&config, &directory, &sockets, &source, &mut signals);
     let Some(identity) = identity.await? else {
         return Ok(());
     };
@@ -192,7 +192,9 @@ fn prepare_process(config: &Config) -> Result<Signals, RunError> {
         tracing::debug!(%error, "failed to disable transparent huge pages");
     }
     if config.extensive_metrics {
-        counters::measure_durations(|labels| METRICS.call_duration.with_label_values(labels));
+        counters::enable_latency_histograms(|labels| {
+            METRICS.call_duration.with_label_values(labels)
+        });
     }
     if let Some(options) = &config.traces {
         traces::start(options)
@@ -257,7 +259,7 @@ impl BoundSockets {
 
 /// Determines this member's identity: from its data directory, an imported etcd directory, the mirror's source, or the
 /// other members. Returns `None` if a stop signal arrived first.
-async fn identify(
+async fn resolve_identity(
     config: &Config,
     directory: &Path,
     sockets: &BoundSockets,
@@ -265,7 +267,7 @@ async fn identify(
     signals: &mut Signals,
 ) -> Result<Option<Identity>, RunError> {
     let is_new = identity_file::read(directory)?.is_none();
-    let import = ImportAtStart {
+    let import = StartupImportOptions {
         data_directory: &config.data_dir,
         wal_directory: config.wal_dir.as_deref(),
         engine: assemble::engine_kind(config),
@@ -294,7 +296,7 @@ async fn identify(
     }
     // Discovering the other members may take forever.
     let identity = tokio::select! {
-        identity = first_start::identify(config, &sockets.dialer) => identity?,
+        identity = first_start::resolve_identity(config, &sockets.dialer) => identity?,
         never = listeners::refuse_connections(&sockets.peer_sockets) => match never {},
         _ = signals.stop() => return Ok(None),
     };
@@ -379,7 +381,7 @@ fn open_log(
         },
         has_dedicated_wal_dir: config.wal_dir.is_some(),
         log_exists: identity.log_exists,
-        is_forced: config.force_new_cluster,
+        force_new_cluster: config.force_new_cluster,
     };
     storage.open()
 }
@@ -390,7 +392,7 @@ fn force_new_cluster(
     state_machine: &StateMachine,
     member_id: MemberId,
 ) -> std::io::Result<()> {
-    metastore_consensus::align_log(log, state_machine, member_id)?;
+    metastore_consensus::fast_forward_log(log, state_machine, member_id)?;
     if log.state().last.is_none() {
         return Err(std::io::Error::other(
             "--force-new-cluster: neither the log nor the store holds any data; restore a snapshot",
@@ -408,7 +410,7 @@ fn force_new_cluster(
 }
 
 /// A member that participates in its cluster but is not serving clients yet.
-struct Running {
+struct StartedMember {
     member: Arc<Member>,
     client_sockets: Vec<ClientSocket>,
     events: mpsc::Receiver<PeerEvent>,
@@ -421,7 +423,7 @@ async fn join(
     data: MemberData,
     health: &Arc<Health>,
     sockets: BoundSockets,
-) -> Result<Running, RunError> {
+) -> Result<StartedMember, RunError> {
     let MemberData { identity, log, state_machine, should_bootstrap, hash_at_start } = data;
     // The first event ends the process, so one slot is enough.
     let (events, received_events) = mpsc::channel(1);
@@ -460,9 +462,14 @@ async fn join(
         let _ = events.try_send(PeerEvent::Fatal(message));
     })?;
     tasks::start(&member, assemble::bootstrap_command(&identity));
-    let pages = Pages::new(Arc::clone(&member), config.enable_pprof);
-    tokio::spawn(listeners::serve_peer_http(pages, http_connections));
-    Ok(Running { member, client_sockets: sockets.client_sockets, events: received_events, stop })
+    let http_endpoints = HttpEndpoints::new(Arc::clone(&member), config.enable_pprof);
+    tokio::spawn(listeners::serve_peer_http(http_endpoints, http_connections));
+    Ok(StartedMember {
+        member,
+        client_sockets: sockets.client_sockets,
+        events: received_events,
+        stop,
+    })
 }
 
 fn routes(config: &Config, member: &Arc<Member>, mirror: Option<Arc<Mirror>>) -> Routes {
@@ -476,7 +483,7 @@ fn routes(config: &Config, member: &Arc<Member>, mirror: Option<Arc<Mirror>>) ->
     let services = Services::new(Arc::clone(member), mirror, options);
     let streams_max = config.max_concurrent_streams as usize;
     Routes {
-        pages: Pages::new(Arc::clone(member), config.enable_pprof),
+        http_endpoints: HttpEndpoints::new(Arc::clone(member), config.enable_pprof),
         access: AccessRules::new(&config.cors, &config.host_whitelist),
         gateway: config
             .enable_grpc_gateway
@@ -664,7 +671,7 @@ async fn stop_gracefully(member: &Member, election_timeout: Duration) {
             .progress()
             .into_iter()
             .filter(|peer| peer.id != replication.member_id && status.voters.contains(&peer.id))
-            .max_by_key(|peer| (peer.matched, replication.contacts.active_for(peer.id)));
+            .max_by_key(|peer| (peer.matched, replication.peer_health.active_for(peer.id)));
         match target {
             Some(target) => {
                 let transfer =

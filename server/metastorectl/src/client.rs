@@ -104,7 +104,7 @@ impl ClientOptions {
 
     /// Returns a copy of these options that connects only to `endpoint`.
     #[must_use]
-    pub fn at(&self, endpoint: &str) -> Self {
+    pub fn with_endpoint(&self, endpoint: &str) -> Self {
         Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }
     }
 
@@ -120,7 +120,7 @@ impl ClientOptions {
                 credentials: credentials(arguments, "dest-", "")?,
                 ..self.dial.clone()
             },
-            ..self.at(endpoint)
+            ..self.with_endpoint(endpoint)
         })
     }
 

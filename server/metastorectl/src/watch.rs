@@ -5,7 +5,7 @@ use std::time::Duration;
 use metastore_client::{Cluster, ClusterWatch};
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb as pb;
-use metastore_proto::retry::is_lost;
+use metastore_proto::retry::is_member_unavailable;
 use tonic::Status;
 
 use crate::client::Client;
@@ -45,7 +45,7 @@ impl Watch {
                 Ok(response) => response,
                 // clientv3 gives up here, too.
                 Err(status) if EtcdError::NoLeader.matches(&status) => return Err(status),
-                Err(status) if is_lost(&status) => {
+                Err(status) if is_member_unavailable(&status) => {
                     self.responses = None;
                     tokio::time::sleep(RETRY_INTERVAL).await;
                     continue;

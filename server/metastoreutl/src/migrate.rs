@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use metastore_etcd_files::etcd_directory::EtcdDirectory;
 use metastore_etcd_files::etcd_messages::StoredMember;
-use metastore_etcd_files::etcd_output::{EtcdOutput, create_directory};
-use metastore_etcd_files::import::{Target, import};
+use metastore_etcd_files::etcd_output::{EtcdRestore, create_directory};
+use metastore_etcd_files::import::{ImportTarget, import};
 
 use super::progress;
 use super::restore::{RestoredCluster, open_snapshot, reject_existing};
@@ -33,7 +33,7 @@ fn from_etcd(arguments: &MigrateArguments, etcd: &Path) -> Result<(), Failure> {
     let (database, member) = progress::spin("Reading etcd's log", || source.read(ttl_min))?;
     let member_directory = arguments.data_dir.join("member");
     create_directory(&member_directory)?;
-    let target = Target {
+    let target = ImportTarget {
         member_directory: &member_directory,
         wal_directory: arguments.wal_dir.as_deref(),
         engine: arguments.engine,
@@ -63,7 +63,7 @@ fn to_etcd(arguments: &MigrateArguments, snapshot: &Path) -> Result<(), Failure>
     };
     create_directory(&snapshots)?;
     create_directory(&log)?;
-    let output = EtcdOutput {
+    let output = EtcdRestore {
         member_id: restored.member_id,
         cluster_id: restored.cluster_id,
         members: restored.members.iter().map(StoredMember::from).collect(),

@@ -13,7 +13,7 @@ use metastore_etcd_files::etcd_members::read_members;
 use metastore_etcd_files::etcd_output::create_directory;
 use metastore_etcd_files::format::digest::DigestCheck;
 use metastore_etcd_files::format::{BoltFile, digest};
-use metastore_etcd_files::import::{NewMember, RestoredAuth, Target, import};
+use metastore_etcd_files::import::{ImportTarget, NewMember, RestoredAuth, import};
 use metastore_options::InitialCluster;
 use metastore_proto::MemberId;
 use metastore_proto::internal::MemberRecord;
@@ -48,7 +48,7 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
     );
     let database = open_snapshot(filename, member.skip_hash_check)?;
     let member_directory = data_directory.join("member");
-    let target = Target {
+    let target = ImportTarget {
         member_directory: &member_directory,
         wal_directory: wal_dir.as_deref(),
         engine: *engine,

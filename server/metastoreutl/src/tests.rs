@@ -11,7 +11,7 @@ use metastore_data_directory::members::MemberList;
 use metastore_etcd_files::etcd_directory::seeds;
 use metastore_etcd_files::export::{FileReceiver, export};
 use metastore_etcd_files::format::BoltFile;
-use metastore_etcd_files::import::{NewMember, RestoredAuth, Target, auth_rows, import};
+use metastore_etcd_files::import::{ImportTarget, NewMember, RestoredAuth, auth_rows, import};
 use metastore_proto::MemberId;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseCheckpoint, LeaseCheckpointRequest,
@@ -179,7 +179,7 @@ fn import_member(
     let member_directory = directory.join("member");
     std::fs::create_dir_all(&member_directory).expect("the directory is writable");
     let database = BoltFile::open(file).expect("an intact file");
-    let target = Target { member_directory: &member_directory, wal_directory: None, engine };
+    let target = ImportTarget { member_directory: &member_directory, wal_directory: None, engine };
     import(&database, member, &target, &mut |_| {}).expect("an intact file");
     verify::problems_of(directory).expect("an intact directory")
 }

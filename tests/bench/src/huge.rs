@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::client::{Endpoint, frame};
 use crate::load::{KeySpace, LoadOptions, LoadReport, ObjectEncoding, Operation, pod, run_for};
-use crate::rows::{MaintenanceRows, Plan, Values, fill, measure_under_load, mebibytes};
+use crate::rows::{MaintenanceRows, Measurement, Plan, fill, measure_under_load, mebibytes};
 use crate::servers::{Cluster, ServerError};
 
 /// The memory limit per member.
@@ -42,7 +42,7 @@ const JOIN: MaintenanceRows = MaintenanceRows {
 pub async fn measure(
     plan: &Plan,
     cluster: &mut Cluster,
-    emit: &mut impl FnMut(&'static str, Values),
+    emit: &mut impl FnMut(&'static str, Measurement),
 ) -> Result<(), ServerError> {
     let mut options = LoadOptions::new(Operation::Put, cluster.endpoints().await?);
     options.objects = Some(ObjectEncoding::Json);
@@ -58,7 +58,7 @@ pub async fn measure(
         LOADS.iter().zip(rates(plan, &options).await?.iter().zip(&small))
     {
         eprintln!("  {row}: {:.0}/s at 1 GB, {:.0}/s at 30 GB", small.rate, large.rate);
-        emit(row, Values::Number(large.rate / small.rate, "×"));
+        emit(row, Measurement::Number(large.rate / small.rate, "×"));
     }
 
     cluster.stop(Signal::KILL).await?;
@@ -103,6 +103,6 @@ async fn rates(plan: &Plan, options: &LoadOptions) -> Result<Vec<LoadReport>, Se
     Ok(reports)
 }
 
-fn seconds(time: Duration) -> Values {
-    Values::Number(time.as_secs_f64(), "s")
+fn seconds(time: Duration) -> Measurement {
+    Measurement::Number(time.as_secs_f64(), "s")
 }

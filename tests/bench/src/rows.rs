@@ -29,7 +29,7 @@ const BATCH: u64 = 128;
 const FILL_CLIENTS: usize = 64;
 
 /// How long a server gets for garbage collection and flushes before its memory or disk usage is read.
-const SETTLE: Duration = Duration::from_secs(3);
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// Puts per second during a compaction or defragmentation. Both servers sustain this easily: the row measures the
 /// effect on latency, not throughput.
@@ -86,7 +86,7 @@ impl Group {
 
 /// Result of one row on one server.
 #[derive(Clone, Debug, serde::Serialize)]
-pub enum Values {
+pub enum Measurement {
     /// A workload's report.
     Load(Box<LoadReport>),
     /// A single value and its unit.
@@ -103,7 +103,7 @@ pub struct Outcome {
     /// The row's name, as accepted by `--only`.
     pub row: &'static str,
     /// The measured values.
-    pub values: Values,
+    pub values: Measurement,
 }
 
 /// The metric that a requirement applies to.
@@ -186,7 +186,7 @@ struct LoadRow {
     operation: Operation,
     clients: usize,
     /// Whether to use all members rather than only the leader.
-    spread: bool,
+    uses_all_members: bool,
     /// Whether `--quick` includes the row, for one and for three members.
     quick: (bool, bool),
 }
@@ -196,33 +196,33 @@ const fn row(
     title: &'static str,
     operation: Operation,
     clients: usize,
-    spread: bool,
+    uses_all_members: bool,
     quick: (bool, bool),
 ) -> LoadRow {
-    LoadRow { name, title, operation, clients, spread, quick }
+    LoadRow { name, title, operation, clients, uses_all_members, quick }
 }
 
-const NEVER: (bool, bool) = (false, false);
-const ONE: (bool, bool) = (true, false);
-const BOTH: (bool, bool) = (true, true);
+const QUICK_NEVER: (bool, bool) = (false, false);
+const QUICK_ONE_MEMBER: (bool, bool) = (true, false);
+const QUICK_ALWAYS: (bool, bool) = (true, true);
 
 /// The loads on one and on three members.
 const LOAD_ROWS: &[LoadRow] = &[
-    row("put-1", "put, 1 client", Operation::Put, 1, false, BOTH),
-    row("put-64", "put, 64 clients", Operation::Put, 64, false, ONE),
-    row("put-256", "put, 256 clients", Operation::Put, 256, false, BOTH),
-    row("put-1000", "put, 1000 clients", Operation::Put, 1000, false, NEVER),
-    row("put-256-all", "put, 256 clients, on all members", Operation::Put, 256, true, NEVER),
-    row("get-1", "linearizable get, 1 client", Operation::Get, 1, true, NEVER),
-    row("get-64", "linearizable get, 64 clients", Operation::Get, 64, true, BOTH),
-    row("get-256", "linearizable get, 256 clients", Operation::Get, 256, true, NEVER),
+    row("put-1", "put, 1 client", Operation::Put, 1, false, QUICK_ALWAYS),
+    row("put-64", "put, 64 clients", Operation::Put, 64, false, QUICK_ONE_MEMBER),
+    row("put-256", "put, 256 clients", Operation::Put, 256, false, QUICK_ALWAYS),
+    row("put-1000", "put, 1000 clients", Operation::Put, 1000, false, QUICK_NEVER),
+    row("put-256-all", "put, 256 clients, on all members", Operation::Put, 256, true, QUICK_NEVER),
+    row("get-1", "linearizable get, 1 client", Operation::Get, 1, true, QUICK_NEVER),
+    row("get-64", "linearizable get, 64 clients", Operation::Get, 64, true, QUICK_ALWAYS),
+    row("get-256", "linearizable get, 256 clients", Operation::Get, 256, true, QUICK_NEVER),
     row(
         "get-serializable-64",
         "serializable get, 64 clients",
         Operation::GetSerializable,
         64,
         true,
-        ONE,
+        QUICK_ONE_MEMBER,
     ),
     row(
         "get-serializable-256",
@@ -230,25 +230,67 @@ const LOAD_ROWS: &[LoadRow] = &[
         Operation::GetSerializable,
         256,
         true,
-        NEVER,
+        QUICK_NEVER,
     ),
-    row("txn-64", "compare-and-swap, 64 clients", Operation::TxnCas, 64, false, NEVER),
-    row("txn-256", "compare-and-swap, 256 clients", Operation::TxnCas, 256, false, ONE),
-    row("batch", "transactions of 128 puts, 16 clients", Operation::TxnPuts, 16, false, NEVER),
+    row("txn-64", "compare-and-swap, 64 clients", Operation::TxnCas, 64, false, QUICK_NEVER),
+    row(
+        "txn-256",
+        "compare-and-swap, 256 clients",
+        Operation::TxnCas,
+        256,
+        false,
+        QUICK_ONE_MEMBER,
+    ),
+    row(
+        "batch",
+        "transactions of 128 puts, 16 clients",
+        Operation::TxnPuts,
+        16,
+        false,
+        QUICK_NEVER,
+    ),
     row(
         "txn-mixed",
         "transactions of 4 gets to 1 put, 256 clients",
         Operation::TxnMixed,
         256,
         false,
-        NEVER,
+        QUICK_NEVER,
     ),
-    row("mixed-64", "3 gets to 1 put, 64 clients", Operation::Mixed, 64, false, NEVER),
-    row("list", "500-key pages of 10 000 keys, 16 clients", Operation::List, 16, true, ONE),
-    row("count", "count of 10 000 keys, 8 clients", Operation::Count, 8, true, NEVER),
-    row("watch", "events to 100 watchers on 10 streams", Operation::Watch, 64, true, ONE),
-    row("keep-alive-64", "lease keep-alive, 64 clients", Operation::KeepAlive, 64, false, ONE),
-    row("keep-alive-256", "lease keep-alive, 256 clients", Operation::KeepAlive, 256, false, NEVER),
+    row("mixed-64", "3 gets to 1 put, 64 clients", Operation::Mixed, 64, false, QUICK_NEVER),
+    row(
+        "list",
+        "500-key pages of 10 000 keys, 16 clients",
+        Operation::List,
+        16,
+        true,
+        QUICK_ONE_MEMBER,
+    ),
+    row("count", "count of 10 000 keys, 8 clients", Operation::Count, 8, true, QUICK_NEVER),
+    row(
+        "watch",
+        "events to 100 watchers on 10 streams",
+        Operation::Watch,
+        64,
+        true,
+        QUICK_ONE_MEMBER,
+    ),
+    row(
+        "keep-alive-64",
+        "lease keep-alive, 64 clients",
+        Operation::KeepAlive,
+        64,
+        false,
+        QUICK_ONE_MEMBER,
+    ),
+    row(
+        "keep-alive-256",
+        "lease keep-alive, 256 clients",
+        Operation::KeepAlive,
+        256,
+        false,
+        QUICK_NEVER,
+    ),
 ];
 
 /// The rows of the Kubernetes group, with their titles, in the order in which they are measured.
@@ -425,7 +467,7 @@ pub async fn measure_group(
                 ("connection-event", event, "ms"),
                 ("connection-restart", idle.reconnect.as_secs_f64(), "s"),
             ] {
-                emit(row, Values::Number(value, unit));
+                emit(row, Measurement::Number(value, unit));
             }
         }
         Group::Large => measure_large(plan, &mut cluster, &mut emit).await?,
@@ -439,7 +481,7 @@ async fn measure_loads(
     plan: &Plan,
     group: Group,
     cluster: &Cluster,
-    emit: &mut impl FnMut(&'static str, Values),
+    emit: &mut impl FnMut(&'static str, Measurement),
 ) -> Result<(), ServerError> {
     let endpoints = cluster.endpoints().await?;
     let default_keys = LoadOptions::new(Operation::Fill, endpoints[..1].to_vec()).keys;
@@ -452,7 +494,7 @@ async fn measure_loads(
     for row in LOAD_ROWS.iter().filter(|row| plan.wants_load(group, row)) {
         // The leader may have changed since the last row.
         let endpoints = cluster.endpoints().await?;
-        let endpoints = if row.spread { endpoints } else { endpoints[..1].to_vec() };
+        let endpoints = if row.uses_all_members { endpoints } else { endpoints[..1].to_vec() };
         let mut options = LoadOptions::new(row.operation, endpoints);
         options.clients = row.clients;
         options.server_pids = cluster.pids();
@@ -474,9 +516,9 @@ async fn measure_loads(
 async fn measure_kubernetes(
     plan: &Plan,
     cluster: &mut Cluster,
-    emit: &mut impl FnMut(&'static str, Values),
+    emit: &mut impl FnMut(&'static str, Measurement),
 ) -> Result<(), ServerError> {
-    let number = |time: Duration| Values::Number(time.as_secs_f64() * 1e3, "ms");
+    let number = |time: Duration| Measurement::Number(time.as_secs_f64() * 1e3, "ms");
     let endpoints = cluster.endpoints().await?;
     if plan.wants("consistent-list") {
         let time = kubernetes::consistent_list(&endpoints[0]).await?;
@@ -487,7 +529,7 @@ async fn measure_kubernetes(
         options.server_pids = cluster.pids();
         let report = kubernetes::quiet(&options).await?;
         warn_on_errors(&report);
-        emit("quiet", Values::Load(Box::new(report)));
+        emit("quiet", Measurement::Load(Box::new(report)));
     }
     if plan.wants("failover") {
         emit("failover", number(kubernetes::failover(cluster).await?));
@@ -498,7 +540,7 @@ async fn measure_kubernetes(
 async fn measure_large(
     plan: &Plan,
     cluster: &mut Cluster,
-    emit: &mut impl FnMut(&'static str, Values),
+    emit: &mut impl FnMut(&'static str, Measurement),
 ) -> Result<(), ServerError> {
     let endpoints = cluster.endpoints().await?;
     let keys = KeySpace { prefix: "large/".to_owned(), keys: plan.large_keys };
@@ -507,7 +549,7 @@ async fn measure_large(
     options.clients = FILL_CLIENTS;
     options.server_pids = cluster.pids();
     emit("load", load(&options, plan.duration).await?);
-    sleep(SETTLE).await;
+    sleep(SETTLE_TIME).await;
     let (current, peak) = cluster.resident_bytes();
     emit("memory", mebibytes(current));
     emit("memory-peak", mebibytes(peak));
@@ -530,7 +572,7 @@ async fn measure_large(
     for (name, signal) in restarts.into_iter().filter(|(name, _)| plan.wants(name)) {
         cluster.stop(signal).await?;
         let time = cluster.restart().await?;
-        emit(name, Values::Number(time.as_secs_f64() * 1e3, "ms"));
+        emit(name, Measurement::Number(time.as_secs_f64() * 1e3, "ms"));
         if signal == Signal::TERM {
             emit("restart-memory", mebibytes(cluster.resident_bytes().0));
         }
@@ -550,7 +592,7 @@ async fn measure_large(
             measure_under_load(plan, &options, &DEFRAGMENT, emit, defragment(&endpoint)).await?;
         }
         // Both servers continue to free space after responding.
-        sleep(SETTLE).await;
+        sleep(SETTLE_TIME).await;
         emit("disk-after", mebibytes(cluster.disk_bytes()));
     }
     Ok(())
@@ -560,7 +602,7 @@ async fn measure_large(
 async fn measure_objects(
     plan: &Plan,
     cluster: &Cluster,
-    emit: &mut impl FnMut(&'static str, Values),
+    emit: &mut impl FnMut(&'static str, Measurement),
 ) -> Result<(), ServerError> {
     let endpoint = cluster.endpoints().await?.remove(0);
     let mut before = 0;
@@ -571,7 +613,7 @@ async fn measure_objects(
         options.keys = KeySpace { prefix: format!("{row}/"), keys: plan.large_keys / 2 };
         options.objects = Some(encoding);
         fill(options).await?;
-        sleep(SETTLE).await;
+        sleep(SETTLE_TIME).await;
         let current = cluster.disk_bytes();
         emit(row, mebibytes(current - before));
         before = current;
@@ -609,7 +651,7 @@ pub(crate) async fn measure_under_load(
     plan: &Plan,
     options: &LoadOptions,
     rows: &MaintenanceRows,
-    emit: &mut impl FnMut(&'static str, Values),
+    emit: &mut impl FnMut(&'static str, Measurement),
     call: impl Future<Output = Result<(), ServerError>>,
 ) -> Result<(), ServerError> {
     let mut options = options.clone();
@@ -632,12 +674,12 @@ pub(crate) async fn measure_under_load(
 
     warn_on_errors(&before);
     warn_on_errors(&during);
-    emit(rows.seconds, Values::Number(seconds, "s"));
+    emit(rows.seconds, Measurement::Number(seconds, "s"));
     emit(rows.before, milliseconds(before.p99_us));
     emit(rows.during, milliseconds(during.p99_us));
     emit(rows.max, milliseconds(during.max_us));
     let growth = during.p99_us as f64 / before.p99_us.max(1) as f64;
-    emit(rows.growth, Values::Number(growth, "×"));
+    emit(rows.growth, Measurement::Number(growth, "×"));
     Ok(())
 }
 
@@ -672,11 +714,15 @@ pub(crate) async fn fill(mut options: LoadOptions) -> Result<(), ServerError> {
     }
 }
 
-async fn load(options: &LoadOptions, duration: Duration) -> Result<Values, ServerError> {
+async fn load(options: &LoadOptions, duration: Duration) -> Result<Measurement, ServerError> {
     let report = run_for(options, duration).await?;
     warn_on_errors(&report);
     // Without a single success there is nothing to compare.
-    Ok(if report.operations == 0 { Values::Absent } else { Values::Load(Box::new(report)) })
+    Ok(if report.operations == 0 {
+        Measurement::Absent
+    } else {
+        Measurement::Load(Box::new(report))
+    })
 }
 
 fn warn_on_errors(report: &LoadReport) {
@@ -685,12 +731,12 @@ fn warn_on_errors(report: &LoadReport) {
     }
 }
 
-pub(crate) fn mebibytes(bytes: u64) -> Values {
-    Values::Number(bytes as f64 / f64::from(1 << 20), "MiB")
+pub(crate) fn mebibytes(bytes: u64) -> Measurement {
+    Measurement::Number(bytes as f64 / f64::from(1 << 20), "MiB")
 }
 
-fn milliseconds(microseconds: u64) -> Values {
-    Values::Number(microseconds as f64 / 1e3, "ms")
+fn milliseconds(microseconds: u64) -> Measurement {
+    Measurement::Number(microseconds as f64 / 1e3, "ms")
 }
 
 /// A row measured with etcd's own load tool.
@@ -727,7 +773,7 @@ const ETCD_TOOL_ROWS: &[EtcdToolRow] = &[
 async fn measure_with_etcd_tool(
     plan: &Plan,
     cluster: &Cluster,
-    emit: &mut impl FnMut(&'static str, Values),
+    emit: &mut impl FnMut(&'static str, Measurement),
 ) -> Result<(), ServerError> {
     let Some(tool) = &plan.benchmark_tool else {
         return Ok(());
@@ -749,7 +795,7 @@ async fn measure_with_etcd_tool(
             .lines()
             .find_map(|line| line.trim().strip_prefix("Requests/sec:"))
             .and_then(|rate| rate.trim().parse().ok());
-        emit(row.name, rate.map_or(Values::Absent, |rate| Values::Number(rate, "/s")));
+        emit(row.name, rate.map_or(Measurement::Absent, |rate| Measurement::Number(rate, "/s")));
     }
     Ok(())
 }

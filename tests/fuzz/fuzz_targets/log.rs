@@ -33,7 +33,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let (first, records) = input.split_first().unwrap_or((&0, &[]));
     let start = if *first % 2 == 0 { SEGMENT_HEADER_BYTES } else { 128 };
     write_records(&mut segment, start, records);
-    disk.put_content(&path, segment);
+    disk.write_file(&path, segment);
     let Some(log) = open(&disk) else {
         return;
     };

@@ -11,9 +11,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-pub use seeds::{Seeds, effort, proptest_config, seed, seeds};
+pub use seeds::{Seeds, iteration_multiplier, proptest_config, seed, seeds};
 
-/// Number of inputs per test, at effort 1.
+/// Number of inputs per test, before [`iteration_multiplier`] is applied.
 const INPUTS: u64 = 500;
 /// Maximum number of mutations per input.
 const MUTATIONS_MAX: usize = 6;

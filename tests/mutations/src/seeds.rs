@@ -23,10 +23,10 @@ fn first_seed() -> u64 {
 /// # Panics
 ///
 /// If the variable is not a positive integer.
-pub fn effort() -> u64 {
-    let effort = env_u64("METASTORE_TEST_EFFORT").unwrap_or(1);
-    assert!(effort > 0, "METASTORE_TEST_EFFORT must be above 0");
-    effort
+pub fn iteration_multiplier() -> u64 {
+    let iteration_multiplier = env_u64("METASTORE_TEST_EFFORT").unwrap_or(1);
+    assert!(iteration_multiplier > 0, "METASTORE_TEST_EFFORT must be above 0");
+    iteration_multiplier
 }
 
 /// Returns and prints the seed for a test with a single random case. The output is shown if the test fails.
@@ -40,19 +40,20 @@ pub fn seed() -> u64 {
     seed
 }
 
-/// Returns `count` times [`effort`] seeds for a `for` loop. If the loop body panics, the current seed is printed.
+/// Returns `count` times [`iteration_multiplier`] seeds for a `for` loop. If the loop body panics,
+/// the current seed is printed.
 ///
 /// ```no_run
 /// for seed in metastore_mutations::seeds(100) { println!("running the case for {seed}"); }
 /// ```
 pub fn seeds(count: u64) -> Seeds {
-    Seeds::new(first_seed(), count * effort())
+    Seeds::new(first_seed(), count * iteration_multiplier())
 }
 
-/// Returns the configuration of a `proptest!` with `cases` times [`effort`] cases.
+/// Returns the configuration of a `proptest!` with `cases` times [`iteration_multiplier`] cases.
 pub fn proptest_config(cases: u32) -> Config {
     Config {
-        cases: cases.saturating_mul(u32::try_from(effort()).unwrap_or(u32::MAX)),
+        cases: cases.saturating_mul(u32::try_from(iteration_multiplier()).unwrap_or(u32::MAX)),
         rng_seed: RngSeed::Fixed(seed()),
         // The seed replays a failure. A persistence file would make the next run differ from this one.
         failure_persistence: None,

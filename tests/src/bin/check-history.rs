@@ -106,7 +106,7 @@ fn read_operation(value: &Value) -> Result<Option<RecordedOp>, String> {
             value: unsigned(value, "value"),
             revision: has_result.then_some(revision),
         },
-        Some("swap") => Action::Swap {
+        Some("swap") => Action::CompareAndSwap {
             expected: signed(value, "expected"),
             value: unsigned(value, "value"),
             response,
@@ -147,7 +147,7 @@ fn is_write(operation: &RecordedOp) -> bool {
 fn has_response(operation: &RecordedOp) -> bool {
     match &operation.action {
         Action::Put { revision, .. } => revision.is_some(),
-        Action::Swap { response, .. } | Action::Delete { response } => response.is_some(),
+        Action::CompareAndSwap { response, .. } | Action::Delete { response } => response.is_some(),
         Action::Get { .. } => true,
     }
 }

@@ -14,7 +14,7 @@ use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::Plan;
+use crate::SimulationPlan;
 use crate::clients::{Shared, invoke, invoke_with_timeout};
 use crate::member::{Endpoint, peer_url};
 
@@ -30,13 +30,13 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The administrator's planned and completed changes.
 #[derive(Default)]
-pub(crate) struct Changes {
-    /// Set to stop the random changes. The administrator then adds `Plan::final_additions` members.
+pub(crate) struct MembershipChanges {
+    /// Set to stop the random changes. The administrator then adds `SimulationPlan::final_additions` members.
     pub(crate) stop: AtomicBool,
     /// Set once the final additions are done.
     pub(crate) finished: AtomicBool,
     /// New members to start, each with the member IDs of its initial cluster.
-    pub(crate) starts: Mutex<Vec<(u64, Vec<u64>)>>,
+    pub(crate) pending_starts: Mutex<Vec<(u64, Vec<u64>)>>,
     /// Members whose removal was requested. No others may be removed.
     pub(crate) removals: Mutex<BTreeSet<u64>>,
     /// Changes that a member acknowledged.
@@ -45,7 +45,7 @@ pub(crate) struct Changes {
 
 struct Administrator {
     shared: Arc<Shared>,
-    plan: Plan,
+    plan: SimulationPlan,
     random: StdRng,
     last_id: u64,
     /// The last observed member IDs.
@@ -55,7 +55,7 @@ struct Administrator {
 }
 
 /// Makes random changes until stopped, and then grows the healed cluster.
-pub(crate) async fn administrator(shared: Arc<Shared>, plan: Plan, seed: u64) {
+pub(crate) async fn administrator(shared: Arc<Shared>, plan: SimulationPlan, seed: u64) {
     let mut administrator = Administrator {
         shared: shared.clone(),
         plan,
@@ -72,7 +72,7 @@ pub(crate) async fn administrator(shared: Arc<Shared>, plan: Plan, seed: u64) {
         }
     }
     for _ in 0..plan.final_additions {
-        administrator.grow().await;
+        administrator.scale_up().await;
     }
     shared.changes.finished.store(true, Ordering::Relaxed);
 }
@@ -110,7 +110,7 @@ impl Administrator {
     }
 
     /// Makes the newest voter the leader, and adds another voter.
-    async fn grow(&mut self) {
+    async fn scale_up(&mut self) {
         self.last_id += 1;
         let id = self.last_id;
         loop {
@@ -164,7 +164,7 @@ impl Administrator {
         };
         // Start the member regardless: the change may commit even if the call fails.
         let cluster = members.members.keys().map(|id| id.0).chain([id]).collect();
-        self.shared.changes.starts.lock().push((id, cluster));
+        self.shared.changes.pending_starts.lock().push((id, cluster));
         let retry_errors = [EtcdError::MemberExist, EtcdError::PeerURLExist];
         self.change(Change::Add(record), &retry_errors).await;
     }

@@ -23,7 +23,7 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::administrator::Changes;
+use crate::administrator::MembershipChanges;
 use crate::leases::LeaseExpiries;
 use crate::member::{Endpoint, Request};
 use crate::replay;
@@ -53,7 +53,7 @@ pub(crate) struct Shared {
     pub(crate) operations: Mutex<Vec<RecordedOp>>,
     pub(crate) watches: Mutex<Vec<WatchRecord>>,
     /// Membership changes.
-    pub(crate) changes: Changes,
+    pub(crate) changes: MembershipChanges,
     /// Whether permissions are still being changed.
     pub(crate) changing_permissions: AtomicBool,
     /// Keys whose permission was revoked, each with the last revision at which the `guest` user could write it.
@@ -80,7 +80,7 @@ impl Shared {
             slowest_write: AtomicU64::new(0),
             operations: Mutex::default(),
             watches: Mutex::default(),
-            changes: Changes::default(),
+            changes: MembershipChanges::default(),
             changing_permissions: AtomicBool::new(false),
             revocations: Mutex::default(),
             lease_expiries,
@@ -286,7 +286,7 @@ impl Client {
                 Some((response.succeeded, revision))
             }
         };
-        Action::Swap { expected, value, response: reply }
+        Action::CompareAndSwap { expected, value, response: reply }
     }
 
     async fn delete(&mut self, key: &str) -> Action {
@@ -364,7 +364,7 @@ pub(crate) async fn watch_member(
         name: format!("member {member}"),
         prefix: String::new(),
         start_revision: next,
-        with_previous: true,
+        with_prev_kv: true,
         responses: Vec::new(),
     };
     let _ = tokio::time::timeout(duration, async {

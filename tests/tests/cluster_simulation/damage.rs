@@ -11,7 +11,9 @@ use rand::seq::IndexedRandom;
 
 use crate::conditions::Conditions;
 use crate::member::{Crash, Member};
-use crate::{Event, FAULTS, PROGRESS_WRITES, Plan, SETTLING_TICKS, SLOW_DISKS, Simulation};
+use crate::{
+    Event, FAULTS, PROGRESS_WRITES, SETTLING_TICKS, SLOW_DISKS, Simulation, SimulationPlan,
+};
 
 /// How often one member may be damaged per run. More would hit the repair rate limit.
 const DAMAGES_MAX: usize = 2;
@@ -105,7 +107,7 @@ impl Member {
                 let synced = u64::from_le_bytes(end[8..16].try_into().unwrap()) as usize;
                 let from = synced.min(used).saturating_sub(1 + salt % (4 * BLOCK_BYTES));
                 bytes[from / BLOCK_BYTES * BLOCK_BYTES..].fill(0);
-                self.disk.put_content(newest, bytes);
+                self.disk.write_file(newest, bytes);
             }
             Damage::NewestSegmentDeleted => self.remove_log_files(std::slice::from_ref(newest)),
             Damage::LogDeleted => self.remove_log_files(&self.log_files()),
@@ -147,9 +149,9 @@ impl Member {
         self.restart_machine();
         self.remove_log_files(&self.log_files());
         for (path, content) in backup.log {
-            self.disk.put_content(&path, content);
+            self.disk.write_file(&path, content);
         }
-        self.store.next_process(Some(&backup.store)).unwrap();
+        self.store.prepare_restart(Some(&backup.store)).unwrap();
         self.environment.invariants.vote_may_be_lost(self.id);
     }
 }
@@ -161,7 +163,7 @@ impl Simulation {
 
     /// Stops one of the designated victims, and damages its files.
     pub(crate) fn damage_a_member(&mut self) {
-        let Some(&id) = self.victims.choose(&mut self.random) else {
+        let Some(&id) = self.corruption_targets.choose(&mut self.random) else {
             return;
         };
         let member = &self.members[&id];
@@ -169,8 +171,8 @@ impl Simulation {
         {
             return;
         }
-        let position = self.victims.iter().position(|victim| *victim == id).unwrap();
-        self.victims.remove(position);
+        let position = self.corruption_targets.iter().position(|victim| *victim == id).unwrap();
+        self.corruption_targets.remove(position);
         let damage = *Damage::ALL.choose(&mut self.random).unwrap();
         let loses_power = !damage.may_hit_the_tail() && self.random.random_bool(0.5);
         self.handle_event(Event::Crash {
@@ -198,11 +200,12 @@ impl Simulation {
 /// Runs three or five members with random faults, and damages a minority of them.
 pub(crate) fn damage_with_faults(seed: u64) -> Result<String, String> {
     let initial_members = if seed.is_multiple_of(5) { 5 } else { 3 };
-    let plan = Plan { initial_members, changes_members: false, final_additions: 1, ..FAULTS };
+    let plan =
+        SimulationPlan { initial_members, changes_members: false, final_additions: 1, ..FAULTS };
     let mut simulation = Simulation::new(seed, plan);
     let first = simulation.random.random_range(0..initial_members);
     let minority = (first..first + initial_members / 2).map(|number| number % initial_members + 1);
-    simulation.victims = minority.flat_map(|id| [id; DAMAGES_MAX]).collect();
+    simulation.corruption_targets = minority.flat_map(|id| [id; DAMAGES_MAX]).collect();
     simulation.run()
 }
 
@@ -213,7 +216,7 @@ pub(crate) fn follower_loses_committed_write(
     damage: Option<Damage>,
 ) -> Result<String, String> {
     let mut simulation =
-        Simulation::new(seed, Plan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS });
+        Simulation::new(seed, SimulationPlan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS });
     let leader = simulation.wait_for_leader()?;
     let (victim, lagging) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     simulation.purge_log(leader)?;
@@ -261,7 +264,7 @@ pub(crate) fn loss_with_any_damage(seed: u64, choice: u64) -> Result<String, Str
 /// The leader's snapshot is corrupted before a follower needs it.
 pub(crate) fn corrupt_leader_snapshot(seed: u64) -> Result<String, String> {
     let mut simulation =
-        Simulation::new(seed, Plan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS });
+        Simulation::new(seed, SimulationPlan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS });
     let leader = simulation.wait_for_leader()?;
     let lagging = leader % 3 + 1;
     simulation.member(lagging).crash(Crash::Killed);

@@ -25,7 +25,7 @@ pub(crate) struct LeaseExpiries {
     pub(crate) now: AtomicU64,
     expired_at: Mutex<BTreeMap<i64, u64>>,
     /// The latest expiry time promised to a client, by lease.
-    promises: Mutex<BTreeMap<i64, u64>>,
+    promised_expiries: Mutex<BTreeMap<i64, u64>>,
 }
 
 impl LeaseExpiries {
@@ -38,26 +38,26 @@ impl LeaseExpiries {
         self.expired_at.lock().entry(id).or_insert(self.now());
     }
 
-    fn promise(&self, id: i64, requested_at: u64, ttl_seconds: i64) {
+    fn record_promised_expiry(&self, id: i64, requested_at: u64, ttl_seconds: i64) {
         let until = requested_at + 1000 * ttl_seconds.unsigned_abs();
-        let mut promises = self.promises.lock();
-        let latest = promises.entry(id).or_default();
+        let mut promised_expiries = self.promised_expiries.lock();
+        let latest = promised_expiries.entry(id).or_default();
         *latest = until.max(*latest);
     }
 
     /// Returns a violation if the lease, just reported as not found, should not have expired yet.
     fn check_missing(&self, id: i64) -> Option<String> {
-        let (now, promises) = (self.now(), self.promises.lock());
-        let promised = promises.get(&id).copied().unwrap_or_default();
+        let (now, promised_expiries) = (self.now(), self.promised_expiries.lock());
+        let promised = promised_expiries.get(&id).copied().unwrap_or_default();
         (now < promised)
             .then(|| format!("lease {id} is unknown at {now} but was promised until {promised}"))
     }
 
     /// Checks that no lease expired before its promised time.
     pub(crate) fn check(&self) -> Result<(), String> {
-        let promises = self.promises.lock();
+        let promised_expiries = self.promised_expiries.lock();
         for (id, expiry) in &*self.expired_at.lock() {
-            let promised = promises.get(id).copied().unwrap_or_default();
+            let promised = promised_expiries.get(id).copied().unwrap_or_default();
             if *expiry < promised {
                 return Err(format!(
                     "lease {id} expired at {expiry} but was promised until {promised}"
@@ -70,8 +70,8 @@ impl LeaseExpiries {
     /// The number of granted leases that have not expired.
     pub(crate) fn alive(&self) -> usize {
         let expiries = self.expired_at.lock();
-        let promises = self.promises.lock();
-        promises.keys().filter(|id| !expiries.contains_key(id)).count()
+        let promised_expiries = self.promised_expiries.lock();
+        promised_expiries.keys().filter(|id| !expiries.contains_key(id)).count()
     }
 
     pub(crate) fn expired(&self) -> usize {
@@ -110,7 +110,7 @@ async fn grant(shared: &Shared, random: &mut StdRng, id: i64) -> bool {
     });
     let granted = matches!(call.await, Some(Ok(_)));
     if granted {
-        shared.lease_expiries.promise(id, requested_at, ttl);
+        shared.lease_expiries.record_promised_expiry(id, requested_at, ttl);
     }
     granted
 }
@@ -131,7 +131,7 @@ async fn renew(shared: &Shared, random: &mut StdRng, id: i64) -> bool {
             false
         }
         Some(Ok(ttl)) => {
-            shared.lease_expiries.promise(id, requested_at, ttl);
+            shared.lease_expiries.record_promised_expiry(id, requested_at, ttl);
             true
         }
         Some(Err(_)) | None => true,

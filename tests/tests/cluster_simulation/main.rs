@@ -54,7 +54,7 @@ use conditions::Conditions;
 use damage::Damage;
 use invariants::Invariants;
 use leases::lease_client;
-use member::{Clock, Crash, Environment, Member, Request, peer_url};
+use member::{Crash, Environment, Member, Request, VirtualTimeRuntime, peer_url};
 use network::Network;
 use observer::SnapshotCounts;
 use replay::Scenario;
@@ -124,7 +124,7 @@ enum Event {
 
 /// Options of a simulation.
 #[derive(Clone, Copy)]
-pub(crate) struct Plan {
+pub(crate) struct SimulationPlan {
     pub(crate) initial_members: u64,
     /// Whether there are random faults.
     pub(crate) has_faults: bool,
@@ -138,7 +138,7 @@ pub(crate) struct Plan {
     pub(crate) conditions: Option<Conditions>,
 }
 
-const FAULTS: Plan = Plan {
+const FAULTS: SimulationPlan = SimulationPlan {
     initial_members: 3,
     has_faults: true,
     changes_members: true,
@@ -147,7 +147,7 @@ const FAULTS: Plan = Plan {
     conditions: None,
 };
 /// Scales up a cluster that has been in use, as the Kubernetes operator does.
-const GROWTH: Plan = Plan {
+const SCALE_UP: SimulationPlan = SimulationPlan {
     initial_members: 1,
     has_faults: false,
     changes_members: false,
@@ -156,7 +156,7 @@ const GROWTH: Plan = Plan {
     conditions: Some(Conditions::IDEAL),
 };
 /// Three members without random faults, for scripted tests.
-const SLOW_DISKS: Plan = Plan {
+const SLOW_DISKS: SimulationPlan = SimulationPlan {
     initial_members: 3,
     has_faults: false,
     changes_members: false,
@@ -165,7 +165,8 @@ const SLOW_DISKS: Plan = Plan {
     conditions: Some(Conditions::SLOW_DISKS),
 };
 /// Three members with links slow enough that a snapshot takes a while.
-const LOW_BANDWIDTH: Plan = Plan { conditions: Some(Conditions::LOW_BANDWIDTH), ..SLOW_DISKS };
+const LOW_BANDWIDTH: SimulationPlan =
+    SimulationPlan { conditions: Some(Conditions::LOW_BANDWIDTH), ..SLOW_DISKS };
 
 struct Simulation {
     tick: u64,
@@ -174,24 +175,23 @@ struct Simulation {
     conditions: Conditions,
     network: Network,
     members: BTreeMap<u64, Member>,
-    clients: Clock,
+    clients: VirtualTimeRuntime,
     shared: Arc<Shared>,
     events: BTreeMap<u64, Vec<Event>>,
     failures: Arc<Mutex<Vec<String>>>,
     snapshots: Arc<SnapshotCounts>,
-    /// The member that last began to receive a snapshot.
-    last_receiver: Option<u64>,
+    last_snapshot_receiver: Option<u64>,
     invariants: Arc<Invariants>,
     /// Number of members that were upgraded after exiting on a command from a newer version.
     upgrades: u64,
     /// Members whose storage may be corrupted, listed once per remaining injection.
-    victims: Vec<u64>,
+    corruption_targets: Vec<u64>,
     /// Faults injected or healed so far.
     faults: u64,
 }
 
 impl Simulation {
-    fn new(seed: u64, plan: Plan) -> Self {
+    fn new(seed: u64, plan: SimulationPlan) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let conditions = plan.conditions.unwrap_or_else(|| Conditions::sample(&mut random));
         println!("{conditions:?}");
@@ -217,7 +217,7 @@ impl Simulation {
             environment;
         let endpoints = members.values().map(|member| member.endpoint.clone()).collect();
         let shared = Arc::new(Shared::new(endpoints, lease_expiries, failures.clone()));
-        let clients = Clock::new(0);
+        let clients = VirtualTimeRuntime::new(0);
         for id in 0..CLIENTS {
             clients.runtime.spawn(client(shared.clone(), id, seed));
         }
@@ -251,10 +251,10 @@ impl Simulation {
             events: first_fault.into_iter().collect(),
             failures,
             snapshots,
-            last_receiver: None,
+            last_snapshot_receiver: None,
             invariants,
             upgrades: 0,
-            victims: Vec::new(),
+            corruption_targets: Vec::new(),
             faults: 0,
         }
     }
@@ -283,8 +283,8 @@ impl Simulation {
 
     /// Starts new members, and stops those that know they were removed.
     fn apply_membership_changes(&mut self) {
-        let starts = std::mem::take(&mut *self.shared.changes.starts.lock());
-        for (id, joined) in starts {
+        let pending_starts = std::mem::take(&mut *self.shared.changes.pending_starts.lock());
+        for (id, joined) in pending_starts {
             let member = self.members.get_mut(&id).unwrap();
             if !member.exists() {
                 member.configure(&joined, false);
@@ -348,7 +348,7 @@ impl Simulation {
         let has_faults = self.has_faults && self.tick < FAULTS_END;
         let receivers = std::mem::take(&mut *self.snapshots.receivers.lock());
         for member in receivers {
-            self.last_receiver = Some(member);
+            self.last_snapshot_receiver = Some(member);
             self.clients.runtime.spawn(watch_member(
                 self.shared.clone(),
                 member,
@@ -418,7 +418,7 @@ impl Simulation {
             Event::NextFault => {
                 if self.tick < FAULTS_END {
                     self.inject_fault();
-                    if !self.victims.is_empty() && self.random.random_bool(0.3) {
+                    if !self.corruption_targets.is_empty() && self.random.random_bool(0.3) {
                         self.damage_a_member();
                     }
                     self.schedule(100, 900, Event::NextFault);
@@ -443,7 +443,7 @@ impl Simulation {
                 self.members.get_mut(&member).unwrap().start(tick);
             }
             Event::FastDisk { member } => {
-                self.members[&member].slow_disk(0);
+                self.members[&member].set_disk_latency(0);
             }
             Event::Reset { one, other } => {
                 self.record(format!("reset {one} - {other}"));
@@ -466,20 +466,20 @@ impl Simulation {
                 self.record(format!("isolate {id}"));
                 let pairs =
                     others.into_iter().flat_map(|other| [(id, other), (other, id)]).collect();
-                self.cut(pairs);
+                self.partition(pairs);
             }
             1 => {
                 self.record(format!("block traffic to {id}"));
-                self.cut(others.into_iter().map(|other| (other, id)).collect());
+                self.partition(others.into_iter().map(|other| (other, id)).collect());
             }
             2 => {
                 self.record(format!("block traffic from {id}"));
-                self.cut(others.into_iter().map(|other| (id, other)).collect());
+                self.partition(others.into_iter().map(|other| (id, other)).collect());
             }
             3 => {
                 let other = up[self.random.random_range(0..up.len())];
                 self.record(format!("cut {id} -> {other}"));
-                self.cut(vec![(id, other)]);
+                self.partition(vec![(id, other)]);
             }
             4 => self.crash_member(id),
             5 => {
@@ -503,7 +503,7 @@ impl Simulation {
                 self.record("all disks become slow, and then all members lose power".into());
                 let after = self.random.random_range(1..=200);
                 for member in up {
-                    self.members[&member].slow_disk(100);
+                    self.members[&member].set_disk_latency(100);
                     self.schedule(after, after, Event::Crash { member, kind: Crash::PowerLost });
                     self.schedule(after, after, Event::FastDisk { member });
                 }
@@ -511,7 +511,7 @@ impl Simulation {
             _ => {
                 let delay = self.random.random_range(5..=150);
                 self.record(format!("disk of {id} is slow: {delay} ms"));
-                self.members[&id].slow_disk(delay);
+                self.members[&id].set_disk_latency(delay);
                 self.schedule(200, 1_500, Event::FastDisk { member: id });
             }
         }
@@ -530,11 +530,11 @@ impl Simulation {
         }));
     }
 
-    fn cut(&mut self, pairs: Vec<(u64, u64)>) {
+    fn partition(&mut self, pairs: Vec<(u64, u64)>) {
         let duration = self.random.random_range(100..=3_000);
         let reset = self.random.random_bool(0.5);
         for (from, to) in pairs {
-            self.network.cut(from, to);
+            self.network.partition(from, to);
             self.schedule(duration, duration, Event::HealPartition { from, to, reset });
         }
     }
@@ -560,7 +560,7 @@ impl Simulation {
         self.network.heal_all();
         for member in self.members.values_mut() {
             member.paused_until = 0;
-            member.slow_disk(0);
+            member.set_disk_latency(0);
             member.version.is_newer.store(true, Ordering::Relaxed);
         }
     }
@@ -683,7 +683,7 @@ impl Simulation {
         self.heal();
         // Members that are down restart at their scheduled time.
         self.step_until("all faults are healed", |sim| {
-            sim.events.is_empty() && sim.shared.changes.starts.lock().is_empty()
+            sim.events.is_empty() && sim.shared.changes.pending_starts.lock().is_empty()
         })?;
         self.heal();
         self.step_writes(PROGRESS_WRITES)?;
@@ -954,9 +954,10 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
         let (lagging, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
         simulation.members.get_mut(&lagging).unwrap().crash(Crash::Killed);
         simulation.purge_log(leader)?;
-        simulation.last_receiver = None;
+        simulation.last_snapshot_receiver = None;
         simulation.handle_event(Event::Start { member: lagging });
-        simulation.step_until("a snapshot is sent", |sim| sim.last_receiver == Some(lagging))?;
+        simulation
+            .step_until("a snapshot is sent", |sim| sim.last_snapshot_receiver == Some(lagging))?;
         let delay = simulation.random.random_range(0..=300);
         simulation.step_for(delay)?;
         simulation.transfer_leadership(if round == 0 { lagging } else { third });
@@ -986,11 +987,11 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
 /// A follower forwards a write and misses the response. A later leader sends it a snapshot that includes the write.
 fn response_lost_in_a_snapshot(seed: u64) -> Result<String, String> {
     let mut simulation =
-        Simulation::new(seed, Plan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS });
+        Simulation::new(seed, SimulationPlan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS });
     let leader = simulation.wait_for_leader()?;
     let (follower, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    simulation.network.cut(leader, follower);
-    simulation.network.cut(third, follower);
+    simulation.network.partition(leader, follower);
+    simulation.network.partition(third, follower);
     let shared = &simulation.shared;
     let (value, bytes) = shared.next_value();
     shared.record(CLIENTS, shared.timestamp(), "forwarded", Action::Put { value, revision: None });
@@ -1108,9 +1109,9 @@ fn a_write_whose_response_is_lost_in_a_snapshot_is_not_resent() {
 #[test]
 fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
     check([metastore_tests::seed()], |seed| {
-        let mut simulation = Simulation::new(seed, GROWTH);
+        let mut simulation = Simulation::new(seed, SCALE_UP);
         let summary = simulation.run()?;
-        let leaders: Vec<u64> = (1..=GROWTH.final_additions).collect();
+        let leaders: Vec<u64> = (1..=SCALE_UP.final_additions).collect();
         let sent = simulation.invoke_all(&leaders, |member| {
             Box::pin(async move {
                 let counters = member.replication.consensus.counters();
@@ -1131,7 +1132,8 @@ fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
 #[test]
 fn election_succeeds_with_high_latency_and_slow_disks() {
     check([metastore_tests::seed()], |seed| {
-        Simulation::new(seed, Plan { conditions: Some(Conditions::WORST), ..FAULTS }).run()
+        Simulation::new(seed, SimulationPlan { conditions: Some(Conditions::WORST), ..FAULTS })
+            .run()
     });
 }
 
@@ -1139,8 +1141,11 @@ fn election_succeeds_with_high_latency_and_slow_disks() {
 #[test]
 fn election_succeeds_with_high_latency_over_new_connections() {
     check([metastore_tests::seed()], |seed| {
-        let plan =
-            Plan { initial_members: 2, conditions: Some(Conditions::HIGH_LATENCY), ..SLOW_DISKS };
+        let plan = SimulationPlan {
+            initial_members: 2,
+            conditions: Some(Conditions::HIGH_LATENCY),
+            ..SLOW_DISKS
+        };
         Ok(format!("leader: {}", Simulation::new(seed, plan).wait_for_leader()?))
     });
 }
@@ -1168,11 +1173,11 @@ fn a_new_leader_knows_a_member_added_by_its_predecessor() {
         let added = simulation.change_members(leader, MemberChange::Add(learner(id)));
         let before_the_sync = Conditions::SLOW_DISKS.sync_ticks / 2;
         simulation.step_for(before_the_sync)?;
-        simulation.network.cut(leader, other);
-        simulation.network.cut(leader, third);
+        simulation.network.partition(leader, other);
+        simulation.network.partition(leader, third);
         simulation.wait_for(added)??;
-        simulation.network.cut(other, leader);
-        simulation.network.cut(third, leader);
+        simulation.network.partition(other, leader);
+        simulation.network.partition(third, leader);
         let removed = simulation.change_members(other, MemberChange::Remove(id));
         simulation.wait_for(removed)??;
         Ok(format!("member {other} has removed member {id}"))
@@ -1189,8 +1194,8 @@ fn a_leader_that_missed_the_commit_of_its_own_removal_exits() {
         simulation.shared.changes.removals.lock().extend([leader, third]);
         drop(simulation.change_members(leader, MemberChange::Remove(leader)));
         simulation.step_for(Conditions::SLOW_DISKS.sync_ticks / 2)?;
-        simulation.network.cut(other, leader);
-        simulation.network.cut(third, leader);
+        simulation.network.partition(other, leader);
+        simulation.network.partition(third, leader);
         simulation.step_for(SETTLING_TICKS)?;
         let removed = simulation.change_members(other, MemberChange::Remove(third));
         simulation.wait_for(removed)??;
@@ -1211,7 +1216,7 @@ fn simulation_detects_missing_log_fsync() {
     let first = metastore_tests::seed();
     let detected = (0..NO_SYNC_RUNS_MAX).any(|run| {
         let run = replay::run(first.wrapping_add(run), |seed| {
-            Simulation::new(seed, Plan { skips_sync: true, ..FAULTS }).run()
+            Simulation::new(seed, SimulationPlan { skips_sync: true, ..FAULTS }).run()
         });
         println!("seed {}: {}", run.seed, run.verdict());
         // A run that crashed or hung has found nothing.

@@ -37,7 +37,7 @@ use crate::conditions::Conditions;
 use crate::invariants::Invariants;
 use crate::leases::LeaseExpiries;
 use crate::network::Network;
-use crate::observer::{Observer, SnapshotCounts};
+use crate::observer::{RecordingStateMachine, SnapshotCounts};
 use crate::store_disk::StoreDisk;
 use crate::version::Version;
 
@@ -62,13 +62,13 @@ const DISK_DELAY_MAX: u64 = 3;
 const HUB_DELAY_MAX: u64 = 3;
 
 /// A runtime in virtual time that is driven from outside.
-pub(crate) struct Clock {
+pub(crate) struct VirtualTimeRuntime {
     pub(crate) runtime: Runtime,
     start: Instant,
     start_tick: u64,
 }
 
-impl Clock {
+impl VirtualTimeRuntime {
     pub(crate) fn new(tick: u64) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
@@ -145,7 +145,7 @@ pub(crate) struct Member {
     pub(crate) health: Arc<Health>,
     pub(crate) environment: Environment,
     last_crash: Option<Crash>,
-    clock: Option<Clock>,
+    clock: Option<VirtualTimeRuntime>,
     /// Holds the engine and the snapshots. The log is on `disk`.
     pub(crate) store: StoreDisk,
     random: StdRng,
@@ -197,7 +197,7 @@ impl Member {
     }
 
     /// Sets the disk latency in milliseconds. 0 restores the baseline.
-    pub(crate) fn slow_disk(&self, delay: u64) {
+    pub(crate) fn set_disk_latency(&self, delay: u64) {
         let delay = delay.max(self.environment.conditions.sync_ticks);
         self.disk_delay.store(delay, Ordering::Relaxed);
     }
@@ -226,7 +226,7 @@ impl Member {
             Crash::Killed => {
                 self.environment.network.stop_listening(self.id);
                 self.clock = None;
-                self.store.next_process(None).unwrap();
+                self.store.prepare_restart(None).unwrap();
             }
             Crash::PowerLost => {
                 self.environment.network.power_off(self.id);
@@ -234,7 +234,7 @@ impl Member {
                 let contents = self.store.contents_after_power_failure(&mut self.random);
                 // Drop the runtime after capturing the contents, because closing an engine writes to disk.
                 self.clock = None;
-                self.store.next_process(Some(&contents.unwrap())).unwrap();
+                self.store.prepare_restart(Some(&contents.unwrap())).unwrap();
             }
         }
         self.last_crash = Some(kind);
@@ -264,7 +264,7 @@ impl Member {
     pub(crate) fn start(&mut self, tick: u64) {
         self.restart_machine();
         self.crash_pending = Arc::default();
-        let clock = Clock::new(tick);
+        let clock = VirtualTimeRuntime::new(tick);
         let (sender, receiver) = mpsc::unbounded_channel();
         *self.endpoint.lock() = Some(sender);
         let identity = self.identity.clone().expect("the member is configured");
@@ -365,7 +365,7 @@ impl Process {
                 RaftLog::open_stepwise(disk.clone(), path, log_identity, log_options.clone())
             },
             log_exists: identity.log_exists,
-            is_forced: false,
+            force_new_cluster: false,
         }
         .open();
         let log = storage.map_err(|error| format!("{OPEN_FAILED}: {error}"))?;
@@ -405,7 +405,12 @@ impl Process {
         let consensus = Consensus::start_in_current_runtime(
             options,
             log,
-            Arc::new(Observer::new(id, state_machine.clone(), environment.clone(), self.version)),
+            Arc::new(RecordingStateMachine::new(
+                id,
+                state_machine.clone(),
+                environment.clone(),
+                self.version,
+            )),
             Arc::new(Peers::new(state_machine.member_list.clone(), identity.seeds.clone())),
             network.connector(id),
             vec![network.listen(id)],

@@ -38,7 +38,7 @@ struct State {
     /// When each member's link is next free, in ticks.
     free_at: BTreeMap<u64, f64>,
     /// One-way partitions, as (from, to) pairs.
-    cut: BTreeSet<(u64, u64)>,
+    partitions: BTreeSet<(u64, u64)>,
     /// Members that have lost power, and so never close their connections.
     powered_off: BTreeSet<u64>,
     listeners: BTreeMap<u64, mpsc::UnboundedSender<Stream>>,
@@ -98,7 +98,7 @@ impl Network {
                 now: 0,
                 conditions,
                 free_at: BTreeMap::new(),
-                cut: BTreeSet::new(),
+                partitions: BTreeSet::new(),
                 powered_off: BTreeSet::new(),
                 listeners: BTreeMap::new(),
                 pipes: BTreeMap::new(),
@@ -110,12 +110,12 @@ impl Network {
     /// Advances the clock and wakes readers whose data has arrived.
     pub(crate) fn tick(&self, now: u64) {
         let mut state = self.state.lock();
-        let State { now: clock, cut, pipes, .. } = &mut *state;
+        let State { now: clock, partitions, pipes, .. } = &mut *state;
         *clock = now;
         for pipe in pipes.values_mut() {
             let arrived = pipe.chunks.front().is_some_and(|(due, _)| *due <= now);
             if (arrived || pipe.closed)
-                && !cut.contains(&(pipe.from, pipe.to))
+                && !partitions.contains(&(pipe.from, pipe.to))
                 && let Some(waker) = pipe.reader.take()
             {
                 waker.wake();
@@ -124,14 +124,14 @@ impl Network {
     }
 
     /// Creates a one-way partition from `from` to `to`.
-    pub(crate) fn cut(&self, from: u64, to: u64) {
-        self.state.lock().cut.insert((from, to));
+    pub(crate) fn partition(&self, from: u64, to: u64) {
+        self.state.lock().partitions.insert((from, to));
     }
 
     /// Heals a partition. With `reset`, the connections between the two are reset.
     pub(crate) fn heal(&self, from: u64, to: u64, reset: bool) {
         let mut state = self.state.lock();
-        state.cut.remove(&(from, to));
+        state.partitions.remove(&(from, to));
         for pipe in state.pipes.values_mut() {
             let between = [(from, to), (to, from)].contains(&(pipe.from, pipe.to));
             if between && reset {
@@ -144,7 +144,7 @@ impl Network {
 
     pub(crate) fn heal_all(&self) {
         let mut state = self.state.lock();
-        state.cut.clear();
+        state.partitions.clear();
         for pipe in state.pipes.values_mut() {
             pipe.wake();
         }
@@ -192,7 +192,8 @@ impl Network {
     /// Returns `None` if there is no response, or an error if the connection is refused.
     fn try_connect(&self, from: u64, to: u64) -> Option<io::Result<Stream>> {
         let mut state = self.state.lock();
-        let unreachable = state.cut.contains(&(from, to)) || state.cut.contains(&(to, from));
+        let unreachable =
+            state.partitions.contains(&(from, to)) || state.partitions.contains(&(to, from));
         if unreachable || state.powered_off.contains(&to) {
             return None;
         }
@@ -271,12 +272,12 @@ impl AsyncRead for Stream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut state = self.network.state.lock();
-        let State { now, cut, pipes, .. } = &mut *state;
+        let State { now, partitions, pipes, .. } = &mut *state;
         let pipe = pipes.get_mut(&self.reads).expect("a pipe outlives its streams");
         if pipe.broken {
             return Poll::Ready(Err(reset()));
         }
-        if !cut.contains(&(pipe.from, pipe.to)) {
+        if !partitions.contains(&(pipe.from, pipe.to)) {
             let mut has_read = false;
             while buffer.remaining() > 0 {
                 let Some((due, chunk)) = pipe.chunks.front_mut() else {

@@ -33,7 +33,7 @@ pub(crate) struct SnapshotCounts {
 }
 
 /// The state machine of one process.
-pub(crate) struct Observer {
+pub(crate) struct RecordingStateMachine {
     member: u64,
     inner: Arc<MemberStateMachine>,
     /// The lease IDs after the last apply, used to detect expiries.
@@ -44,7 +44,7 @@ pub(crate) struct Observer {
     was_installed: Mutex<bool>,
 }
 
-impl Observer {
+impl RecordingStateMachine {
     pub(crate) fn new(
         member: u64,
         inner: Arc<MemberStateMachine>,
@@ -116,7 +116,7 @@ fn resolve_reference(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-impl StateMachine for Observer {
+impl StateMachine for RecordingStateMachine {
     fn applied(&self) -> AppliedState {
         self.inner.applied()
     }

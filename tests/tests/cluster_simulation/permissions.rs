@@ -119,11 +119,11 @@ impl Permissions {
     }
 
     async fn probe(&self, key: &str, access: Access) {
-        futures::future::join_all((0..PROBES).map(|_| self.use_key(key, access))).await;
+        futures::future::join_all((0..PROBES).map(|_| self.access_as_guest(key, access))).await;
     }
 
     /// Reads or writes the key as the guest. Forbidden writes go unrecorded, so applying one fails the history check.
-    async fn use_key(&self, key: &str, access: Access) {
+    async fn access_as_guest(&self, key: &str, access: Access) {
         let guest = Credentials::CommonName(GUEST.into());
         let endpoint = self.shared.random_endpoint(&mut self.random.lock());
         let call = self.shared.timestamp();

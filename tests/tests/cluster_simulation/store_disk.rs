@@ -134,7 +134,7 @@ impl StoreDisk {
     }
 
     /// Prepares the data directory for a restart. `surviving` replaces its contents; `None` preserves them.
-    pub(crate) fn next_process(&mut self, surviving: Option<&Contents>) -> io::Result<()> {
+    pub(crate) fn prepare_restart(&mut self, surviving: Option<&Contents>) -> io::Result<()> {
         let old = self.directory();
         SYNCED.lock().remove(&old);
         self.generation += 1;

@@ -14,9 +14,9 @@ mod watches;
 use std::collections::HashMap;
 use std::time::Duration;
 
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::certificates::{TestCa, client_config, request};
-use metastore_tests::{Binary, Cluster, Member, MemberBuilder, deadline, eventually};
+use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually, scaled_timeout};
 use session::Session;
 
 /// Timeout for operations that are normally quick.
@@ -35,7 +35,7 @@ struct Stores {
 
 impl Stores {
     async fn start(flags: &[&str]) -> Self {
-        let builders = [Binary::Etcd, subject()].map(|binary| {
+        let builders = [Binary::Etcd, server_under_test()].map(|binary| {
             let builder = MemberBuilder::new(binary).flag(FAST_BCRYPT);
             flags.iter().fold(builder, |builder, flag| builder.flag(*flag))
         });
@@ -62,10 +62,10 @@ impl Stores {
         let issuer = TestCa::new("test CA");
         let ca = issuer.write(&dir.path().join("ca.pem"));
         let server = issuer.issue(dir.path(), "server", request("server"));
-        let builders = [Binary::Etcd, subject()].map(|binary| {
+        let builders = [Binary::Etcd, server_under_test()].map(|binary| {
             MemberBuilder::new(binary)
                 .flag(FAST_BCRYPT)
-                .secure_clients()
+                .client_tls()
                 .flag(format!("--cert-file={}", server.cert.display()))
                 .flag(format!("--key-file={}", server.key.display()))
                 .flag("--client-cert-auth")
@@ -81,7 +81,7 @@ impl Stores {
             })
             .collect();
         let sessions = members.iter().map(|member| {
-            let session = |name: &str| Session::secure(&member.address(), configs[name].clone());
+            let session = |name: &str| Session::tls(&member.address(), configs[name].clone());
             let mut first = session(names[0]);
             first.by_certificate =
                 names.iter().map(|name| ((*name).to_owned(), session(name))).collect();
@@ -99,7 +99,8 @@ impl Stores {
             }
             let started = std::time::Instant::now();
             let calls = self.sessions.iter_mut().map(|session| async move {
-                let response = tokio::time::timeout(deadline(TIMEOUT), session.run(line)).await;
+                let response =
+                    tokio::time::timeout(scaled_timeout(TIMEOUT), session.run(line)).await;
                 response.unwrap_or_else(|_| "no response".to_owned())
             });
             let responses = futures::future::join_all(calls).await;
@@ -351,8 +352,11 @@ async fn role_changes_take_effect_immediately() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_an_unused_token_expires() {
-    let member =
-        MemberBuilder::new(subject()).flag(FAST_BCRYPT).flag("--auth-token-ttl=3").start().await;
+    let member = MemberBuilder::new(server_under_test())
+        .flag(FAST_BCRYPT)
+        .flag("--auth-token-ttl=3")
+        .start()
+        .await;
     let mut session = Session::new(&member.endpoint());
     for line in USERS.lines().map(str::trim).filter(|line| !line.is_empty()) {
         session.run(line).await;
@@ -372,7 +376,7 @@ async fn only_an_unused_token_expires() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_and_auth_changes_apply_on_all_members() {
-    let mut cluster = Cluster::start_with(subject(), 3, &[FAST_BCRYPT]).await;
+    let mut cluster = Cluster::start_with(server_under_test(), 3, &[FAST_BCRYPT]).await;
     let mut first = Session::new(&cluster.members[0].endpoint());
     for line in USERS.lines().map(str::trim).filter(|line| !line.is_empty()) {
         first.run(line).await;
@@ -419,7 +423,7 @@ async fn tokens_and_auth_changes_apply_on_all_members() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_transfers_the_users() {
     let flags = [FAST_BCRYPT, "--snapshot-count=50", "--snapshot-catchup-entries=10"];
-    let mut cluster = Cluster::start_with(subject(), 3, &flags).await;
+    let mut cluster = Cluster::start_with(server_under_test(), 3, &flags).await;
     let leader = cluster.leader().await;
     let lagging = (leader + 1) % 3;
     let mut first = Session::new(&cluster.members[leader].endpoint());
@@ -456,8 +460,11 @@ async fn a_snapshot_transfers_the_users() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn passwords_and_tokens_are_never_logged() {
-    let member =
-        MemberBuilder::new(subject()).flag("--log-level=debug").flag(FAST_BCRYPT).start().await;
+    let member = MemberBuilder::new(server_under_test())
+        .flag("--log-level=debug")
+        .flag(FAST_BCRYPT)
+        .start()
+        .await;
     let mut session = Session::new(&member.endpoint());
     for line in USERS.lines().map(str::trim).filter(|line| !line.is_empty()) {
         session.run(line).await;
@@ -470,7 +477,7 @@ async fn passwords_and_tokens_are_never_logged() {
     let mut secrets = vec!["rootpw", "alicepw", "bobpw", "very-wrong-pw", "very-new-pw", "$2a$"];
     let tokens: Vec<String> = session.tokens.values().cloned().collect();
     // etcd logs every applied request, and an Authenticate request contains the new token.
-    if subject() == Binary::MetaStore {
+    if server_under_test() == Binary::MetaStore {
         secrets.extend(tokens.iter().map(|token| token.split('.').next().unwrap()));
     }
     for secret in secrets {

@@ -10,8 +10,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use metastore_tests::binaries::{client_runner, subject, tool};
-use metastore_tests::{Binary, Cluster, Member, MemberBuilder, deadline, eventually};
+use metastore_tests::binaries::{client_runner, server_under_test, tool};
+use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually, scaled_timeout};
 
 /// Timeout for one etcdctl command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
@@ -49,7 +49,7 @@ fn wait(child: &mut Child, timeout: Duration) -> String {
         if let Some(status) = child.try_wait().unwrap() {
             return status.to_string();
         }
-        if start.elapsed() > deadline(timeout) {
+        if start.elapsed() > scaled_timeout(timeout) {
             child.kill().unwrap();
             child.wait().unwrap();
             return format!("killed after {timeout:?}");
@@ -243,7 +243,7 @@ const COMMANDS: &[(&str, &str)] = &[
 #[ignore = "needs external tools"]
 async fn etcdctl_output_matches_etcd() {
     let oracle = Member::start(Binary::Etcd).await;
-    let member = Member::start(subject()).await;
+    let member = Member::start(server_under_test()).await;
     let mut expected = Etcdctl::new(&oracle).await;
     let mut actual = Etcdctl::new(&member).await;
     let mut report = String::new();
@@ -361,7 +361,7 @@ async fn etcdctl_auth_output_matches_etcd() {
     let start_with_fast_bcrypt =
         |binary| MemberBuilder::new(binary).flag("--bcrypt-cost=4").start();
     let oracle = start_with_fast_bcrypt(Binary::Etcd).await;
-    let member = start_with_fast_bcrypt(subject()).await;
+    let member = start_with_fast_bcrypt(server_under_test()).await;
     let mut expected = Etcdctl::new(&oracle).await;
     let mut actual = Etcdctl::new(&member).await;
     let mut report = String::new();
@@ -418,7 +418,9 @@ impl RunningCommand {
     }
 
     fn line(&self) -> String {
-        self.lines.recv_timeout(deadline(COMMAND_TIMEOUT)).expect("etcdctl prints another line")
+        self.lines
+            .recv_timeout(scaled_timeout(COMMAND_TIMEOUT))
+            .expect("etcdctl prints another line")
     }
 }
 
@@ -438,7 +440,7 @@ fn etcdctl(endpoints: &str, arguments: &[&str]) -> Command {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn etcdctl_watch_elect_keep_alive_and_lock_work() {
-    let member = Member::start(subject()).await;
+    let member = Member::start(server_under_test()).await;
     let client = member.client();
     client.put("w/a", "1").await.unwrap();
     let endpoint = member.endpoint();
@@ -507,7 +509,7 @@ async fn etcdctl_watch_elect_keep_alive_and_lock_work() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn etcdctl_mirrors_into_another_store() {
-    let source = Member::start(subject()).await;
+    let source = Member::start(server_under_test()).await;
     let target = Member::start(Binary::Etcd).await;
     for number in 0..50 {
         source.client().put(format!("m/{number:02}"), number.to_string()).await.unwrap();
@@ -535,7 +537,7 @@ async fn etcdctl_mirrors_into_another_store() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn etcdctl_move_leader_and_endpoint_commands_work() {
-    let cluster = Cluster::start(subject(), 3).await;
+    let cluster = Cluster::start(server_under_test(), 3).await;
     let endpoints = cluster.endpoints().join(",");
     let leader = cluster.leader().await;
     let target = (leader + 1) % 3;
@@ -566,7 +568,7 @@ async fn etcdctl_move_leader_and_endpoint_commands_work() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn etcdctl_changes_the_membership() {
-    let mut cluster = Cluster::start(subject(), 1).await;
+    let mut cluster = Cluster::start(server_under_test(), 1).await;
     let endpoint = cluster.members[0].endpoint();
     let (_, id) = cluster.add_member(true).await;
     let hex = format!("{id:x}");
@@ -590,7 +592,7 @@ async fn etcdctl_changes_the_membership() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn etcdctl_check_perf_runs_without_errors() {
-    let member = Member::start(subject()).await;
+    let member = Member::start(server_under_test()).await;
     let endpoint = member.endpoint();
     // `check perf` runs for a minute.
     let output = tokio::task::spawn_blocking(move || {
@@ -651,8 +653,8 @@ const GO_COMMANDS: &[&str] = &[
 #[ignore = "needs external tools"]
 async fn clientv3_works_against_one_member() {
     for engine in ["rocksdb", "memory"] {
-        let mut builder = MemberBuilder::new(subject());
-        if subject() == Binary::MetaStore {
+        let mut builder = MemberBuilder::new(server_under_test());
+        if server_under_test() == Binary::MetaStore {
             builder = builder.flag(format!("--engine={engine}"));
         }
         let mut member = builder.start().await;
@@ -676,7 +678,7 @@ async fn clientv3_works_against_one_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn clientv3_works_against_three_members() {
-    let mut cluster = Cluster::start(subject(), 3).await;
+    let mut cluster = Cluster::start(server_under_test(), 3).await;
     let endpoints = cluster.endpoints().join(",");
     for command in GO_COMMANDS {
         run_go_check(&endpoints, command, Duration::ZERO, async || {}).await;
@@ -699,7 +701,7 @@ async fn clientv3_works_against_three_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn other_client_libraries_work() {
-    let member = Member::start(subject()).await;
+    let member = Member::start(server_under_test()).await;
     let address = member.endpoint().replace("http://", "");
     let binaries = [
         ("run-python", "smoke_aetcd.py"),
@@ -726,7 +728,7 @@ async fn other_client_libraries_work() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn the_examples_in_other_languages_run_as_written() {
-    let member = Member::start(subject()).await;
+    let member = Member::start(server_under_test()).await;
     let python = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/python/first_steps.py");
     let mut failures = String::new();
     for (binary, arguments) in [
@@ -749,7 +751,8 @@ async fn the_examples_in_other_languages_run_as_written() {
 #[ignore = "needs external tools"]
 async fn clientv3_reauthenticates_after_member_restarts() {
     for size in [1, 3] {
-        let mut cluster = Cluster::start_with(subject(), size, &["--bcrypt-cost=4"]).await;
+        let mut cluster =
+            Cluster::start_with(server_under_test(), size, &["--bcrypt-cost=4"]).await;
         let endpoints = cluster.endpoints().join(",");
         run_go_check(&endpoints, "auth", Duration::ZERO, async || {}).await;
         // A restarted member has lost its tokens.
@@ -773,7 +776,7 @@ async fn clientv3_refreshes_expired_tokens() {
     let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=2s", secret.display());
     for flag in ["--auth-token-ttl=1", &jwt] {
         let flags = ["--bcrypt-cost=4", flag];
-        let cluster = Cluster::start_with(subject(), 1, &flags).await;
+        let cluster = Cluster::start_with(server_under_test(), 1, &flags).await;
         let endpoints = cluster.endpoints().join(",");
         run_go_check(&endpoints, "expiry", Duration::ZERO, async || {}).await;
     }

@@ -8,10 +8,10 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::cluster::ClusterOptions;
 use metastore_tests::relay::Link;
-use metastore_tests::{Cluster, Member, deadline, eventually};
+use metastore_tests::{Cluster, Member, eventually, scaled_timeout};
 use tonic::Status;
 
 mod restart;
@@ -20,8 +20,8 @@ mod slow_links;
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-async fn within(test: impl Future<Output = ()>) {
-    metastore_tests::within(TEST_TIMEOUT, test).await;
+async fn with_test_timeout(test: impl Future<Output = ()>) {
+    metastore_tests::with_test_timeout(TEST_TIMEOUT, test).await;
 }
 
 /// Prints a row of the `make bench-degraded` table.
@@ -42,7 +42,7 @@ fn threshold<T>(goal: T, when_busy: T) -> T {
 }
 
 fn options() -> ClusterOptions {
-    ClusterOptions::new(subject())
+    ClusterOptions::new(server_under_test())
 }
 
 async fn term(member: &Member) -> u64 {
@@ -50,7 +50,7 @@ async fn term(member: &Member) -> u64 {
 }
 
 /// Repeats a call until `end`. Returns the sorted latencies of the successful calls.
-async fn repeat<T, F>(end: Instant, call: impl Fn() -> F) -> Vec<Duration>
+async fn measure_latencies<T, F>(end: Instant, call: impl Fn() -> F) -> Vec<Duration>
 where
     F: Future<Output = Result<T, Status>>,
 {
@@ -83,8 +83,8 @@ async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u
     let client = leader.client();
     let (before, end) = (term(leader).await, Instant::now() + TIME);
     let (puts, reads) = tokio::join!(
-        repeat(end, || client.put("key", "value")),
-        repeat(end, || client.get("key")),
+        measure_latencies(end, || client.put("key", "value")),
+        measure_latencies(end, || client.get("key")),
     );
     let elections = term(leader).await - before;
     let median =
@@ -96,21 +96,21 @@ async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u
     report(format!("{row}, linearizable read"), milliseconds(read));
     assert!(elections <= threshold(0, elections_max), "{elections} elections");
     assert!(
-        put.max(read) < threshold(round_trip * 6 / 5, deadline(2 * round_trip)),
+        put.max(read) < threshold(round_trip * 6 / 5, scaled_timeout(2 * round_trip)),
         "{put:?}, {read:?}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_is_stable_at_120_ms_round_trip() {
-    within(run_with_latency(Duration::from_millis(120), &[], 2)).await;
+    with_test_timeout(run_with_latency(Duration::from_millis(120), &[], 2)).await;
 }
 
 /// Uses the timeouts that etcd's tuning guide recommends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_is_stable_at_300_ms_round_trip() {
     let flags = ["--heartbeat-interval=300", "--election-timeout=3000"];
-    within(run_with_latency(Duration::from_millis(300), &flags, 0)).await;
+    with_test_timeout(run_with_latency(Duration::from_millis(300), &flags, 0)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,7 +118,7 @@ async fn the_leader_is_stable_at_300_ms_round_trip() {
 async fn slow_disks_only_add_latency() {
     const DELAY: Duration = Duration::from_millis(300);
     const TIME: Duration = Duration::from_secs(2);
-    within(async {
+    with_test_timeout(async {
         let started = Instant::now();
         let mut cluster =
             Cluster::start_with_options(ClusterOptions { sync_delay: Some(DELAY), ..options() }, 3)
@@ -127,7 +127,9 @@ async fn slow_disks_only_add_latency() {
         report(format!("{row}, cluster startup"), milliseconds(started.elapsed()));
         let leader = cluster.leader().await;
         let client = cluster.members[leader].client();
-        let puts = repeat(Instant::now() + deadline(TIME), || client.put("key", "value")).await;
+        let puts =
+            measure_latencies(Instant::now() + scaled_timeout(TIME), || client.put("key", "value"))
+                .await;
         let put = puts[puts.len() / 2];
         report(format!("{row}, put"), milliseconds(put));
 
@@ -142,7 +144,7 @@ async fn slow_disks_only_add_latency() {
         .await;
         let recovered = killed.elapsed();
         report(format!("{row}, first puts after the leader is killed"), milliseconds(recovered));
-        assert!(put < threshold(DELAY * 6 / 5, deadline(4 * DELAY)), "{put:?}");
+        assert!(put < threshold(DELAY * 6 / 5, scaled_timeout(4 * DELAY)), "{put:?}");
     })
     .await;
 }
@@ -151,9 +153,9 @@ async fn slow_disks_only_add_latency() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn short_leader_pauses_cause_no_election() {
     const PAUSES: u32 = 4;
-    within(async {
+    with_test_timeout(async {
         // On a busy machine, pauses last longer than intended.
-        let election_timeout = deadline(Duration::from_secs(1));
+        let election_timeout = scaled_timeout(Duration::from_secs(1));
         let pause = threshold(election_timeout * 3 / 4, election_timeout / 2);
         let flags = vec![
             format!("--heartbeat-interval={}", election_timeout.as_millis() / 10),
@@ -173,7 +175,8 @@ async fn short_leader_pauses_cause_no_election() {
                 tokio::time::sleep(pause).await;
             }
         };
-        let (puts, ()) = tokio::join!(repeat(end, || client.put("key", "value")), pauses);
+        let (puts, ()) =
+            tokio::join!(measure_latencies(end, || client.put("key", "value")), pauses);
         let elections = term(&cluster.members[leader]).await - before;
         let row = format!("{PAUSES} leader pauses of {}", milliseconds(pause));
         report(format!("{row}, new leaders"), elections);

@@ -35,8 +35,7 @@ mod tables;
 const RANDOM_STEPS: usize = 60;
 /// Default number of random scripts per run.
 const RANDOM_SCRIPTS: u64 = 20;
-/// Seeds that failed in the past.
-const REGRESSIONS: &[u64] = &[661473519096471112, 15514599809643399690];
+const REGRESSION_SEEDS: &[u64] = &[661473519096471112, 15514599809643399690];
 /// Timeout for a table or a random script.
 const TEST_TIMEOUT: Duration = Duration::from_secs(400);
 /// A test stops after this many differences.
@@ -57,7 +56,7 @@ impl Stores {
         };
         let mut names = vec!["etcd"];
         let mut builders = vec![with(MemberBuilder::new(Binary::Etcd), &[])];
-        match binaries::subject() {
+        match binaries::server_under_test() {
             Binary::Etcd => {
                 names.push("second etcd");
                 builders.push(with(MemberBuilder::new(Binary::Etcd), &[]));
@@ -149,7 +148,9 @@ async fn run_table(table: &str, flags: &[&str], cases: &[(&str, &str)]) {
         (report, differences)
     };
     let (report, differences) =
-        tokio::time::timeout(metastore_tests::deadline(TEST_TIMEOUT), run).await.expect("timeout");
+        tokio::time::timeout(metastore_tests::scaled_timeout(TEST_TIMEOUT), run)
+            .await
+            .expect("timeout");
     assert!(differences == 0, "{differences} of {} cases of {table} differ:{report}", cases.len());
 }
 
@@ -159,7 +160,7 @@ async fn a_fresh_store_matches_etcd() {
     // Each case needs a store without history.
     let filter = std::env::var("CASE").unwrap_or_default();
     let mut report = String::new();
-    for (name, script) in tables::FRESH.iter().filter(|(name, _)| name.contains(&filter)) {
+    for (name, script) in tables::EMPTY_STORE.iter().filter(|(name, _)| name.contains(&filter)) {
         let mut stores = Stores::start(&[]).await;
         if let Err(difference) = stores.compare(script).await {
             let _ = writeln!(report, "\n== fresh: {name}\n{difference}");
@@ -243,14 +244,16 @@ async fn random_scripts_match_etcd() {
     let mut report = String::new();
     let mut runs = 0;
     let mut differences = 0;
-    for seed in seeds(RANDOM_SCRIPTS).with_regressions(REGRESSIONS) {
+    for seed in seeds(RANDOM_SCRIPTS).with_regressions(REGRESSION_SEEDS) {
         let script = script_override
             .clone()
             .unwrap_or_else(|_| random_script(&mut StdRng::seed_from_u64(seed), RANDOM_STEPS));
-        let result =
-            tokio::time::timeout(metastore_tests::deadline(TEST_TIMEOUT), stores.compare(&script))
-                .await
-                .unwrap_or_else(|_| panic!("SEED={seed} hangs: {script}"));
+        let result = tokio::time::timeout(
+            metastore_tests::scaled_timeout(TEST_TIMEOUT),
+            stores.compare(&script),
+        )
+        .await
+        .unwrap_or_else(|_| panic!("SEED={seed} hangs: {script}"));
         runs += 1;
         if stores.oracle_exited {
             // The oracle crashed, which was logged above, so there is nothing to compare with.

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use metastore_tests::{Binary, Member, MemberBuilder, within};
+use metastore_tests::{Binary, Member, MemberBuilder, with_test_timeout};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -138,17 +138,17 @@ async fn assert_data_dir_opens(fixtures: &Fixtures, engine: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_rocksdb_data_directory_opens() {
-    within(TEST_TIMEOUT, assert_data_dir_opens(&Fixtures::unpack(), "rocksdb")).await;
+    with_test_timeout(TEST_TIMEOUT, assert_data_dir_opens(&Fixtures::unpack(), "rocksdb")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_memory_data_directory_opens() {
-    within(TEST_TIMEOUT, assert_data_dir_opens(&Fixtures::unpack(), "memory")).await;
+    with_test_timeout(TEST_TIMEOUT, assert_data_dir_opens(&Fixtures::unpack(), "memory")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_snapshot_file_restores() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let fixtures = Fixtures::unpack();
         let member = fixtures.restore("snapshot.db").await;
         assert_eq!(fixtures.data(&member), fixtures.expected("rocksdb")["data"]);
@@ -159,7 +159,7 @@ async fn an_old_snapshot_file_restores() {
 /// This also covers the operator's backups, which share their format and reader with archived snapshots.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_encrypted_archive_restores() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let fixtures = Fixtures::unpack();
         fixtures.run(&format!("metastore-history status --verify {ARCHIVE}"));
         assert_eq!(fixtures.archived_changes(), fixtures.expected("history"));

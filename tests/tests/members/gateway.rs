@@ -8,8 +8,8 @@
 
 use std::time::Duration;
 
-use metastore_tests::binaries::subject;
-use metastore_tests::{Binary, Member, MemberBuilder, deadline};
+use metastore_tests::binaries::server_under_test;
+use metastore_tests::{Binary, Member, MemberBuilder, scaled_timeout};
 
 mod authentication;
 mod concurrency;
@@ -23,13 +23,13 @@ mod websocket;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub async fn within(test: impl Future<Output = ()>) {
-    metastore_tests::within(TEST_TIMEOUT, test).await;
+pub async fn with_test_timeout(test: impl Future<Output = ()>) {
+    metastore_tests::with_test_timeout(TEST_TIMEOUT, test).await;
 }
 
 /// Starts etcd and the server under test with the same flags.
 async fn start_both(flags: &[&str]) -> [Member; 2] {
-    let mut members = [Binary::Etcd, subject()].map(|binary| {
+    let mut members = [Binary::Etcd, server_under_test()].map(|binary| {
         flags.iter().fold(MemberBuilder::new(binary), |builder, flag| builder.flag(*flag)).spawn()
     });
     for member in &mut members {

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::binaries::{metastorectl, subject};
+use metastore_tests::binaries::{metastorectl, server_under_test};
 use metastore_tests::client::{decode, revision};
 use metastore_tests::member::free_port;
 use metastore_tests::{Client, Member, MemberBuilder, eventually};
@@ -32,18 +32,18 @@ const AGE_KEYS: [&str; 2] = [
     "AGE-SECRET-KEY-1YG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3Q0KAHAN",
 ];
 
-async fn within(test: impl Future<Output = ()>) {
-    metastore_tests::within(
-        Duration::from_secs(360) * u32::try_from(metastore_tests::effort()).unwrap(),
+async fn with_test_timeout(test: impl Future<Output = ()>) {
+    metastore_tests::with_test_timeout(
+        Duration::from_secs(360) * u32::try_from(metastore_tests::iteration_multiplier()).unwrap(),
         test,
     )
     .await;
 }
 
 /// A process that is killed when the test ends.
-struct Process(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Process {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -51,20 +51,20 @@ impl Drop for Process {
 }
 
 /// A member, a bucket, and a directory for other files.
-pub struct Setup {
+pub struct ArchiveFixture {
     pub member: Member,
     client: Client,
     directory: TempDir,
     /// The binary and the address of the S3 server.
     s3: Option<(PathBuf, String)>,
-    s3_process: Option<Process>,
+    s3_process: Option<KillOnDrop>,
     /// Flags passed to every command.
     flags: Vec<String>,
 }
 
-impl Setup {
+impl ArchiveFixture {
     async fn new() -> Self {
-        Self::of(MemberBuilder::new(subject()).start().await)
+        Self::of(MemberBuilder::new(server_under_test()).start().await)
     }
 
     pub fn of(member: Member) -> Self {
@@ -137,7 +137,7 @@ impl Setup {
                 "posix",
                 &self.path("buckets"),
             ]);
-            self.s3_process = Some(Process(command.stdout(Stdio::null()).spawn().unwrap()));
+            self.s3_process = Some(KillOnDrop(command.stdout(Stdio::null()).spawn().unwrap()));
         }
     }
 
@@ -216,7 +216,7 @@ impl Setup {
         ]);
         command.args(["--spool-dir", &self.path(name)]).args(flags);
         command.stderr(File::options().create(true).append(true).open(&log).unwrap());
-        Archiver { process: Process(command.spawn().unwrap()), address, log }
+        Archiver { process: KillOnDrop(command.spawn().unwrap()), address, log }
     }
 
     fn status(&self) -> Result<Value, String> {
@@ -356,7 +356,7 @@ async fn restore_metastore(file: &str) -> Member {
 
 /// A running archiver. If the test fails, its log is shown.
 pub struct Archiver {
-    process: Process,
+    process: KillOnDrop,
     address: String,
     log: String,
 }

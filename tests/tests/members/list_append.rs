@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::list_append::{Fault, Workload};
-use metastore_tests::{Binary, Cluster, MemberBuilder, effort, within};
+use metastore_tests::{Binary, Cluster, MemberBuilder, iteration_multiplier, with_test_timeout};
 
 use crate::process::grpc_proxy::Proxy;
 
@@ -16,11 +16,11 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(180);
 /// has started processing the write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn followers_and_the_proxy_apply_each_write_once_while_leaders_fail() {
-    within(TEST_TIMEOUT * u32::try_from(effort()).unwrap(), async {
-        let mut cluster = Cluster::start(subject(), 3).await;
-        let proxy = Proxy::start(subject(), &cluster.endpoints().join(","), &[]).await;
+    with_test_timeout(TEST_TIMEOUT * u32::try_from(iteration_multiplier()).unwrap(), async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
+        let proxy = Proxy::start(server_under_test(), &cluster.endpoints().join(","), &[]).await;
         let workload = Workload::start([cluster.endpoints(), vec![proxy.endpoint()]].concat());
-        for _ in 0..effort() {
+        for _ in 0..iteration_multiplier() {
             for fault in [Fault::Kill, Fault::Pause, Fault::Kill, Fault::Terminate, Fault::Kill] {
                 workload.fail_leader(&mut cluster, fault).await;
             }
@@ -34,12 +34,12 @@ async fn followers_and_the_proxy_apply_each_write_once_while_leaders_fail() {
 /// Clients retry after `too many requests`, so a rejected write must have no effect. The limit admits about two Txns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_rejected_by_a_client_limit_is_not_applied() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = MemberBuilder::new(Binary::MetaStore).flag("--client-max-inflight-bytes=300");
         let member = member.start().await;
         let workload = Workload::start(vec![member.endpoint()]);
         while member.metric("metastore_client_limit_rejections_total") < 20.0 {
-            workload.progress().await;
+            workload.wait_for_progress().await;
         }
         assert!(workload.stop_and_check().await.failed > 0);
     })

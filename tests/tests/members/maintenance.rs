@@ -12,7 +12,7 @@ use std::time::Duration;
 use metastore_proto::etcdserverpb as pb;
 use metastore_store::engine::{Engine, WriteBatch};
 use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually};
 use pb::AlarmType;
 use pb::alarm_request::AlarmAction;
@@ -22,8 +22,8 @@ use tonic::Code;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-async fn within(test: impl Future<Output = ()>) {
-    metastore_tests::within(TEST_TIMEOUT, test).await;
+async fn with_test_timeout(test: impl Future<Output = ()>) {
+    metastore_tests::with_test_timeout(TEST_TIMEOUT, test).await;
 }
 
 async fn alarm(
@@ -81,7 +81,7 @@ fn http_get(member: &Member, path: &str) -> (String, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_is_forwarded_to_the_requested_member() {
-    within(async {
+    with_test_timeout(async {
         let cluster = Cluster::start(Binary::MetaStore, 3).await;
         let clients = cluster.clients();
         let status = |member| {
@@ -101,8 +101,8 @@ async fn status_is_forwarded_to_the_requested_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_nospace_alarm_survives_a_restart_until_disarmed() {
-    within(async {
-        let mut member = MemberBuilder::new(subject())
+    with_test_timeout(async {
+        let mut member = MemberBuilder::new(server_under_test())
             .flag(format!("--quota-backend-bytes={}", 13 * 4096))
             .start()
             .await;
@@ -148,8 +148,8 @@ async fn a_nospace_alarm_survives_a_restart_until_disarmed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_smaller_quota_raises_the_alarm_for_itself() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         let index = (cluster.leader().await + 1) % 3;
         cluster.members[index].terminate().await;
         cluster.members[index].add_flag("--quota-backend-bytes=100000");
@@ -173,8 +173,8 @@ async fn a_member_with_a_smaller_quota_raises_the_alarm_for_itself() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn defragmentation_continues_after_the_client_cancels() {
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         let client = member.client();
         for number in 0..20 {
             let value: Vec<u8> = std::iter::repeat_with(rand::random).take(50_000).collect();
@@ -205,8 +205,8 @@ async fn defragmentation_continues_after_the_client_cancels() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn defragmentation_reclaims_space_online() {
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         let client = member.client();
         let empty = client.status().await.unwrap();
         assert!(empty.db_size < 100_000, "an empty store is small: {empty:?}");
@@ -234,7 +234,7 @@ async fn defragmentation_reclaims_space_online() {
                 tokio::task::yield_now().await;
             }
         };
-        if subject() == Binary::MetaStore {
+        if server_under_test() == Binary::MetaStore {
             tokio::select! {
                 () = defragment(&client) => {}
                 () = writes => {}
@@ -252,8 +252,8 @@ async fn defragmentation_reclaims_space_online() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn defragmentation_leaves_little_free_space_with_small_values() {
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         let client = member.client();
         for batch in 0..100 {
             let put = |number: u32| {
@@ -282,7 +282,7 @@ async fn defragmentation_leaves_little_free_space_with_small_values() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn defragmentation_reclaims_space_held_by_a_raft_snapshot() {
     // Inspects MetaStore's own files, so this cannot run against etcd.
-    within(async {
+    with_test_timeout(async {
         let member =
             MemberBuilder::new(Binary::MetaStore).flag("--snapshot-count=30").start().await;
         let client = member.client();
@@ -309,7 +309,7 @@ async fn defragmentation_reclaims_space_held_by_a_raft_snapshot() {
 
 #[tokio::test]
 async fn options_and_compactions_are_logged_as_in_etcd() {
-    let member = MemberBuilder::new(subject())
+    let member = MemberBuilder::new(server_under_test())
         .flag("--max-snapshots=10")
         .flag("--v2-deprecation=gone")
         .flag("--snapshot-catchup-entries=1000")
@@ -337,8 +337,8 @@ async fn options_and_compactions_are_logged_as_in_etcd() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_skipped_startup_defragmentation_is_logged() {
-    within(async {
-        let member = MemberBuilder::new(subject())
+    with_test_timeout(async {
+        let member = MemberBuilder::new(server_under_test())
             .flag("--bootstrap-defrag-threshold-megabytes=10")
             .start()
             .await;
@@ -353,9 +353,9 @@ async fn a_skipped_startup_defragmentation_is_logged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn periodic_auto_compaction_works() {
-    within(async {
+    with_test_timeout(async {
         let cluster = Cluster::start_with(
-            subject(),
+            server_under_test(),
             3,
             &["--auto-compaction-mode=periodic", "--auto-compaction-retention=1s"],
         )
@@ -435,7 +435,7 @@ async fn assert_corrupt_alarm(cluster: &Cluster, id: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_periodic_and_initial_checks_detect_a_corrupt_member() {
-    within(async {
+    with_test_timeout(async {
         let (mut cluster, index, id) =
             cluster_with_damaged_member(&["--corrupt-check-time=500ms"]).await;
         cluster.members[index].restart().await;
@@ -457,7 +457,7 @@ async fn the_periodic_and_initial_checks_detect_a_corrupt_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_compact_hash_check_detects_a_corrupt_member() {
-    within(async {
+    with_test_timeout(async {
         let flags = ["--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=500ms"];
         let (mut cluster, index, id) = cluster_with_damaged_member(&flags).await;
         cluster.members[index].restart().await;
@@ -471,13 +471,13 @@ async fn the_compact_hash_check_detects_a_corrupt_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_healthy_cluster_passes_all_corruption_checks() {
-    within(async {
+    with_test_timeout(async {
         let flags = [
             "--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true",
             "--compact-hash-check-time=300ms",
             "--corrupt-check-time=300ms",
         ];
-        let mut cluster = Cluster::start_with(subject(), 3, &flags).await;
+        let mut cluster = Cluster::start_with(server_under_test(), 3, &flags).await;
         let client = cluster.members[0].client();
         let restarted = (cluster.leader().await + 1) % 3;
         cluster.members[restarted].terminate().await;
@@ -531,8 +531,8 @@ async fn wait_for_version(cluster: &Cluster, version: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_downgrade_lowers_the_cluster_version_and_its_cancellation_raises_it() {
     use pb::downgrade_request::DowngradeAction;
-    within(async {
-        let cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let cluster = Cluster::start(server_under_test(), 3).await;
         wait_for_version(&cluster, "3.7.0").await;
         let client = cluster.members[0].client();
         let enabled = downgrade(&client, DowngradeAction::Enable, "3.6").await;
@@ -566,9 +566,9 @@ async fn a_downgrade_lowers_the_cluster_version_and_its_cancellation_raises_it()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_catches_up_with_a_tiny_snapshot_count() {
-    within(async {
+    with_test_timeout(async {
         let flags = ["--snapshot-count=3", "--snapshot-catchup-entries=1"];
-        let mut cluster = Cluster::start_with(subject(), 3, &flags).await;
+        let mut cluster = Cluster::start_with(server_under_test(), 3, &flags).await;
         let client = cluster.members[0].client();
         let down = (cluster.leader().await + 1) % 3;
         cluster.members[down].terminate().await;
@@ -584,11 +584,11 @@ async fn a_follower_catches_up_with_a_tiny_snapshot_count() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn force_new_cluster_recovers_from_one_member() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         let client = cluster.members[0].client();
         let revision = client.put("kept", "1").await.unwrap();
-        if subject() == Binary::Etcd {
+        if server_under_test() == Binary::Etcd {
             // etcd discards entries that its log does not record as committed. The next write records the commit
             // index.
             client.put("later", "1").await.unwrap();
@@ -613,7 +613,7 @@ async fn force_new_cluster_recovers_from_one_member() {
         let client = survivor.client();
         assert_eq!(client.members().await.unwrap().len(), 1);
         client.put("new", "3").await.unwrap();
-        if subject() == Binary::Etcd {
+        if server_under_test() == Binary::Etcd {
             return;
         }
         // The other members count as removed.
@@ -627,8 +627,8 @@ async fn force_new_cluster_recovers_from_one_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_requests_are_logged_without_their_values() {
-    within(async {
-        let member = MemberBuilder::new(subject())
+    with_test_timeout(async {
+        let member = MemberBuilder::new(server_under_test())
             .flag("--warning-apply-duration=1ns")
             .flag("--warning-unary-request-duration=1ns")
             .start()

@@ -17,7 +17,7 @@ use metastore_proto::etcdserverpb as pb;
 use metastore_tests::load::{Load, LoadOptions};
 use metastore_tests::member::free_port;
 use metastore_tests::{
-    Binary, Client, Cluster, Member, MemberBuilder, binaries, eventually, within,
+    Binary, Client, Cluster, Member, MemberBuilder, binaries, eventually, with_test_timeout,
 };
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -30,7 +30,7 @@ const MIRROR_TIMEOUT: Duration = Duration::from_secs(60);
 fn ctl_command() -> Command {
     let mut command = Command::new("timeout");
     command
-        .arg(metastore_tests::deadline(TEST_TIMEOUT / 2).as_secs().to_string())
+        .arg(metastore_tests::scaled_timeout(TEST_TIMEOUT / 2).as_secs().to_string())
         .arg(binaries::metastorectl());
     command
 }
@@ -106,7 +106,7 @@ async fn assert_equal(source: &Client, mirror: &Client) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_mirror_stays_in_sync_through_restarts_on_both_sides() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         let etcd = source.client();
         grant(&etcd, 7, 600).await;
@@ -127,18 +127,18 @@ async fn a_mirror_stays_in_sync_through_restarts_on_both_sides() {
             cluster.add_member(false).await;
         }
         let load = Load::start(vec![source.endpoint()], LoadOptions::default());
-        load.progress(200, "the load runs").await;
+        load.wait_for_progress(200, "the load runs").await;
         grant(&etcd, 8, 600).await;
         put_with_lease(&etcd, "leased", 8).await;
         let revoke = pb::LeaseRevokeRequest { id: 7 };
         etcd.lease.clone().lease_revoke(revoke).await.unwrap();
         let leader = cluster.leader().await;
         cluster.members[leader].kill();
-        load.progress(200, "the load continues").await;
+        load.wait_for_progress(200, "the load continues").await;
         source.kill();
         source.restart().await;
         let etcd = source.client();
-        load.progress(200, "etcd is back").await;
+        load.wait_for_progress(200, "etcd is back").await;
         cluster.restart_all().await;
         load.stop_and_check().await;
         // Compact only now: compacting revisions that are not mirrored yet would stall the mirror permanently.
@@ -155,7 +155,7 @@ async fn a_mirror_stays_in_sync_through_restarts_on_both_sides() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn writes_are_forwarded_to_etcd_and_mirrored_back() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let etcd = source.client();
         for number in 0..20 {
@@ -197,14 +197,14 @@ async fn writes_are_forwarded_to_etcd_and_mirrored_back() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         let mut cluster = mirror_of(&source).await;
         for _ in 1..3 {
             cluster.add_member(false).await;
         }
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
-        load.progress(100, "the load runs through the mirror").await;
+        load.wait_for_progress(100, "the load runs through the mirror").await;
         // The cutover cannot raise its alarm on the paused source, so writes stay blocked.
         source.pause();
         let leader = cluster.leader().await;
@@ -220,7 +220,7 @@ async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
         cluster.members[leader].kill();
         source.resume();
         assert!(!cutover.join().unwrap().status.success());
-        load.progress(100, "writes go to etcd again").await;
+        load.wait_for_progress(100, "writes go to etcd again").await;
         cluster.restart_all().await;
         // The killed leader never reported its last forwarded writes, so they count as direct writes.
         eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
@@ -233,7 +233,7 @@ async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
         })
         .await;
         drop(source);
-        load.progress(100, "the load continues without etcd").await;
+        load.wait_for_progress(100, "the load continues without etcd").await;
         load.stop_and_check().await;
     })
     .await;
@@ -252,7 +252,7 @@ async fn a_failure_during_cutover_neither_loses_nor_duplicates_writes() {
         let delay = Duration::from_millis(random.random_range(0..CUTOVER_MILLISECONDS));
         let victim = ["etcd", "the leader", "the leader, temporarily,"][random.random_range(0..3)];
         eprintln!("round {round}: {victim} fails after {delay:?}");
-        within(TEST_TIMEOUT, fail_during_cutover(delay, victim)).await;
+        with_test_timeout(TEST_TIMEOUT, fail_during_cutover(delay, victim)).await;
     }
 }
 
@@ -263,7 +263,7 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
         cluster.add_member(false).await;
     }
     let load = Load::start(cluster.endpoints(), LoadOptions::default());
-    load.progress(100, "the load runs through the mirror").await;
+    load.wait_for_progress(100, "the load runs through the mirror").await;
     let leader = cluster.leader().await;
     let endpoint = cluster.members[leader].endpoint();
     let cutover = std::thread::spawn(move || {
@@ -286,7 +286,7 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
     }
     let first = cutover.join().unwrap();
     eprintln!("{}", String::from_utf8_lossy(&[first.stdout, first.stderr].concat()));
-    load.progress(100, "writes continue").await;
+    load.wait_for_progress(100, "writes continue").await;
     cluster.restart_all().await;
     eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
         let cut_over = metastorectl(&cluster, &["cutover", "--accept-direct-writers"]);
@@ -301,7 +301,7 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
     let rejected = source.client().put("late", "value").await.unwrap_err();
     assert!(rejected.message().contains("corrupt"), "{rejected}");
     drop(source);
-    load.progress(100, "the load continues without etcd").await;
+    load.wait_for_progress(100, "the load continues without etcd").await;
     load.stop_and_check().await;
 }
 
@@ -310,7 +310,7 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
 #[ignore = "needs external tools"]
 async fn a_very_large_revision_is_mirrored() {
     const KEYS: usize = 20_000;
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = MemberBuilder::new(Binary::Etcd).flag("--max-txn-ops=5000");
         let source = source.start().await;
         let etcd = source.client();
@@ -347,7 +347,7 @@ async fn a_very_large_revision_is_mirrored() {
 async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
     const KEYS: usize = 200;
     const KEY_BYTES: usize = 1_400_000;
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let etcd = source.client();
         let cluster = mirror_of(&source).await;
@@ -377,7 +377,7 @@ async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn only_one_mirror_can_cut_over_and_no_new_one_starts() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let mirrors = [mirror_of(&source).await, mirror_of(&source).await];
         let endpoints = mirrors.each_ref().map(|mirror| mirror.members[0].endpoint());
@@ -412,7 +412,7 @@ async fn only_one_mirror_can_cut_over_and_no_new_one_starts() {
 /// The source is another MetaStore cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_warm_standby_cuts_over_after_the_source_is_lost() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut first = Member::start(Binary::MetaStore).await;
         let client = first.client();
         grant(&client, 7, 600).await;
@@ -435,7 +435,7 @@ async fn a_warm_standby_cuts_over_after_the_source_is_lost() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn users_and_permissions_are_mirrored() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let run = |endpoint: String, arguments: &[&str]| {
             let output = ctl_command()
@@ -532,7 +532,7 @@ async fn users_and_permissions_are_mirrored() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_cutover_under_load_loses_no_write() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let etcd = source.client();
         grant(&etcd, 7, 600).await;
@@ -542,14 +542,14 @@ async fn a_cutover_under_load_loses_no_write() {
             cluster.add_member(false).await;
         }
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
-        load.progress(50, "the load runs through the mirror").await;
+        load.wait_for_progress(50, "the load runs through the mirror").await;
 
         let dry_run = metastorectl(&cluster, &["cutover", "--dry-run"]);
         assert!(dry_run.status.success(), "{dry_run:?}");
         let cut_over = metastorectl(&cluster, &["cutover"]);
         assert!(cut_over.status.success(), "{cut_over:?}");
         eprintln!("{}", String::from_utf8_lossy(&cut_over.stdout));
-        load.progress(50, "the load continues without etcd").await;
+        load.wait_for_progress(50, "the load continues without etcd").await;
 
         let last = etcd.get("leased").await.unwrap().1;
         let rejected = etcd.put("late", "value").await.unwrap_err();
@@ -572,7 +572,7 @@ async fn a_cutover_under_load_loses_no_write() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn direct_writers_block_a_cutover() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         source.client().put("early", "value").await.unwrap();
         let mut cluster = mirror_of(&source).await;
@@ -623,7 +623,7 @@ async fn direct_writers_block_a_cutover() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn an_address_is_taken_only_after_etcd_releases_it_permanently() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let etcd_builder = MemberBuilder::new(Binary::Etcd);
         let etcd_url = format!("http://{}", etcd_builder.client_address());
         let shared_url = format!("http://127.0.0.1:{}", free_port());
@@ -715,7 +715,7 @@ async fn roll_back(cluster: &Cluster, etcd: MemberBuilder) -> Member {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         let client = cluster.members[0].client();
         grant(&client, 7, 600).await;
@@ -738,7 +738,7 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
         // Keep the load light, because the rollback copies one revision at a time.
         let options = LoadOptions { pause: Duration::from_millis(250), ..LoadOptions::default() };
         let load = Load::start(cluster.endpoints(), options);
-        load.progress(50, "the load runs").await;
+        load.wait_for_progress(50, "the load runs").await;
 
         let dir = tempfile::tempdir().unwrap();
         let source = etcd_from_snapshot(&cluster, dir.path());
@@ -758,7 +758,7 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
 
         let source = roll_back(&cluster, source).await;
         let etcd = source.client();
-        load.progress(50, "the load continues through the mirror").await;
+        load.wait_for_progress(50, "the load continues through the mirror").await;
         let revision = cluster.members[1].client().put("after", "value").await.unwrap();
         let found = etcd.get("after").await.unwrap().0.unwrap();
         assert_eq!(found.mod_revision, revision);
@@ -780,7 +780,7 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
         let cut_over = metastorectl(&cluster, &["cutover"]);
         assert!(cut_over.status.success(), "{cut_over:?}");
         drop(source);
-        load.progress(50, "the load continues without etcd").await;
+        load.wait_for_progress(50, "the load continues without etcd").await;
         load.stop_and_check().await;
     })
     .await;
@@ -789,7 +789,7 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_rollback_copies_missing_changes_and_rejects_a_former_source() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 1).await;
         let client = cluster.members[0].client();
         for (id, ttl) in [(7, 600), (8, 2)] {
@@ -858,7 +858,7 @@ async fn a_rollback_copies_missing_changes_and_rejects_a_former_source() {
 /// Patroni treats a member whose term decreases as stale, and reloads everything.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_responses_carry_the_term_of_the_source() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::MetaStore).await;
         for _ in 0..5 {
             source.terminate().await;

@@ -8,10 +8,10 @@
 use std::time::{Duration, Instant};
 
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::binaries::subject;
-use metastore_tests::cluster::STABLE_LEADER;
+use metastore_tests::binaries::server_under_test;
+use metastore_tests::cluster::STABLE_LEADER_FLAGS;
 use metastore_tests::load::{Load, LoadOptions};
-use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, deadline, eventually};
+use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually, scaled_timeout};
 
 mod addresses;
 mod bad_clients;
@@ -39,20 +39,20 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 const PROGRESS_WRITES: u64 = 30;
 const TEST_TIMEOUT: Duration = Duration::from_secs(180);
 
-async fn within(test: impl Future<Output = ()>) {
-    metastore_tests::within(TEST_TIMEOUT, test).await;
+async fn with_test_timeout(test: impl Future<Output = ()>) {
+    metastore_tests::with_test_timeout(TEST_TIMEOUT, test).await;
 }
 
 /// etcd's systemd units use `Type=notify`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn systemd_is_notified_when_a_member_is_ready() {
-    within(async {
-        for binary in [Binary::Etcd, subject()] {
+    with_test_timeout(async {
+        for binary in [Binary::Etcd, server_under_test()] {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("notify");
             let daemon = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
-            daemon.set_read_timeout(Some(deadline(Duration::from_secs(10)))).unwrap();
+            daemon.set_read_timeout(Some(scaled_timeout(Duration::from_secs(10)))).unwrap();
             let member = MemberBuilder::new(binary)
                 .env("NOTIFY_SOCKET", path.to_str().unwrap())
                 .start()
@@ -71,8 +71,8 @@ async fn systemd_is_notified_when_a_member_is_ready() {
 #[ignore = "needs external tools"]
 async fn user_signals_are_ignored() {
     use rustix::process::Signal;
-    within(async {
-        for binary in [Binary::Etcd, subject()] {
+    with_test_timeout(async {
+        for binary in [Binary::Etcd, server_under_test()] {
             let mut member = Member::start(binary).await;
             for (number, signal) in [Signal::USR1, Signal::USR2].into_iter().enumerate() {
                 member.signal(signal);
@@ -87,20 +87,20 @@ async fn user_signals_are_ignored() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_a_single_member_crash() {
-    within(async {
+    with_test_timeout(async {
         for engine in ["rocksdb", "memory"] {
-            let mut builder = MemberBuilder::new(subject());
-            if subject() == Binary::MetaStore {
+            let mut builder = MemberBuilder::new(server_under_test());
+            if server_under_test() == Binary::MetaStore {
                 builder = builder.flag(format!("--engine={engine}"));
             }
             let mut member = builder.start().await;
             let load = Load::start(vec![member.endpoint()], LoadOptions::default());
             for _ in 0..4 {
-                load.progress(PROGRESS_WRITES, "the member works").await;
+                load.wait_for_progress(PROGRESS_WRITES, "the member works").await;
                 member.kill();
                 member.restart().await;
             }
-            load.progress(PROGRESS_WRITES, "the member works").await;
+            load.wait_for_progress(PROGRESS_WRITES, "the member works").await;
             load.stop_and_check().await;
             member.assert_log_is_clean();
         }
@@ -110,14 +110,14 @@ async fn acknowledged_writes_survive_a_single_member_crash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_a_leader_crash() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         for _ in 0..4 {
-            load.progress(PROGRESS_WRITES, "the cluster works").await;
+            load.wait_for_progress(PROGRESS_WRITES, "the cluster works").await;
             let leader = cluster.leader().await;
             cluster.members[leader].kill();
-            load.progress(PROGRESS_WRITES, "two members work").await;
+            load.wait_for_progress(PROGRESS_WRITES, "two members work").await;
             cluster.members[leader].restart().await;
         }
         load.stop_and_check().await;
@@ -128,17 +128,17 @@ async fn acknowledged_writes_survive_a_leader_crash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_a_full_cluster_crash() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         for _ in 0..3 {
-            load.progress(PROGRESS_WRITES, "the cluster works").await;
+            load.wait_for_progress(PROGRESS_WRITES, "the cluster works").await;
             for member in &mut cluster.members {
                 member.kill();
             }
             cluster.restart_all().await;
         }
-        load.progress(PROGRESS_WRITES, "the cluster works").await;
+        load.wait_for_progress(PROGRESS_WRITES, "the cluster works").await;
         load.stop_and_check().await;
         cluster.assert_equal_hashes().await;
     })
@@ -147,19 +147,19 @@ async fn acknowledged_writes_survive_a_full_cluster_crash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_resumed_leader_serves_no_stale_reads() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         for _ in 0..3 {
-            load.progress(PROGRESS_WRITES, "the cluster works").await;
+            load.wait_for_progress(PROGRESS_WRITES, "the cluster works").await;
             let leader = cluster.leader().await;
             cluster.members[leader].pause();
             let (other, _) = cluster.leader_except(Some(leader)).await;
             assert_ne!(other, leader);
-            load.progress(PROGRESS_WRITES, "two members work").await;
+            load.wait_for_progress(PROGRESS_WRITES, "two members work").await;
             cluster.members[leader].resume();
         }
-        load.progress(PROGRESS_WRITES, "the cluster works").await;
+        load.wait_for_progress(PROGRESS_WRITES, "the cluster works").await;
         load.stop_and_check().await;
         cluster.assert_equal_hashes().await;
     })
@@ -168,16 +168,16 @@ async fn a_resumed_leader_serves_no_stale_reads() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_stays_available_during_a_rolling_restart() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         for index in 0..3 {
-            load.progress(PROGRESS_WRITES, "the cluster works").await;
+            load.wait_for_progress(PROGRESS_WRITES, "the cluster works").await;
             let status = cluster.members[index].terminate().await;
             assert_graceful_exit(status);
             cluster.members[index].restart().await;
         }
-        load.progress(PROGRESS_WRITES, "the cluster works").await;
+        load.wait_for_progress(PROGRESS_WRITES, "the cluster works").await;
         load.stop_and_check().await;
         cluster.assert_equal_hashes().await;
     })
@@ -186,7 +186,7 @@ async fn a_cluster_stays_available_during_a_rolling_restart() {
 
 /// After a graceful shutdown, MetaStore exits with status 0, whereas etcd re-raises the signal.
 fn assert_graceful_exit(status: std::process::ExitStatus) {
-    assert!(status.success() || subject() == Binary::Etcd, "{status}");
+    assert!(status.success() || server_under_test() == Binary::Etcd, "{status}");
 }
 
 /// Returns the time from `since` until a member other than `old` is the leader.
@@ -198,8 +198,8 @@ async fn time_to_new_leader(cluster: &Cluster, old: usize, since: Instant) -> Du
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_is_replaced_within_a_few_election_timeouts() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         let mut times = Vec::new();
         for _ in 0..4 {
             let leader = cluster.leader().await;
@@ -212,15 +212,15 @@ async fn a_killed_leader_is_replaced_within_a_few_election_timeouts() {
         eprintln!("new leader after {times:?}");
         // A split vote costs another round, so one of the four may be late. The exact bound is checked with a timeout
         // factor of 1, and in the consensus tests, which use virtual time.
-        assert!(times[2] <= deadline(2 * ELECTION_TIMEOUT), "{times:?}");
+        assert!(times[2] <= scaled_timeout(2 * ELECTION_TIMEOUT), "{times:?}");
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_transfers_leadership() {
-    within(async {
-        let mut cluster = Cluster::start_with(subject(), 3, &STABLE_LEADER).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start_with(server_under_test(), 3, &STABLE_LEADER_FLAGS).await;
         let client = cluster.members[0].client();
         client.put("a", "1").await.unwrap();
         let (leader, term) = cluster.leader_except(None).await;
@@ -231,7 +231,7 @@ async fn sigterm_transfers_leadership() {
         let (_, new_term) = cluster.leader_except(Some(leader)).await;
         assert_eq!(new_term, term + 1, "exactly one election");
         assert_graceful_exit(status);
-        if subject() == Binary::MetaStore {
+        if server_under_test() == Binary::MetaStore {
             cluster.members[leader].assert_log_is_clean();
         }
     })
@@ -240,9 +240,9 @@ async fn sigterm_transfers_leadership() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_and_sigint_stop_a_single_member_cleanly() {
-    within(async {
+    with_test_timeout(async {
         for signal in [rustix::process::Signal::TERM, rustix::process::Signal::INT] {
-            let mut member = Member::start(subject()).await;
+            let mut member = Member::start(server_under_test()).await;
             member.client().put("a", "1").await.unwrap();
             member.signal(signal);
             let status = member.wait_for_exit("it was signaled", Duration::from_secs(10)).await;
@@ -257,8 +257,8 @@ async fn sigterm_and_sigint_stop_a_single_member_cleanly() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_quorum_only_serializable_reads_succeed() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         let client = cluster.members[0].client();
         client.put("a", "1").await.unwrap();
         eventually("the member has the key", Duration::from_secs(5), || async {
@@ -290,7 +290,7 @@ async fn without_quorum_only_serializable_reads_succeed() {
         let quorum_lost_at = Instant::now();
 
         // The stream fails with etcd's error text.
-        let status = tokio::time::timeout(deadline(Duration::from_secs(10)), watch.message())
+        let status = tokio::time::timeout(scaled_timeout(Duration::from_secs(10)), watch.message())
             .await
             .expect("a stream with hasleader fails without a leader")
             .unwrap_err();
@@ -309,14 +309,15 @@ async fn without_quorum_only_serializable_reads_succeed() {
 
         // Without `hasleader`, a write blocks for etcd's request timeout of seven seconds.
         let start = Instant::now();
-        let status = tokio::time::timeout(deadline(Duration::from_secs(12)), client.put("a", "2"))
-            .await
-            .expect("a write without quorum times out")
-            .unwrap_err();
+        let status =
+            tokio::time::timeout(scaled_timeout(Duration::from_secs(12)), client.put("a", "2"))
+                .await
+                .expect("a write without quorum times out")
+                .unwrap_err();
         assert_eq!(status.code(), tonic::Code::DeadlineExceeded, "{status}");
         assert_eq!(status.message(), "context deadline exceeded");
         assert!(start.elapsed() > Duration::from_secs(5), "gave up after {:?}", start.elapsed());
-        let status = tokio::time::timeout(deadline(Duration::from_secs(12)), client.get("a"))
+        let status = tokio::time::timeout(scaled_timeout(Duration::from_secs(12)), client.get("a"))
             .await
             .expect("a linearizable read without quorum times out")
             .unwrap_err();
@@ -359,8 +360,8 @@ async fn without_quorum_only_serializable_reads_succeed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_expired_lease_deletes_its_keys_at_one_revision() {
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         let client = member.client();
         let requested = Instant::now();
         client.lease.clone().lease_grant(pb::LeaseGrantRequest { id: 5, ttl: 5 }).await.unwrap();
@@ -384,7 +385,7 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
         let stream = tokio_stream::wrappers::UnboundedReceiverStream::new(receiver);
         let mut watch = client.watch.clone().watch(stream).await.unwrap().into_inner();
         assert!(watch.message().await.unwrap().unwrap().created);
-        let events = tokio::time::timeout(deadline(Duration::from_secs(10)), watch.message())
+        let events = tokio::time::timeout(scaled_timeout(Duration::from_secs(10)), watch.message())
             .await
             .expect("the lease expires")
             .unwrap()
@@ -416,8 +417,8 @@ async fn slow_watchers_use_bounded_memory() {
     const VALUE_BYTES: usize = 100_000;
     const WRITES: usize = 600;
     const WATCHERS: usize = 20;
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         let client = member.client();
         // These streams are never read, so HTTP/2 flow control stops them after about 64 KiB.
         let mut streams = Vec::new();
@@ -447,7 +448,7 @@ async fn slow_watchers_use_bounded_memory() {
             VALUE_BYTES * WRITES / 1_000_000,
             growth / 1_000_000
         );
-        if subject() == Binary::MetaStore {
+        if server_under_test() == Binary::MetaStore {
             // Unbounded queues would hold over 20 × 60 MB. Only the engine and log caches may grow, and they are
             // bounded.
             assert!(growth < 300_000_000, "grew by {growth} bytes");
@@ -456,11 +457,12 @@ async fn slow_watchers_use_bounded_memory() {
         let (_requests, mut watch) = streams.pop().unwrap();
         let mut received = 0;
         while received < WRITES {
-            let response = tokio::time::timeout(deadline(Duration::from_secs(20)), watch.message())
-                .await
-                .expect("the slow watcher catches up")
-                .unwrap()
-                .unwrap();
+            let response =
+                tokio::time::timeout(scaled_timeout(Duration::from_secs(20)), watch.message())
+                    .await
+                    .expect("the slow watcher catches up")
+                    .unwrap()
+                    .unwrap();
             received += response.events.len();
         }
         assert_eq!(received, WRITES);
@@ -470,8 +472,8 @@ async fn slow_watchers_use_bounded_memory() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn followers_serve_linearizable_reads() {
-    within(async {
-        let cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let cluster = Cluster::start(server_under_test(), 3).await;
         let clients: Vec<Client> = cluster.clients();
         for number in 0..60_usize {
             let revision = clients[number % 3].put("a", number.to_string()).await.unwrap();

@@ -24,8 +24,8 @@ mod users;
 const TEST_TIMEOUT: Duration = Duration::from_secs(180);
 const ENGINES: [&str; 2] = ["rocksdb", "memory"];
 
-async fn within(test: impl Future<Output = ()>) {
-    metastore_tests::within(TEST_TIMEOUT, test).await;
+async fn with_test_timeout(test: impl Future<Output = ()>) {
+    metastore_tests::with_test_timeout(TEST_TIMEOUT, test).await;
 }
 
 struct Output {
@@ -108,14 +108,14 @@ fn restore(binary: &Path, file: &Path, builder: &MemberBuilder, dir: &Path, extr
 
 /// A summary of a store's contents, for comparison.
 #[derive(Debug, PartialEq)]
-struct Digest {
+struct StoreSummary {
     hash: u32,
     revision: i64,
     compact_revision: i64,
     leases: Vec<(i64, i64, Vec<Vec<u8>>)>,
 }
 
-impl Digest {
+impl StoreSummary {
     async fn of(client: &Client) -> Self {
         // HashKV is local, so first make the member catch up with a linearizable read.
         client.get("anything").await.unwrap();
@@ -152,12 +152,12 @@ impl Digest {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn etcd_starts_from_our_snapshot_with_equal_data() {
-    within(async {
+    with_test_timeout(async {
         for engine in ENGINES {
             let dir = TestDir::new();
             let ours = start_metastore(engine).await;
             contents::fill(&ours.client()).await;
-            let expected = Digest::of(&ours.client()).await;
+            let expected = StoreSummary::of(&ours.client()).await;
             let file = dir.path("ours.db");
             save(&ours, &file);
 
@@ -170,7 +170,7 @@ async fn etcd_starts_from_our_snapshot_with_equal_data() {
             let data = dir.path("etcd");
             restore(&tool("etcdutl"), &file, &builder, &data, &[]);
             let etcd = builder.data_dir(&data).start().await;
-            assert_eq!(Digest::of(&etcd.client()).await, expected, "{engine}");
+            assert_eq!(StoreSummary::of(&etcd.client()).await, expected, "{engine}");
             etcd.client().put("after", "restore").await.unwrap();
             ours.assert_log_is_clean();
         }
@@ -181,7 +181,7 @@ async fn etcd_starts_from_our_snapshot_with_equal_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn backup_example_script_succeeds() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let ours = start_metastore("rocksdb").await;
         ours.client().put("greeting", "hello").await.unwrap();
@@ -204,18 +204,18 @@ async fn backup_example_script_succeeds() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn an_empty_store_can_be_saved_and_restored() {
-    within(async {
+    with_test_timeout(async {
         for engine in ENGINES {
             let dir = TestDir::new();
             let ours = start_metastore(engine).await;
-            let expected = Digest::of(&ours.client()).await;
+            let expected = StoreSummary::of(&ours.client()).await;
             let file = dir.path("ours.db");
             save(&ours, &file);
             let builder = MemberBuilder::new(Binary::Etcd);
             let data = dir.path("etcd");
             restore(&tool("etcdutl"), &file, &builder, &data, &[]);
             let etcd = builder.data_dir(&data).start().await;
-            assert_eq!(Digest::of(&etcd.client()).await, expected, "{engine}");
+            assert_eq!(StoreSummary::of(&etcd.client()).await, expected, "{engine}");
         }
     })
     .await;

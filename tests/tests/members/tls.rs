@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use metastore_tests::binaries::{subject, tool};
+use metastore_tests::binaries::{server_under_test, tool};
 use metastore_tests::certificates::{CertPair, TestCa, client_config, replace, request};
 use metastore_tests::member::free_port;
-use metastore_tests::{Binary, Client, Member, MemberBuilder, deadline, eventually};
+use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually, scaled_timeout};
 use tempfile::TempDir;
 
 /// A generous timeout for operations that normally take milliseconds.
@@ -56,8 +56,8 @@ impl Certificates {
 
     /// Configures a member with client TLS.
     fn member(&self) -> MemberBuilder {
-        MemberBuilder::new(subject())
-            .secure_clients()
+        MemberBuilder::new(server_under_test())
+            .client_tls()
             .flag(format!("--cert-file={}", self.server.cert.display()))
             .flag(format!("--key-file={}", self.server.key.display()))
     }
@@ -152,7 +152,7 @@ async fn http_get(address: &str, path: &str, tls: Option<Arc<rustls::ClientConfi
             }
         }
     };
-    match tokio::time::timeout(deadline(TIMEOUT), work).await {
+    match tokio::time::timeout(scaled_timeout(TIMEOUT), work).await {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => format!("error: {error}"),
         Err(_) => "error: no response".to_owned(),
@@ -165,7 +165,7 @@ async fn only_clients_with_a_valid_certificate_are_served() {
     let certificates = Certificates::new();
     let dir = certificates.path();
     let crl = dir.join("revoked.crl");
-    replace(&crl, &certificates.issuer.revocations(&[0x1234]));
+    replace(&crl, &certificates.issuer.crl(&[0x1234]));
     let member = certificates
         .mtls_member()
         .flag(format!("--client-crl-file={}", crl.display()))
@@ -184,7 +184,8 @@ async fn only_clients_with_a_valid_certificate_are_served() {
     let unknown = untrusted.issue(dir, "unknown", request("eve"));
     let expired = certificates.issuer.issue(dir, "expired", request("old").expired());
     let revoked = certificates.issuer.issue(dir, "revoked", request("lost").serial(0x1234));
-    let wrong_usage = certificates.issuer.issue(dir, "wrong-use", request("server").servers_only());
+    let wrong_usage =
+        certificates.issuer.issue(dir, "wrong-use", request("server").server_auth_only());
     for (identity, reason) in [
         (None, "tls: client didn't provide a certificate"),
         (Some(&unknown), "signed by unknown authority"),
@@ -218,7 +219,7 @@ async fn only_clients_with_a_valid_certificate_are_served() {
     let serial = 0x77;
     let later = certificates.issuer.issue(dir, "later", request("later").serial(serial));
     assert_ok(&etcdctl(&endpoint, Some(ca), Some(&later), "get colour"));
-    replace(&crl, &certificates.issuer.revocations(&[serial]));
+    replace(&crl, &certificates.issuer.crl(&[serial]));
     let rejected = etcdctl(&endpoint, Some(ca), Some(&later), "get colour");
     assert!(!rejected.status.success());
     assert_ok(&etcdctl(&endpoint, Some(ca), Some(&revoked), "get colour"));
@@ -239,7 +240,7 @@ async fn handshake_error(address: &str, config: Arc<rustls::ClientConfig>) -> St
         // In TLS 1.3, the server's alert arrives only after the client has finished its handshake.
         stream.read_u8().await
     };
-    match tokio::time::timeout(deadline(TIMEOUT), work).await {
+    match tokio::time::timeout(scaled_timeout(TIMEOUT), work).await {
         Ok(Ok(byte)) => format!("served, {byte}"),
         Ok(Err(error)) => error.to_string(),
         Err(_) => "no response".to_owned(),
@@ -261,10 +262,10 @@ async fn tls_alerts_match_etcd() {
             Some(issue(&TestCa::new("test CA"), "same-name", request("eve"))),
         ),
         ("expired", Some(issue(trusted_ca, "expired", request("old").expired()))),
-        ("for servers", Some(issue(trusted_ca, "wrong-use", request("server").servers_only()))),
+        ("for servers", Some(issue(trusted_ca, "wrong-use", request("server").server_auth_only()))),
     ];
     let mut transcripts = Vec::new();
-    for binary in [Binary::Etcd, subject()] {
+    for binary in [Binary::Etcd, server_under_test()] {
         let member = certificates.mtls_member().binary(binary).start().await;
         let mut rejected = Vec::new();
         for (name, pair) in &clients {
@@ -298,7 +299,7 @@ async fn has_date(
         let message = [0, 0, 0, 0, 3, 0x0a, 1, b'a'];
         body.send_data(message.to_vec().into(), true).unwrap();
     }
-    let response = tokio::time::timeout(deadline(TIMEOUT), response).await.unwrap().unwrap();
+    let response = tokio::time::timeout(scaled_timeout(TIMEOUT), response).await.unwrap().unwrap();
     assert_eq!(response.status(), 200);
     connection.abort();
     response.headers().contains_key("date")
@@ -309,7 +310,7 @@ async fn has_date(
 async fn only_non_grpc_responses_have_a_date_header() {
     let certificates = Certificates::new();
     let config = client_config(&[certificates.issuer.pem()], None);
-    for binary in [Binary::Etcd, subject()] {
+    for binary in [Binary::Etcd, server_under_test()] {
         let member = certificates.member().binary(binary).start().await;
         let url = |path: &str| format!("https://{}{path}", member.address());
         let range = http::Request::post(url("/etcdserverpb.KV/Range"))
@@ -415,9 +416,9 @@ impl Load {
         let successes = Arc::new(AtomicU64::new(0));
         let (stopping, count) = (Arc::clone(&stop), Arc::clone(&successes));
         let task = tokio::spawn(async move {
-            let long_lived = Client::secure(&address, tls_config());
+            let long_lived = Client::tls(&address, tls_config());
             while !stopping.load(Ordering::Relaxed) {
-                let fresh = Client::secure(&address, tls_config());
+                let fresh = Client::tls(&address, tls_config());
                 for client in [&fresh, &long_lived] {
                     client
                         .put("load", count.load(Ordering::Relaxed).to_string())
@@ -495,7 +496,7 @@ async fn certificates_and_cas_rotate_under_load_without_failures() {
     let old_client =
         CertPair { cert: dir.join("old-client.pem"), key: dir.join("old-client-key.pem") };
     let config = client_config(&[new.pem()], Some(&old_client));
-    let rejected = Client::secure(&member.address(), config).put("a", "b").await;
+    let rejected = Client::tls(&member.address(), config).put("a", "b").await;
     assert!(rejected.is_err());
 }
 
@@ -507,7 +508,7 @@ async fn the_example_runs_as_written() {
         .arg("90")
         .arg("bash")
         .arg(script)
-        .env("METASTORE", subject().path())
+        .env("METASTORE", server_under_test().path())
         .env("METASTORECTL", metastore_tests::binaries::metastorectl())
         .env("PORT", two_free_ports().to_string())
         .stdin(Stdio::null())

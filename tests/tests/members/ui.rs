@@ -13,10 +13,10 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use metastore_proto::authpb::{Permission, permission::Type};
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::{accessibility_checker, browser_driver};
-use metastore_tests::cluster::{ClusterOptions, STABLE_LEADER};
+use metastore_tests::cluster::{ClusterOptions, STABLE_LEADER_FLAGS};
 use metastore_tests::member::free_port;
 use metastore_tests::relay::Link;
-use metastore_tests::{Binary, Cluster, Member, MemberBuilder, deadline, eventually, http};
+use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually, http, scaled_timeout};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -34,13 +34,13 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs a test with a deadline, at most three at a time. Unlike members, browsers use CPU constantly.
-async fn within(limit: Duration, test: impl Future<Output = ()>) {
+async fn with_test_timeout(limit: Duration, test: impl Future<Output = ()>) {
     static BROWSERS: Semaphore = Semaphore::const_new(3);
     if browser_driver().is_none() {
         return eprintln!("skipped: there is no Chromium, and it cannot be installed");
     }
     let _permit = BROWSERS.acquire().await.unwrap();
-    metastore_tests::within(limit, test).await;
+    metastore_tests::with_test_timeout(limit, test).await;
 }
 
 /// A browser that shows the web UI of a member.
@@ -103,12 +103,12 @@ impl Page {
         })
         .await;
         let page = Self { client, address: address.to_owned(), driver, downloads };
-        page.go("").await;
+        page.navigate("").await;
         page
     }
 
     /// Opens a view.
-    async fn go(&self, view: &str) {
+    async fn navigate(&self, view: &str) {
         let url = format!("{}/ui/{view}", self.address);
         self.client.goto(&url).await.unwrap();
     }
@@ -133,7 +133,7 @@ impl Page {
     }
 
     /// Clicks on a prefix or key in its list.
-    async fn choose(&self, key: &str) {
+    async fn click_list_item(&self, key: &str) {
         let path = format!("//a[@id='{key}']");
         self.click_on(Locator::XPath(&path)).await;
     }
@@ -271,7 +271,7 @@ async fn member(flags: &[&str]) -> Member {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_reports_down_members_with_advice() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         let client = cluster.members[0].client();
         let page = Page::open(&cluster.members[0].endpoint()).await;
@@ -315,7 +315,7 @@ async fn the_overview_reports_down_members_with_advice() {
         page.wait_for_text("A quorum is still available.").await;
 
         // Without a quorum, a write is shown as unconfirmed. Its outcome is shown once the quorum is restored.
-        page.go("#/keys?key=busy&show=edit").await;
+        page.navigate("#/keys?key=busy&show=edit").await;
         page.write("textarea", "later").await;
         cluster.members[1].kill();
         // Wait for the leader to be gone, so that the next write cannot be appended and committed later.
@@ -332,7 +332,7 @@ async fn the_overview_reports_down_members_with_advice() {
         client.put("next", "the next value").await.unwrap();
         page.wait_for_text("next").await;
         cluster.members[1].kill();
-        page.choose("next").await;
+        page.click_list_item("next").await;
         page.wait_for_text("possibly stale").await;
         page.wait_for_text("the next value").await;
         page.wait_for_text("come from its local copy and may be stale").await;
@@ -348,13 +348,13 @@ async fn the_overview_reports_down_members_with_advice() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_partitioned_member_links_to_its_peers_before_suggesting_recovery() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let options =
             ClusterOptions { link: Some(Link::default()), ..ClusterOptions::new(Binary::MetaStore) };
         let cluster = Cluster::start_with_options(options, 3).await;
         let page = Page::open(&cluster.members[0].endpoint()).await;
         for relay in &cluster.relays {
-            relay.set(Link::silent());
+            relay.set(Link::blackholed());
         }
         page.wait_for_text("This member cannot reach a quorum.").await;
         page.wait_for_text("The other members may still be serving.").await;
@@ -370,11 +370,11 @@ async fn a_partitioned_member_links_to_its_peers_before_suggesting_recovery() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_is_served_before_the_member_has_joined() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let builders = ["a", "b"].map(|name| MemberBuilder::new(Binary::MetaStore).name(name));
         let all = builders.each_ref().map(|one| (one.member_name().to_owned(), one.peer_url()));
         let [first, second] = builders.map(|builder| builder.initial_cluster(all.to_vec()));
-        let first = first.secure_clients().flag("--auto-tls").spawn();
+        let first = first.client_tls().flag("--auto-tls").spawn();
         eventually("the web UI is served", PAGE_TIMEOUT, || async {
             first.log().contains("serving the web UI").then_some(()).ok_or(String::new())
         })
@@ -394,7 +394,7 @@ async fn the_overview_is_served_before_the_member_has_joined() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_needs_neither_a_login_nor_a_quorum() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         enable_auth(&cluster.members[0]).await;
         cluster.members[1].kill();
@@ -425,7 +425,7 @@ fn get_recent(member: &Member) -> serde_json::Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_for_anonymous_clients_has_no_names_addresses_or_events() {
-    metastore_tests::within(TEST_TIMEOUT, async {
+    metastore_tests::with_test_timeout(TEST_TIMEOUT, async {
         let cluster = Cluster::start(Binary::MetaStore, 2).await;
         let member = &cluster.members[0];
         let private = ["127.0.0.1", "\"m0\"", " started"];
@@ -444,7 +444,7 @@ async fn the_status_for_anonymous_clients_has_no_names_addresses_or_events() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
-    metastore_tests::within(TEST_TIMEOUT, async {
+    metastore_tests::with_test_timeout(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 2).await;
         cluster.members[1].kill();
         cluster.members[0].kill();
@@ -482,7 +482,7 @@ async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_nospace_alarm_is_resolved_by_compacting_and_disarming() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = member(&["--quota-backend-bytes=4000000"]).await;
         let client = member.client();
         let value = "x".repeat(100_000);
@@ -522,7 +522,7 @@ async fn a_nospace_alarm_is_resolved_by_compacting_and_disarming() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_reports_that_the_local_member_hangs() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         cluster.members[0].client().put("key", "a").await.unwrap();
         let page = Page::open(&cluster.members[0].endpoint()).await;
@@ -542,7 +542,7 @@ async fn the_overview_reports_that_the_local_member_hangs() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_reports_storage_corruption_and_repair() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = corrupt_member().await;
         let page = Page::open(&member.endpoint()).await;
         page.wait_for_text(&format!(
@@ -577,7 +577,7 @@ async fn the_overview_reports_storage_corruption_and_repair() {
 #[ignore = "needs external tools"]
 async fn the_overview_reports_a_nearly_full_disk() {
     const FREE_BYTES: u64 = 20_000_000;
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let Some(disk) = SmallDisk::mount("size=400m") else {
             return;
         };
@@ -600,7 +600,7 @@ async fn the_overview_reports_a_nearly_full_disk() {
 #[ignore = "needs external tools"]
 async fn the_overview_reports_slow_disks_and_requests() {
     const SYNC_DELAY: Duration = Duration::from_millis(600);
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let builder = MemberBuilder::new(Binary::MetaStore);
         let member = builder.sync_delay(SYNC_DELAY).start().await;
         let client = member.client();
@@ -625,10 +625,10 @@ async fn the_overview_reports_slow_disks_and_requests() {
 async fn the_overview_reports_a_lagging_member() {
     const BYTES_PER_SECOND: u32 = 25_000;
     const CLIENTS: usize = 100;
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let options = ClusterOptions {
             link: Some(Link::default()),
-            flags: STABLE_LEADER.map(str::to_owned).to_vec(),
+            flags: STABLE_LEADER_FLAGS.map(str::to_owned).to_vec(),
             ..ClusterOptions::new(Binary::MetaStore)
         };
         let cluster = Cluster::start_with_options(options, 3).await;
@@ -656,7 +656,7 @@ async fn the_overview_reports_a_lagging_member() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_shows_the_state_of_a_live_migration() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         source.client().put("key", "a").await.unwrap();
         let mirror = member(&[&format!("--mirror-endpoints={}", source.endpoint())]).await;
@@ -672,8 +672,8 @@ async fn the_overview_shows_the_state_of_a_live_migration() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_follower_runs_maintenance_on_other_members() {
-    within(TEST_TIMEOUT, async {
-        let cluster = Cluster::start_with(Binary::MetaStore, 3, &STABLE_LEADER).await;
+    with_test_timeout(TEST_TIMEOUT, async {
+        let cluster = Cluster::start_with(Binary::MetaStore, 3, &STABLE_LEADER_FLAGS).await;
         let before = cluster.leader().await;
         let [own, next] = [1, 2].map(|distance| (before + distance) % 3);
         let page = Page::open(&cluster.members[own].endpoint()).await;
@@ -713,13 +713,13 @@ async fn put_with_lease(member: &Member, key: &str, value: &str, lease: i64) {
 }
 
 /// Whether the browser lets the user leave the page without a warning.
-const MAY_LEAVE: &str =
+const UNLOADS_WITHOUT_WARNING: &str =
     "return window.dispatchEvent(new Event('beforeunload', {cancelable: true}))";
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_key_can_be_browsed_edited_and_diffed() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
         for number in 0..300 {
@@ -735,12 +735,12 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         client.put("/late/key", "x").await.unwrap();
         page.wait_for_text("302 keys").await;
         page.wait_for_text("late").await;
-        page.choose("/app/").await;
+        page.click_list_item("/app/").await;
         page.wait_for_text("many").await;
         page.click("Show 100 more").await;
         let focused = "return document.activeElement.id";
         page.wait_for_result(focused, json!("/app/many/099")).await;
-        page.choose("/app/colour").await;
+        page.click_list_item("/app/colour").await;
         page.wait_for_text("red\nblue").await;
         page.click("History").await;
         page.wait_for_text("- green\n+ blue").await;
@@ -760,16 +760,16 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         assert_eq!(found.unwrap().lease, 0xdef);
 
         page.press("e").await;
-        assert_eq!(page.run(MAY_LEAVE).await, json!(true));
+        assert_eq!(page.run(UNLOADS_WITHOUT_WARNING).await, json!(true));
         page.write("textarea", "yellow").await;
-        assert_eq!(page.run(MAY_LEAVE).await, json!(false));
+        assert_eq!(page.run(UNLOADS_WITHOUT_WARNING).await, json!(false));
         // The unsaved text survives navigating back and forward.
         page.run("history.back()").await;
         page.wait_for_text("red\ngreen").await;
         page.run("history.forward()").await;
         page.click("Save").await;
         page.wait_for_text("yellow").await;
-        page.wait_for_result(MAY_LEAVE, json!(true)).await;
+        page.wait_for_result(UNLOADS_WITHOUT_WARNING, json!(true)).await;
         let (found, _) = client.get("/app/colour").await.unwrap();
         assert_eq!(found.unwrap().value, "yellow");
         client.put("/app/colour", "orange").await.unwrap();
@@ -804,7 +804,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
             .await;
         page.wait_for_text("/app/colour already exists. Nothing was written.")
             .await;
-        assert_eq!(page.run(MAY_LEAVE).await, json!(false));
+        assert_eq!(page.run(UNLOADS_WITHOUT_WARNING).await, json!(false));
         // The dialog keeps the typed value. This time the write is applied, but its response is lost.
         let lose_response = "const original = window.fetch;
             window.fetch = async (...request) => {
@@ -825,7 +825,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         for number in 0..15 {
             client.put("counter", number.to_string()).await.unwrap();
         }
-        page.go("#/keys?key=counter&show=history").await;
+        page.navigate("#/keys?key=counter&show=history").await;
         page.wait_for_result(versions, json!(12)).await;
         page.click("Show older versions").await;
         page.wait_for_result(versions, json!(15)).await;
@@ -838,7 +838,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         };
         client.kv.clone().compact(compaction).await.unwrap();
         page.write("[type=search]", "/app/many/00").await;
-        page.choose("/app/many/000").await;
+        page.click_list_item("/app/many/000").await;
         page.wait_for_result(shows_value, json!(true)).await;
         page.run("document.querySelector('#edit').isMarked = true")
             .await;
@@ -868,7 +868,7 @@ fn stored_object(kind: &str, name: &str, rest: &[u8]) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
         let entry = |value: &[u8]| field(2, &[field(1, b"colour"), field(2, value)].concat());
@@ -877,7 +877,7 @@ async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
         let secret = stored_object("Secret", "login", &entry(b"hunter2"));
         client.put("/registry/secrets/shop/login", secret).await.unwrap();
         let page = Page::open(&member.endpoint()).await;
-        page.go("#/keys?key=/registry/configmaps/shop/settings").await;
+        page.navigate("#/keys?key=/registry/configmaps/shop/settings").await;
         page.wait_for_text("ConfigMap settings").await;
         page.wait_for_text("data:\n  colour: blue").await;
         client.put("/registry/configmaps/shop/settings", map(b"green")).await.unwrap();
@@ -896,20 +896,20 @@ async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
         // A Secret `packed` with the password hunter2, deflated and framed as by Kubernetes 1.38.
         let packed = b"\x00\x6b\x38\x73\x01\xa2\x6f\x61\x68\x31\xcb\xb6\x28\x66\xe0\xe2\xe1\x62\x2a\x33\x14\x62\x0b\x4e\x4d\x2e\x4a\x2d\x11\x92\xe5\xe2\xe0\x62\x2b\x48\x4c\xce\x4e\x4d\x11\x12\xe4\x62\x4b\xce\xcf\xc9\x2f\x2d\x12\x62\xcf\x28\xcd\x2b\x49\x2d\x32\x02\x00";
         client.put("/registry/secrets/shop/packed", &packed[..]).await.unwrap();
-        page.go("#/keys?key=/registry/secrets/shop/packed").await;
+        page.navigate("#/keys?key=/registry/secrets/shop/packed").await;
         page.wait_for_text("colour: •••• 7 bytes").await;
 
         let managed = r#"{"kind":"Parcel","metadata":{"name":"one","managedFields":[{"manager":"kubectl"}]}}"#;
         client.put("parcel", managed).await.unwrap();
-        page.go("#/keys?key=parcel").await;
+        page.navigate("#/keys?key=parcel").await;
         page.wait_for_text("name: one").await;
         assert!(!page.text().await.contains("managedFields"));
-        page.go("#/keys?key=parcel&as=Full%20YAML").await;
+        page.navigate("#/keys?key=parcel&as=Full%20YAML").await;
         page.wait_for_text("managedFields").await;
 
-        page.go("#/keys?key=/registry/secrets/shop/login").await;
+        page.navigate("#/keys?key=/registry/secrets/shop/login").await;
         page.wait_for_text("colour: •••• 7 bytes").await;
-        page.go("#/keys?key=/registry/secrets/shop/login&as=Full%20YAML").await;
+        page.navigate("#/keys?key=/registry/secrets/shop/login&as=Full%20YAML").await;
         page.wait_for_text("colour: \"aHVudGVyMg==\"").await;
         page.close().await;
     })
@@ -921,7 +921,7 @@ async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
 async fn markup_in_keys_and_values_is_escaped() {
     const MARKUP: &str =
         "<img src=x onerror=\"window.injected=1\"><script>window.injected=1</script>";
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
         client.put(format!("hostile/{MARKUP}"), MARKUP).await.unwrap();
@@ -934,24 +934,24 @@ async fn markup_in_keys_and_values_is_escaped() {
             r#"{"kind": "Secret", "metadata": {"name": "broken"}, "data": {"key": "%%%"}}"#;
         client.put("hostile/secret", secret).await.unwrap();
         let page = Page::open(&member.endpoint()).await;
-        page.go("#/watch?prefix=hostile").await;
+        page.navigate("#/watch?prefix=hostile").await;
         page.wait_for_text("hostile/<img").await;
         client.put(format!("hostile/new{MARKUP}"), MARKUP).await.unwrap();
         page.wait_for_text("hostile/new<img").await;
         page.assert_no_injection().await;
-        page.go("#/keys?prefix=hostile/").await;
+        page.navigate("#/keys?prefix=hostile/").await;
         page.wait_for_text("\\xff\\xfe\\x00\\x1b[31m").await;
         page.wait_for_text("\\xe2\\x80\\xaeback").await;
         page.assert_no_injection().await;
-        page.choose("hostile/\\xff\\xfe\\x00\\x1b[31m").await;
+        page.click_list_item("hostile/\\xff\\xfe\\x00\\x1b[31m").await;
         page.wait_for_text("ff 00 62 72 6f 6b 65 6e").await;
         page.click("Edit").await;
         page.wait_for_text("cannot be edited as text").await;
-        page.go("#/keys?prefix=hostile/").await;
-        page.choose("hostile/\\xe2\\x80\\xaeback").await;
+        page.navigate("#/keys?prefix=hostile/").await;
+        page.click_list_item("hostile/\\xe2\\x80\\xaeback").await;
         page.wait_for_text("\"10\": 1.10,").await;
         page.assert_no_injection().await;
-        page.go("#/keys?key=hostile/secret").await;
+        page.navigate("#/keys?key=hostile/secret").await;
         page.wait_for_text("Secret broken").await;
         let deep = format!("{}{}", "[".repeat(1500), "]".repeat(1500));
         let padded = format!("{}x", "=".repeat(500_000));
@@ -967,16 +967,16 @@ async fn markup_in_keys_and_values_is_escaped() {
             client.put(key.clone(), value.clone()).await.unwrap();
             client.put(key.clone(), value).await.unwrap();
             for part in ["value", "history", "edit"] {
-                page.go(&format!("#/keys?key={key}&show={part}")).await;
+                page.navigate(&format!("#/keys?key={key}&show={part}")).await;
                 page.wait_for_text(&format!("{key}\nrevision")).await;
             }
         }
         client.put("odd/last", "the end").await.unwrap();
-        page.go("#/watch?prefix=odd/").await;
+        page.navigate("#/watch?prefix=odd/").await;
         page.wait_for_text("+ last the end").await;
         page.wait_for_text("+ 0 {\"message\"").await;
         page.wait_for_result("return document.querySelector('#problem').textContent", json!("")).await;
-        page.go("#/keys?prefix=hostile/%3Cimg").await;
+        page.navigate("#/keys?prefix=hostile/%3Cimg").await;
         page.wait_for_text("img src=x").await;
         page.assert_no_injection().await;
         page.close().await;
@@ -987,11 +987,11 @@ async fn markup_in_keys_and_values_is_escaped() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_watch_misses_nothing_while_its_member_restarts() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut member = member(&[]).await;
         member.client().put("w/1", "before").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
-        page.go("#/watch?prefix=w/").await;
+        page.navigate("#/watch?prefix=w/").await;
         // Recent changes are shown immediately.
         page.wait_for_text("+ 1 before").await;
         member.client().put("w/2", "{\"size\":1}").await.unwrap();
@@ -1027,11 +1027,11 @@ async fn a_watch_misses_nothing_while_its_member_restarts() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_watch_hides_heartbeats_and_no_other_change() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
         let page = Page::open(&member.endpoint()).await;
-        page.go("#/watch").await;
+        page.navigate("#/watch").await;
         page.wait_for_text("metastorectl put greeting hello").await;
         let changes = [
             (
@@ -1081,7 +1081,7 @@ async fn a_watch_hides_heartbeats_and_no_other_change() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_tree_marks_sizes_that_are_estimates() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
         for number in 0..40 {
@@ -1095,7 +1095,7 @@ async fn the_tree_marks_sizes_that_are_estimates() {
         }
         client.put("many/last/key", "1").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
-        page.go("#/keys").await;
+        page.navigate("#/keys").await;
         let sizes =
             "return [...document.querySelectorAll('.share')].map(({textContent}) => textContent)";
         page.wait_for_result(sizes, json!(["10 MiB", "≈ 1.1 KiB"])).await;
@@ -1112,17 +1112,17 @@ async fn the_tree_marks_sizes_that_are_estimates() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_tree_indicates_a_truncated_prefix_list() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
         let puts = (0..=1000).map(|number| client.put(format!("/many/{number:04}/key"), "1"));
         futures::future::try_join_all(puts).await.unwrap();
         let page = Page::open(&member.endpoint()).await;
-        page.go("#/keys?prefix=/many/").await;
+        page.navigate("#/keys?prefix=/many/").await;
         let last_rows = "return [...document.querySelectorAll('[role=treeitem]')].slice(-2).map(({id, textContent}) => id || textContent)";
         page.wait_for_result(last_rows, json!(["/many/0999/", "Use the search for more prefixes."])).await;
         page.write("[type=search]", "/many/1").await;
-        page.choose("/many/1000/key").await;
+        page.click_list_item("/many/1000/key").await;
         page.wait_for_text("version 1").await;
 
         // A key is shown before the tree has loaded.
@@ -1131,7 +1131,7 @@ async fn the_tree_indicates_a_truncated_prefix_list() {
         let hold_prefixes = "const original = window.fetch;
             window.fetch = (...request) => (request[0].includes('prefixes.json') ? new Promise(() => {}) : original(...request));";
         page.run(hold_prefixes).await;
-        page.go("#/keys?key=/many/0500/key").await;
+        page.navigate("#/keys?key=/many/0500/key").await;
         page.wait_for_text("version 1").await;
         page.close().await;
     })
@@ -1141,12 +1141,12 @@ async fn the_tree_indicates_a_truncated_prefix_list() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn escape_closes_a_dialog_unless_it_has_a_typed_value() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         member.client().put("key", "a").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
         let is_open = "return Boolean(document.querySelector('dialog[open]'))";
-        page.go("#/keys?key=key").await;
+        page.navigate("#/keys?key=key").await;
         for button in ["Delete", "New key"] {
             page.click(button).await;
             page.wait_for_result(is_open, json!(true)).await;
@@ -1173,7 +1173,7 @@ async fn escape_closes_a_dialog_unless_it_has_a_typed_value() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn arrow_keys_select_a_member_and_a_time_in_the_plots() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let cluster = Cluster::start(Binary::MetaStore, 3).await;
         cluster.members[0].client().put("key", "a").await.unwrap();
         let page = Page::open(&cluster.members[0].endpoint()).await;
@@ -1201,7 +1201,7 @@ async fn arrow_keys_select_a_member_and_a_time_in_the_plots() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn prefixes_and_keys_are_selected_with_the_keyboard() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         for key in ["a/key", "b/inner/first", "b/inner/second"] {
             member.client().put(key, format!("value of {key}")).await.unwrap();
@@ -1243,7 +1243,7 @@ async fn prefixes_and_keys_are_selected_with_the_keyboard() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_reports_an_unstarted_member() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let page = Page::open(&member.endpoint()).await;
         page.wait_for_text("Write your first key.").await;
@@ -1260,7 +1260,7 @@ async fn the_overview_reports_an_unstarted_member() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn archiver_lag_archived_versions_and_undo_are_shown() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let setup = Setup::of(member(&[]).await);
         let archiver = setup.start_archiver("archiver", &[]);
         setup.wait_archived(1).await;
@@ -1272,7 +1272,7 @@ async fn archiver_lag_archived_versions_and_undo_are_shown() {
         let page = Page::open(&setup.member.endpoint()).await;
         page.wait_for_text("s behind").await;
 
-        page.go("#/keys?key=app/colour").await;
+        page.navigate("#/keys?key=app/colour").await;
         page.wait_for_text("This key has been deleted.").await;
         page.wait_for_result(
             "return document.querySelectorAll('ol.history > li').length",
@@ -1286,10 +1286,10 @@ async fn archiver_lag_archived_versions_and_undo_are_shown() {
         page.wait_for_text("version 1").await;
         assert_eq!(setup.keys("app/").await["app/colour"].0, "blue");
 
-        page.go("#/keys?key=app/never").await;
+        page.navigate("#/keys?key=app/never").await;
         page.wait_for_text("There is no such key.").await;
         drop(archiver);
-        page.go("#/keys?key=app/other").await;
+        page.navigate("#/keys?key=app/other").await;
         page.wait_for_text("no history archiver is connected").await;
         page.close().await;
     })
@@ -1299,7 +1299,7 @@ async fn archiver_lag_archived_versions_and_undo_are_shown() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn leases_are_shown_with_their_keys_and_revoked() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         let client = member.client();
         let page = Page::open(&member.endpoint()).await;
@@ -1331,7 +1331,7 @@ async fn leases_are_shown_with_their_keys_and_revoked() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn users_log_in_and_see_only_permitted_keys() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut member = member(&[]).await;
         let client = member.client();
         put_with_lease(&member, "secret", "hidden", 0xabc).await;
@@ -1365,7 +1365,7 @@ async fn users_log_in_and_see_only_permitted_keys() {
         auth.user_grant_role(grant).await.unwrap();
         auth.auth_enable(pb::AuthEnableRequest::default()).await.unwrap();
         let page = Page::open(&member.endpoint()).await;
-        page.go("#/keys?key=secret").await;
+        page.navigate("#/keys?key=secret").await;
         for (name, password, shown) in [
             ("guest", "wrong", "authentication failed"),
             ("guest", "pass", "permission denied"),
@@ -1384,11 +1384,11 @@ async fn users_log_in_and_see_only_permitted_keys() {
                 assert!(!page.text().await.contains("Compact"));
                 page.click("Keys").await;
                 page.click("own/…").await;
-                page.choose("own/key").await;
+                page.click_list_item("own/key").await;
                 page.wait_for_text("1 key").await;
                 page.wait_for_text("mine").await;
                 page.write("main [type=search]", "single").await;
-                page.choose("single").await;
+                page.click_list_item("single").await;
                 page.wait_for_text("only this one").await;
                 page.click("Users").await;
                 page.wait_for_text("You are logged in as guest.").await;
@@ -1397,7 +1397,7 @@ async fn users_log_in_and_see_only_permitted_keys() {
                 page.wait_for_text("You cannot see the leases.").await;
                 page.click("Watch").await;
                 page.wait_for_text("Enter a prefix that you have access to.").await;
-                page.go("#/keys?key=secret").await;
+                page.navigate("#/keys?key=secret").await;
             }
         }
         page.click("Users").await;
@@ -1427,7 +1427,7 @@ async fn users_log_in_and_see_only_permitted_keys() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_read_only_ui_downloads_a_snapshot_and_has_no_write_actions() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = member(&["--ui-read-only"]).await;
         member.client().put("a", "b").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
@@ -1442,7 +1442,7 @@ async fn the_read_only_ui_downloads_a_snapshot_and_has_no_write_actions() {
         })
         .await;
         assert!(!page.text().await.contains("Defragment"));
-        page.go("#/keys?key=a").await;
+        page.navigate("#/keys?key=a").await;
         page.wait_for_text("version 1").await;
         let text = page.text().await;
         for action in ["Edit", "Delete", "New key"] {
@@ -1457,8 +1457,8 @@ async fn the_read_only_ui_downloads_a_snapshot_and_has_no_write_actions() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_key_is_created_over_tls() {
-    within(TEST_TIMEOUT, async {
-        let builder = MemberBuilder::new(Binary::MetaStore).secure_clients();
+    with_test_timeout(TEST_TIMEOUT, async {
+        let builder = MemberBuilder::new(Binary::MetaStore).client_tls();
         let member = builder.flag("--auto-tls").start().await;
         let page = Page::open(&member.endpoint()).await;
         page.click("Write it in the web UI").await;
@@ -1489,7 +1489,7 @@ const VIEWS: &[&str] = &[
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn axe_finds_no_accessibility_violations() {
-    within(2 * TEST_TIMEOUT, async {
+    with_test_timeout(2 * TEST_TIMEOUT, async {
         let member = member(&[]).await;
         member.client().put("/config/colour", "red").await.unwrap();
         member.client().put("/config/colour", "blue").await.unwrap();
@@ -1497,11 +1497,11 @@ async fn axe_finds_no_accessibility_violations() {
             let appearance = Appearance { is_light, is_narrow, ..Appearance::default() };
             let page = Page::open_as(&member.endpoint(), appearance).await;
             for view in VIEWS {
-                page.go(&format!("#/{view}")).await;
+                page.navigate(&format!("#/{view}")).await;
                 page.client.refresh().await.unwrap();
                 page.client
                     .wait()
-                    .at_most(deadline(PAGE_TIMEOUT))
+                    .at_most(scaled_timeout(PAGE_TIMEOUT))
                     .for_element(Locator::Css("main h1, dialog h2"))
                     .await
                     .unwrap();
@@ -1522,7 +1522,7 @@ const BYTES_MAX: u64 = 68 * 1024;
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_ui_is_small_and_loads_views_on_demand() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let member = member(&[]).await;
         member.client().put("/config/colour", "red").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
@@ -1539,10 +1539,10 @@ async fn the_ui_is_small_and_loads_views_on_demand() {
         let object = stored_object("ConfigMap", "settings", b"");
         member.client().put("/config/object", object).await.unwrap();
         for view in ["keys?key=/config/object", "leases", "users", "maintenance"] {
-            page.go(&format!("#/{view}")).await;
+            page.navigate(&format!("#/{view}")).await;
             page.client
                 .wait()
-                .at_most(deadline(PAGE_TIMEOUT))
+                .at_most(scaled_timeout(PAGE_TIMEOUT))
                 .for_element(Locator::Css("main h1"))
                 .await
                 .unwrap();
@@ -1566,7 +1566,7 @@ async fn take_screenshots_for_the_guide() {
         eprintln!("skipped: METASTORE_SCREENSHOT_URL is not set");
         return;
     };
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let page =
             Page::open_as(&address, Appearance { is_high_dpi: true, ..Appearance::default() })
                 .await;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::cluster::ClusterOptions;
 use metastore_tests::list_append::{Fault, Workload};
-use metastore_tests::{Binary, Cluster, eventually, within};
+use metastore_tests::{Binary, Cluster, eventually, with_test_timeout};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(600);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -18,13 +18,13 @@ const MEMBERS: usize = 3;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by `make e2e-upgrade`"]
 async fn rocksdb_members_upgrade_and_downgrade_under_load() {
-    within(TEST_TIMEOUT, upgrade_and_downgrade("rocksdb")).await;
+    with_test_timeout(TEST_TIMEOUT, upgrade_and_downgrade("rocksdb")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by `make e2e-upgrade`"]
 async fn memory_members_upgrade_and_downgrade_under_load() {
-    within(TEST_TIMEOUT, upgrade_and_downgrade("memory")).await;
+    with_test_timeout(TEST_TIMEOUT, upgrade_and_downgrade("memory")).await;
 }
 
 async fn upgrade_and_downgrade(engine: &str) {
@@ -60,7 +60,7 @@ async fn upgrade_and_downgrade(engine: &str) {
 
 /// Restarts a member with another build, late enough that it needs a snapshot.
 async fn switch_build(cluster: &mut Cluster, workload: &Workload, member: usize, build: PathBuf) {
-    workload.progress().await;
+    workload.wait_for_progress().await;
     workload.at_full_load(cluster.members[member].terminate()).await;
     let others = || (0..MEMBERS).filter(|other| *other != member);
     for other in others() {
@@ -69,13 +69,13 @@ async fn switch_build(cluster: &mut Cluster, workload: &Workload, member: usize,
         // disconnected.
         let target_count = snapshots() + 3.0;
         while snapshots() < target_count {
-            workload.progress_at(others()).await;
+            workload.wait_for_progress_at(others()).await;
         }
     }
     let member = &mut cluster.members[member];
     member.set_executable(build);
     member.restart().await;
-    workload.progress().await;
+    workload.wait_for_progress().await;
     assert!(member.metric("etcd_network_snapshot_receive_success") > 0.0, "no snapshot was sent");
 }
 

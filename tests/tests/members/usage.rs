@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use metastore_tests::binaries::metastorectl;
-use metastore_tests::{Binary, Member, within};
+use metastore_tests::{Binary, Member, with_test_timeout};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -67,11 +67,11 @@ async fn assert_usage_is_reported(binary: Binary) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn usage_reports_size_and_write_activity() {
-    within(TIMEOUT, assert_usage_is_reported(Binary::MetaStore)).await;
+    with_test_timeout(TIMEOUT, assert_usage_is_reported(Binary::MetaStore)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn usage_works_against_etcd() {
-    within(TIMEOUT, assert_usage_is_reported(Binary::Etcd)).await;
+    with_test_timeout(TIMEOUT, assert_usage_is_reported(Binary::Etcd)).await;
 }

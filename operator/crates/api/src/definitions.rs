@@ -110,7 +110,7 @@ fn values_schema() -> String {
         let found = definitions.find(|definition| definition.spec.names.kind == kind);
         let schema = found.map(|mut definition| definition.spec.versions.remove(0).schema);
         let schema = serde_json::to_value(schema).expect("schemas are plain data");
-        strict(&schema["openAPIV3Schema"]["properties"]["spec"])
+        to_strict_schema(&schema["openAPIV3Schema"]["properties"]["spec"])
     };
     let mut schedule = spec_of("MetaStoreBackupSchedule");
     // The chart sets `clusterRef` itself.
@@ -141,7 +141,7 @@ fn values_schema() -> String {
 }
 
 /// Strips Kubernetes extensions from a schema, and forbids unknown fields.
-fn strict(schema: &Value) -> Value {
+fn to_strict_schema(schema: &Value) -> Value {
     match schema {
         Value::Object(fields) => {
             let is_retained = |key: &str| {
@@ -153,11 +153,12 @@ fn strict(schema: &Value) -> Value {
                 let value = match (key.as_str(), value) {
                     // These keys are field names, not schema keywords.
                     ("properties", Value::Object(properties)) => {
-                        let strict =
-                            |(name, schema): (&String, &Value)| (name.clone(), strict(schema));
+                        let strict = |(name, schema): (&String, &Value)| {
+                            (name.clone(), to_strict_schema(schema))
+                        };
                         Value::Object(properties.iter().map(strict).collect())
                     }
-                    _ => strict(value),
+                    _ => to_strict_schema(value),
                 };
                 strict_schema.insert(key.clone(), value);
             }
@@ -166,7 +167,7 @@ fn strict(schema: &Value) -> Value {
             }
             Value::Object(strict_schema)
         }
-        Value::Array(values) => values.iter().map(strict).collect(),
+        Value::Array(values) => values.iter().map(to_strict_schema).collect(),
         other => other.clone(),
     }
 }

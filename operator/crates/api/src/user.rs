@@ -102,7 +102,7 @@ pub enum Access {
 impl Access {
     /// Returns the union of both permissions.
     #[must_use]
-    pub fn with(self, other: Self) -> Self {
+    pub fn union(self, other: Self) -> Self {
         if self == other { self } else { Self::ReadWrite }
     }
 }

@@ -8,7 +8,7 @@ use crate::records::{Alarm, BadTemplate, RestoreRecord};
 
 /// Template hash of a member started with `--force-new-cluster`. No real template has this hash, so the member is
 /// restarted once more, without the flag.
-pub const FORCED_TEMPLATE_HASH: &str = "recovering";
+pub const FORCE_NEW_CLUSTER_HASH: &str = "recovering";
 
 /// A member that resets the root password on startup has this prefix plus the Secret's version as its template hash.
 /// No desired template has such a hash, so the member is restarted once more, without the password.
@@ -293,9 +293,9 @@ pub enum IdentityChange {
     /// The seed member is serving: record its cluster id, and mark the effective spec as known good.
     RecordClusterId(u64),
     /// Set or clear the member that is about to be added.
-    Pending(Option<String>),
+    SetPendingMember(Option<String>),
     /// Set or clear the healthy member that is about to be replaced.
-    Replacing(Option<String>),
+    SetReplacedMember(Option<String>),
     /// Replace this member because its node is cordoned.
     Relocate(String),
     /// Give up moving a member to another node, because its replacement is stuck.
@@ -303,7 +303,7 @@ pub enum IdentityChange {
     /// Count the replacement of this member against the rate limit.
     ReplacementStarted(String),
     /// Set or clear the survivor of a quorum recovery.
-    Recovering(Option<String>),
+    SetSurvivor(Option<String>),
     /// Schedule or cancel an early compaction at this revision.
     PlanCompaction(Option<i64>),
     /// The keyspace was compacted at this revision.
@@ -325,7 +325,7 @@ pub enum IdentityChange {
     ReclaimFinished,
     /// All members are serving with the effective spec. The spec itself is left out because actions are logged, and
     /// users put secrets in environment variables.
-    GoodSpec,
+    RecordGoodSpec,
     /// A member stopped serving with this template.
     BadTemplate(BadTemplate),
     /// An in-place restore has started: all members will be retired.

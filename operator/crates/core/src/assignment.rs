@@ -64,7 +64,7 @@ impl Assignment {
     }
 
     /// Returns the installation that recently requested the cluster, if any.
-    pub fn other_operator(&self, now: Timestamp) -> Option<&str> {
+    pub fn duplicate_operator(&self, now: Timestamp) -> Option<&str> {
         let candidate = self.candidate.as_ref()?;
         let is_recent = now.duration_since(candidate.since) < REQUEST_INTERVAL + RESPONSE_TIMEOUT;
         is_recent.then_some(candidate.name.as_str())
@@ -83,10 +83,10 @@ mod tests {
         let mut reconcile = |installation: &str, now: Timestamp| {
             let next = Assignment::next(stored.as_ref(), installation, now);
             writes += u32::from(stored.as_ref() != Some(&next));
-            let (holder, other_operator) =
-                (next.holder.clone(), next.other_operator(now).is_some());
+            let (holder, duplicate_operator) =
+                (next.holder.clone(), next.duplicate_operator(now).is_some());
             stored = Some(next);
-            (holder == installation, other_operator)
+            (holder == installation, duplicate_operator)
         };
         assert_eq!(reconcile("first", now), (true, false));
         for _ in 0..24 * 60 {

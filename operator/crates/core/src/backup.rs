@@ -122,7 +122,7 @@ pub fn decide_backup(
     observed: &BackupObservation,
     now: Timestamp,
 ) -> BackupDecision {
-    let mut next = Transition { spec, observed, now, status: observed.status.clone() };
+    let mut next = BackupTransition { spec, observed, now, status: observed.status.clone() };
     next.status.observed_generation = Some(observed.generation);
     let action = if observed.is_expired {
         next.expire()
@@ -146,7 +146,7 @@ pub fn after_rejected_job(
     now: Timestamp,
 ) -> (BackupStatus, Duration) {
     let status = observed.status.clone();
-    let mut next = Transition { spec, observed, now, status };
+    let mut next = BackupTransition { spec, observed, now, status };
     next.status.observed_generation = Some(observed.generation);
     let (kind, is_true) = match purpose {
         JobPurpose::Backup => (conditions::COMPLETE, None),
@@ -158,14 +158,14 @@ pub fn after_rejected_job(
     (next.into_status(), delay.clamp(WAIT_INTERVAL, MAX_REJECTION_BACKOFF))
 }
 
-struct Transition<'a> {
+struct BackupTransition<'a> {
     spec: &'a BackupSpec,
     observed: &'a BackupObservation,
     now: Timestamp,
     status: BackupStatus,
 }
 
-impl Transition<'_> {
+impl BackupTransition<'_> {
     fn into_status(mut self) -> BackupStatus {
         let conditions = &mut self.status.conditions;
         let find = |kind: &str| conditions.iter().find(|condition| condition.type_ == kind);

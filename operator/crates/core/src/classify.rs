@@ -44,7 +44,7 @@ pub fn classify(observation: &Observation) -> ClusterHealth {
     if identity.cluster_id.is_none() {
         return ClusterHealth::Bootstrapping;
     }
-    let Some(list) = &observation.list else {
+    let Some(list) = &observation.member_list else {
         return ClusterHealth::QuorumLost;
     };
     let voters: Vec<_> = list.iter().filter(|member| !member.is_learner).collect();
@@ -55,7 +55,7 @@ pub fn classify(observation: &Observation) -> ClusterHealth {
 
 /// Whether a listed member is serving.
 pub(crate) fn is_healthy(observation: &Observation, listed: &ListedMember) -> bool {
-    let Some(member) = member_of(observation, listed) else {
+    let Some(member) = observation_of(observation, listed) else {
         return false;
     };
     // While the CORRUPT alarm is raised, every member reports that it is not ready.
@@ -76,7 +76,7 @@ pub(crate) fn is_healthy(observation: &Observation, listed: &ListedMember) -> bo
 }
 
 /// Finds the StatefulSet of a listed member: by recorded id, then by name, or by peer URL if it has never started.
-pub(crate) fn member_of<'a>(
+pub(crate) fn observation_of<'a>(
     observation: &'a Observation,
     listed: &ListedMember,
 ) -> Option<&'a MemberObservation> {
@@ -88,7 +88,11 @@ pub(crate) fn list_entry_of<'a>(
     observation: &'a Observation,
     member: &MemberObservation,
 ) -> Option<&'a ListedMember> {
-    observation.list.as_ref()?.iter().find(|listed| is_same_member(observation, member, listed))
+    observation
+        .member_list
+        .as_ref()?
+        .iter()
+        .find(|listed| is_same_member(observation, member, listed))
 }
 
 fn is_same_member(

@@ -12,7 +12,7 @@ pub(crate) const FAILING_STATES: [MemberState; 3] =
 
 /// Known damage to a member's storage.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Damage<'a> {
+pub(crate) struct StorageDamage<'a> {
     /// `Corrupt` or `Repairing`.
     pub(crate) state: MemberState,
     /// The message that the member reported.
@@ -38,14 +38,15 @@ pub(crate) fn lacks_storage_report(member: &MemberObservation) -> bool {
 pub(crate) fn damage<'a>(
     observed: &'a Observation,
     member: &'a MemberObservation,
-) -> Option<Damage<'a>> {
+) -> Option<StorageDamage<'a>> {
     let (state, message) = match &member.storage {
         StorageState::Corrupt(message) => (MemberState::Corrupt, message),
         StorageState::Repairing(message) => (MemberState::Repairing, message),
         StorageState::Intact | StorageState::Unknown => {
             let pod = member.pod.as_ref()?;
             let is_running = !pod.is_terminating && pod.waiting_reason.is_none();
-            let last = observed.previous.members.iter().find(|last| last.name == member.name)?;
+            let last =
+                observed.previous_status.members.iter().find(|last| last.name == member.name)?;
             if !lacks_storage_report(member)
                 || !is_running
                 || pod.is_ready
@@ -56,7 +57,7 @@ pub(crate) fn damage<'a>(
             (last.state, last.message.as_ref()?)
         }
     };
-    Some(Damage { state, message })
+    Some(StorageDamage { state, message })
 }
 
 /// Returns when a damaged member stopped serving, or `None` if it was serving in the last pass.
@@ -64,7 +65,7 @@ pub(crate) fn damaged_since(
     observed: &Observation,
     member: &MemberObservation,
 ) -> Option<Timestamp> {
-    let last = observed.previous.members.iter().find(|last| last.name == member.name)?;
+    let last = observed.previous_status.members.iter().find(|last| last.name == member.name)?;
     Some(last.since.as_ref().filter(|_| FAILING_STATES.contains(&last.state))?.0)
 }
 
@@ -81,7 +82,7 @@ pub struct StorageEvent {
 pub fn storage_events(observed: &Observation, status: &ClusterStatus) -> Vec<StorageEvent> {
     let events = status.members.iter().filter_map(|member| {
         let name = &member.name;
-        let last = observed.previous.members.iter().find(|last| last.name == *name);
+        let last = observed.previous_status.members.iter().find(|last| last.name == *name);
         let last = last.and_then(|last| damage_reason(last.state));
         let (reason, message) = match damage_reason(member.state) {
             reason if reason == last => return None,

@@ -78,14 +78,14 @@ impl Display for IdentityChange {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             Self::RecordClusterId(id) => write!(f, "record the cluster id {id:x}"),
-            Self::Pending(Some(name)) => write!(f, "start adding member {name}"),
-            Self::Pending(None) => f.write_str("record that no member is being added"),
-            Self::Replacing(Some(name)) | Self::ReplacementStarted(name) => {
+            Self::SetPendingMember(Some(name)) => write!(f, "start adding member {name}"),
+            Self::SetPendingMember(None) => f.write_str("record that no member is being added"),
+            Self::SetReplacedMember(Some(name)) | Self::ReplacementStarted(name) => {
                 write!(f, "start replacing {name}")
             }
-            Self::Replacing(None) => f.write_str("record that no member is being replaced"),
-            Self::Recovering(Some(name)) => write!(f, "start recovering the cluster from {name}"),
-            Self::Recovering(None) => f.write_str("record that the recovery is complete"),
+            Self::SetReplacedMember(None) => f.write_str("record that no member is being replaced"),
+            Self::SetSurvivor(Some(name)) => write!(f, "start recovering the cluster from {name}"),
+            Self::SetSurvivor(None) => f.write_str("record that the recovery is complete"),
             Self::PlanCompaction(Some(revision)) => {
                 write!(f, "schedule a compaction at revision {revision}")
             }
@@ -101,7 +101,7 @@ impl Display for IdentityChange {
             Self::Rebalance(Some(name)) => write!(f, "replace {name} with a member elsewhere"),
             Self::Rebalance(None) => f.write_str("record that the members are spread"),
             Self::ReclaimFinished => f.write_str("record that space has been reclaimed"),
-            Self::GoodSpec => f.write_str("record this spec as the one to roll back to"),
+            Self::RecordGoodSpec => f.write_str("record this spec as the one to roll back to"),
             Self::BadTemplate(bad) => write!(f, "roll back, because {}", bad.message),
             Self::RestoreStarted(record) => {
                 write!(f, "start restoring {} in place", record.source.display_name())

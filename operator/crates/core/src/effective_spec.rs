@@ -99,7 +99,7 @@ impl EffectiveSpec {
     ) -> Option<((String, String), Self)> {
         let identity = spec_context.identity.as_ref()?;
         let good = good_spec(identity)?;
-        let is_operator_change = identity.good_spec.as_ref() == Some(&observed.spec_text);
+        let is_operator_change = identity.good_spec.as_ref() == Some(&observed.serialized_spec);
         // The only member of a cluster that is being restored must not be the canary.
         let may_retry = is_operator_change && identity.restore.is_none();
         let should_retry = |bad: &BadTemplate| may_retry && bad.is_retry_due(now);

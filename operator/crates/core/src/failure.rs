@@ -16,7 +16,7 @@ const MAX_MESSAGE_CHARS: usize = 1000;
 
 /// An error from Kubernetes or from a member.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub struct ReconcileFailure {
     /// The error with its causes.
     pub message: String,
     /// The API server's message, if its response was 403.
@@ -24,10 +24,10 @@ pub struct Failure {
 }
 
 /// Returns the status after attempting the action. An error is reported until the action succeeds or is not needed.
-pub fn status_after(
+pub fn status_after_action(
     decision: &Decision,
     previous: &ClusterStatus,
-    failure: Option<&Failure>,
+    failure: Option<&ReconcileFailure>,
     now: Timestamp,
 ) -> ClusterStatus {
     let mut status = decision.status.clone();
@@ -59,7 +59,7 @@ pub fn status_after(
 /// Returns the previous status, amended with the reason why the observation failed.
 pub fn status_after_failed_observation(
     previous: &ClusterStatus,
-    failure: &Failure,
+    failure: &ReconcileFailure,
     now: Timestamp,
 ) -> ClusterStatus {
     let mut status = previous.clone();

@@ -21,26 +21,26 @@ const GAP_CAUSES: &str =
 const TEST_RESTORE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns the report of the Pod with the least lag, or `None` if no Pod reports a restorable point in time.
-fn best_report<'a>(context: &Context<'a>) -> Option<&'a HistoryReport> {
+fn freshest_report<'a>(context: &Context<'a>) -> Option<&'a HistoryReport> {
     let reports = context.observed.history.reports.iter();
     let usable = reports.filter(|report| report.from.is_some() && report.until.is_some());
     usable.min_by(|a, b| a.lag_seconds.total_cmp(&b.lag_seconds))
 }
 
 /// Whether the archive should be advancing: the cluster is bootstrapped and not hibernated.
-fn should_advance(context: &Context<'_>) -> bool {
+fn should_be_archiving(context: &Context<'_>) -> bool {
     !context.spec.hibernated && context.identity.cluster_id.is_some()
 }
 
 /// Whether a Pod reports that the archive is up to date.
-pub(crate) fn is_current(context: &Context<'_>) -> bool {
+pub(crate) fn is_archive_current(context: &Context<'_>) -> bool {
     let interval = context.spec.history.as_ref().and_then(|history| history.interval.parse());
     let limit = MAX_LAG + interval.unwrap_or_default();
-    best_report(context).is_some_and(|report| report.lag_seconds < limit.as_secs_f64())
+    freshest_report(context).is_some_and(|report| report.lag_seconds < limit.as_secs_f64())
 }
 
 pub(crate) fn is_test_restore_due(context: &Context<'_>) -> bool {
-    let previous = context.observed.previous.history.as_ref();
+    let previous = context.observed.previous_status.history.as_ref();
     let last = previous.and_then(|history| history.last_verified.as_ref());
     last.is_none_or(|last| context.has_elapsed(last.0, TEST_RESTORE_INTERVAL))
 }
@@ -50,15 +50,15 @@ pub(crate) fn status(context: &Context<'_>) -> Option<HistoryStatus> {
     context.spec.history.as_ref()?;
     // Kubernetes timestamps have a resolution of one second.
     let time = |time: Timestamp| Timestamp::from_second(time.as_second()).ok().map(Time);
-    let mut status = context.observed.previous.history.clone().unwrap_or_default();
+    let mut status = context.observed.previous_status.history.clone().unwrap_or_default();
     let unknown_since = status.unknown_since.take();
-    if let Some(report) = best_report(context) {
+    if let Some(report) = freshest_report(context) {
         status.from = report.from.and_then(time);
         status.until = report.until.and_then(time);
         status.revision = Some(report.revision);
         status.gaps = report.gaps;
         status.last_gap = report.last_gap.and_then(time);
-    } else if should_advance(context) {
+    } else if should_be_archiving(context) {
         status.unknown_since = unknown_since.or(time(context.now));
     }
     match &context.observed.history.test_restore {
@@ -100,11 +100,11 @@ pub(crate) fn health_problem(
 }
 
 fn is_behind(context: &Context<'_>, status: &HistoryStatus) -> bool {
-    let mut conditions = context.observed.previous.conditions.iter();
+    let mut conditions = context.observed.previous_status.conditions.iter();
     let was_behind = conditions.any(|condition| condition.reason == reasons::HISTORY_BEHIND);
     match &status.unknown_since {
         // A restarting Pod gets a minute to report again. An archive that was already behind gets no grace period.
         Some(since) => was_behind || context.has_elapsed(since.0, MAX_LAG),
-        None => should_advance(context) && !is_current(context),
+        None => should_be_archiving(context) && !is_archive_current(context),
     }
 }

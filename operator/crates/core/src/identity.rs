@@ -22,10 +22,10 @@ pub fn change_identity(
         IdentityChange::RecordClusterId(id) => {
             identity.cluster_id = Some(*id);
             // The seed is the only member, so all members are serving.
-            identity.good_spec = Some(observed.spec_text.clone());
+            identity.good_spec = Some(observed.serialized_spec.clone());
         }
-        IdentityChange::Pending(name) => identity.pending = name.clone(),
-        IdentityChange::Replacing(name) => {
+        IdentityChange::SetPendingMember(name) => identity.pending = name.clone(),
+        IdentityChange::SetReplacedMember(name) => {
             identity.replacing = name.clone();
             identity.is_relocating = false;
         }
@@ -43,7 +43,7 @@ pub fn change_identity(
             let surplus = identity.replacements.len().saturating_sub(MAX_REPLACEMENTS);
             identity.replacements.drain(..surplus);
         }
-        IdentityChange::Recovering(name) => {
+        IdentityChange::SetSurvivor(name) => {
             identity.recovering = name.clone();
             identity.pending = None;
             identity.replacing = None;
@@ -56,13 +56,13 @@ pub fn change_identity(
         IdentityChange::Compacted(revision) => {
             identity.compacted_revision = *revision;
             identity.planned_compaction = None;
-            identity.compacted_percent = quota_used_percent(observed);
+            identity.live_data_percent = quota_used_percent(observed);
             record_full_percent(&mut identity, observed);
             if observed.alarm(AlarmKind::Nospace).is_some() {
                 identity.reclaim_started = Some(now);
             }
         }
-        IdentityChange::UsageDropped(percent) => identity.compacted_percent = *percent,
+        IdentityChange::UsageDropped(percent) => identity.live_data_percent = *percent,
         IdentityChange::TaskStarted { name, uid } => {
             identity.started_tasks.push((name.clone(), uid.clone()));
             let surplus = identity.started_tasks.len().saturating_sub(MAX_STARTED_TASKS);
@@ -80,11 +80,11 @@ pub fn change_identity(
         }
         IdentityChange::ReclaimFinished => {
             identity.reclaim_started = None;
-            identity.full_percent = 0;
+            identity.peak_usage_percent = 0;
         }
-        IdentityChange::GoodSpec => {
-            identity.good_spec = Some(observed.spec_text.clone());
-            identity.good_template = Some(observed.template_text.clone());
+        IdentityChange::RecordGoodSpec => {
+            identity.good_spec = Some(observed.serialized_spec.clone());
+            identity.good_template = Some(observed.serialized_template.clone());
             identity.bad_template = None;
         }
         IdentityChange::BadTemplate(bad) => identity.bad_template = Some(bad.clone()),
@@ -124,7 +124,7 @@ pub fn change_identity(
 /// Records the highest quota usage between a NOSPACE alarm and the end of the first compaction that follows.
 fn record_full_percent(identity: &mut Identity, observed: &Observation) {
     if identity.reclaim_started.is_none() {
-        let highest = identity.full_percent.max(quota_used_percent(observed));
-        identity.full_percent = observed.alarm(AlarmKind::Nospace).map_or(0, |_| highest);
+        let highest = identity.peak_usage_percent.max(quota_used_percent(observed));
+        identity.peak_usage_percent = observed.alarm(AlarmKind::Nospace).map_or(0, |_| highest);
     }
 }

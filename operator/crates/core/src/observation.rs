@@ -41,7 +41,7 @@ pub struct Observation {
     /// The root Secret contains a password.
     pub has_root_password: bool,
     /// Objects that the operator did not create, but whose names the cluster needs.
-    pub foreign_objects: Vec<String>,
+    pub name_conflicts: Vec<String>,
     /// Durable operator state. Absent until the cluster is bootstrapped.
     pub identity: Option<Identity>,
     /// Names of shared objects, such as Services and disruption budgets, that differ from the desired state.
@@ -57,7 +57,7 @@ pub struct Observation {
     /// Members whose volume claims have lost their labels, matched by name. Only set while there is no identity.
     pub unlabelled_members: Vec<String>,
     /// The cluster's member list, from a linearizable read made after `members` was observed.
-    pub list: Option<Vec<ListedMember>>,
+    pub member_list: Option<Vec<ListedMember>>,
     /// Active alarms.
     pub alarms: Vec<Alarm>,
     /// The state of the live migration. `None` if there is none, or it is unknown.
@@ -65,11 +65,11 @@ pub struct Observation {
     /// Whether authentication is enabled, or `None` if unknown.
     pub is_auth_enabled: Option<bool>,
     /// Which logins the members accept.
-    pub login: Login,
+    pub login: LoginState,
     /// Resource version of the root password Secret, or empty if it does not exist.
     pub root_secret_version: String,
     /// The effective spec, serialized.
-    pub spec_text: String,
+    pub serialized_spec: String,
     /// Reason and message if the effective spec has been rolled back to an older one.
     pub rollback: Option<(String, String)>,
     /// Recently failed actions, which this pass skips.
@@ -77,11 +77,11 @@ pub struct Observation {
     /// The Kubernetes nodes. Empty if the operator may not read them, or has not yet.
     pub nodes: Vec<NodeObservation>,
     /// Namespace of a second operator installation that is trying to manage the cluster, if any.
-    pub other_operator: Option<String>,
+    pub duplicate_operator: Option<String>,
     /// Restarts caused by an operator upgrade must wait, because other clusters are being rolled.
     pub must_defer_rollout: bool,
     /// The desired member template, serialized. It excludes the quota, which depends on the volumes.
-    pub template_text: String,
+    pub serialized_template: String,
     /// Hash of the desired template, including the quota.
     pub desired_template_hash: String,
     /// The desired volume size.
@@ -91,7 +91,7 @@ pub struct Observation {
     /// A never-used name for the next member.
     pub next_member_name: String,
     /// The last status written.
-    pub previous: ClusterStatus,
+    pub previous_status: ClusterStatus,
     /// Unfinished tasks, oldest first.
     pub tasks: Vec<TaskObservation>,
     /// The oldest in-place restore task that has not started restoring, if any.
@@ -133,7 +133,7 @@ impl Observation {
         let is_bootstrapped = identity.is_some_and(|identity| identity.cluster_id.is_some());
         !is_bootstrapped
             || self.is_auth_enabled == Some(false)
-            || matches!(self.login, Login::Operator | Login::Rejected)
+            || matches!(self.login, LoginState::Operator | LoginState::Rejected)
     }
 
     /// Whether the cluster is mirroring a source cluster, which then controls alarms, users and the quota.
@@ -186,11 +186,11 @@ pub struct Identity {
     /// When space was last reclaimed because of a NOSPACE alarm.
     pub reclaim_started: Option<Timestamp>,
     /// Peak quota usage in percent between the NOSPACE alarm and the end of the first compaction.
-    pub full_percent: u64,
+    pub peak_usage_percent: u64,
     /// The revision of the operator's last compaction.
     pub compacted_revision: i64,
     /// The lowest quota usage in percent since the operator's last compaction: an estimate of the live data.
-    pub compacted_percent: u64,
+    pub live_data_percent: u64,
     /// The target revision of the next early compaction, and when that compaction was planned.
     pub planned_compaction: Option<(i64, Timestamp)>,
     /// Names and UIDs of started tasks, newest last. Each name runs only once.
@@ -236,7 +236,7 @@ pub struct RestoreObservation {
 
 /// Which logins the members accept.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub enum Login {
+pub enum LoginState {
     /// Unknown, or authentication is disabled.
     #[default]
     Unknown,

@@ -7,7 +7,7 @@ use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{MemberState, RetainPolicy, names};
 
 use crate::action::Action;
-use crate::classify::{is_healthy, list_entry_of, listed_name, member_of};
+use crate::classify::{is_healthy, list_entry_of, listed_name, observation_of};
 use crate::damage::{damage, damaged_since};
 use crate::observation::{
     ListedMember, MemberObservation, MemberPhase, Observation, PodObservation, Probe, ProbeResponse,
@@ -46,7 +46,7 @@ const REPLACEMENT_WINDOW: Duration = Duration::from_secs(3600);
 // Membership
 
 pub(crate) fn voters(observed: &Observation) -> Vec<&ListedMember> {
-    let list = observed.list.iter().flatten();
+    let list = observed.member_list.iter().flatten();
     list.filter(|listed| !listed.is_learner).collect()
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn list_entry_named<'a>(
     observed: &'a Observation,
     name: &str,
 ) -> Option<&'a ListedMember> {
-    let mut list = observed.list.iter().flatten();
+    let mut list = observed.member_list.iter().flatten();
     list.find(|listed| listed_name(observed, listed) == Some(name))
 }
 
@@ -90,18 +90,18 @@ pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
 /// the other's repair can still finish: otherwise two failing disks would block each other's replacement.
 pub(crate) fn damage_forbids_removal(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
-    let is_intact_copy = member_of(observed, listed).is_some_and(|member| {
+    let is_intact_copy = observation_of(observed, listed).is_some_and(|member| {
         member.probe.response().is_some() && damage(observed, member).is_none()
     });
     let others = voters(observed).into_iter().filter(|other| other.id != listed.id);
-    others.filter_map(|other| member_of(observed, other)).any(|other| {
+    others.filter_map(|other| observation_of(observed, other)).any(|other| {
         is_repairing(context, other) || (is_intact_copy && damage(observed, other).is_some())
     })
 }
 
 /// Returns the reason of the Progressing condition while a member is being added.
 pub(crate) fn member_add_reason(context: &Context<'_>) -> &'static str {
-    let previous = &context.observed.previous;
+    let previous = &context.observed.previous_status;
     if context.identity.replacing.is_some() || previous.voters > previous.replicas {
         reasons::REPLACING_MEMBER
     } else {
@@ -120,7 +120,7 @@ pub(crate) fn peer_url(context: &Context<'_>, name: &str) -> String {
 
 /// Returns the initial cluster for a new member: the names and peer URLs of all members, including itself.
 pub(crate) fn join_list(observed: &Observation) -> Vec<(String, String)> {
-    let list = observed.list.iter().flatten();
+    let list = observed.member_list.iter().flatten();
     let mut members: Vec<_> = list
         .filter_map(|listed| {
             let name = listed_name(observed, listed)?;
@@ -144,13 +144,13 @@ pub(crate) fn leader_last<'a>(
 
 /// Picks a healthy voter to take over leadership from `from`, preferring the desired template, then the highest
 /// applied index.
-pub(crate) fn next_leader(context: &Context<'_>, from: u64) -> Option<u64> {
+pub(crate) fn pick_transferee(context: &Context<'_>, from: u64) -> Option<u64> {
     let observed = context.observed;
     voters(observed)
         .into_iter()
         .filter(|listed| listed.id != from && is_healthy(observed, listed))
         .max_by_key(|listed| {
-            let member = member_of(observed, listed);
+            let member = observation_of(observed, listed);
             let response = member.and_then(|member| member.probe.response());
             (
                 member.is_some_and(|member| member.template_hash == observed.desired_template_hash),
@@ -164,7 +164,7 @@ pub(crate) fn next_leader(context: &Context<'_>, from: u64) -> Option<u64> {
 /// Returns a leadership transfer away from this member, or `None` if it is not the leader or has no successor.
 pub(crate) fn transfer_leadership(context: &Context<'_>, from: u64) -> Option<Action> {
     let is_leader = context.observed.leader_id() == Some(from);
-    let to = next_leader(context, from).filter(|_| is_leader)?;
+    let to = pick_transferee(context, from).filter(|_| is_leader)?;
     Some(Action::MoveLeader { from, to })
 }
 
@@ -193,8 +193,8 @@ pub(crate) fn is_down_and_outdated(context: &Context<'_>, member: &MemberObserva
 pub(crate) fn is_canary(context: &Context<'_>, member: &MemberObservation) -> bool {
     let observed = context.observed;
     let good = context.identity.good_template.as_ref();
-    let is_new =
-        observed.rollback.is_none() && good.is_some_and(|good| *good != observed.template_text);
+    let is_new = observed.rollback.is_none()
+        && good.is_some_and(|good| *good != observed.serialized_template);
     let has_template = |m: &MemberObservation| m.template_hash == observed.desired_template_hash;
     let is_serving = |m: &MemberObservation| m.probe.response().is_some();
     let pod = member.pod.as_ref();
@@ -231,7 +231,7 @@ pub(crate) fn down_reason(context: &Context<'_>, member: &MemberObservation) -> 
 }
 
 /// Appends the reason why the member is down, if known, to a status message.
-pub(crate) fn with_cause(
+pub(crate) fn with_down_reason(
     context: &Context<'_>,
     what: impl core::fmt::Display,
     member: &MemberObservation,
@@ -318,9 +318,10 @@ pub(crate) fn is_repairing(context: &Context<'_>, member: &MemberObservation) ->
         return true;
     };
     // A repair needs a quorum, so its timeout restarts when the quorum returns.
-    let available = observed.previous.conditions.iter().find(|c| c.type_ == conditions::AVAILABLE);
+    let available =
+        observed.previous_status.conditions.iter().find(|c| c.type_ == conditions::AVAILABLE);
     let quorum_has_returned =
-        observed.list.is_some() && available.is_some_and(|c| is_outage(&c.reason));
+        observed.member_list.is_some() && available.is_some_and(|c| is_outage(&c.reason));
     let since = available.map_or(since, |c| since.max(c.last_transition_time.0));
     quorum_has_returned || !context.has_elapsed(since, context.catch_up_timeout())
 }
@@ -336,7 +337,7 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
         return None;
     }
     let name = listed_name(observed, voter).unwrap_or("a member");
-    let Some(member) = member_of(observed, voter) else {
+    let Some(member) = observation_of(observed, voter) else {
         // If it still had a volume, `recreate_stateful_set` would have recreated its StatefulSet.
         return Some(format!("{name} has neither a StatefulSet nor a volume"));
     };
@@ -362,12 +363,12 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
 }
 
 /// Returns when a member entered its last reported state, if that is one of `states`.
-pub(crate) fn since_in_state(
+pub(crate) fn entered_state_at(
     observed: &Observation,
     name: &str,
     states: &[MemberState],
 ) -> Option<Timestamp> {
-    let mut members = observed.previous.members.iter();
+    let mut members = observed.previous_status.members.iter();
     let member = members.find(|member| member.name == name)?;
     let since = member.since.as_ref()?;
     states.contains(&member.state).then_some(since.0)
@@ -383,7 +384,7 @@ pub(crate) fn failing_since(
     let since = match damage(observed, member) {
         Some(_) if is_repairing(context, member) => return None,
         Some(_) => damaged_since(observed, member)?,
-        None => since_in_state(observed, &member.name, &[MemberState::Unhealthy])?,
+        None => entered_state_at(observed, &member.name, &[MemberState::Unhealthy])?,
     };
     let started_at = match &member.pod {
         Some(pod) => pod.started_at,
@@ -393,10 +394,10 @@ pub(crate) fn failing_since(
 }
 
 /// Whether a learner has been starting or unhealthy for longer than `learnerStuckAfter`.
-pub(crate) fn is_stuck(context: &Context<'_>, member: &MemberObservation) -> bool {
+pub(crate) fn is_learner_stuck(context: &Context<'_>, member: &MemberObservation) -> bool {
     let limit = context.catch_up_timeout();
     let states = [MemberState::Starting, MemberState::Unhealthy];
-    since_in_state(context.observed, &member.name, &states)
+    entered_state_at(context.observed, &member.name, &states)
         .is_some_and(|since| context.has_elapsed(since, limit))
 }
 
@@ -426,8 +427,7 @@ pub(crate) fn is_being_replaced(context: &Context<'_>, name: &str) -> bool {
     recent_replacements(context).any(|replaced| replaced == name)
 }
 
-/// Whether `maxPerHour` allows another replacement.
-pub(crate) fn may_replace_now(context: &Context<'_>) -> bool {
+pub(crate) fn is_under_replacement_limit(context: &Context<'_>) -> bool {
     let limit = context.spec.recovery.member_replacement.max_per_hour;
     recent_replacements(context).count() < usize::try_from(limit).unwrap_or(usize::MAX)
 }

@@ -42,10 +42,10 @@ pub(crate) fn rejection(spec: &ClusterSpec, observed: &Observation) -> Option<(S
     if let Some(message) = version_change_error(spec, observed) {
         return reject(reasons::UNSUPPORTED_VERSION_CHANGE, message);
     }
-    if !observed.foreign_objects.is_empty() {
+    if !observed.name_conflicts.is_empty() {
         let message = format!(
             "these objects exist but were not created by the operator: {}",
-            observed.foreign_objects.join(", ")
+            observed.name_conflicts.join(", ")
         );
         return reject(reasons::NAME_CONFLICT, message);
     }

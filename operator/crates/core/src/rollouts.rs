@@ -17,13 +17,13 @@ const ROLLOUT_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
 /// The clusters that hold one of a limited number of rollout slots.
 #[derive(Debug)]
-pub struct Rollouts {
+pub struct RolloutLimiter {
     max_clusters: usize,
     first_pass: Option<Timestamp>,
     clusters: BTreeSet<ClusterName>,
 }
 
-impl Rollouts {
+impl RolloutLimiter {
     /// Allows at most `max_clusters` concurrent rollouts; 0 means unlimited.
     pub fn new(max_clusters: usize) -> Self {
         Self { max_clusters, first_pass: None, clusters: BTreeSet::new() }

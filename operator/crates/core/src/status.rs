@@ -20,7 +20,7 @@ use crate::rules::rollout::{
 };
 use crate::schedule::window_is_open;
 use crate::step::{Context, Explanation, UNREACHABLE_TEXT};
-use crate::topology::{Domain, HOSTNAME, domains_with_quorum};
+use crate::topology::{FailureDomain, HOSTNAME, domains_with_quorum};
 use crate::version::Version;
 
 /// A certificate this close to expiry should have been renewed long ago.
@@ -39,7 +39,7 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
         .filter(|m| matches!(m.state, MemberState::Ready | MemberState::Slow))
         .count();
     let voters = voters(observed).len();
-    let learners = observed.list.as_ref().map_or(0, Vec::len) - voters;
+    let learners = observed.member_list.as_ref().map_or(0, Vec::len) - voters;
     let cluster_id = context.identity.cluster_id;
     let mut storage_versions = observed.responses().map(|response| &response.storage_version);
     let mut status = ClusterStatus {
@@ -64,7 +64,7 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
         ),
         members,
         operation: None,
-        mirror: observed.mirror.clone().or(observed.previous.mirror.clone()),
+        mirror: observed.mirror.clone().or(observed.previous_status.mirror.clone()),
         capacity: capacity(observed),
         alarms: alarms(observed),
         backup: backup(observed),
@@ -90,7 +90,7 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
     let response = member.probe.response();
     let listed = list_entry_of(observed, member);
     let (state, message) = member_state(context, member);
-    let previous = observed.previous.members.iter().find(|m| m.name == member.name);
+    let previous = observed.previous_status.members.iter().find(|m| m.name == member.name);
     // A member that has just been repaired is not ready yet, so its timer restarts.
     let still_fails = damage_reason(state).is_some()
         || (state == MemberState::Unhealthy && lacks_storage_report(member));
@@ -217,7 +217,7 @@ fn endpoints(context: &Context<'_>) -> EndpointsStatus {
 
 fn operation(context: &Context<'_>, why: &Explanation) -> Option<OperationStatus> {
     let (operation, member) = why.operation.as_ref()?;
-    let previous = context.observed.previous.operation.as_ref();
+    let previous = context.observed.previous_status.operation.as_ref();
     let started_at = previous
         .filter(|previous| previous.operation == *operation && previous.member == *member)
         .and_then(|previous| previous.started_at.clone())
@@ -259,7 +259,7 @@ fn all_conditions(
     status: &ClusterStatus,
 ) -> Vec<Condition> {
     let (generation, previous) =
-        (context.observed.generation, &context.observed.previous.conditions);
+        (context.observed.generation, &context.observed.previous_status.conditions);
     let drafts = [
         (conditions::ACCEPTED, accepted(context)),
         (conditions::AVAILABLE, available(context, why, status)),
@@ -346,12 +346,12 @@ fn members_spread(context: &Context<'_>) -> ConditionDraft {
         return ConditionDraft::new(true, reasons::DISABLED, "spreading is disabled");
     }
     match domains_with_quorum(context).first() {
-        Some(Domain { key: HOSTNAME, value, .. }) => ConditionDraft::new(
+        Some(FailureDomain { key: HOSTNAME, value, .. }) => ConditionDraft::new(
             false,
             reasons::QUORUM_ON_ONE_NODE,
             format!("a quorum runs on {value}"),
         ),
-        Some(Domain { key, value, .. }) => ConditionDraft::new(
+        Some(FailureDomain { key, value, .. }) => ConditionDraft::new(
             false,
             reasons::QUORUM_IN_ONE_ZONE,
             format!("a quorum runs in {key}={value}"),
@@ -503,9 +503,9 @@ fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) ->
             format!("{}: {message}", slow.name),
         );
     }
-    if let Some(other_operator) = &observed.other_operator {
+    if let Some(duplicate_operator) = &observed.duplicate_operator {
         let message = format!(
-            "the operator is installed twice: another one has its Lease in the namespace {other_operator}; uninstall one of \
+            "the operator is installed twice: another one has its Lease in the namespace {duplicate_operator}; uninstall one of \
              them"
         );
         return ConditionDraft::new(true, reasons::DUPLICATE_OPERATOR, message);

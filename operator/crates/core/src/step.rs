@@ -82,7 +82,7 @@ impl<'a> Context<'a> {
 
 /// The part of a cluster that a rule changes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Part {
+pub(crate) enum Scope {
     /// The whole cluster.
     Cluster,
     /// Services, disruption budgets, certificates and other shared objects.
@@ -109,7 +109,7 @@ pub(crate) enum Step {
     Act { action: Action, why: Explanation },
     /// Wait. Later rules that change `scope` are skipped; the others may act meanwhile.
     Hold {
-        scope: Part,
+        scope: Scope,
         why: Explanation,
         /// Requeue interval.
         interval: Duration,
@@ -141,23 +141,23 @@ impl Step {
     }
 
     /// Waits for something that is in progress.
-    pub(crate) fn hold(scope: Part, why: impl Into<String>) -> Self {
+    pub(crate) fn hold(scope: Scope, why: impl Into<String>) -> Self {
         Self::Hold { scope, why: Explanation::new(why), interval: BUSY_INTERVAL, in_backoff: false }
     }
 
     /// Waits for a user or a timer.
-    pub(crate) fn idle(scope: Part, why: impl Into<String>) -> Self {
+    pub(crate) fn idle(scope: Scope, why: impl Into<String>) -> Self {
         Self::Hold { scope, why: Explanation::new(why), interval: IDLE_INTERVAL, in_backoff: false }
     }
 
     /// Marks the step as part of an operation on one member.
-    pub(crate) fn during(mut self, operation: &'static str, member: &str) -> Self {
+    pub(crate) fn member_operation(mut self, operation: &'static str, member: &str) -> Self {
         self.why_mut().operation = Some((operation, Some(member.to_owned())));
         self
     }
 
     /// Marks the step as part of an operation on the whole cluster.
-    pub(crate) fn cluster_wide(mut self, operation: &'static str) -> Self {
+    pub(crate) fn cluster_operation(mut self, operation: &'static str) -> Self {
         self.why_mut().operation = Some((operation, None));
         self
     }
@@ -168,31 +168,31 @@ impl Step {
         self
     }
 
-    /// Whether this step blocks rules that change `part`.
+    /// Whether this step blocks rules that change `rule_scope`.
     ///
     /// Cluster-wide rules are only blocked by a cluster-wide hold, because the rule that protects a cluster without a
     /// quorum must always run.
-    pub(crate) fn blocks(&self, part: Part) -> bool {
+    pub(crate) fn blocks(&self, rule_scope: Scope) -> bool {
         match self {
             Self::Act { .. } => false,
-            Self::Hold { scope, .. } => *scope == Part::Cluster || *scope == part,
+            Self::Hold { scope, .. } => *scope == Scope::Cluster || *scope == rule_scope,
         }
     }
 
-    /// Turns the action into a hold if it is backing off. `part` is what the rule changes.
-    pub(crate) fn hold_if_backed_off(self, part: Part, backed_off: &[Action]) -> Self {
+    /// Turns the action into a hold if it is backing off. `rule_scope` is what the rule changes.
+    pub(crate) fn hold_if_backed_off(self, rule_scope: Scope, backed_off: &[Action]) -> Self {
         match self {
             Self::Act { action, why } if backed_off.iter().any(|old| action.is_retry_of(old)) => {
                 Self::Hold {
                     // Don't block the rules that may still free a full store.
                     scope: match action {
-                        Action::ExpandVolume { .. } => Part::Volumes,
+                        Action::ExpandVolume { .. } => Scope::Volumes,
                         // Keep managing the members until the restore can start.
                         Action::Task {
                             step: TaskStep::TestRestore | TaskStep::SafetyBackup,
                             ..
-                        } => Part::Nothing,
-                        _ => part,
+                        } => Scope::Nothing,
+                        _ => rule_scope,
                     },
                     why,
                     interval: BUSY_INTERVAL,

@@ -12,7 +12,7 @@ use crate::step::Context;
 pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// A failure domain (node or zone) that hosts a quorum.
-pub(crate) struct Domain<'a> {
+pub(crate) struct FailureDomain<'a> {
     pub(crate) key: &'a str,
     pub(crate) value: &'a str,
     pub(crate) members: Vec<&'a MemberObservation>,
@@ -41,7 +41,7 @@ fn voters_in<'a>(observed: &'a Observation, key: &str, value: &str) -> Vec<&'a M
 }
 
 /// Returns the domains that host a quorum, nodes first. A zone is ignored if it is the only one.
-pub(crate) fn domains_with_quorum<'a>(context: &Context<'a>) -> Vec<Domain<'a>> {
+pub(crate) fn domains_with_quorum<'a>(context: &Context<'a>) -> Vec<FailureDomain<'a>> {
     let (observed, scheduling) = (context.observed, &context.spec.scheduling);
     let voters = voters(observed).len();
     if scheduling.spread == Spread::Off || voters < 3 {
@@ -52,7 +52,7 @@ pub(crate) fn domains_with_quorum<'a>(context: &Context<'a>) -> Vec<Domain<'a>> 
             observed.members.iter().filter_map(|member| member.pod.as_ref()?.node.as_deref());
         let domain = nodes
             .filter_map(|node| domain_of(observed, node, key))
-            .map(|value| Domain { key, value, members: voters_in(observed, key, value) })
+            .map(|value| FailureDomain { key, value, members: voters_in(observed, key, value) })
             .find(|domain| domain.members.len() >= quorum(voters))?;
         let mut values = observed.nodes.iter().filter_map(|node| node.labels.get(key));
         (key == HOSTNAME || values.any(|value| value != domain.value)).then_some(domain)
@@ -89,7 +89,7 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 }
 
 /// Whether moving a member from this domain to another one would improve the spread.
-pub(crate) fn can_rebalance(context: &Context<'_>, domain: &Domain<'_>) -> bool {
+pub(crate) fn can_rebalance(context: &Context<'_>, domain: &FailureDomain<'_>) -> bool {
     let values = eligible_nodes(context).filter_map(|node| match domain.key {
         HOSTNAME => Some(&node.name),
         key => node.labels.get(key),
@@ -108,18 +108,19 @@ pub(crate) fn has_spare_node(context: &Context<'_>) -> bool {
 }
 
 /// Whether every node that can mount the member's volume is cordoned or deleted, as when a local PV's node is drained.
-pub(crate) fn is_stranded(observed: &Observation, member: &MemberObservation) -> bool {
+pub(crate) fn is_volume_stranded(observed: &Observation, member: &MemberObservation) -> bool {
     let Some(affinity) = member.claim.as_ref().and_then(|claim| claim.node_affinity.as_ref())
     else {
         return false;
     };
     let is_usable = |node: &NodeObservation| {
-        !node.is_cordoned && affinity.node_selector_terms.iter().any(|term| selects(term, node))
+        !node.is_cordoned
+            && affinity.node_selector_terms.iter().any(|term| term_matches_node(term, node))
     };
     !observed.nodes.is_empty() && !observed.nodes.iter().any(is_usable)
 }
 
-fn selects(term: &NodeSelectorTerm, node: &NodeObservation) -> bool {
+fn term_matches_node(term: &NodeSelectorTerm, node: &NodeObservation) -> bool {
     let is_satisfied = |requirement: &NodeSelectorRequirement, value: Option<&String>| {
         let is_listed = requirement.values.iter().flatten().any(|listed| Some(listed) == value);
         match requirement.operator.as_str() {

@@ -9,7 +9,7 @@ use metastore_operator_api::{
 };
 
 use crate::classify::{ClusterHealth, classify};
-use crate::observation::{Login, Observation};
+use crate::observation::{LoginState, Observation};
 use crate::readiness::Readiness;
 
 /// Name prefix of the role that the operator creates for each of its users. The role is created before the user and
@@ -30,7 +30,7 @@ pub struct UserObservation {
 
 impl UserObservation {
     /// Whether the user was created by an administrator rather than by the operator.
-    pub fn is_foreign(&self) -> bool {
+    pub fn is_unmanaged(&self) -> bool {
         self.roles.is_some() && self.permissions.is_none()
     }
 }
@@ -58,7 +58,7 @@ pub enum UserChange {
 pub fn may_change_users(spec: &ClusterSpec, observed: &Observation) -> bool {
     let is_paused = spec.paused || observed.is_paused_by_annotation;
     spec.auth.enabled
-        && observed.login == Login::Operator
+        && observed.login == LoginState::Operator
         && matches!(classify(observed), ClusterHealth::Healthy | ClusterHealth::Degraded)
         && !observed.is_mirroring()
         && !observed.is_deleting
@@ -156,7 +156,7 @@ fn change_permissions(
     let mut ranges: BTreeMap<&KeyRange, Access> = BTreeMap::new();
     for (range, access) in desired {
         let merged = ranges.entry(range).or_insert(*access);
-        *merged = merged.with(*access);
+        *merged = merged.union(*access);
     }
     for (range, access) in &ranges {
         let same: Vec<_> = current.iter().filter(|(known, _)| known == *range).collect();

@@ -14,9 +14,9 @@ use metastore_operator_api::{
 };
 use metastore_operator_core::{
     Action, Alarm, AlarmKind, BadTemplate, ClaimObservation, Decision, EffectiveSpec, Identity,
-    IdentityChange, JobState, ListedMember, Login, MemberObservation, MemberPhase, Observation,
-    PodObservation, Probe, ProbeResponse, RestoreRecord, Rollouts, SpecContext, StartMode,
-    TaskObservation, TaskStep, change_identity, decide, task_wait_reason,
+    IdentityChange, JobState, ListedMember, LoginState, MemberObservation, MemberPhase,
+    Observation, PodObservation, Probe, ProbeResponse, RestoreRecord, RolloutLimiter, SpecContext,
+    StartMode, TaskObservation, TaskStep, change_identity, decide, task_wait_reason,
 };
 
 #[path = "rules/corruption.rs"]
@@ -56,7 +56,7 @@ fn healthy(replicas: u64) -> (ClusterSpec, Observation) {
             ..Identity::default()
         }),
         members,
-        list: Some(list),
+        member_list: Some(list),
         desired_template_hash: HASH.into(),
         desired_storage_bytes: 10 << 30,
         quota_bytes: 9 << 30,
@@ -116,7 +116,7 @@ fn unhealthy_for(observed: &mut Observation, name: &str, seconds: u64) {
 
 /// Records in the previous status that the member has been in `state` for `seconds`.
 fn set_state_for(observed: &mut Observation, name: &str, state: MemberState, seconds: u64) {
-    observed.previous.members.push(MemberStatus {
+    observed.previous_status.members.push(MemberStatus {
         name: name.into(),
         state,
         since: Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(ago(seconds))),
@@ -130,7 +130,7 @@ fn condition_of(decision: &Decision, kind: &str) -> (String, String) {
 }
 
 /// The operator compacted the full store a minute ago, and nothing has changed since.
-fn compacted(observed: &mut Observation) {
+fn set_recently_compacted(observed: &mut Observation) {
     let identity = observed.identity.as_mut().unwrap();
     identity.reclaim_started = Some(ago(60));
     identity.compacted_revision = 100;
@@ -164,7 +164,7 @@ fn healthy_cluster_needs_no_action() {
 fn status_is_stable_across_passes() {
     let (spec, mut observed) = healthy(3);
     let first = decide(&spec, &observed, now());
-    observed.previous = first.status.clone();
+    observed.previous_status = first.status.clone();
     let later = now().checked_add(Duration::from_secs(100)).unwrap();
     assert_eq!(decide(&spec, &observed, later).status, first.status);
 }
@@ -276,7 +276,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
             "members run 0.2.0, and 0.4.0",
         ),
         (
-            |_, observed| observed.foreign_objects = vec!["Service/c".into()],
+            |_, observed| observed.name_conflicts = vec!["Service/c".into()],
             "NameConflict",
             "Service/c",
         ),
@@ -301,12 +301,12 @@ fn invalid_spec_is_rejected_with_a_reason() {
 #[test]
 fn operator_upgrade_rolls_one_cluster_at_a_time() {
     let (spec, mut observed) = healthy(3);
-    observed.template_text = "new".into();
+    observed.serialized_template = "new".into();
     observed.desired_template_hash = "new".into();
     let (a, b) = (("n".into(), "a".into()), ("n".into(), "b".into()));
     let roll = Action::Roll { name: "m2".into() };
-    let mut rollouts = Rollouts::new(1);
-    let may_roll = |rollouts: &mut Rollouts, name: &(String, String), observed: &_, now| {
+    let mut rollouts = RolloutLimiter::new(1);
+    let may_roll = |rollouts: &mut RolloutLimiter, name: &(String, String), observed: &_, now| {
         rollouts.may_roll(name, &spec, observed, now)
     };
     assert!(
@@ -389,7 +389,7 @@ fn full_volumes_grow_without_a_quorum() {
     for id in 1..=3 {
         fail(&mut observed, id);
     }
-    observed.list = None;
+    observed.member_list = None;
     observed.desired_storage_bytes = 20 << 30;
     assert!(matches!(decide(&spec, &observed, now()).action, Action::ExpandVolume { .. }));
 }
@@ -399,13 +399,13 @@ fn root_password_is_synced_from_its_secret() {
     let (mut spec, mut observed) = healthy(3);
     spec.auth.enabled = true;
     observed.is_auth_enabled = Some(true);
-    observed.login = Login::RootPasswordChanged;
+    observed.login = LoginState::RootPasswordChanged;
     assert_eq!(decide(&spec, &observed, now()).action, Action::SetRootPassword);
-    observed.login = Login::OnlyRoot;
+    observed.login = LoginState::OnlyRoot;
     assert_eq!(decide(&spec, &observed, now()).action, Action::EnableAuth);
     // Both Secrets were lost and have been regenerated.
-    observed.login = Login::Rejected;
-    observed.list = None;
+    observed.login = LoginState::Rejected;
+    observed.member_list = None;
     observed.root_secret_version = "5".into();
     let name = "m2".to_owned();
     let reset = Action::ResetRootPassword { name };
@@ -419,8 +419,8 @@ fn root_password_is_synced_from_its_secret() {
     assert_eq!(decide(&spec, &observed, now()).action, reset);
     // The member restarts once more, without the password file.
     let (_, healthy) = healthy(3);
-    observed.list = healthy.list;
-    observed.login = Login::Operator;
+    observed.member_list = healthy.member_list;
+    observed.login = LoginState::Operator;
     observed.members[1].pod.as_mut().unwrap().template_hash = "password-5".into();
     let name = "m2".to_owned();
     assert_eq!(decide(&spec, &observed, now()).action, Action::Roll { name });
@@ -430,7 +430,7 @@ fn root_password_is_synced_from_its_secret() {
 #[test]
 fn single_member_gets_time_to_reset_the_password() {
     let (spec, mut observed) = healthy(1);
-    observed.list = None;
+    observed.member_list = None;
     observed.root_secret_version = "5".into();
     let member = &mut observed.members[0];
     member.template_hash = "password-5".into();
@@ -479,7 +479,7 @@ fn members_are_left_alone_while_the_operator_is_partitioned() {
     for member in &mut observed.members {
         member.probe = Probe::Failed("no route".into());
     }
-    observed.list = None;
+    observed.member_list = None;
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision));
     assert_eq!(condition_of(&decision, "Available"), ("Unknown".into(), "Unreachable".into()));
@@ -532,7 +532,7 @@ fn cluster_does_not_bootstrap_over_existing_volumes() {
 fn members_are_started_to_recover_a_lost_identity() {
     let (spec, mut observed) = healthy(3);
     observed.identity = None;
-    observed.list = None;
+    observed.member_list = None;
     let mut members = std::mem::take(&mut observed.members);
     observed.orphan_claims = vec!["m1".into(), "m2".into(), "m3".into()];
     for name in ["m1", "m2"] {
@@ -564,7 +564,7 @@ fn deleted_identity_is_rebuilt_from_member_responses() {
 fn cluster_never_bootstraps_twice() {
     let (spec, mut observed) = healthy(1);
     observed.members.clear();
-    observed.list = None;
+    observed.member_list = None;
     for _ in 0..2 {
         let decision = decide(&spec, &observed, now());
         assert!(!matches!(
@@ -605,7 +605,7 @@ fn quorum_loss_triggers_no_automatic_recovery() {
     fail(&mut observed, 3);
     unhealthy_for(&mut observed, "m2", 100_000);
     unhealthy_for(&mut observed, "m3", 100_000);
-    observed.list = None;
+    observed.member_list = None;
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision), "{:?}", decision.action);
     assert_eq!(condition_of(&decision, "Available"), ("False".into(), "QuorumLost".into()));
@@ -627,7 +627,7 @@ fn quorum_recovery_requires_consent_with_the_cluster_id() {
     let (spec, mut observed) = healthy(3);
     fail(&mut observed, 2);
     fail(&mut observed, 3);
-    observed.list = None;
+    observed.member_list = None;
     let recover = |consent: &str, survivor: &str| {
         task(TaskSpec {
             recover_quorum: Some(RecoverQuorumTask {
@@ -667,7 +667,7 @@ fn quorum_recovery_requires_consent_with_the_cluster_id() {
     observed.tasks = vec![task];
     assert_eq!(
         decide(&spec, &observed, now()).action,
-        Action::UpdateIdentity(IdentityChange::Recovering(Some("m1".into())))
+        Action::UpdateIdentity(IdentityChange::SetSurvivor(Some("m1".into())))
     );
     // All other members are stopped before the survivor forces a new cluster.
     observed.identity.as_mut().unwrap().recovering = Some("m1".into());
@@ -699,7 +699,7 @@ fn quorum_recovery_requires_consent_with_the_cluster_id() {
     observed.tasks[0].status.phase = JobPhase::Running;
     assert_eq!(
         decide(&spec, &observed, now()).action,
-        Action::UpdateIdentity(IdentityChange::Recovering(Some("m2".into())))
+        Action::UpdateIdentity(IdentityChange::SetSurvivor(Some("m2".into())))
     );
 }
 
@@ -712,7 +712,7 @@ fn full_store_is_compacted_and_disarmed_while_a_member_is_down() {
     fail(&mut observed, 3);
     let compaction = Action::CompactForSpace { revision: 100 };
     assert_eq!(decide(&spec, &observed, now()).action, compaction);
-    compacted(&mut observed);
+    set_recently_compacted(&mut observed);
     assert_eq!(decide(&spec, &observed, now()).action, Action::Disarm(alarm));
     let Probe::Responded(response) = &mut observed.members[1].probe else {
         panic!("expected a probe response");
@@ -727,7 +727,7 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
     let (mut spec, mut observed) = healthy(3);
     spec.storage.auto_grow = Some(AutoGrow { max_size: "12Gi".into(), step_percent: 15 });
     observed.alarms = vec![Alarm { member_id: 2, kind: AlarmKind::Nospace }];
-    compacted(&mut observed);
+    set_recently_compacted(&mut observed);
     for member in &mut observed.members {
         member.defragmented_at = Some(now());
         if let Probe::Responded(response) = &mut member.probe {
@@ -801,7 +801,7 @@ fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
     let (mut spec, mut observed) = healthy(3);
     spec.storage.auto_grow = Some(AutoGrow { max_size: "20Gi".into(), step_percent: 25 });
     observed.alarms = vec![Alarm { member_id: 2, kind: AlarmKind::Nospace }];
-    compacted(&mut observed);
+    set_recently_compacted(&mut observed);
     for member in &mut observed.members {
         member.defragmented_at = Some(now());
         if let Probe::Responded(response) = &mut member.probe {
@@ -881,7 +881,7 @@ fn replacements_are_rate_limited_per_hour() {
 fn with_new_template(waiting_reason: &str, seconds: u64) -> (ClusterSpec, Observation) {
     let (spec, mut observed) = healthy(3);
     observed.generation = 4;
-    observed.template_text = "new".into();
+    observed.serialized_template = "new".into();
     for member in &mut observed.members[1..] {
         member.template_hash = "old".into();
         member.pod.as_mut().unwrap().template_hash = "old".into();
@@ -891,7 +891,7 @@ fn with_new_template(waiting_reason: &str, seconds: u64) -> (ClusterSpec, Observ
     pod.node = Some("node-1".into());
     pod.waiting_reason = Some(waiting_reason.into());
     unhealthy_for(&mut observed, "m1", seconds);
-    observed.previous.operation = Some(OperationStatus {
+    observed.previous_status.operation = Some(OperationStatus {
         operation: "RollingUpdate".into(),
         member: Some("m1".into()),
         ..OperationStatus::default()
@@ -924,7 +924,7 @@ fn template_with_a_bad_image_is_marked_bad_with_the_reason() {
 #[test]
 fn status_reports_a_rollout_deferred_for_other_clusters() {
     let (spec, mut observed) = healthy(3);
-    observed.template_text = "new".into();
+    observed.serialized_template = "new".into();
     observed.desired_template_hash = "new".into();
     for good_template in [Some(String::new()), None] {
         observed.identity.as_mut().unwrap().good_template = good_template;
@@ -977,7 +977,7 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
     let degraded = conditions.find(|c| c.type_ == conditions::DEGRADED).unwrap();
     assert!(degraded.message.contains("exceeded quota"), "{degraded:?}");
     // The new spec may be what exceeds the quota.
-    observed.template_text = "new".into();
+    observed.serialized_template = "new".into();
     let decision = decide(&spec, &observed, now());
     assert_eq!(bad_template_of(&decision), None, "other members are serving with this template");
     for member in &mut observed.members[..2] {
@@ -1043,10 +1043,11 @@ fn persistently_slow_member_is_replaced_by_adding_first() {
     assert_eq!(decision.status.ready, "3/3", "a slow member is still ready");
     let identity = observed.identity.as_mut().unwrap();
     identity.replacements = vec![("m3".into(), now())];
-    let mark_replacing = Action::UpdateIdentity(IdentityChange::Replacing(Some("m3".into())));
+    let mark_replacing =
+        Action::UpdateIdentity(IdentityChange::SetReplacedMember(Some("m3".into())));
     assert_eq!(decide(&spec, &observed, now()).action, mark_replacing);
     observed.identity.as_mut().unwrap().replacing = Some("m3".into());
-    let add_member = IdentityChange::Pending(Some("c-fresh".into()));
+    let add_member = IdentityChange::SetPendingMember(Some("c-fresh".into()));
     assert_eq!(decide(&spec, &observed, now()).action, Action::UpdateIdentity(add_member));
 
     let (spec, mut observed) = healthy(3);
@@ -1066,7 +1067,7 @@ fn persistently_slow_member_is_replaced_by_adding_first() {
 fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
     let replacing = |name: Option<&str>| {
         let name = name.map(ToOwned::to_owned);
-        Action::UpdateIdentity(IdentityChange::Replacing(name))
+        Action::UpdateIdentity(IdentityChange::SetReplacedMember(name))
     };
     let (mut spec, mut observed) = healthy(3);
     observed.members[0].claim.as_mut().unwrap().is_deleting = true;
@@ -1091,7 +1092,7 @@ fn pending_member_is_removed_when_its_storage_class_is_reverted() {
     let mut is_abandoned = |desired: Option<&str>, has_default_class| {
         let mut observed = observed.clone();
         let learner = ListedMember { name: String::new(), is_learner: true, ..listed(4) };
-        observed.list.as_mut().unwrap().push(learner);
+        observed.member_list.as_mut().unwrap().push(learner);
         let storage_class = Some("old".into());
         observed.members.push(MemberObservation {
             phase: MemberPhase::Joining,
@@ -1112,14 +1113,14 @@ fn pending_member_is_removed_when_its_storage_class_is_reverted() {
 
     // The member was removed while its StatefulSet was missing.
     observed.orphan_claims = vec!["m4".into()];
-    let clear_pending = Action::UpdateIdentity(IdentityChange::Pending(None));
+    let clear_pending = Action::UpdateIdentity(IdentityChange::SetPendingMember(None));
     assert_eq!(decide(&spec, &observed, now()).action, clear_pending);
 }
 
 #[test]
 fn lost_passwords_are_reset_even_if_member_list_succeeds() {
     let (spec, mut observed) = healthy(3);
-    observed.login = Login::Rejected;
+    observed.login = LoginState::Rejected;
     assert!(matches!(decide(&spec, &observed, now()).action, Action::ResetRootPassword { .. }));
 }
 
@@ -1198,7 +1199,7 @@ fn move_leader_task_without_a_target_transfers_once() {
 fn clock_moving_back_does_not_trigger_a_replacement() {
     let (spec, mut observed) = healthy(3);
     fail(&mut observed, 3);
-    observed.previous.members.push(MemberStatus {
+    observed.previous_status.members.push(MemberStatus {
         name: "m3".into(),
         state: MemberState::Unhealthy,
         since: Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
@@ -1234,7 +1235,7 @@ fn stale_peer_url_is_updated_only_while_all_members_are_healthy() {
         let mut degraded = observed.clone();
         fail(&mut degraded, 3);
         assert!(is_wait(&decide(&spec, &degraded, now())));
-        observed.list.as_mut().unwrap()[at].peer_urls = vec![peer_url];
+        observed.member_list.as_mut().unwrap()[at].peer_urls = vec![peer_url];
     }
     assert!(is_wait(&decide(&spec, &observed, now())));
 }
@@ -1249,7 +1250,7 @@ fn external_changes_to_a_member_are_reverted() {
     assert_eq!(decide(&spec, &observed, now()).action, rewrite);
     fail(&mut observed, 2);
     fail(&mut observed, 3);
-    observed.list = None;
+    observed.member_list = None;
     assert_eq!(decide(&spec, &observed, now()).action, rewrite);
     // The member's StatefulSet has been scaled.
     for (is_fenced, found, desired) in [(false, 0, 1), (false, 2, 1), (true, 1, 0)] {
@@ -1266,7 +1267,7 @@ fn external_changes_to_a_member_are_reverted() {
 fn config_of_a_removed_member_is_not_recreated() {
     let (mut spec, mut observed) = healthy(3);
     spec.replicas = 2;
-    observed.list.as_mut().unwrap().remove(1);
+    observed.member_list.as_mut().unwrap().remove(1);
     observed.members[1].has_config_drift = true;
     let decision = decide(&spec, &observed, now());
     let Action::DeleteMember { name, .. } = decision.action else {
@@ -1274,7 +1275,7 @@ fn config_of_a_removed_member_is_not_recreated() {
     };
     assert_eq!(name, "m2");
     // Without a member list, assume that the member still needs to start.
-    observed.list = None;
+    observed.member_list = None;
     let decision = decide(&spec, &observed, now());
     let Action::SetStartMode { name, .. } = decision.action else {
         panic!("{:?}", decision.action);
@@ -1453,7 +1454,7 @@ fn task_replaces_an_unhealthy_member() {
     unhealthy_for(&mut observed, "m3", 30);
     observed.tasks = vec![replace("m3")];
     assert!(is_wait(&decide(&spec, &observed, now())), "the member may just be restarting");
-    observed.previous.members.clear();
+    observed.previous_status.members.clear();
     unhealthy_for(&mut observed, "m3", 90);
     assert_eq!(step_of(decide(&spec, &observed, now())), TaskStep::Begin);
     observed.tasks[0].status.phase = JobPhase::Running;
@@ -1509,24 +1510,24 @@ fn member_that_has_started_never_rejoins() {
         let (spec, mut observed) = healthy(3);
         observed.members[2].phase = MemberPhase::Joining;
         observed.members[2].recorded_id = None;
-        observed.list.as_mut().unwrap()[2].is_learner = true;
+        observed.member_list.as_mut().unwrap()[2].is_learner = true;
         (spec, observed)
     };
     let (spec, mut observed) = joining();
     assert_eq!(decide(&spec, &observed, now()).action, run_only);
     // The member responds, but there is no quorum to list members. It could lose its volume before the quorum returns.
-    observed.list = None;
+    observed.member_list = None;
     assert_eq!(decide(&spec, &observed, now()).action, run_only);
     // The member responds, and its name is not in the list yet.
     let (spec, mut observed) = joining();
-    observed.list.as_mut().unwrap()[2].name = String::new();
+    observed.member_list.as_mut().unwrap()[2].name = String::new();
     assert_eq!(decide(&spec, &observed, now()).action, run_only);
     // The member is unresponsive, but the member list has its name.
     let (spec, mut observed) = joining();
     fail(&mut observed, 3);
     assert_eq!(decide(&spec, &observed, now()).action, run_only);
     // The member has never started.
-    observed.list.as_mut().unwrap()[2].name = String::new();
+    observed.member_list.as_mut().unwrap()[2].name = String::new();
     assert_ne!(decide(&spec, &observed, now()).action, run_only);
 }
 
@@ -1552,7 +1553,7 @@ fn with_new_member(
         observed.identity.as_mut().unwrap().pending = Some("m4".into());
     }
     observed.members.push(new);
-    observed.list.as_mut().unwrap().push(in_list);
+    observed.member_list.as_mut().unwrap().push(in_list);
     (spec, observed)
 }
 
@@ -1743,7 +1744,7 @@ fn bad_template_is_identified_by_generation_and_hash() {
         let observed = Observation {
             generation,
             desired_template_hash: hash.into(),
-            spec_text: text(spec),
+            serialized_spec: text(spec),
             ..Observation::default()
         };
         effective.roll_back(&observed, &spec_context, at)
@@ -1874,7 +1875,7 @@ fn members_without_an_identity_accept_plaintext_and_tls() {
 fn with_learner(members: u64) -> (ClusterSpec, Observation) {
     let (mut spec, mut observed) = healthy(members);
     spec.replicas = 3;
-    observed.list.as_mut().unwrap().last_mut().unwrap().is_learner = true;
+    observed.member_list.as_mut().unwrap().last_mut().unwrap().is_learner = true;
     if let Probe::Responded(response) = &mut observed.members.last_mut().unwrap().probe {
         response.is_learner = true;
     }
@@ -1886,7 +1887,7 @@ fn full_learner_does_not_block_writes() {
     let (spec, mut observed) = with_learner(3);
     let alarm = Alarm { member_id: 3, kind: AlarmKind::Nospace };
     observed.alarms = vec![alarm];
-    compacted(&mut observed);
+    set_recently_compacted(&mut observed);
     let fill = |member: &mut MemberObservation| {
         if let Probe::Responded(response) = &mut member.probe {
             response.db_in_use_bytes = 20 << 30;
@@ -1904,7 +1905,7 @@ fn unresponsive_learner_does_not_block_auto_grow() {
     fail(&mut observed, 3);
     spec.storage.auto_grow = Some(AutoGrow { max_size: "12Gi".into(), step_percent: 15 });
     observed.alarms = vec![Alarm { member_id: 1, kind: AlarmKind::Nospace }];
-    compacted(&mut observed);
+    set_recently_compacted(&mut observed);
     if let Probe::Responded(response) = &mut observed.members[0].probe {
         (response.db_size_bytes, response.db_in_use_bytes) = (9 << 30, 9 << 30);
     }

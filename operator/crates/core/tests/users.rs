@@ -8,7 +8,7 @@ use metastore_operator_api::{
     UserSpec, UserStatus,
 };
 use metastore_operator_core::{
-    Identity, Login, MemberObservation, Observation, Probe, ProbeResponse, may_change_users,
+    Identity, LoginState, MemberObservation, Observation, Probe, ProbeResponse, may_change_users,
     user_wait_reason,
 };
 
@@ -31,8 +31,8 @@ fn users_are_synced_only_when_the_operator_manages_the_cluster() {
     };
     let observed = Observation {
         identity: Some(Identity { cluster_id: Some(7), ..Identity::default() }),
-        list: Some(Vec::new()),
-        login: Login::Operator,
+        member_list: Some(Vec::new()),
+        login: LoginState::Operator,
         members: vec![member(false)],
         ..Observation::default()
     };
@@ -43,8 +43,8 @@ fn users_are_synced_only_when_the_operator_manages_the_cluster() {
     let changes: [fn(&mut Observation); 5] = [
         |observed| observed.is_paused_by_annotation = true,
         |observed| observed.is_deleting = true,
-        |observed| observed.login = Login::OnlyRoot,
-        |observed| observed.list = None,
+        |observed| observed.login = LoginState::OnlyRoot,
+        |observed| observed.member_list = None,
         |observed| observed.identity.as_mut().unwrap().cluster_id = Some(8),
     ];
     for (number, change) in changes.iter().enumerate() {

@@ -29,7 +29,7 @@ pub const ROOT_PASSWORD_DIR: &str = "/etc/metastore/root-password";
 pub const CLIENT_TLS_DIR: &str = "/etc/metastore/tls/client";
 
 /// Config key of the quota. The quota depends on volume sizes, so `member_template` omits it.
-pub(crate) const QUOTA: &str = "quota-backend-bytes";
+pub(crate) const QUOTA_KEY: &str = "quota-backend-bytes";
 
 /// How a member starts, and what it may do if its volume is empty.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -58,7 +58,7 @@ pub enum MemberStart {
 pub(crate) fn member_config(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Value> {
     let recorded = cluster.recorded_template("config", member);
     let mut config = recorded.unwrap_or_else(|| config_from_spec(cluster, member));
-    config.insert(QUOTA.to_owned(), Value::from(cluster.quota_bytes()));
+    config.insert(QUOTA_KEY.to_owned(), Value::from(cluster.quota_bytes()));
     config
 }
 

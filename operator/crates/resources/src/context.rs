@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::parts::{StringMap, controller_reference, string_map};
 
 /// Placeholder for the member's name in a recorded template.
-pub(crate) const MEMBER: &str = "<member>";
+pub(crate) const MEMBER_PLACEHOLDER: &str = "<member>";
 
 /// A cluster, together with the operator's settings.
 #[derive(Clone, Debug)]
@@ -29,12 +29,12 @@ pub struct Cluster<'a> {
     /// The last known good [`member_template`](crate::member_template). If set, it overrides the spec (a rollback).
     pub good_template: Option<&'a str>,
     /// Settings of the operator.
-    pub platform: &'a Platform,
+    pub platform: &'a PlatformSettings,
 }
 
 /// Settings of the operator: images, and properties of the Kubernetes cluster.
 #[derive(Clone, Debug, Default)]
-pub struct Platform {
+pub struct PlatformSettings {
     /// Repository of the server's image.
     pub server_repository: String,
     /// Server image tag for clusters that specify no version.
@@ -150,7 +150,7 @@ impl Cluster<'_> {
         part: &str,
         member: &str,
     ) -> Option<T> {
-        let template = self.good_template?.replace(MEMBER, member);
+        let template = self.good_template?.replace(MEMBER_PLACEHOLDER, member);
         let mut template: Value = serde_json::from_str(&template).ok()?;
         serde_json::from_value(template.get_mut(part)?.take()).ok()
     }

@@ -61,14 +61,14 @@ pub fn history_test_restore(cluster: &Cluster<'_>, uses_tls: bool) -> Job {
     let Cluster { name, namespace, uid, platform, .. } = *cluster;
     let owner = JobOwner { kind: "MetaStoreCluster", name, uid, namespace };
     let builder = JobBuilder { owner, pods: &cluster.job_pods(), platform };
-    let access = access(cluster, "--from", uses_tls);
+    let access = history_access(cluster, "--from", uses_tls);
     builder.build(&names::history_test_restore(name), "verify-history", Some(name), access)
 }
 
 impl JobBuilder<'_> {
     /// Builds an undo Job, which is never retried.
     pub fn undo(&self, name: &str, cluster: &Cluster<'_>, undo: &UndoTask, uses_tls: bool) -> Job {
-        let mut access = access(cluster, "--from", uses_tls);
+        let mut access = history_access(cluster, "--from", uses_tls);
         let Cluster { name: cluster_name, namespace, .. } = cluster;
         let command = format!("kubectl metastore undo -n {namespace} {cluster_name}");
         access.history_flags.extend(undo.arguments());
@@ -86,7 +86,7 @@ impl JobBuilder<'_> {
 }
 
 /// Gives `metastore-history` access to the cluster and its archive, if any. `flag` is `--from` or `--to`.
-fn access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> PodAccess {
+fn history_access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> PodAccess {
     let store = cluster.spec.history.as_ref().map(|history| &history.store);
     let mut access = PodAccess::new(&cluster.job_pods(), store);
     if let Some(store) = store {
@@ -123,7 +123,7 @@ fn deployment(
     uses_tls: bool,
     secrets_hash: &str,
 ) -> Deployment {
-    let access = access(cluster, "--to", uses_tls);
+    let access = history_access(cluster, "--to", uses_tls);
     let mut arguments = vec![
         "archive".to_owned(),
         format!("--retention={}", history.retention.0),

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use metastore_operator_api::{JobPods, RestoreSource, names};
 
-use crate::context::{Cluster, Platform};
+use crate::context::{Cluster, PlatformSettings};
 use crate::parts::{controller_reference, string_map, strings};
 use crate::pod::PodAccess;
 
@@ -37,7 +37,7 @@ pub struct JobBuilder<'a> {
     /// Settings for the Job's Pods.
     pub pods: &'a JobPods,
     /// Images and user IDs.
-    pub platform: &'a Platform,
+    pub platform: &'a PlatformSettings,
 }
 
 impl JobBuilder<'_> {

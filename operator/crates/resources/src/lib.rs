@@ -24,7 +24,7 @@ mod third_party;
 pub use config_file::{
     CONFIG_DIR, CONFIG_FILE, DATA_DIR, MemberStart, VOLUME_DIR, config_file, join_list,
 };
-pub use context::{Capabilities, Cluster, Platform, TlsSecrets};
+pub use context::{Capabilities, Cluster, PlatformSettings, TlsSecrets};
 pub use history::{history_objects, history_secrets, history_test_restore};
 pub use jobs::{JobBuilder, JobOwner};
 pub use member::{
@@ -34,4 +34,4 @@ pub use member::{
 pub use monitoring::has_pod_monitor;
 pub use parts::{StringMap, annotate, storage_request, string_map, to_json};
 pub use pod::BACKUP_VOLUME_DIR;
-pub use shared::{obsolete_objects, peer_names, server_names, shared_objects};
+pub use shared::{obsolete_objects, peer_alt_names, server_alt_names, shared_objects};

@@ -14,9 +14,9 @@ use sha2::{Digest, Sha256};
 
 use crate::config_file::{
     CONFIG_DIR, CONFIG_FILE, DATA_DIR, MIRROR_ROOT_DIR, MIRROR_TLS_DIR, MemberStart, PEER_TLS_DIR,
-    QUOTA, ROOT_PASSWORD_DIR, SERVER_TLS_DIR, VOLUME_DIR, config_file, member_config,
+    QUOTA_KEY, ROOT_PASSWORD_DIR, SERVER_TLS_DIR, VOLUME_DIR, config_file, member_config,
 };
-use crate::context::{Cluster, MEMBER};
+use crate::context::{Cluster, MEMBER_PLACEHOLDER};
 use crate::parts::{
     annotate, claim_spec, claim_volume, container_port, empty_dir_volume, env_var, http_get, label,
     label_selector, mount, non_empty, read_only_mount, references, secret_volume, string_map,
@@ -112,9 +112,9 @@ fn member_metadata(cluster: &Cluster<'_>, member: &str) -> ObjectMeta {
 ///
 /// [`InvalidOverlay`] if `spec.podOverlay` is not a valid Pod template. The user must fix the spec.
 pub fn member_template(cluster: &Cluster<'_>) -> Result<String, InvalidOverlay> {
-    let mut config = member_config(cluster, MEMBER);
-    config.remove(QUOTA);
-    Ok(json!({"pod": member_pod(cluster, MEMBER)?, "config": config}).to_string())
+    let mut config = member_config(cluster, MEMBER_PLACEHOLDER);
+    config.remove(QUOTA_KEY);
+    Ok(json!({"pod": member_pod(cluster, MEMBER_PLACEHOLDER)?, "config": config}).to_string())
 }
 
 /// Hashes the desired template and the quota. The hash is the same for all members.

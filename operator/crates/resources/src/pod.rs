@@ -10,7 +10,7 @@ use metastore_operator_api::{BackupStore, JobPods, PullPolicy, RestoreSource, Sc
 use serde_json::{Value, json};
 
 use crate::config_file::CLIENT_TLS_DIR;
-use crate::context::{Cluster, Platform};
+use crate::context::{Cluster, PlatformSettings};
 use crate::parts::{
     StringMap, claim_spec, claim_volume, empty_dir_volume, env_var, mount, non_empty,
     read_only_mount, references, secret_volume, strings, to_json, volume,
@@ -35,7 +35,7 @@ pub(crate) fn pull_policy(policy: PullPolicy) -> &'static str {
     }
 }
 
-pub(crate) fn pod_security(platform: &Platform) -> PodSecurityContext {
+pub(crate) fn pod_security(platform: &PlatformSettings) -> PodSecurityContext {
     let user_id = (!platform.assigns_user_ids).then_some(USER_ID);
     PodSecurityContext {
         run_as_non_root: Some(true),
@@ -206,7 +206,7 @@ impl PodAccess {
     pub(crate) fn into_template(
         self,
         pods: &JobPods,
-        platform: &Platform,
+        platform: &PlatformSettings,
         own_labels: StringMap,
         container: Container,
         pod: PodSpec,

@@ -243,19 +243,19 @@ fn allowed_clients(cluster: &Cluster<'_>) -> Option<Vec<NetworkPolicyPeer>> {
 }
 
 /// Subject alternative names for the server certificate.
-pub fn server_names(cluster: &Cluster<'_>) -> Vec<String> {
+pub fn server_alt_names(cluster: &Cluster<'_>) -> Vec<String> {
     let mut all = vec!["localhost".to_owned()];
     for service in [cluster.name.to_owned(), names::read_service(cluster.name)] {
         all.push(service.clone());
         all.extend(qualified_names(cluster, &service));
     }
-    all.extend(peer_names(cluster));
+    all.extend(peer_alt_names(cluster));
     all.extend(cluster.spec.tls.client.alt_names.iter().cloned());
     all
 }
 
 /// Subject alternative names for the peer certificate.
-pub fn peer_names(cluster: &Cluster<'_>) -> Vec<String> {
+pub fn peer_alt_names(cluster: &Cluster<'_>) -> Vec<String> {
     qualified_names(cluster, &format!("*.{}", names::peer_service(cluster.name)))
 }
 
@@ -300,7 +300,7 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
     };
     let server_usages = ["digital signature", "server auth", "client auth"];
     vec![
-        certificate(&secrets.server, server_names(cluster), &server_usages),
+        certificate(&secrets.server, server_alt_names(cluster), &server_usages),
         certificate(&secrets.client, Vec::new(), &["digital signature", "client auth"]),
     ]
 }

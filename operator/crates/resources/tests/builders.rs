@@ -11,19 +11,19 @@ use metastore_operator_api::{
     BackupStore, ClusterSpec, DurationText, LocalReference, PvcStore, RestoreSource, S3Store,
 };
 use metastore_operator_resources::{
-    Capabilities, Cluster, JobBuilder, JobOwner, MemberStart, Platform, SeedRestore, claim,
+    Capabilities, Cluster, JobBuilder, JobOwner, MemberStart, PlatformSettings, SeedRestore, claim,
     history_objects, history_secrets, join_list, member_template, obsolete_objects, shared_objects,
     string_map, template_hash, to_json,
 };
 use serde_json::{Value, json};
 
-fn platform() -> Platform {
-    Platform {
+fn platform() -> PlatformSettings {
+    PlatformSettings {
         server_repository: "registry/metastore".into(),
         server_version: "1.2.3".into(),
         operator_image: "registry/metastore-operator:1.2.3".into(),
         operator_namespace: "metastore-system".into(),
-        ..Platform::default()
+        ..PlatformSettings::default()
     }
 }
 
@@ -407,7 +407,7 @@ fn member_pod_meets_the_restricted_security_standard() {
 #[test]
 fn pods_omit_user_ids_when_the_platform_assigns_them() {
     let spec = secure_spec();
-    let platform = Platform { assigns_user_ids: true, ..platform() };
+    let platform = PlatformSettings { assigns_user_ids: true, ..platform() };
     let text = with_cluster(&spec, |cluster| {
         let cluster = Cluster { platform: &platform, ..cluster.clone() };
         pretty(&stateful_set(&cluster, "m", "running", 1, None).unwrap())
@@ -532,7 +532,7 @@ fn members_can_be_rendered_from_a_recorded_template() {
     };
     let (text, before) =
         with_cluster(&spec, |cluster| (member_template(cluster).unwrap(), render(cluster)));
-    let newer = Platform {
+    let newer = PlatformSettings {
         server_repository: "nowhere/metastore".into(),
         assigns_user_ids: true,
         ..platform()
@@ -664,7 +664,7 @@ fn pod_monitors_have_the_expected_job_names_and_labels() {
     let spec = spec(json!({"monitoring": {"labels": {"team": "shop"}}}));
     let spec = with_history(spec, json!({"gcs": {"bucket": "b"}}));
     let pod_monitor_labels = string_map([("release", "stack"), ("team", "platform")]);
-    let platform = Platform { pod_monitor_labels, ..platform() };
+    let platform = PlatformSettings { pod_monitor_labels, ..platform() };
     let objects = with_cluster(&spec, |cluster| {
         let cluster = Cluster { name: "etcd", platform: &platform, ..cluster.clone() };
         shared_objects(&cluster, 3, true, Capabilities { prometheus: true, cert_manager: false })

@@ -4,11 +4,11 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 /// Fault rates per 1,000 requests. A pass makes a few dozen requests, so about half of all passes hit a fault.
-const RESTARTS: u32 = 2;
-const REJECTIONS: u32 = 8;
-const DISCONNECTS: u32 = 4;
-const LOST_RESPONSES: u32 = 6;
-const HANGS: u32 = 1;
+const RESTART_RATE: u32 = 2;
+const REJECTION_RATE: u32 = 8;
+const DISCONNECT_RATE: u32 = 4;
+const LOST_RESPONSE_RATE: u32 = 6;
+const HANG_RATE: u32 = 1;
 
 /// A fault injected into one request.
 #[derive(Clone, Copy, Debug)]
@@ -61,17 +61,17 @@ impl FaultInjector {
             roll = roll.wrapping_sub(rate);
             hits
         };
-        if hits(RESTARTS) {
+        if hits(RESTART_RATE) {
             self.downtime_requests = random.random_range(5..40);
             Some(Fault::Disconnect)
-        } else if hits(REJECTIONS) {
+        } else if hits(REJECTION_RATE) {
             Some(Fault::Reject(code))
-        } else if hits(DISCONNECTS) {
+        } else if hits(DISCONNECT_RATE) {
             Some(Fault::Disconnect)
-        } else if hits(LOST_RESPONSES) {
+        } else if hits(LOST_RESPONSE_RATE) {
             let codes = [0, 500, 504];
             Some(Fault::FailAfterCommit(codes[random.random_range(0..codes.len())]))
-        } else if hits(HANGS) {
+        } else if hits(HANG_RATE) {
             Some(Fault::Hang)
         } else {
             None

@@ -101,7 +101,7 @@ async fn plugin_applies_an_undo_plan_only_after_confirmation() {
     assert_eq!(Timestamp::now().duration_since(restore_point).as_hours(), 2);
     plugin_with_input(&harness, &["undo", "c", "prefix=a", "--exact"], "yes\n").await.unwrap();
     let [undo] = applied_undos().try_into().unwrap();
-    assert!(contains(&undo, &json!({"plannedAt": 80, "exact": true})), "{undo}");
+    assert!(is_superset(&undo, &json!({"plannedAt": 80, "exact": true})), "{undo}");
     assert!(undo["expiresAt"].is_string(), "{undo}");
 }
 
@@ -115,11 +115,11 @@ async fn operator_crashing_after_each_write_creates_one_undo_job() {
         "spec": {"clusterRef": {"name": "c"}, "undo": {"target": "key=a"}},
     });
     harness.server.world.lock().objects.insert("metastoretasks/u".into(), task);
-    *harness.server.crash_policy.lock() = CrashPolicy::Each;
+    *harness.server.crash_policy.lock() = CrashPolicy::AfterEachWrite;
     harness.settle().await;
     let status = &harness.get("metastoretasks/u")["status"];
     assert!(
-        contains(status, &json!({"phase": "Succeeded", "undo": {"text": "the plan"}})),
+        is_superset(status, &json!({"phase": "Succeeded", "undo": {"text": "the plan"}})),
         "{status}"
     );
     let calls =
@@ -160,7 +160,7 @@ async fn restored_or_reapplied_task_does_not_run_again() {
         reconcile_task_once(&task, &harness.context).await.unwrap();
         let status = &harness.get("metastoretasks/u")["status"];
         assert_eq!(status["phase"], "Rejected");
-        assert!(contains(&status["conditions"][1], &json!({"type": "Ready", "status": "True"})));
+        assert!(is_superset(&status["conditions"][1], &json!({"type": "Ready", "status": "True"})));
         let mut world = harness.server.world.lock();
         *world.at("configmaps/c-identity") = identity.clone();
         world.at("metastoretasks/u")["metadata"]["annotations"] = json!({});
@@ -178,7 +178,7 @@ async fn recreated_failed_task_is_stalled() {
         "spec": {"clusterRef": {"name": "c"}, "undo": {"target": "key=a"}},
     });
     harness.server.world.lock().objects.insert("metastoretasks/t".into(), task);
-    *harness.server.crash_policy.lock() = CrashPolicy::Each;
+    *harness.server.crash_policy.lock() = CrashPolicy::AfterEachWrite;
     harness.settle().await;
     assert_eq!(harness.get("metastoretasks/t")["status"]["phase"], "Failed");
     *harness.server.crash_policy.lock() = CrashPolicy::None;
@@ -186,7 +186,7 @@ async fn recreated_failed_task_is_stalled() {
     reconcile_task_once(&task, &harness.context).await.unwrap();
     let status = &harness.get("metastoretasks/t")["status"];
     let stalled = json!({"type": "Stalled", "status": "True", "reason": "AlreadyStarted"});
-    assert!(contains(&status["conditions"][3], &stalled), "{status}");
+    assert!(is_superset(&status["conditions"][3], &stalled), "{status}");
 }
 
 #[tokio::test]

@@ -304,7 +304,7 @@ impl Checkpoint {
 #[tokio::test]
 async fn lifecycle_survives_a_crash_after_every_write() {
     let harness = Checkpoint::default().start(FaultInjector::default()).await;
-    *harness.server.crash_policy.lock() = CrashPolicy::Each;
+    *harness.server.crash_policy.lock() = CrashPolicy::AfterEachWrite;
     for scenario in LIFECYCLE {
         scenario.begin(&harness);
         scenario.run(&harness, "crashing after every write").await;
@@ -314,7 +314,7 @@ async fn lifecycle_survives_a_crash_after_every_write() {
 /// Replays each scenario for a sample of its writes, crashing the operator once, right after that write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lifecycle_survives_a_crash_after_any_single_write() {
-    let shards = SHARDS.div_ceil(metastore_tests::effort());
+    let shards = SHARDS.div_ceil(metastore_tests::iteration_multiplier());
     let shard = metastore_tests::seed() % shards;
     let mut checkpoint = Checkpoint::default();
     let mut calls = Vec::new();
@@ -333,7 +333,7 @@ async fn lifecycle_survives_a_crash_after_any_single_write() {
                 let (offset, checkpoint) = before.find(|(offset, _)| *offset <= index).unwrap();
                 async move {
                     let harness = checkpoint.start(FaultInjector::default()).await;
-                    *harness.server.crash_policy.lock() = CrashPolicy::One(index - offset);
+                    *harness.server.crash_policy.lock() = CrashPolicy::AfterWrite(index - offset);
                     let faults = format!("crashing after {call}");
                     scenario.run(&harness, &faults).await;
                 }
@@ -389,7 +389,7 @@ async fn with_defragmentation() -> Harness {
 #[tokio::test]
 async fn failing_long_running_call_backs_off() {
     let harness = with_defragmentation().await;
-    harness.server.world.lock().broken_method = Some("Defragment");
+    harness.server.world.lock().failing_rpc = Some("Defragment");
     let mut failures = 0;
     for _ in 0..20 {
         failures += u32::from(harness.try_pass().await.unwrap().is_err());
@@ -403,11 +403,11 @@ async fn failing_long_running_call_backs_off() {
 #[tokio::test]
 async fn long_running_call_is_sent_once_and_polled() {
     let harness = with_defragmentation().await;
-    harness.server.world.lock().slow_method = Some("Defragment");
+    harness.server.world.lock().hanging_rpc = Some("Defragment");
     for _ in 0..5 {
         assert!(harness.pass().await);
     }
-    assert_eq!(*harness.server.slow_calls.lock(), 1);
+    assert_eq!(*harness.server.hanging_calls.lock(), 1);
     let lost = {
         let mut world = harness.server.world.lock();
         let id = follower(&world);

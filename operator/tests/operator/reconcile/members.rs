@@ -40,7 +40,7 @@ pub(super) struct ClusterState {
     /// The number of in-place restores requested.
     pub(super) restores: u32,
     /// Whether the storage class forbids volume expansion.
-    pub(super) has_fixed_volumes: bool,
+    pub(super) forbids_volume_expansion: bool,
     /// Whether the cluster has cut over from the etcd that it mirrored.
     pub(super) has_cut_over: bool,
     /// Maps each claim that holds data to its member ID.
@@ -78,13 +78,13 @@ const UNKNOWN_MEMBER: (Code, &str) = (Code::NotFound, "etcdserver: member not fo
 
 const UNKNOWN_USER: (Code, &str) = (Code::FailedPrecondition, "etcdserver: user name not found");
 
-pub(super) struct Running {
+pub(super) struct RunningMember {
     pub(super) id: u64,
     pub(super) address: IpAddr,
     server: AbortHandle,
 }
 
-impl Drop for Running {
+impl Drop for RunningMember {
     fn drop(&mut self) {
         self.server.abort();
     }
@@ -126,13 +126,13 @@ impl Addresses {
     }
 }
 
-pub(super) fn start(server: &Arc<Server>, addresses: &mut Addresses, id: u64) -> Running {
+pub(super) fn start(server: &Arc<Server>, addresses: &mut Addresses, id: u64) -> RunningMember {
     let listener = addresses.listen();
     let address = listener.local_addr().unwrap().ip();
     let router = axum::Router::new().fallback(serve).with_state((server.clone(), id, address));
     let listener = tokio::net::TcpListener::from_std(listener).unwrap();
     let task = tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
-    Running { id, address, server: task.abort_handle() }
+    RunningMember { id, address, server: task.abort_handle() }
 }
 
 async fn serve(
@@ -142,9 +142,9 @@ async fn serve(
     let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
     let token = request.headers().get("token").cloned();
     let body = axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES).await.unwrap();
-    let is_slow = server.world.lock().slow_method == Some(method.as_str());
+    let is_slow = server.world.lock().hanging_rpc == Some(method.as_str());
     if is_slow {
-        *server.slow_calls.lock() += 1;
+        *server.hanging_calls.lock() += 1;
         std::future::pending::<()>().await;
     }
     let (result, change) = {
@@ -156,7 +156,7 @@ async fn serve(
         if world.repairing == Some(id) {
             return grpc_error((Code::Unavailable, "the client port is closed"));
         }
-        if world.broken_method == Some(method.as_str()) {
+        if world.failing_rpc == Some(method.as_str()) {
             return grpc_error((Code::Internal, "disk failure"));
         }
         let before = world.state.clone();
@@ -214,7 +214,7 @@ impl World {
     }
 
     /// Starts a member on a volume: it resumes from its data, or else bootstraps or joins as configured.
-    pub(super) fn start_with(&mut self, name: &str, claim: &str, config: &str) -> Option<u64> {
+    pub(super) fn start_on_volume(&mut self, name: &str, claim: &str, config: &str) -> Option<u64> {
         let is_listed =
             |state: &ClusterState, id: u64| state.list.iter().any(|member| member.id == id);
         if let Some(id) = self.state.volumes.get(claim).copied() {

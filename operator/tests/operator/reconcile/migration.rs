@@ -50,7 +50,7 @@ async fn etcd_service_can_be_redirected_and_reverted_until_cutover() {
     let pods = harness.paths("pods");
     for pod in &pods {
         let labels = &harness.get(pod)["metadata"]["labels"];
-        assert!(contains(labels, &redirected["selector"]), "{labels} {redirected}");
+        assert!(is_superset(labels, &redirected["selector"]), "{labels} {redirected}");
     }
     assert_eq!(pods.len(), 3);
     run_scenario(

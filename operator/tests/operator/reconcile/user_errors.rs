@@ -791,7 +791,7 @@ async fn quota_tracks_actual_volume_capacity() {
         &harness,
         "larger volumes are requested but cannot be expanded",
         |world| {
-            world.state.has_fixed_volumes = true;
+            world.state.forbids_volume_expansion = true;
             spec(world)["storage"]["size"] = json!("50Gi");
             spec(world)["config"]["quota"] = json!("40Gi");
         },
@@ -805,7 +805,7 @@ async fn quota_tracks_actual_volume_capacity() {
     run_scenario(
         &harness,
         "the volumes are expanded",
-        |world| world.state.has_fixed_volumes = false,
+        |world| world.state.forbids_volume_expansion = false,
         |world| quotas(world) == [40 << 30; 3],
     )
     .await;

@@ -14,7 +14,7 @@ use metastore_grpc::{
 use metastore_keyspace::Keyspace;
 use metastore_keyspace::auth::Credentials;
 use metastore_keyspace::limits::{ClientKey, ClientLimits, ListReservation, Reservation, Resource};
-use metastore_keyspace::slow_requests::{Excerpt, warn_slow_unary};
+use metastore_keyspace::slow_requests::{RequestExcerpt, warn_slow_unary};
 use metastore_member::Member;
 use metastore_network::tls::PeerCertificate;
 use metastore_proto::codec::SmallBufferCodec;
@@ -112,7 +112,7 @@ impl Services {
     ) -> Result<(), EtcdError> {
         match clients {
             AllowedClients::All | AllowedClients::Delegated => Ok(()),
-            AllowedClients::Authenticated => self.keyspace().check_identified(credentials).await,
+            AllowedClients::Authenticated => self.keyspace().check_authenticated(credentials).await,
             AllowedClients::Admins => self.keyspace().check_admin(credentials).await,
         }
     }
@@ -127,7 +127,7 @@ impl Services {
         let keyspace = self.keyspace();
         let limits = Arc::clone(keyspace.client_limits()?);
         if keyspace.auth().is_enabled()
-            && let Some(user) = keyspace.auth().known_user(&credentials(headers, extensions))
+            && let Some(user) = keyspace.auth().try_resolve_user(&credentials(headers, extensions))
         {
             return Some((limits, ClientKey::User(user)));
         }
@@ -156,7 +156,7 @@ pub struct Call {
     counted: CountedCall,
     rpc: &'static Rpc,
     remote: Option<SocketAddr>,
-    request: Excerpt,
+    request: RequestExcerpt,
     started: Instant,
     /// Boxed to keep calls without limits small.
     reservation: Option<Box<BytesReservation>>,
@@ -235,7 +235,7 @@ impl Call {
             counted,
             rpc,
             remote,
-            request: Excerpt::of(message),
+            request: RequestExcerpt::of(message),
             started: Instant::now(),
             reservation,
         };

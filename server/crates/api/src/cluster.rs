@@ -66,7 +66,7 @@ pub async fn list(
     if linearizable {
         call.member().replication.linearize().await?;
     }
-    call.keyspace().check_identified(&call.credentials).await?;
+    call.keyspace().check_authenticated(&call.credentials).await?;
     Ok(MemberListResponse {
         header: header(call),
         members: to_members(call.member().member_list.list()),

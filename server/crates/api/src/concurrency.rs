@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use http::{Extensions, HeaderMap};
-use metastore_grpc::in_process::{Caller, Responses, one_message};
+use metastore_grpc::in_process::{InProcessClient, Responses, one_message};
 use metastore_grpc::rpc;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
@@ -26,7 +26,7 @@ use crate::Services;
 const SESSION_TTL_SECONDS: i64 = 60;
 
 /// Errors that etcd's client does not recognize, and which therefore keep their code.
-const UNRECOGNISED: [EtcdError; 6] = [
+const UNKNOWN_TO_CLIENTV3: [EtcdError; 6] = [
     EtcdError::InvalidClientAPIVersion,
     EtcdError::PermissionNotGiven,
     EtcdError::Canceled,
@@ -38,14 +38,16 @@ const UNRECOGNISED: [EtcdError; 6] = [
 /// The operations that the Lock and Election services are built from, performed on behalf of one client.
 #[derive(Clone)]
 pub struct Session {
-    caller: Caller<Services>,
+    caller: InProcessClient<Services>,
 }
 
 /// Converts an error to what etcd would return. Its services call the store through clientv3, which drops the codes of
 /// known errors, so they arrive as `Unknown`. `Stopped` keeps its code so that clients fail over.
 pub fn client_status(status: Status) -> Status {
     let known = EtcdError::from_text(status.message());
-    if known.is_some_and(|error| error != EtcdError::Stopped && !UNRECOGNISED.contains(&error)) {
+    if known
+        .is_some_and(|error| error != EtcdError::Stopped && !UNKNOWN_TO_CLIENTV3.contains(&error))
+    {
         return Status::unknown(status.message());
     }
     status
@@ -54,7 +56,7 @@ pub fn client_status(status: Status) -> Status {
 impl Session {
     /// Creates a session on behalf of the client that sent these headers and extensions.
     pub fn new(services: &Services, headers: &HeaderMap, extensions: &Extensions) -> Self {
-        Self { caller: Caller::on_behalf_of(services.clone(), headers, extensions) }
+        Self { caller: InProcessClient::on_behalf_of(services.clone(), headers, extensions) }
     }
 
     /// Returns the caller's lease, or grants a new one that is never renewed.
@@ -91,7 +93,7 @@ impl Session {
     ///
     /// # Errors
     /// The status of the failed read or cancelled watch. Return it to the client.
-    pub async fn wait_for_older(
+    pub async fn wait_for_predecessors(
         &self,
         prefix: &Bytes,
         max_create_revision: i64,
@@ -190,7 +192,7 @@ pub fn first_by_creation(prefix: &Bytes, order: range_request::SortOrder) -> Ran
 }
 
 /// Compares the key's create revision. 0 means that the key does not exist.
-pub fn created_at(key: &Bytes, revision: i64) -> Compare {
+pub fn create_revision_is(key: &Bytes, revision: i64) -> Compare {
     Compare {
         result: compare::CompareResult::Equal.into(),
         target: compare::CompareTarget::Create.into(),
@@ -288,6 +290,6 @@ impl Drop for WaiterGuard {
 }
 
 /// An error with code `Unknown`, which is how grpc-go reports a plain Go error.
-pub fn plain_error(text: &str) -> Status {
+pub fn unknown_status(text: &str) -> Status {
     Status::new(Code::Unknown, text)
 }

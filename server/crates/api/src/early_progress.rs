@@ -31,19 +31,19 @@ struct TrackedWatch {
 impl EarlyProgress {
     /// Called after the client at `remote` has read `key` and got at most one pair.
     pub fn after_read(&self, remote: SocketAddr, key: &[u8]) {
-        self.offer(remote, |watched| watched.starts_with(key));
+        self.notify_progress(remote, |watched| watched.starts_with(key));
     }
 
     /// Called after a transaction from `remote` has failed. `key` is the key of its first comparison.
     pub fn after_conflict(&self, remote: SocketAddr, key: &[u8]) {
-        self.offer(remote, |watched| key.starts_with(watched));
+        self.notify_progress(remote, |watched| key.starts_with(watched));
     }
 
-    fn offer(&self, remote: SocketAddr, is_affected: impl Fn(&[u8]) -> bool) {
+    fn notify_progress(&self, remote: SocketAddr, is_affected: impl Fn(&[u8]) -> bool) {
         let clients = self.0.read();
         let watches = clients.get(&remote).into_iter().flatten();
         for watched in watches.filter(|watched| is_affected(&watched.key)) {
-            watched.stream.offer_progress();
+            watched.stream.send_unsolicited_progress();
         }
     }
 

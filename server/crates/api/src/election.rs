@@ -17,17 +17,17 @@ use crate::admission::{Call, StreamCall};
 use crate::concurrency::{self, Session, WaiterGuard};
 
 fn missing_leader_key() -> Status {
-    concurrency::plain_error(r#""leader" field must be provided"#)
+    concurrency::unknown_status(r#""leader" field must be provided"#)
 }
 
 fn not_leader() -> Status {
-    concurrency::plain_error("election: not leader")
+    concurrency::unknown_status("election: not leader")
 }
 
 /// A transaction that deletes the candidate's key unless the key has been recreated since `create_revision`.
-fn resignation(key: &Bytes, create_revision: i64) -> TxnRequest {
+fn resign_txn(key: &Bytes, create_revision: i64) -> TxnRequest {
     TxnRequest {
-        compare: vec![concurrency::created_at(key, create_revision)],
+        compare: vec![concurrency::create_revision_is(key, create_revision)],
         success: vec![concurrency::delete(key)],
         ..Default::default()
     }
@@ -42,7 +42,7 @@ async fn write_value(
 ) -> Result<Option<ResponseHeader>, Status> {
     let written = session
         .txn(TxnRequest {
-            compare: vec![concurrency::created_at(key, create_revision)],
+            compare: vec![concurrency::create_revision_is(key, create_revision)],
             success: vec![concurrency::put(key, value, lease)],
             ..Default::default()
         })
@@ -63,7 +63,7 @@ async fn run_campaign(
     let key = concurrency::waiter_key(&prefix, lease);
     let registered = session
         .txn(TxnRequest {
-            compare: vec![concurrency::created_at(&key, 0)],
+            compare: vec![concurrency::create_revision_is(&key, 0)],
             success: vec![concurrency::put(&key, request.value.clone(), lease)],
             failure: vec![concurrency::get_key(&key)],
         })
@@ -76,12 +76,12 @@ async fn run_campaign(
             && let Err(status) =
                 write_value(session, &key, create_revision, lease, request.value).await
         {
-            let _ = session.txn(resignation(&key, create_revision)).await;
+            let _ = session.txn(resign_txn(&key, create_revision)).await;
             return Err(status);
         }
     }
-    let guard = WaiterGuard::armed(session, resignation(&key, create_revision));
-    let wait_result = session.wait_for_older(&prefix, create_revision - 1).await;
+    let guard = WaiterGuard::armed(session, resign_txn(&key, create_revision));
+    let wait_result = session.wait_for_predecessors(&prefix, create_revision - 1).await;
     // etcd only withdraws a candidate whose client disconnected, not after other failures.
     guard.disarm();
     wait_result?;
@@ -163,13 +163,13 @@ pub async fn leader(call: &Call, request: LeaderRequest) -> Result<LeaderRespons
         .kvs
         .into_iter()
         .next()
-        .ok_or_else(|| concurrency::plain_error("election: no leader"))?;
+        .ok_or_else(|| concurrency::unknown_status("election: no leader"))?;
     Ok(LeaderResponse { header: response.header, kv: Some(kv) })
 }
 
 pub async fn resign(call: &Call, request: ResignRequest) -> Result<ResignResponse, Status> {
     let leader = request.leader.ok_or_else(missing_leader_key)?;
-    let resignation = resignation(&leader.key, leader.rev);
+    let resignation = resign_txn(&leader.key, leader.rev);
     let resigned = session(call).txn(resignation).await?;
     Ok(ResignResponse { header: resigned.header })
 }

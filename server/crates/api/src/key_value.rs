@@ -68,7 +68,7 @@ async fn serve_range(
     let read_started = Instant::now();
     let result = read(call, &request).await;
     observe_range(read_started, result.is_ok());
-    keyspace.check_unchanged(identity.as_ref())?;
+    keyspace.check_auth_unchanged(identity.as_ref())?;
     let mut response = result?;
     let (elapsed, threshold) = (started.elapsed(), keyspace.options().warning_apply_duration);
     if elapsed > threshold {
@@ -110,11 +110,11 @@ async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, Requ
         && !request.count_only
     {
         let ranges = std::slice::from_ref(request).iter();
-        Box::pin(reserve_lists(call, budget, ranges)).await?;
+        Box::pin(reserve_list_memory(call, budget, ranges)).await?;
     }
     let reader = keyspace.reader();
     let request = request.clone();
-    let response = Box::pin(blocking(move || Ok(reader.range(&request)?))).await?;
+    let response = Box::pin(run_blocking(move || Ok(reader.range(&request)?))).await?;
     if let Some(budget) = keyspace.list_budget()
         && let Some(reservation) = &mut *call.list_reservation.lock()
     {
@@ -142,7 +142,7 @@ async fn read_inline(
         }
     }
     let (keyspace, request) = (Arc::clone(keyspace), request.clone());
-    Box::pin(blocking(move || {
+    Box::pin(run_blocking(move || {
         let started = Instant::now();
         let response = keyspace.reader().range(&request)?;
         record_latency(&keyspace, &request, started);
@@ -161,7 +161,7 @@ async fn count_keys(
 }
 
 /// Reserves memory for the responses to these ranges, waiting until enough of the list budget is free.
-async fn reserve_lists<'a>(
+async fn reserve_list_memory<'a>(
     call: &Call,
     budget: &ListBudget,
     ranges: impl Iterator<Item = &'a RangeRequest> + Send,
@@ -265,7 +265,7 @@ async fn read_only_txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, 
     let reader = keyspace.reader();
     let identity = authorize_txn(call, &request, &reader).await?;
     if let Some(budget) = keyspace.list_budget() {
-        Box::pin(reserve_lists(call, budget, ranges_of(&request))).await?;
+        Box::pin(reserve_list_memory(call, budget, ranges_of(&request))).await?;
     }
     let request = Arc::new(request);
     let read_started = Instant::now();
@@ -274,14 +274,14 @@ async fn read_only_txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, 
         result.map_err(RequestError::from)
     } else {
         let shared = Arc::clone(&request);
-        Box::pin(blocking(move || Ok(reader.read_only_txn(&shared)?))).await
+        Box::pin(run_blocking(move || Ok(reader.read_only_txn(&shared)?))).await
     };
     METRICS.request_duration.observe(
         RequestKind::ReadonlyTxn,
         result.is_ok(),
         read_started.elapsed().as_secs_f64(),
     );
-    keyspace.check_unchanged(identity.as_ref())?;
+    keyspace.check_auth_unchanged(identity.as_ref())?;
     let response = result?;
     let (elapsed, threshold) = (started.elapsed(), keyspace.options().warning_apply_duration);
     if elapsed > threshold {
@@ -398,7 +398,7 @@ fn observe_range(started: Instant, success: bool) {
 }
 
 /// Runs a long read on the blocking pool.
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
 ) -> Result<T, RequestError> {
     match tokio::task::spawn_blocking(work).await {
@@ -435,8 +435,9 @@ fn recheck_auth_at_end(
     identity: Option<Identity>,
     chunks: impl Stream<Item = Result<RangeStreamResponse, Status>> + Send,
 ) -> impl Stream<Item = Result<RangeStreamResponse, Status>> + Send {
-    let end = futures::stream::once(async move { keyspace.check_unchanged(identity.as_ref()) })
-        .filter_map(|checked| std::future::ready(checked.err().map(|error| Err(error.into()))));
+    let end =
+        futures::stream::once(async move { keyspace.check_auth_unchanged(identity.as_ref()) })
+            .filter_map(|checked| std::future::ready(checked.err().map(|error| Err(error.into()))));
     chunks.chain(end)
 }
 
@@ -459,7 +460,7 @@ fn stream_range(
         let mut chunk_keys = first_chunk_keys(&request);
         loop {
             let read_started = Instant::now();
-            let (rest, chunk) = blocking(move || {
+            let (rest, chunk) = run_blocking(move || {
                 let chunk = cursor.next_chunk(chunk_keys);
                 Ok((cursor, chunk))
             })

@@ -33,7 +33,7 @@ pub async fn grant(
 ) -> Result<LeaseGrantResponse, Status> {
     let keyspace = call.keyspace();
     keyspace.check_quota(LEASE_COST).await?;
-    keyspace.check_identified(&call.credentials).await?;
+    keyspace.check_authenticated(&call.credentials).await?;
     while request.id == 0 {
         request.id = rand::rng().random::<i64>() & i64::MAX;
     }
@@ -76,7 +76,7 @@ pub async fn time_to_live(
 
 pub async fn leases(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Status> {
     let keyspace = call.keyspace();
-    let leases = keyspace.leases().by_expiry();
+    let leases = keyspace.leases().ids_by_expiry();
     keyspace.check_leases_read(&leases, &*keyspace.reader(), &call.credentials).await?;
     Ok(LeaseLeasesResponse {
         header: Some(keyspace.header()),

@@ -19,6 +19,7 @@ mod election;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod health;
+pub mod http_endpoints;
 mod key_value;
 mod large_response;
 mod lease;
@@ -26,7 +27,6 @@ mod lock;
 mod maintenance;
 mod methods;
 mod mirror;
-pub mod pages;
 mod services;
 mod snapshot;
 mod watch;

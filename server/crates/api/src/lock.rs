@@ -17,7 +17,7 @@ async fn acquire(session: &Session, name: &[u8], lease: i64) -> Result<LockRespo
         concurrency::get(concurrency::first_by_creation(&prefix, range_request::SortOrder::Ascend));
     let queued = session
         .txn(TxnRequest {
-            compare: vec![concurrency::created_at(&key, 0)],
+            compare: vec![concurrency::create_revision_is(&key, 0)],
             success: vec![concurrency::put(&key, Bytes::new(), lease), owner.clone()],
             failure: vec![concurrency::get_key(&key), owner],
         })
@@ -49,7 +49,7 @@ async fn wait_for_lock(
         TxnRequest { success: vec![concurrency::delete(key)], ..Default::default() },
     );
     let wait = async {
-        session.wait_for_older(prefix, create_revision - 1).await?;
+        session.wait_for_predecessors(prefix, create_revision - 1).await?;
         // The lease, and with it the key, may have expired during the wait.
         session.range(RangeRequest { key: key.clone(), ..Default::default() }).await
     };
@@ -57,7 +57,7 @@ async fn wait_for_lock(
         Ok(response) => {
             guard.disarm();
             if response.kvs.is_empty() {
-                return Err(concurrency::plain_error("mutex: session is expired"));
+                return Err(concurrency::unknown_status("mutex: session is expired"));
             }
             Ok(response.header)
         }

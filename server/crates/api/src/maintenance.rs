@@ -24,7 +24,7 @@ use tonic::Status;
 use crate::admission::{Call, StreamCall};
 use crate::snapshot::snapshot_stream;
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
 ) -> Result<T, Status> {
     match tokio::task::spawn_blocking(work).await {
@@ -36,7 +36,7 @@ async fn blocking<T: Send + 'static>(
 pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
     let keyspace = call.keyspace();
     let alarms = if request.action() == AlarmAction::Get {
-        keyspace.check_identified(&call.credentials).await?;
+        keyspace.check_authenticated(&call.credentials).await?;
         keyspace.list_alarms(request).await?
     } else {
         keyspace.check_admin(&call.credentials).await?;
@@ -79,7 +79,7 @@ pub async fn scrub(call: &Call, _: ScrubRequest) -> Result<ScrubResponse, Status
 pub async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, Status> {
     let reader = call.keyspace().reader();
     let started = Instant::now();
-    let (hash, revision) = blocking(move || Ok((reader.hash()?, reader.revision()))).await?;
+    let (hash, revision) = run_blocking(move || Ok((reader.hash()?, reader.revision()))).await?;
     METRICS.hash.observe(started.elapsed().as_secs_f64());
     Ok(HashResponse { header: Some(call.keyspace().header_at(revision)), hash })
 }

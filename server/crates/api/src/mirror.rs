@@ -121,6 +121,8 @@ async fn run_detached(
             Status::failed_precondition(error.to_string())
         }
         CutoverError::Aborted(_) => Status::aborted(error.to_string()),
-        CutoverError::Running | CutoverError::Unknown(_) => Status::unavailable(error.to_string()),
+        CutoverError::InProgress | CutoverError::OutcomeUnknown(_) => {
+            Status::unavailable(error.to_string())
+        }
     })
 }

@@ -134,7 +134,7 @@ impl AuthState {
     ///
     /// # Errors
     /// `user name is empty`: the client must authenticate.
-    pub fn check_identified(&self, identity: Option<&Identity>) -> Result<(), EtcdError> {
+    pub fn check_authenticated(&self, identity: Option<&Identity>) -> Result<(), EtcdError> {
         match identity {
             None if self.enabled => Err(EtcdError::UserEmpty),
             _ => Ok(()),

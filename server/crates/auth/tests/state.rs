@@ -435,7 +435,7 @@ fn all_checks_pass_while_authentication_is_disabled() {
     assert_eq!(denial(state.check_command(None, &Leases, &command)), None);
     assert_eq!(state.check_range(None, b"\0", b"\0"), Ok(()));
     assert_eq!(state.check_admin(None), Ok(()));
-    assert_eq!(state.check_identified(None), Ok(()));
+    assert_eq!(state.check_authenticated(None), Ok(()));
 }
 
 #[test]
@@ -475,7 +475,7 @@ fn non_admins_can_get_only_their_own_user_and_roles() {
     assert_eq!(state.check_role_get(Some(&root), "other"), Ok(()));
     let nameless = store.identity("");
     assert_eq!(state.check_admin(Some(&nameless)), Err(UserEmpty));
-    assert_eq!(state.check_identified(Some(&nameless)), Ok(()));
+    assert_eq!(state.check_authenticated(Some(&nameless)), Ok(()));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use x509_parser::extensions::{ParsedExtension, X509Extension};
 use x509_parser::prelude::{X509Certificate, X509Version};
 
 use crate::error::{ParseError, malformed};
-use crate::names::{Name, Subtrees, address};
+use crate::names::{ConstraintSubtrees, Name, address};
 use crate::signatures::{PublicKey, Signature};
 
 /// Limit on how much of a subject or OID an error quotes, since the peer controls its length.
@@ -53,7 +53,7 @@ pub struct Certificate {
     /// The extended key usages (serverAuth, clientAuth), or `None` if any usage is allowed.
     pub(crate) usages: Option<(bool, bool)>,
     pub(crate) names: Vec<Name>,
-    pub(crate) subtrees: Option<Subtrees>,
+    pub(crate) subtrees: Option<ConstraintSubtrees>,
     /// Why the certificate cannot be used, if it has an unsupported critical extension.
     pub(crate) unsupported: Option<String>,
 }
@@ -158,7 +158,7 @@ impl Certificate {
                 !self.names.is_empty()
             }
             ParsedExtension::NameConstraints(constraints) => {
-                let (subtrees, is_supported) = Subtrees::parse(constraints)?;
+                let (subtrees, is_supported) = ConstraintSubtrees::parse(constraints)?;
                 self.subtrees = Some(subtrees);
                 is_supported
             }

@@ -5,13 +5,13 @@ use rustls::pki_types::{CertificateDer, alg_id};
 use rustls::{CertificateError, DigitallySignedStruct, Error, PeerMisbehaved, SignatureScheme};
 
 use crate::signatures::RING;
-use crate::{Certificate, rare_keys};
+use crate::{Certificate, rustcrypto_fallback};
 
 /// The signature schemes that a peer may use.
 #[must_use]
 pub fn schemes() -> Vec<SignatureScheme> {
     let mut schemes = RING.supported_schemes();
-    schemes.extend(rare_keys::SCHEMES);
+    schemes.extend(rustcrypto_fallback::SCHEMES);
     schemes
 }
 

@@ -11,7 +11,7 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 
 use crate::certificate::sequence_element;
 use crate::error::{ParseError, malformed};
-use crate::{Certificate, PublicKey, rare_keys};
+use crate::{Certificate, PublicKey, rustcrypto_fallback};
 
 impl PublicKey {
     /// Parses the first block of a PEM file: a public key or a certificate.
@@ -57,9 +57,12 @@ pub fn signing_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, ParseError> {
     })?;
     rustls::crypto::ring::sign::any_supported_type(&key)
         .ok()
-        .or_else(|| rare_keys::load(&key))
+        .or_else(|| rustcrypto_fallback::load(&key))
         .ok_or_else(|| {
-            ParseError::Key(format!("unsupported key type; expected {}", rare_keys::KEY_TYPES))
+            ParseError::Key(format!(
+                "unsupported key type; expected {}",
+                rustcrypto_fallback::KEY_TYPES
+            ))
         })
 }
 

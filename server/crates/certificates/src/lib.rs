@@ -20,8 +20,8 @@ mod handshake;
 mod hosts;
 mod keys;
 mod names;
-#[cfg_attr(not(feature = "rare-keys"), path = "no_rare_keys.rs")]
-mod rare_keys;
+#[cfg_attr(not(feature = "rare-keys"), path = "rustcrypto_fallback_stub.rs")]
+mod rustcrypto_fallback;
 mod signatures;
 mod verify;
 

@@ -77,12 +77,12 @@ impl Name {
 
 /// A CA's name constraints.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Subtrees {
+pub(crate) struct ConstraintSubtrees {
     permitted: Vec<Name>,
     excluded: Vec<Name>,
 }
 
-impl Subtrees {
+impl ConstraintSubtrees {
     /// Parses the extension. Also returns whether all of it is supported.
     pub(crate) fn parse(constraints: &NameConstraints<'_>) -> Result<(Self, bool), ParseError> {
         let mut is_supported = true;

@@ -6,7 +6,7 @@ use rustls::SignatureScheme;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{AlgorithmIdentifier, alg_id};
 
-use crate::rare_keys;
+use crate::rustcrypto_fallback;
 
 pub(crate) static RING: LazyLock<WebPkiSupportedAlgorithms> =
     LazyLock::new(|| rustls::crypto::ring::default_provider().signature_verification_algorithms);
@@ -86,7 +86,13 @@ impl PublicKey {
             .flat_map(|(_, algorithms)| *algorithms)
             .filter(|algorithm| algorithm.public_key_alg_id().as_ref() == self.algorithm)
             .any(|algorithm| algorithm.verify_signature(&self.bits, message, signature).is_ok())
-            || rare_keys::verify_signature(&self.algorithm, &self.bits, scheme, message, signature)
-                .unwrap_or(false)
+            || rustcrypto_fallback::verify_signature(
+                &self.algorithm,
+                &self.bits,
+                scheme,
+                message,
+                signature,
+            )
+            .unwrap_or(false)
     }
 }

@@ -14,9 +14,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// A request's messages, replayable for each endpoint tried.
-pub struct ReplayBuffer(Arc<Mutex<Source>>);
+pub struct ReplayBuffer(Arc<Mutex<ReplayState>>);
 
-struct Source {
+struct ReplayState {
     /// Messages already read, buffered until an endpoint responds.
     buffered: Vec<Bytes>,
     unread: Body,
@@ -28,7 +28,7 @@ struct Source {
 
 impl ReplayBuffer {
     pub fn new(body: Body) -> Self {
-        Self(Arc::new(Mutex::new(Source {
+        Self(Arc::new(Mutex::new(ReplayState {
             buffered: Vec::new(),
             unread: body,
             has_response: false,
@@ -64,7 +64,7 @@ impl ReplayBuffer {
 
 /// Replays a request's messages from the start.
 struct Replay {
-    source: Arc<Mutex<Source>>,
+    source: Arc<Mutex<ReplayState>>,
     attempt: usize,
     position: usize,
 }

@@ -78,7 +78,7 @@ pub struct Endpoint {
     /// Whether it is currently considered unresponsive.
     pub has_failed: AtomicBool,
     /// Whether to prefer other endpoints.
-    pub is_busy: AtomicBool,
+    pub is_deprioritized: AtomicBool,
     /// Each watch on this endpoint holds one reference.
     pub watches: Arc<()>,
     received_bytes: Arc<AtomicUsize>,
@@ -120,7 +120,7 @@ impl Endpoint {
             target,
             connection,
             has_failed: AtomicBool::new(false),
-            is_busy: AtomicBool::new(false),
+            is_deprioritized: AtomicBool::new(false),
             watches: Arc::default(),
             received_bytes,
             sent_bytes,
@@ -172,7 +172,7 @@ impl Endpoint {
 
     /// Sends a request and waits for the full response, or for the start of a stream.
     async fn send(&self, request: Request<Body>, is_unary: bool) -> Result<Response<Body>, Status> {
-        let is_renewal = is_renewal(&request, is_unary);
+        let is_lease_renewal = is_lease_renewal(&request, is_unary);
         let sent = self.connection.send(request).await;
         let response = sent.map_err(|error| Status::unavailable(error.to_string()))?;
         self.has_failed.store(false, Ordering::Relaxed);
@@ -186,7 +186,7 @@ impl Endpoint {
         if !is_unary {
             return Ok(Response::from_parts(parts, Body::new(body)));
         }
-        if is_renewal {
+        if is_lease_renewal {
             // The keep-alive stream stays open, so treat its first message as the whole response.
             let mut responses = responses(Response::new(Body::new(body)));
             let ended = || Err(Status::unavailable("the renewal ended without a response"));
@@ -212,14 +212,14 @@ impl Endpoint {
         messages: &ReplayBuffer,
         can_fail_over: bool,
     ) -> Result<Response<Body>, Status> {
-        let is_renewal = is_renewal(&request, is_unary);
+        let is_lease_renewal = is_lease_renewal(&request, is_unary);
         let response = self.send(request, is_unary);
         let Some(timeout) = timeout else {
             return response.await;
         };
         tokio::pin!(response);
         let before = self.received_bytes();
-        let completed = if is_renewal {
+        let completed = if is_lease_renewal {
             // The lease would expire while its renewal waits behind large responses.
             tokio::time::timeout(timeout, &mut response).await.ok()
         } else {
@@ -229,7 +229,7 @@ impl Endpoint {
             return response;
         }
         // Do not mark a merely busy endpoint as failed: that would end its watches.
-        if !is_renewal || self.received_bytes() - before < PROGRESS_BYTES_MIN {
+        if !is_lease_renewal || self.received_bytes() - before < PROGRESS_BYTES_MIN {
             self.mark_failed();
         }
         if messages.cancel_if_unsent() || can_fail_over {
@@ -241,7 +241,7 @@ impl Endpoint {
 }
 
 /// Whether the request is a single lease renewal rather than a keep-alive stream.
-fn is_renewal(request: &Request<Body>, is_unary: bool) -> bool {
+fn is_lease_renewal(request: &Request<Body>, is_unary: bool) -> bool {
     is_unary && request.uri().path() == rpc::LEASE_KEEP_ALIVE.path()
 }
 

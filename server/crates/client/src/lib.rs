@@ -35,7 +35,7 @@ use metastore_proto::etcdserverpb::{
     WatchRequest, WatchResponse,
 };
 use metastore_proto::retry::{
-    is_idempotent, is_lost, is_rejected_by_learner, is_rejected_without_leader,
+    is_idempotent, is_member_unavailable, is_rejected_by_learner, is_rejected_without_leader,
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -74,7 +74,7 @@ const FORWARDED_HEADERS: [&str; 5] =
 type ChosenEndpoint = Arc<ArcSwapOption<(Arc<Endpoint>, usize)>>;
 
 /// Selects the headers that a proxy forwards to the cluster.
-pub fn forwarded(headers: &HeaderMap) -> HeaderMap {
+pub fn forwarded_headers(headers: &HeaderMap) -> HeaderMap {
     let mut forwarded = HeaderMap::new();
     for name in FORWARDED_HEADERS {
         for value in headers.get_all(name) {
@@ -206,14 +206,14 @@ impl Cluster {
         order.sort_by_key(|endpoint| {
             let is_fallback = preferred.is_some_and(|name| endpoint.name != name);
             let has_failed = endpoint.has_failed.load(Ordering::Relaxed);
-            let is_busy = endpoint.is_busy.load(Ordering::Relaxed);
-            (is_fallback, has_failed, is_busy)
+            let is_deprioritized = endpoint.is_deprioritized.load(Ordering::Relaxed);
+            (is_fallback, has_failed, is_deprioritized)
         });
         order
     }
 
     /// The healthy endpoints that are not serving a watch, or all endpoints if none qualifies.
-    pub fn spare_endpoints(&self) -> Vec<String> {
+    pub fn endpoints_without_watches(&self) -> Vec<String> {
         let is_spare = |endpoint: &Arc<Endpoint>| {
             !endpoint.has_failed.load(Ordering::Relaxed)
                 && Arc::strong_count(&endpoint.watches) == 1
@@ -227,9 +227,9 @@ impl Cluster {
     }
 
     /// Deprioritizes this endpoint, replacing any earlier choice. An empty name clears the choice.
-    pub fn avoid(&self, name: &str) {
+    pub fn deprioritize(&self, name: &str) {
         for endpoint in self.0.endpoints.load().iter() {
-            endpoint.is_busy.store(endpoint.name == name, Ordering::Relaxed);
+            endpoint.is_deprioritized.store(endpoint.name == name, Ordering::Relaxed);
         }
     }
 
@@ -541,12 +541,13 @@ impl Cluster {
                 let is_leaderless = is_rejected_without_leader(&status);
                 is_any_leaderless |= is_leaderless;
                 let is_rejected = count > 1 && (is_leaderless || is_rejected_by_learner(&status));
-                let is_unsent = !is_rejected && is_lost(&status) && messages.cancel_if_unsent();
+                let is_unsent =
+                    !is_rejected && is_member_unavailable(&status) && messages.cancel_if_unsent();
                 if is_unsent {
                     endpoint.mark_failed();
                     last_error =
                         Status::unavailable(format!("{UNSENT_PREFIX}{}\"", status.message()));
-                } else if is_rejected || may_retry && is_lost(&status) {
+                } else if is_rejected || may_retry && is_member_unavailable(&status) {
                     is_any_reached = true;
                     last_error = status;
                 } else {
@@ -838,13 +839,13 @@ mod tests {
         assert_eq!(order(), ["a:1", "b:1", "c:1"]);
         assert_eq!(order(), ["a:1", "b:1", "c:1"]);
         assert_eq!(order(), ["b:1", "a:1", "c:1"]);
-        assert_eq!(cluster.spare_endpoints(), ["a:1", "b:1"]);
+        assert_eq!(cluster.endpoints_without_watches(), ["a:1", "b:1"]);
         let watch = Arc::clone(&cluster.0.endpoints.load()[0].watches);
-        assert_eq!(cluster.spare_endpoints(), ["b:1"]);
+        assert_eq!(cluster.endpoints_without_watches(), ["b:1"]);
         drop(watch);
-        cluster.avoid("a:1");
+        cluster.deprioritize("a:1");
         assert_eq!(order(), ["b:1", "a:1", "c:1"]);
-        cluster.avoid("");
+        cluster.deprioritize("");
         assert_eq!(order(), ["a:1", "b:1", "c:1"]);
         let names = ["d:1".to_owned()];
         cluster.replace_endpoints(&names).expect("an endpoint");
@@ -857,7 +858,8 @@ mod tests {
         for name in ["token", "te", "grpc-encoding", "user-agent", "hasleader"] {
             headers.insert(name, HeaderValue::from_static("x"));
         }
-        let mut names: Vec<_> = forwarded(&headers).keys().map(|name| name.to_string()).collect();
+        let mut names: Vec<_> =
+            forwarded_headers(&headers).keys().map(|name| name.to_string()).collect();
         names.sort_unstable();
         assert_eq!(names, ["hasleader", "token"]);
     }

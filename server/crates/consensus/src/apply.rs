@@ -63,7 +63,7 @@ impl FatalReporter {
     pub(crate) fn report(&self, message: String) {
         if !self.reported.swap(true, Ordering::AcqRel) {
             tracing::error!(message, "consensus failed");
-            self.handler.fatal(message);
+            self.handler.on_fatal_error(message);
         }
     }
 
@@ -220,7 +220,7 @@ enum Job {
 type ResultSender = oneshot::Sender<Result<(), StateMachineError>>;
 
 /// Where state machine jobs run.
-enum Execution {
+enum ApplyExecutor {
     /// On a dedicated thread, which exits when the last sender is dropped.
     Thread {
         jobs: mpsc::Sender<(Job, ResultSender)>,
@@ -235,7 +235,7 @@ enum Execution {
     Inline,
 }
 
-impl Execution {
+impl ApplyExecutor {
     /// Whether to run this job in the calling task. To preserve order, never while the thread has unfinished jobs.
     fn is_inline(&self, job: &Job) -> bool {
         match (self, job) {
@@ -316,9 +316,9 @@ pub struct StateMachineAdapter {
     /// The log's first index decides whether the current snapshot is still usable.
     log: Arc<dyn EntryLog>,
     applier: Arc<Applier>,
-    execution: Execution,
+    execution: ApplyExecutor,
     counters: Arc<Counters>,
-    building: Arc<AtomicBool>,
+    building_snapshot: Arc<AtomicBool>,
     single_member: Arc<AtomicBool>,
 }
 
@@ -348,7 +348,7 @@ impl StateMachineAdapter {
             }
         })?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        adapter.execution = Execution::Thread {
+        adapter.execution = ApplyExecutor::Thread {
             jobs,
             unfinished,
             single_member: adapter.single_member.clone(),
@@ -381,9 +381,9 @@ impl StateMachineAdapter {
             }),
             state_machine,
             log,
-            execution: Execution::Inline,
+            execution: ApplyExecutor::Inline,
             counters,
-            building: Arc::new(AtomicBool::new(false)),
+            building_snapshot: Arc::new(AtomicBool::new(false)),
             single_member: Arc::new(AtomicBool::new(false)),
         }
     }
@@ -395,20 +395,20 @@ impl StateMachineAdapter {
     }
 
     /// Whether a snapshot is being built.
-    pub(crate) fn building(&self) -> Arc<AtomicBool> {
-        self.building.clone()
+    pub(crate) fn building_snapshot(&self) -> Arc<AtomicBool> {
+        self.building_snapshot.clone()
     }
 
     /// Submits a job and returns a receiver for its result.
     async fn submit(&self, job: Job) -> oneshot::Receiver<Result<(), StateMachineError>> {
         let (done, result) = oneshot::channel();
         match &self.execution {
-            Execution::Thread { jobs, unfinished, .. } if !self.execution.is_inline(&job) => {
+            ApplyExecutor::Thread { jobs, unfinished, .. } if !self.execution.is_inline(&job) => {
                 unfinished.fetch_add(1, Ordering::Relaxed);
                 // Fails only if the thread has exited, which the receiver reports.
                 let _ = jobs.send((job, done)).await;
             }
-            Execution::Thread { .. } | Execution::Inline => {
+            ApplyExecutor::Thread { .. } | ApplyExecutor::Inline => {
                 // Cannot fail: we still hold the receiver.
                 let _ = done.send(self.applier.run(job));
             }
@@ -549,11 +549,11 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        self.building.store(true, Ordering::Release);
+        self.building_snapshot.store(true, Ordering::Release);
         SnapshotBuilder {
             state_machine: self.state_machine.clone(),
             counters: self.counters.clone(),
-            building: self.building.clone(),
+            building_snapshot: self.building_snapshot.clone(),
         }
     }
 
@@ -612,7 +612,7 @@ fn to_openraft_snapshot(files: SnapshotFiles) -> io::Result<SnapshotOf<TypeConfi
 pub struct SnapshotBuilder {
     state_machine: Arc<dyn StateMachine>,
     counters: Arc<Counters>,
-    building: Arc<AtomicBool>,
+    building_snapshot: Arc<AtomicBool>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
@@ -629,6 +629,6 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
 impl Drop for SnapshotBuilder {
     fn drop(&mut self) {
-        self.building.store(false, Ordering::Release);
+        self.building_snapshot.store(false, Ordering::Release);
     }
 }

@@ -19,7 +19,7 @@ const LOG_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Admits proposals in FIFO order.
-pub(crate) struct ProposalGate {
+pub(crate) struct ProposalLimiter {
     log: Arc<dyn EntryLog>,
     bytes_max: usize,
     /// Remaining byte budget. A proposal releases its share when it completes, not when its client cancels, because
@@ -29,7 +29,7 @@ pub(crate) struct ProposalGate {
     head_of_line: Mutex<Option<Instant>>,
 }
 
-impl ProposalGate {
+impl ProposalLimiter {
     /// `bytes_max`: see [`ConsensusOptions::in_flight_bytes_max`](crate::ConsensusOptions::in_flight_bytes_max).
     pub(crate) fn new(log: Arc<dyn EntryLog>, bytes_max: usize) -> Self {
         let bytes_max = bytes_max.clamp(1, u32::MAX as usize);

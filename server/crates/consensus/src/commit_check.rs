@@ -10,7 +10,7 @@ use openraft::raft::VoteRequest;
 
 use crate::apply::RaftNode;
 use crate::counters::Counters;
-use crate::leadership::{Contact, Leadership};
+use crate::leadership::{ContactTracker, Leadership};
 use crate::options::ConsensusOptions;
 use crate::raft_types::{RaftVote, log_id};
 use crate::state_machine::LogPosition;
@@ -36,9 +36,9 @@ struct Stall {
 
 /// Tracks the current stall, if any.
 #[derive(Default)]
-pub(crate) struct CommitCheck(Option<Stall>);
+pub(crate) struct CommitStallDetector(Option<Stall>);
 
-impl CommitCheck {
+impl CommitStallDetector {
     /// Call once per heartbeat interval. Returns the current term if this leader is stalled and must step down.
     pub(crate) fn tick(
         &mut self,
@@ -88,7 +88,7 @@ pub(crate) async fn step_down(
     options: &ConsensusOptions,
     raft: &RaftNode,
     leadership: &Leadership,
-    contact: &Contact,
+    contact: &ContactTracker,
 ) {
     let membership = leadership.membership();
     let Some(other) = membership.voter_ids().find(|voter| *voter != options.member_id.0) else {

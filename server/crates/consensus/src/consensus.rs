@@ -21,7 +21,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use crate::apply::{AppliedTerm, AppliedWatermark, FatalReporter, RaftNode};
-use crate::backpressure::ProposalGate;
+use crate::backpressure::ProposalLimiter;
 use crate::completion::{self, Mailbox};
 use crate::counters::{CounterValues, Counters};
 use crate::entry_log::EntryLog;
@@ -30,7 +30,7 @@ use crate::error::{
     TransferError,
 };
 use crate::leadership::{Leadership, Role};
-use crate::node::{Node, Parts};
+use crate::node::{Node, NodeDependencies};
 use crate::options::ConsensusOptions;
 use crate::peers::{PeerHandler, PeerResolver};
 use crate::raft_types::{
@@ -75,7 +75,7 @@ struct Inner {
     counters: Arc<Counters>,
     fatal: Arc<FatalReporter>,
     status: watch::Receiver<ConsensusStatus>,
-    gate: ProposalGate,
+    limiter: ProposalLimiter,
     recovery: Arc<RecoveryGate>,
     log: Arc<dyn EntryLog>,
     /// Set once this leader has changed the membership. See [`Consensus::sole_voter_read_index`].
@@ -106,7 +106,7 @@ impl Consensus {
         listeners: Vec<TcpListener>,
         handler: Arc<dyn PeerHandler>,
     ) -> Result<Self, StartError> {
-        let parts = Parts {
+        let parts = NodeDependencies {
             options: options.clone(),
             log: Arc::new(log),
             state_machine,
@@ -144,7 +144,7 @@ impl Consensus {
         listeners: impl FnOnce() -> io::Result<Vec<Box<dyn Listener>>> + Send + 'static,
         handler: Arc<dyn PeerHandler>,
     ) -> Result<Self, StartError> {
-        let parts = Parts {
+        let parts = NodeDependencies {
             options: options.clone(),
             log: Arc::new(log),
             state_machine,
@@ -170,7 +170,7 @@ impl Consensus {
         listeners: Vec<Box<dyn Listener>>,
         handler: Arc<dyn PeerHandler>,
     ) -> Result<Self, StartError> {
-        let parts = Parts {
+        let parts = NodeDependencies {
             options: options.clone(),
             log: Arc::new(log),
             state_machine,
@@ -185,7 +185,7 @@ impl Consensus {
 
     fn start_thread(
         options: ConsensusOptions,
-        parts: Parts,
+        parts: NodeDependencies,
         listeners: MakeListeners,
     ) -> Result<Self, StartError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -225,7 +225,7 @@ impl Consensus {
         stop: Option<oneshot::Sender<()>>,
         threads: Vec<JoinHandle<()>>,
     ) -> Self {
-        let gate = ProposalGate::new(node.log.clone(), options.in_flight_bytes_max);
+        let limiter = ProposalLimiter::new(node.log.clone(), options.in_flight_bytes_max);
         Self {
             inner: Arc::new(Inner {
                 options,
@@ -237,7 +237,7 @@ impl Consensus {
                 counters: node.counters,
                 fatal: node.fatal,
                 status: node.status,
-                gate,
+                limiter,
                 recovery: node.recovery,
                 log: node.log,
                 has_changed_membership: AtomicBool::new(false),
@@ -287,7 +287,7 @@ impl Consensus {
     pub async fn propose(&self, command: Bytes) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
         self.wait_for_lease().await.map_err(|leader| ProposeError::NotLeader { leader })?;
-        let permit = inner.gate.enter(command.len()).await;
+        let permit = inner.limiter.enter(command.len()).await;
         let (responder, response) = completion::channel_with_permit(Some(permit));
         inner
             .raft
@@ -309,7 +309,7 @@ impl Consensus {
     ) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
         self.wait_for_lease().await.map_err(|leader| ProposeError::NotLeader { leader })?;
-        let permit = inner.gate.enter(command.len()).await;
+        let permit = inner.limiter.enter(command.len()).await;
         let (responder, response) = completion::channel_with_permit(Some(permit));
         inner
             .raft

@@ -36,36 +36,36 @@ pub(crate) struct PeerCounters {
     pub(crate) connects: AtomicU64,
     pub(crate) connect_failures: AtomicU64,
     round_trip_micros: AtomicU64,
-    pub(crate) snapshots_sent: Transfers,
-    pub(crate) snapshots_received: Transfers,
+    pub(crate) snapshots_sent: SnapshotTransferCounters,
+    pub(crate) snapshots_received: SnapshotTransferCounters,
 }
 
 /// Snapshot transfers in one direction.
 #[derive(Default)]
-pub(crate) struct Transfers {
+pub(crate) struct SnapshotTransferCounters {
     in_flight: AtomicU64,
     failed: AtomicU64,
-    /// One bucket per [`TransferValues::BOUNDS_SECONDS`], plus an overflow bucket.
-    buckets: [AtomicU64; TransferValues::BOUNDS_SECONDS.len() + 1],
+    /// One bucket per [`SnapshotTransferStats::BOUNDS_SECONDS`], plus an overflow bucket.
+    buckets: [AtomicU64; SnapshotTransferStats::BOUNDS_SECONDS.len() + 1],
     micros: AtomicU64,
 }
 
-/// A transfer in flight. It counts as failed if dropped before [`Transfer::succeed`].
-pub(crate) struct Transfer<'a> {
-    transfers: &'a Transfers,
+/// A transfer in flight. It counts as failed if dropped before [`SnapshotTransferGuard::succeed`].
+pub(crate) struct SnapshotTransferGuard<'a> {
+    transfers: &'a SnapshotTransferCounters,
     started: Instant,
     succeeded: bool,
 }
 
-impl Transfers {
-    pub(crate) fn start(&self) -> Transfer<'_> {
+impl SnapshotTransferCounters {
+    pub(crate) fn start(&self) -> SnapshotTransferGuard<'_> {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        Transfer { transfers: self, started: Instant::now(), succeeded: false }
+        SnapshotTransferGuard { transfers: self, started: Instant::now(), succeeded: false }
     }
 
-    fn read(&self) -> TransferValues {
+    fn read(&self) -> SnapshotTransferStats {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        TransferValues {
+        SnapshotTransferStats {
             in_flight: load(&self.in_flight),
             failed: load(&self.failed),
             buckets: self.buckets.each_ref().map(load),
@@ -74,13 +74,13 @@ impl Transfers {
     }
 }
 
-impl Transfer<'_> {
+impl SnapshotTransferGuard<'_> {
     pub(crate) fn succeed(mut self) {
         let elapsed = self.started.elapsed();
-        let bucket = TransferValues::BOUNDS_SECONDS
+        let bucket = SnapshotTransferStats::BOUNDS_SECONDS
             .iter()
             .position(|bound| elapsed.as_secs_f64() <= *bound)
-            .unwrap_or(TransferValues::BOUNDS_SECONDS.len());
+            .unwrap_or(SnapshotTransferStats::BOUNDS_SECONDS.len());
         self.transfers.buckets[bucket].fetch_add(1, Ordering::Relaxed);
         let micros = elapsed.as_micros().min(u128::from(u64::MAX)) as u64;
         self.transfers.micros.fetch_add(micros, Ordering::Relaxed);
@@ -88,7 +88,7 @@ impl Transfer<'_> {
     }
 }
 
-impl Drop for Transfer<'_> {
+impl Drop for SnapshotTransferGuard<'_> {
     fn drop(&mut self) {
         self.transfers.in_flight.fetch_sub(1, Ordering::Relaxed);
         if !self.succeeded {
@@ -212,14 +212,14 @@ pub struct PeerCounterValues {
     /// Smoothed round-trip time of appends and heartbeats, or `None` before the first sample.
     pub round_trip: Option<Duration>,
     /// Snapshots sent to the peer.
-    pub snapshots_sent: TransferValues,
+    pub snapshots_sent: SnapshotTransferStats,
     /// Snapshots received from the peer.
-    pub snapshots_received: TransferValues,
+    pub snapshots_received: SnapshotTransferStats,
 }
 
 /// Counters for snapshot transfers in one direction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TransferValues {
+pub struct SnapshotTransferStats {
     /// Transfers in progress.
     pub in_flight: u64,
     /// Failed transfers.
@@ -230,7 +230,7 @@ pub struct TransferValues {
     pub total: Duration,
 }
 
-impl TransferValues {
+impl SnapshotTransferStats {
     /// Upper bounds of the buckets, the same as etcd's.
     pub const BOUNDS_SECONDS: [f64; 10] = [0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6, 51.2];
 }

@@ -48,7 +48,7 @@ pub trait EntryLog: Send + Sync + 'static {
         None
     }
     /// Writes the commit position last passed to [`EntryLog::save_committed`]. Called once per heartbeat interval.
-    fn write_hints(&self) {}
+    fn write_commit_hints(&self) {}
     /// Flushes the log and stops its threads.
     fn close(&self);
 }
@@ -102,8 +102,8 @@ impl EntryLog for RaftLog {
         self.purge_index_for_size(max_bytes)
     }
 
-    fn write_hints(&self) {
-        self.write_hints();
+    fn write_commit_hints(&self) {
+        self.write_commit_hints();
     }
 
     fn close(&self) {

@@ -95,7 +95,7 @@ pub(crate) fn last_stored(state_machine: &dyn StateMachine) -> Option<LogPositio
 ///
 /// # Errors
 /// An I/O error if the stored vote cannot be decoded. Do not start the member.
-pub fn align_log(
+pub fn fast_forward_log(
     log: &dyn EntryLog,
     state_machine: &dyn StateMachine,
     member_id: MemberId,

@@ -243,8 +243,8 @@ impl EntryLog for Invariants {
         self.log.purge_index_for_size(max_bytes)
     }
 
-    fn write_hints(&self) {
-        self.log.write_hints();
+    fn write_commit_hints(&self) {
+        self.log.write_commit_hints();
     }
 
     fn close(&self) {

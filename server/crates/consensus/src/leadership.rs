@@ -26,7 +26,7 @@ type MetricsReceiver<T> = WatchReceiverOf<TypeConfig, T>;
 
 /// The leader lease. For this long after the last contact, followers reject votes for other candidates, and the leader
 /// accepts proposals.
-pub(crate) fn lease(election_timeout: Duration) -> Duration {
+pub(crate) fn lease_duration(election_timeout: Duration) -> Duration {
     election_timeout * 5 / 4
 }
 
@@ -39,13 +39,13 @@ struct LeaderContact {
 
 /// A follower's record of leader contact and granted votes.
 #[derive(Default)]
-pub(crate) struct Contact {
+pub(crate) struct ContactTracker {
     last_contact: Mutex<Option<LeaderContact>>,
     /// When this member last granted a vote. The candidate needs time to become leader.
     voted_at: Mutex<Option<Instant>>,
 }
 
-impl Contact {
+impl ContactTracker {
     /// Records an accepted append or heartbeat from `leader`.
     pub(crate) fn record_contact(&self, leader: u64, term: u64) {
         let now = Instant::now();
@@ -93,7 +93,7 @@ struct LeaderState {
     /// Send time of the latest early heartbeat (see `send_early_heartbeat` in `node.rs`) that a quorum acknowledged.
     acked_at: Option<Instant>,
     /// Two samples of the last log position. The first is one to two election timeouts old.
-    log_ends: [Option<LogPosition>; 2],
+    log_end_samples: [Option<LogPosition>; 2],
     /// When the second sample was taken.
     log_end_sampled_at: Option<Instant>,
     /// While the local disk lags behind the commit index: its last synced entry, and when it last advanced.
@@ -106,7 +106,7 @@ pub(crate) struct Leadership {
     election_timeout: Duration,
     server: MetricsReceiver<RaftServerMetrics<TypeConfig>>,
     data: MetricsReceiver<RaftDataMetrics<TypeConfig>>,
-    contact: Arc<Contact>,
+    contact: Arc<ContactTracker>,
     applied: Arc<AppliedWatermark>,
     leader_state: Mutex<LeaderState>,
     /// The last term in which this member started a leadership transfer, or 0.
@@ -132,7 +132,7 @@ impl Leadership {
         election_timeout: Duration,
         server: MetricsReceiver<RaftServerMetrics<TypeConfig>>,
         data: MetricsReceiver<RaftDataMetrics<TypeConfig>>,
-        contact: Arc<Contact>,
+        contact: Arc<ContactTracker>,
         applied: Arc<AppliedWatermark>,
     ) -> Self {
         Self {
@@ -177,7 +177,7 @@ impl Leadership {
     /// Whether this leader's lease is valid. Without it, openraft rejects proposals. On a high-latency link, the next
     /// acknowledgement may still be in flight.
     pub(crate) fn has_lease(&self, role: Role) -> bool {
-        let lease = lease(self.election_timeout);
+        let lease = lease_duration(self.election_timeout);
         let acked_at = self.data.borrow_watched().last_quorum_acked;
         role.sole_voter || acked_at.is_some_and(|at| openraft::Instant::elapsed(&*at) < lease)
     }
@@ -305,8 +305,9 @@ impl Leadership {
             .is_none_or(|sampled_at| now - sampled_at >= self.election_timeout)
         {
             let end = data.last_log.map(position);
-            let before = leader_state.log_end_sampled_at.map_or(end, |_| leader_state.log_ends[1]);
-            leader_state.log_ends = [before, end];
+            let before =
+                leader_state.log_end_sampled_at.map_or(end, |_| leader_state.log_end_samples[1]);
+            leader_state.log_end_samples = [before, end];
             leader_state.log_end_sampled_at = Some(now);
         }
         // openraft reports no match index for a leader that is removing itself.
@@ -339,7 +340,7 @@ impl Leadership {
         let progress = self.progress().into_iter().find(|peer| peer.id == member)?;
         let leader_state = self.leader_state.lock();
         leader_state.since?;
-        Some(progress.matched >= leader_state.log_ends[0])
+        Some(progress.matched >= leader_state.log_end_samples[0])
     }
 
     /// Whether the leader's disk has made no progress for an election timeout while a quorum of followers is ahead.

@@ -45,13 +45,13 @@ mod transport;
 
 pub use apply::AppliedTerm;
 pub use consensus::Consensus;
-pub use counters::{CounterValues, PeerCounterValues, TransferValues};
+pub use counters::{CounterValues, PeerCounterValues, SnapshotTransferStats};
 pub use entry_log::EntryLog;
 pub use error::{
     ChangeError, MembershipChange, PeerError, ProposeError, ReadIndexError, StartError,
     TransferError,
 };
-pub use force::{align_log, bootstrap_cluster, force_single_member};
+pub use force::{bootstrap_cluster, fast_forward_log, force_single_member};
 pub use options::{ConsensusOptions, SNAPSHOT_CATCHUP_ENTRIES_DEFAULT, SNAPSHOT_ENTRIES_DEFAULT};
 pub use peers::{BoxedStream, HandlerError, PeerAddress, PeerHandler, PeerResolver, PeerStream};
 pub use recovery::{Recovery, StorageHealth};

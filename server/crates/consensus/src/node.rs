@@ -15,13 +15,13 @@ use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::Instant;
 
 use crate::apply::{AppliedWatermark, FatalReporter, RaftNode, StateMachineAdapter};
-use crate::commit_check::{CommitCheck, step_down};
+use crate::commit_check::{CommitStallDetector, step_down};
 use crate::counters::Counters;
 use crate::entry_log::EntryLog;
 use crate::error::StartError;
-use crate::force::{align_log, last_stored};
+use crate::force::{fast_forward_log, last_stored};
 use crate::invariants::Invariants;
-use crate::leadership::{Contact, Leadership, Role, lease};
+use crate::leadership::{ContactTracker, Leadership, Role, lease_duration};
 use crate::log_adapter::LogAdapter;
 use crate::options::ConsensusOptions;
 use crate::peers::{PeerHandler, PeerResolver};
@@ -60,7 +60,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 const STANDBY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Everything needed to start a node, except the runtime.
-pub(crate) struct Parts {
+pub(crate) struct NodeDependencies {
     pub(crate) options: ConsensusOptions,
     pub(crate) log: Arc<dyn EntryLog>,
     pub(crate) state_machine: Arc<dyn StateMachine>,
@@ -114,7 +114,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
         heartbeat_interval: election * 9 / 10,
         heartbeat_min_interval: Some(suppression),
         election_timeout_min: election * 6 / 5,
-        election_timeout_max: millis(lease(options.election_timeout)),
+        election_timeout_max: millis(lease_duration(options.election_timeout)),
         // Handled by `PeriodicWork::check_quorum`.
         quorum_loss_probe_interval: None,
         enable_leader_restore: Some(false),
@@ -144,7 +144,7 @@ async fn run_election_timer(
     pre_vote: bool,
     raft: RaftNode,
     leadership: Arc<Leadership>,
-    contact: Arc<Contact>,
+    contact: Arc<ContactTracker>,
     recovery: Arc<RecoveryGate>,
 ) {
     let election = millis(election_timeout);
@@ -165,7 +165,7 @@ async fn run_election_timer(
             }
             // During the leader's lease, a pre-vote would be rejected and only restart this timer.
             if role.is_leader || contact.since_leader_contact().is_some() {
-                base = millis(lease(election_timeout));
+                base = millis(lease_duration(election_timeout));
             }
             let failed = role.term.saturating_sub(term_with_leader + 1).min(FAILED_ELECTIONS_MAX);
             let timeout = Duration::from_millis(base + jitter + failed * (election / 2 + jitter));
@@ -183,7 +183,7 @@ async fn run_election_timer(
             return;
         }
         active_at = Instant::now();
-        base = millis(lease(election_timeout));
+        base = millis(lease_duration(election_timeout));
     }
 }
 
@@ -204,16 +204,23 @@ fn millis(duration: Duration) -> u64 {
 impl Node {
     /// Starts everything on the current runtime.
     pub(crate) async fn start(
-        parts: Parts,
+        parts: NodeDependencies,
         listeners: Vec<Box<dyn Listener>>,
     ) -> Result<Self, StartError> {
-        let Parts { options, log, state_machine, resolver, handler, connector, apply_thread } =
-            parts;
+        let NodeDependencies {
+            options,
+            log,
+            state_machine,
+            resolver,
+            handler,
+            connector,
+            apply_thread,
+        } = parts;
         let config = Arc::new(raft_config(&options)?);
         let health =
             options.health.clone().unwrap_or_else(|| Arc::new(parking_lot::Mutex::new(None)));
         check_for_gap(&*state_machine, &*log, &*health)?;
-        align_log(&*log, &*state_machine, options.member_id)
+        fast_forward_log(&*log, &*state_machine, options.member_id)
             .map_err(|error| StartError::Storage(error.to_string()))?;
         if let Some(seed) = options.random_seed {
             seed_this_thread(seed);
@@ -263,7 +270,7 @@ impl Node {
             );
             (adapter, None)
         };
-        let building = adapter.building();
+        let building_snapshot = adapter.building_snapshot();
         let single_member = adapter.single_member();
         let raft = RaftNode::new(
             options.member_id.0,
@@ -274,7 +281,7 @@ impl Node {
         )
         .await
         .map_err(|error| StartError::Storage(error.to_string()))?;
-        let contact = Arc::new(Contact::default());
+        let contact = Arc::new(ContactTracker::default());
         let leadership = Arc::new(Leadership::new(
             options.member_id.0,
             options.election_timeout,
@@ -357,7 +364,7 @@ impl Node {
                 counters: counters.clone(),
                 fatal: fatal.clone(),
                 recovery: recovery.clone(),
-                building,
+                building_snapshot,
                 single_member,
                 log: log.clone(),
                 snapshot_at_bytes: AtomicU64::new(0),
@@ -366,7 +373,7 @@ impl Node {
                 last_ping: Instant::now(),
                 quorum_acked_at: (None, None),
                 unacked_heartbeats: 0,
-                commit_check: CommitCheck::default(),
+                commit_check: CommitStallDetector::default(),
             }
             .run(),
         );
@@ -422,13 +429,13 @@ struct PeriodicWork {
     options: ConsensusOptions,
     raft: RaftNode,
     leadership: Arc<Leadership>,
-    contact: Arc<Contact>,
+    contact: Arc<ContactTracker>,
     applied: Arc<AppliedWatermark>,
     peers: Arc<Peers>,
     counters: Arc<Counters>,
     fatal: Arc<FatalReporter>,
     recovery: Arc<RecoveryGate>,
-    building: Arc<AtomicBool>,
+    building_snapshot: Arc<AtomicBool>,
     /// See [`StateMachineAdapter::single_member`].
     single_member: Arc<AtomicBool>,
     log: Arc<dyn EntryLog>,
@@ -441,7 +448,7 @@ struct PeriodicWork {
     quorum_acked_at: (Option<InstantOf<TypeConfig>>, Option<Instant>),
     /// Heartbeats sent since the last quorum acknowledgement.
     unacked_heartbeats: u64,
-    commit_check: CommitCheck,
+    commit_check: CommitStallDetector,
 }
 
 impl PeriodicWork {
@@ -463,7 +470,7 @@ impl PeriodicWork {
                 self.send_heartbeat().await;
                 self.step_down_if_stalled().await;
             }
-            self.log.write_hints();
+            self.log.write_commit_hints();
             let status = self.leadership.status();
             self.record_leader_change(&status);
             self.sender.send_if_modified(|published| {
@@ -613,7 +620,7 @@ impl PeriodicWork {
         // the store is corrupt, the previous snapshot and the log may also be the only intact copy.
         let is_pinned = (self.counters.is_sending_snapshot() || self.recovery.is_store_corrupt())
             && !self.log_exceeds_catch_up_limit();
-        if is_due && !is_pinned && !self.building.load(Ordering::Acquire) {
+        if is_due && !is_pinned && !self.building_snapshot.load(Ordering::Acquire) {
             self.snapshot_at_bytes.store(bytes, Ordering::Relaxed);
             self.leadership.snapshot_requested.store(false, Ordering::Relaxed);
             // Fails only when the core has stopped.

@@ -75,11 +75,11 @@ pub trait PeerHandler: Send + Sync + 'static {
 
     /// Takes a connection that does not speak the peer protocol, such as HTTP for `/version` or `/members`. `prefix`
     /// holds the bytes already read. Called on the Raft thread.
-    fn foreign_connection(&self, prefix: Bytes, stream: BoxedStream);
+    fn handle_non_peer_connection(&self, prefix: Bytes, stream: BoxedStream);
 
     /// A peer reported that this member was removed from the cluster. May be called more than once.
-    fn removed(&self);
+    fn on_removed(&self);
 
     /// The log or the state machine failed, and the process must exit. Called once, from any thread.
-    fn fatal(&self, message: String);
+    fn on_fatal_error(&self, message: String);
 }

@@ -50,7 +50,7 @@ pub fn invariants(
     state_machine: Arc<dyn StateMachine>,
     handler: Arc<dyn PeerHandler>,
 ) -> io::Result<Invariants> {
-    crate::align_log(&*log, &*state_machine, MemberId(0))?;
+    crate::fast_forward_log(&*log, &*state_machine, MemberId(0))?;
     let health = Arc::new(parking_lot::Mutex::new(None));
     Invariants::new(log, state_machine, Arc::new(FatalReporter::new(handler)), health)
 }

@@ -66,7 +66,7 @@ pub struct EngineDirectory {
 
 /// Contents of `store/CURRENT`.
 #[derive(Serialize, Deserialize)]
-struct Current {
+struct CurrentGeneration {
     generation: u64,
 }
 
@@ -141,7 +141,7 @@ impl EngineDirectory {
     /// The live generation, or `None` if `CURRENT` has never been written.
     fn generation(&self) -> Result<Option<u64>, EngineError> {
         let legacy = |bytes: &[u8]| {
-            serde_json::from_slice(bytes).ok().map(|generation| Current { generation })
+            serde_json::from_slice(bytes).ok().map(|generation| CurrentGeneration { generation })
         };
         match metadata_file::read(&self.store().join("CURRENT"), legacy) {
             Ok(current) => Ok(current.map(|current| current.generation)),
@@ -153,7 +153,7 @@ impl EngineDirectory {
     }
 
     fn set_generation(&self, generation: u64) -> Result<(), EngineError> {
-        metadata_file::write(&self.store().join("CURRENT"), &Current { generation })
+        metadata_file::write(&self.store().join("CURRENT"), &CurrentGeneration { generation })
             .map_err(io_error("switch to a new store".into()))
     }
 
@@ -182,7 +182,7 @@ impl EngineDirectory {
         let path = self.store().join(generation.to_string());
         let health = Arc::clone(&self.health);
         let engine = RocksDbEngine::open(&path, &self.rocksdb)?;
-        Ok(Arc::new(engine.on_corruption(move |error| health.check(error))))
+        Ok(Arc::new(engine.on_corruption(move |error| health.report_if_corruption(error))))
     }
 
     /// Verifies every checksum of the snapshot in `directory`, and returns its applied state. Calls `throttle` with the

@@ -31,7 +31,7 @@ pub(crate) const UNREPAIRABLE_ADVICE: &str = "no other member can repair it, and
 /// The corrupt part, in order of severity. Repairing one also repairs the less severe ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Part {
+pub enum CorruptionKind {
     /// The Raft log.
     Log,
     /// The store's files. Checksums prevent corrupt data from being served.
@@ -44,7 +44,7 @@ pub enum Part {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Corruption {
     /// The corrupt part.
-    pub part: Part,
+    pub part: CorruptionKind,
     /// The error that revealed the corruption.
     pub reason: String,
     /// Whether a repair is scheduled for the next start. If not, the member starts and serves the readable data.
@@ -72,7 +72,7 @@ impl From<LogState> for LogSummary {
 /// The steps of a repair. Each is persisted before it starts, and is idempotent, so it can be rerun after a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Step {
+pub(crate) enum RepairStep {
     Quarantine,
     CreateLog,
     /// [`Recovery::Unconfirmed`].
@@ -84,9 +84,9 @@ pub(crate) enum Step {
 /// A repair in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Repair {
-    pub part: Part,
+    pub part: CorruptionKind,
     pub reason: String,
-    pub step: Step,
+    pub step: RepairStep,
     /// The vote in the quarantined log, or `None` if that log is corrupt.
     pub vote: Option<Vec<u8>>,
     /// Term and index up to which the member may have acknowledged entries.
@@ -96,7 +96,7 @@ pub(crate) struct Repair {
 /// The contents of `health.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Record {
+pub(crate) struct HealthRecord {
     /// The peer URLs of the other voters, which cannot be read from a corrupt store.
     pub peer_urls: Vec<String>,
     /// Whether the member was last started with `--wal-dir`.
@@ -106,13 +106,13 @@ pub(crate) struct Record {
     pub repair: Option<Repair>,
     /// Start times of the latest repairs, in Unix seconds.
     pub recent_repairs: Vec<u64>,
-    pub totals: Totals,
+    pub totals: HealthStats,
 }
 
 /// Values for metrics. They are persisted because a repair restarts the process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Totals {
+pub struct HealthStats {
     /// How often corruption was detected.
     pub detections: u64,
     /// The number of repairs started.
@@ -127,9 +127,9 @@ pub struct Totals {
 #[derive(Debug, Default)]
 pub struct Health {
     path: Option<PathBuf>,
-    record: Mutex<Record>,
+    record: Mutex<HealthRecord>,
     /// What was last persisted. Locked while the file is being written.
-    stored: Mutex<Record>,
+    stored: Mutex<HealthRecord>,
     is_scrub_requested: AtomicBool,
 }
 
@@ -138,7 +138,7 @@ pub fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-impl Record {
+impl HealthRecord {
     pub(crate) fn is_rate_limited(&self) -> bool {
         let is_recent = |at: &&u64| now().abs_diff(**at) < REPAIR_WINDOW_SECONDS;
         self.recent_repairs.iter().filter(is_recent).count() >= REPAIRS_MAX
@@ -147,7 +147,7 @@ impl Record {
     /// Postpones the repair, so that the next start serves what it can read. A hash mismatch is never postponed.
     pub(crate) fn postpone(&mut self) {
         if let Some(corruption) = &mut self.corruption {
-            corruption.is_due = corruption.part == Part::Hash;
+            corruption.is_due = corruption.part == CorruptionKind::Hash;
             // The next start will write to the log, making this summary stale.
             corruption.log = None;
         }
@@ -167,15 +167,15 @@ impl Health {
     /// An I/O error if both the file and its copy are corrupt or unreadable. The member must not start.
     pub fn open(member_directory: &Path, peer_urls: Vec<String>) -> io::Result<Self> {
         let path = member_directory.join(FILE_NAME);
-        let stored = metadata_file::read::<Record>(&path, |_| None).map_err(|error| {
+        let stored = metadata_file::read::<HealthRecord>(&path, |_| None).map_err(|error| {
             let advice =
                 "the member cannot know whether it may vote; replace it, or restore a snapshot";
             io::Error::new(error.kind(), format!("{error}: {advice}"))
         })?;
-        let record = stored.clone().unwrap_or_else(|| Record {
+        let record = stored.clone().unwrap_or_else(|| HealthRecord {
             peer_urls,
-            totals: Totals { created_at: now(), ..Totals::default() },
-            ..Record::default()
+            totals: HealthStats { created_at: now(), ..HealthStats::default() },
+            ..HealthRecord::default()
         });
         Ok(Self {
             path: Some(path),
@@ -185,25 +185,25 @@ impl Health {
         })
     }
 
-    pub(crate) fn record(&self) -> Record {
+    pub(crate) fn record(&self) -> HealthRecord {
         self.record.lock().clone()
     }
 
     /// Updates the record and persists it. Blocks on disk I/O if it has changed.
-    pub(crate) fn update(&self, change: impl FnOnce(&mut Record)) -> io::Result<()> {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut HealthRecord)) -> io::Result<()> {
         change(&mut self.record.lock());
         self.persist()
     }
 
     /// Like [`Health::update`], but best effort: if the write fails, the change is only kept in memory.
-    pub(crate) fn update_best_effort(&self, change: impl FnOnce(&mut Record)) {
+    pub(crate) fn update_best_effort(&self, change: impl FnOnce(&mut HealthRecord)) {
         if let Err(error) = self.update(change) {
             tracing::warn!(%error, "cannot record the state of the storage");
         }
     }
 
     /// Records corruption, unless equally or more severe corruption is already recorded.
-    pub fn report(&self, part: Part, reason: &str) {
+    pub fn report(&self, part: CorruptionKind, reason: &str) {
         // Strip the generic advice from log and engine errors. `problem` adds its own.
         let reason = reason.split("; unless it repairs itself").next().unwrap_or(reason);
         let mut is_new = false;
@@ -211,7 +211,8 @@ impl Health {
             let known = record.corruption.as_ref();
             is_new = known.is_none_or(|known| known.part < part);
             if is_new {
-                let is_due = part == Part::Hash || known.is_some_and(|known| known.is_due);
+                let is_due =
+                    part == CorruptionKind::Hash || known.is_some_and(|known| known.is_due);
                 record.corruption =
                     Some(Corruption { part, reason: reason.to_owned(), is_due, log: None });
                 record.totals.detections += 1;
@@ -224,14 +225,14 @@ impl Health {
     }
 
     /// Records an engine error if it indicates corruption.
-    pub fn check(&self, error: &EngineError) {
+    pub fn report_if_corruption(&self, error: &EngineError) {
         if error.is_corruption() {
-            self.report(Part::Store, &error.to_string());
+            self.report(CorruptionKind::Store, &error.to_string());
         }
     }
 
     /// The part that is being repaired.
-    pub fn part_under_repair(&self) -> Option<Part> {
+    pub fn part_under_repair(&self) -> Option<CorruptionKind> {
         self.record.lock().repair.as_ref().map(|repair| repair.part)
     }
 
@@ -279,10 +280,10 @@ impl Health {
         let record = self.record();
         let corruption = record.corruption.as_ref()?;
         let is_possible = !record.peer_urls.is_empty() && !record.is_rate_limited();
-        if !corruption.is_due || corruption.part == Part::Log || !is_possible {
+        if !corruption.is_due || corruption.part == CorruptionKind::Log || !is_possible {
             return None;
         }
-        self.update_best_effort(Record::postpone);
+        self.update_best_effort(HealthRecord::postpone);
         Some(record.peer_urls)
     }
 
@@ -299,12 +300,12 @@ impl Health {
         self.update(|record| {
             record.repair = None;
             record.peer_urls.clear();
-            record.corruption.take_if(|corruption| corruption.part == Part::Log);
+            record.corruption.take_if(|corruption| corruption.part == CorruptionKind::Log);
         })
     }
 
     /// Records a clean scrub. Clears the corruption that was `known` when it started, unless a repair is already due.
-    pub fn scrub_passed(&self, known: Option<&Corruption>) {
+    pub fn record_clean_scrub(&self, known: Option<&Corruption>) {
         self.update_best_effort(|record| {
             record.totals.scrubbed_at = now();
             let is_transient =
@@ -321,7 +322,7 @@ impl Health {
     }
 
     /// Values for metrics.
-    pub fn totals(&self) -> Totals {
+    pub fn totals(&self) -> HealthStats {
         self.record.lock().totals
     }
 
@@ -341,7 +342,7 @@ impl Health {
         }
         let repair = record.repair.as_ref()?;
         let advice = match repair.step {
-            Step::CatchUp => "it needs a leader to catch up with",
+            RepairStep::CatchUp => "it needs a leader to catch up with",
             _ => "it needs a leader that a quorum of the other members confirms",
         };
         Some(format!("{REPAIRING}: {advice}; the cause: {}", repair.reason))
@@ -354,7 +355,7 @@ impl StorageHealth for Health {
         let repair = record.repair.as_ref()?;
         let acknowledged = repair.acknowledged.map(|(term, index)| LogPosition { term, index });
         Some(match repair.step {
-            Step::CatchUp => Recovery::CatchingUp(acknowledged),
+            RepairStep::CatchUp => Recovery::CatchingUp(acknowledged),
             _ => Recovery::Unconfirmed,
         })
     }
@@ -372,12 +373,18 @@ impl StorageHealth for Health {
             record.totals.detections += 1;
             record.totals.repairs += 1;
             let reason = "the log lacks entries that this member has acknowledged".to_owned();
-            Repair { part: Part::Log, reason, step: Step::CatchUp, vote: None, acknowledged: None }
+            Repair {
+                part: CorruptionKind::Log,
+                reason,
+                step: RepairStep::CatchUp,
+                vote: None,
+                acknowledged: None,
+            }
         });
         match recovery {
-            Recovery::Unconfirmed => repair.step = Step::AwaitConfirmation,
+            Recovery::Unconfirmed => repair.step = RepairStep::AwaitConfirmation,
             Recovery::CatchingUp(last) => {
-                repair.step = Step::CatchUp;
+                repair.step = RepairStep::CatchUp;
                 repair.acknowledged = last.map(|last| (last.term, last.index));
             }
         }
@@ -394,15 +401,19 @@ impl StorageHealth for Health {
     }
 
     fn is_store_corrupt(&self) -> bool {
-        self.record.lock().corruption.as_ref().is_some_and(|recorded| recorded.part >= Part::Store)
+        self.record
+            .lock()
+            .corruption
+            .as_ref()
+            .is_some_and(|recorded| recorded.part >= CorruptionKind::Store)
     }
 
     fn report_corrupt_store(&self, reason: &str) {
-        self.report(Part::Store, reason);
+        self.report(CorruptionKind::Store, reason);
     }
 
     fn report_corrupt_log(&self, reason: &str) {
-        self.report(Part::Log, reason);
+        self.report(CorruptionKind::Log, reason);
     }
 
     fn request_scrub(&self) {

@@ -124,13 +124,13 @@ impl MemberList {
                  (server {}, cluster {}): run the newer version, or use it to enable a downgrade \
                  first",
                 version::ETCD_VERSION,
-                cluster.short()
+                cluster.major_minor()
             )
         })
     }
 
     /// Whether the member list already reflects this change.
-    pub fn reflects(&self, change: &Change) -> bool {
+    pub fn is_change_applied(&self, change: &Change) -> bool {
         match change {
             Change::Add(member) => self.members.contains_key(&member.id()),
             Change::Remove(id) => !self.members.contains_key(&MemberId(*id)),

@@ -22,8 +22,8 @@ use metastore_telemetry::recent::event;
 
 use crate::engines::EngineDirectory;
 use crate::health::{
-    Corruption, FAILING_DISK_ADVICE, Health, LogSummary, Part, Record, Repair, Step,
-    UNREPAIRABLE_ADVICE,
+    Corruption, CorruptionKind, FAILING_DISK_ADVICE, Health, HealthRecord, LogSummary, Repair,
+    RepairStep, UNREPAIRABLE_ADVICE,
 };
 
 /// Why a member's storage cannot be opened. A restart alone will not help.
@@ -70,7 +70,7 @@ pub struct Storage<'a> {
     /// Whether an earlier run created the log.
     pub log_exists: bool,
     /// `--force-new-cluster`: the administrator accepts the loss of missing log entries.
-    pub is_forced: bool,
+    pub force_new_cluster: bool,
 }
 
 impl Storage<'_> {
@@ -91,13 +91,13 @@ impl Storage<'_> {
         let health = self.engines.health();
         let record = health.record();
         if let Some(repair) = &record.repair {
-            if self.is_forced && repair.part != Part::Log {
+            if self.force_new_cluster && repair.part != CorruptionKind::Log {
                 return Err(RepairError::Unrepairable {
                     reason: repair.reason.clone(),
                     advice: FORCE_NEW_CLUSTER_ADVICE,
                 });
             }
-            if matches!(repair.step, Step::Quarantine | Step::CreateLog) {
+            if matches!(repair.step, RepairStep::Quarantine | RepairStep::CreateLog) {
                 return self.replace_log();
             }
         }
@@ -105,19 +105,19 @@ impl Storage<'_> {
         if self.log_exists && !has_segments(self.disk, self.log_directory)? {
             let reason = format!("the log files in {path} are gone");
             let has_lock = self.disk.open(&self.log_directory.join("lock")).is_ok();
-            if self.is_forced {
+            if self.force_new_cluster {
                 self.record_lost_entries(reason)?;
             } else if (self.has_dedicated_wal_dir || record.has_dedicated_wal_dir) && !has_lock {
                 return Err(RepairError::Unrepairable { reason, advice: WAL_DIRECTORY_ADVICE });
             } else {
-                health.report(Part::Log, &reason);
+                health.report(CorruptionKind::Log, &reason);
                 return self.begin_repair(None);
             }
         }
         let log = match (self.open_log)() {
             Ok(log) => log,
             Err(error) if error.is_corruption() => {
-                health.report(Part::Log, &error.full_message());
+                health.report(CorruptionKind::Log, &error.full_message());
                 return self.begin_repair(None);
             }
             Err(error) => return Err(error.into()),
@@ -129,7 +129,7 @@ impl Storage<'_> {
             let reason = format!(
                 "the log in {path} has lost its tail: it ends before its last synced write"
             );
-            if !self.is_forced {
+            if !self.force_new_cluster {
                 self.check_repairable(&reason, !record.peer_urls.is_empty())?;
             }
             self.record_lost_entries(reason)?;
@@ -143,8 +143,8 @@ impl Storage<'_> {
         self.engines.health().update(|record| {
             record.totals.detections += 1;
             record.count_repair();
-            let part = record.repair.as_ref().map_or(Part::Log, |repair| repair.part);
-            let step = Step::AwaitConfirmation;
+            let part = record.repair.as_ref().map_or(CorruptionKind::Log, |repair| repair.part);
+            let step = RepairStep::AwaitConfirmation;
             record.repair = Some(Repair { part, reason, step, vote: None, acknowledged: None });
         })
     }
@@ -154,13 +154,13 @@ impl Storage<'_> {
         let health = self.engines.health();
         let unrepairable =
             |advice| Err(RepairError::Unrepairable { reason: reason.to_owned(), advice });
-        if self.is_forced && has_source {
+        if self.force_new_cluster && has_source {
             return unrepairable(FORCE_NEW_CLUSTER_ADVICE);
         }
         if has_source && !health.is_rate_limited() {
             return Ok(());
         }
-        health.update(Record::postpone)?;
+        health.update(HealthRecord::postpone)?;
         unrepairable(if has_source { FAILING_DISK_ADVICE } else { UNREPAIRABLE_ADVICE })
     }
 
@@ -176,7 +176,7 @@ impl Storage<'_> {
         }
         self.check_repairable(&reason, true)?;
         // Unless a store repair is scheduled, repair only the log: the store is kept until a healthy leader is known.
-        let part = if is_due { part } else { Part::Log };
+        let part = if is_due { part } else { CorruptionKind::Log };
         let state = intact.map(|log| {
             log.close();
             LogSummary::from(log.state())
@@ -184,13 +184,13 @@ impl Storage<'_> {
         let previous_repair = record.repair;
         let part = previous_repair.as_ref().map_or(part, |repair| repair.part.max(part));
         let is_state_trusted =
-            previous_repair.as_ref().is_none_or(|repair| repair.step == Step::CatchUp);
+            previous_repair.as_ref().is_none_or(|repair| repair.step == RepairStep::CatchUp);
         let state = state.or(saved_summary).filter(|_| is_state_trusted);
         let last = state.as_ref().and_then(|state| state.last);
         let repair = Repair {
             part,
             reason,
-            step: Step::Quarantine,
+            step: RepairStep::Quarantine,
             vote: state.map(|state| state.vote),
             acknowledged: last.max(previous_repair.as_ref().and_then(|repair| repair.acknowledged)),
         };
@@ -208,17 +208,17 @@ impl Storage<'_> {
         let repair = health.record().repair.expect("the caller has recorded a repair");
         let advance =
             |step| health.update(|record| record.repair = Some(Repair { step, ..repair.clone() }));
-        if repair.step == Step::Quarantine {
+        if repair.step == RepairStep::Quarantine {
             log_repair_start(&repair.reason, &self.quarantine_name());
-            if repair.part != Part::Log {
+            if repair.part != CorruptionKind::Log {
                 self.quarantine_store(&["snapshot", "store"])?;
             }
             quarantine(self.disk, self.log_directory, &self.quarantine_name())?;
-            advance(Step::CreateLog)?;
+            advance(RepairStep::CreateLog)?;
         }
         let log = (self.open_log)()?;
         let Some(vote) = &repair.vote else {
-            advance(Step::AwaitConfirmation)?;
+            advance(RepairStep::AwaitConfirmation)?;
             return Ok(log);
         };
         if !vote.is_empty() {
@@ -228,7 +228,7 @@ impl Storage<'_> {
             log.step();
             saved.recv().map_err(io::Error::other)??;
         }
-        advance(Step::CatchUp)?;
+        advance(RepairStep::CatchUp)?;
         Ok(log)
     }
 
@@ -236,13 +236,13 @@ impl Storage<'_> {
     fn rebuild_locally(
         &self,
         log: Option<RaftLog>,
-        part: Part,
+        part: CorruptionKind,
         reason: &str,
     ) -> Result<RaftLog, RepairError> {
         let discarded: Option<&[&str]> = match &log {
             // Opening the log has verified all of it.
-            Some(_) if part == Part::Log => Some(&[]),
-            Some(log) if part == Part::Store => match log.state().purged {
+            Some(_) if part == CorruptionKind::Log => Some(&[]),
+            Some(log) if part == CorruptionKind::Store => match log.state().purged {
                 None => Some(&["snapshot", "store"]),
                 purged => self.has_intact_snapshot(purged).then_some(&["store"]),
             },
@@ -250,7 +250,7 @@ impl Storage<'_> {
         };
         self.check_repairable(reason, discarded.is_some())?;
         let health = self.engines.health();
-        health.update(Record::count_repair)?;
+        health.update(HealthRecord::count_repair)?;
         log_repair_start(reason, &self.quarantine_name());
         self.quarantine_store(discarded.unwrap_or_default())?;
         health.update(|record| record.corruption = None)?;

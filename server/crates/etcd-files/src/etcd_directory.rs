@@ -17,7 +17,8 @@ use super::error::{ImportError, io_error};
 use super::etcd_entries::{CONF_CHANGE, is_cluster_request, translate};
 use super::etcd_members::members_at;
 use super::import::{
-    Imported, NewMember, RestoredAuth, Target, finish, import, is_unfinished, last_revision,
+    ImportSummary, ImportTarget, NewMember, RestoredAuth, finish, import, is_unfinished,
+    last_revision,
 };
 use super::placeholders::{
     BACKUP_LOG_DIR, DATABASE, LOG_DIR, SNAPSHOT_DIR, etcd_log_files, move_etcd_files_aside,
@@ -79,7 +80,7 @@ impl EtcdDirectory {
             )));
         }
         let member_list = members_at(index, &log, &self.snapshot_directory(), &database)?;
-        let term = match log.term_at {
+        let term = match log.applied_term {
             Some(term) => term,
             None => meta_u64(&database, "term")?,
         };
@@ -256,7 +257,7 @@ pub fn seeds(member_list: &MemberList) -> Vec<SeedMember> {
 
 /// Options for an import at startup.
 #[derive(Clone, Copy, Debug)]
-pub struct ImportAtStart<'a> {
+pub struct StartupImportOptions<'a> {
     /// `--data-dir`.
     pub data_directory: &'a Path,
     /// `--wal-dir`, if set.
@@ -271,10 +272,13 @@ pub struct ImportAtStart<'a> {
 ///
 /// # Errors
 /// [`ImportError::Rejected`] says what the administrator must do. After other errors, the next start retries.
-pub fn import_at_start(options: &ImportAtStart<'_>, is_new: bool) -> Result<(), ImportError> {
-    let &ImportAtStart { data_directory, wal_directory, engine, lease_ttl_min } = options;
+pub fn import_at_start(
+    options: &StartupImportOptions<'_>,
+    is_new: bool,
+) -> Result<(), ImportError> {
+    let &StartupImportOptions { data_directory, wal_directory, engine, lease_ttl_min } = options;
     let source = EtcdDirectory::new(data_directory, wal_directory);
-    let target = Target { member_directory: &source.member_directory, wal_directory, engine };
+    let target = ImportTarget { member_directory: &source.member_directory, wal_directory, engine };
     if !is_new {
         if is_unfinished(&source.member_directory) {
             return finish(&target);
@@ -306,7 +310,7 @@ pub fn import_at_start(options: &ImportAtStart<'_>, is_new: bool) -> Result<(), 
         "found an etcd data directory; importing it"
     );
     let (database, member) = source.read(lease_ttl_min)?;
-    let Imported { revisions } = import(&database, &member, &target, &mut |_| {})?;
+    let ImportSummary { revisions } = import(&database, &member, &target, &mut |_| {})?;
     tracing::info!(
         revision = revisions.revision,
         "compact-revision" = revisions.compact_revision,

@@ -157,19 +157,19 @@ pub struct EtcdRequest {
     pub authenticate: Option<EtcdAuthenticate>,
     /// AuthStatus.
     #[prost(message, optional, tag = "1013")]
-    pub auth_status: Option<EtcdRead>,
+    pub auth_status: Option<EtcdReadOnlyRequest>,
     /// AuthUserGet.
     #[prost(message, optional, tag = "1102")]
-    pub auth_user_get: Option<EtcdRead>,
+    pub auth_user_get: Option<EtcdReadOnlyRequest>,
     /// AuthUserList.
     #[prost(message, optional, tag = "1106")]
-    pub auth_user_list: Option<EtcdRead>,
+    pub auth_user_list: Option<EtcdReadOnlyRequest>,
     /// AuthRoleList.
     #[prost(message, optional, tag = "1107")]
-    pub auth_role_list: Option<EtcdRead>,
+    pub auth_role_list: Option<EtcdReadOnlyRequest>,
     /// AuthRoleGet.
     #[prost(message, optional, tag = "1202")]
-    pub auth_role_get: Option<EtcdRead>,
+    pub auth_role_get: Option<EtcdReadOnlyRequest>,
     /// AuthUserAdd.
     #[prost(message, optional, tag = "1100")]
     pub auth_user_add: Option<pb::AuthUserAddRequest>,
@@ -248,7 +248,7 @@ impl EtcdRequest {
 
 /// A read-only request, whose contents are irrelevant.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct EtcdRead {}
+pub struct EtcdReadOnlyRequest {}
 
 /// `etcdserverpb.InternalAuthenticateRequest`.
 #[derive(Clone, PartialEq, Message)]

@@ -23,7 +23,7 @@ const EVENT_HISTORY_CAPACITY: usize = 1000;
 
 /// The identity and members of the restored etcd.
 #[derive(Clone, Debug)]
-pub struct EtcdOutput {
+pub struct EtcdRestore {
     /// The member.
     pub member_id: MemberId,
     /// The cluster.
@@ -34,7 +34,7 @@ pub struct EtcdOutput {
     pub revision_bump: i64,
 }
 
-impl EtcdOutput {
+impl EtcdRestore {
     /// Writes the database to `snapshot_directory` and the WAL to `wal_directory`. Both must exist and be empty.
     ///
     /// # Errors

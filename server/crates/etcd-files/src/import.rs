@@ -87,14 +87,14 @@ pub enum RestoredAuth {
 
 /// Result of an import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Imported {
+pub struct ImportSummary {
     /// The store's revisions.
     pub revisions: StoreRevisions,
 }
 
 /// The directories of a member.
 #[derive(Clone, Debug)]
-pub struct Target<'a> {
+pub struct ImportTarget<'a> {
     /// `<data-dir>/member`, which must exist.
     pub member_directory: &'a Path,
     /// The Raft log (WAL) directory, if it is outside the member directory.
@@ -106,8 +106,8 @@ pub struct Target<'a> {
 /// Builds the member's directory from the database. `progress` receives the bytes copied since its last call.
 ///
 /// ```no_run
-/// # use metastore_etcd_files::{ImportError, etcd_directory::EtcdDirectory, import::{Target, import}};
-/// # fn example(etcd: &EtcdDirectory, target: &Target<'_>) -> Result<(), ImportError> {
+/// # use metastore_etcd_files::{ImportError, etcd_directory::EtcdDirectory, import::{ImportTarget, import}};
+/// # fn example(etcd: &EtcdDirectory, target: &ImportTarget<'_>) -> Result<(), ImportError> {
 /// let (database, member) = etcd.read(2)?;
 /// import(&database, &member, target, &mut |_bytes| {})?;
 /// # Ok(()) }
@@ -118,9 +118,9 @@ pub struct Target<'a> {
 pub fn import(
     database: &BoltFile,
     member: &NewMember,
-    target: &Target<'_>,
+    target: &ImportTarget<'_>,
     progress: &mut dyn FnMut(u64),
-) -> Result<Imported, ImportError> {
+) -> Result<ImportSummary, ImportError> {
     let staging = target.member_directory.join(STAGING);
     // Discard the remains of an unfinished import.
     if staging.exists() {
@@ -153,7 +153,10 @@ pub fn import(
 }
 
 /// Fails if the target has MetaStore data even though its identity is missing.
-fn check_no_existing_store(database: &BoltFile, target: &Target<'_>) -> Result<(), ImportError> {
+fn check_no_existing_store(
+    database: &BoltFile,
+    target: &ImportTarget<'_>,
+) -> Result<(), ImportError> {
     let has_files = |path: &PathBuf| fs::read_dir(path).is_ok_and(|mut all| all.next().is_some());
     let parts = SUBDIRECTORIES.iter().chain([&LOG]).map(|part| target.member_directory.join(part));
     let log = target.wal_directory.filter(|directory| marker::contains_log(directory));
@@ -173,8 +176,8 @@ pub(super) fn is_unfinished(member_directory: &Path) -> bool {
 }
 
 /// The idempotent steps that follow writing the identity.
-pub(super) fn finish(target: &Target<'_>) -> Result<(), ImportError> {
-    let &Target { member_directory, wal_directory, .. } = target;
+pub(super) fn finish(target: &ImportTarget<'_>) -> Result<(), ImportError> {
+    let &ImportTarget { member_directory, wal_directory, .. } = target;
     move_etcd_files_aside(member_directory, wal_directory)?;
     placeholders::create(member_directory, wal_directory)?;
     marker::renew(member_directory).map_err(io_error("mark", member_directory))?;
@@ -236,14 +239,14 @@ fn fill_engine(
     kind: EngineKind,
     staging: &Path,
     progress: &mut dyn FnMut(u64),
-) -> Result<Imported, ImportError> {
+) -> Result<ImportSummary, ImportError> {
     let engines = EngineDirectory::new(kind, staging)?;
     let engine = engines.open()?;
     let revisions = copy_buckets(database, member, &engine, progress)?;
     if !engine.is_persistent() {
         engines.build_snapshot(&*engine)?;
     }
-    Ok(Imported { revisions })
+    Ok(ImportSummary { revisions })
 }
 
 fn copy_buckets(
@@ -252,7 +255,7 @@ fn copy_buckets(
     engine: &SharedEngine,
     progress: &mut dyn FnMut(u64),
 ) -> Result<StoreRevisions, ImportError> {
-    let compactions = Compactions::read(database)?;
+    let compactions = CompactRevisions::read(database)?;
     let mut compact_revision = compactions.scheduled.max(compactions.finished);
     let last = last_revision(database)?;
     let bumped = (member.revision_bump > 0).then(|| last + member.revision_bump);
@@ -291,12 +294,12 @@ fn applied_state(member: &NewMember) -> AppliedState {
 }
 
 /// The compaction revisions in the `meta` bucket, or -1 if the store was never compacted.
-struct Compactions {
+struct CompactRevisions {
     scheduled: i64,
     finished: i64,
 }
 
-impl Compactions {
+impl CompactRevisions {
     fn read(database: &BoltFile) -> Result<Self, ImportError> {
         let revision = |name: &str| -> Result<i64, ImportError> {
             let Some(stored) = database.row("meta", name.as_bytes())? else {

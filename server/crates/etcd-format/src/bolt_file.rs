@@ -58,7 +58,7 @@ pub enum Bucket {
 
 /// The result of an integrity check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Integrity {
+pub struct IntegrityReport {
     /// Descriptions of the first problems.
     pub problems: Vec<String>,
     /// The total number of problems.
@@ -66,13 +66,13 @@ pub struct Integrity {
 }
 
 /// The pages visited so far, to detect pages that are reachable twice.
-struct Walk {
+struct VisitedPages {
     visited: Vec<u64>,
     last_key: Vec<u8>,
     has_last_key: bool,
 }
 
-impl Walk {
+impl VisitedPages {
     fn new(pages: u64) -> Self {
         Self {
             visited: vec![0; usize::try_from(pages.div_ceil(64)).unwrap_or(0)],
@@ -155,7 +155,7 @@ impl BoltFile {
     /// # Errors
     /// [`FileError::Damaged`] or [`FileError::Io`] for an unreadable page, or the visitor's error.
     pub fn scan(&self, bucket: &Bucket, visit: &mut Visitor<'_>) -> Result<(), FileError> {
-        let mut walk = Walk::new(self.meta.pages);
+        let mut walk = VisitedPages::new(self.meta.pages);
         self.scan_bucket(bucket, &mut walk, visit)
     }
 
@@ -197,15 +197,15 @@ impl BoltFile {
     ///
     /// # Errors
     /// [`FileError::Io`] if reading fails. Inconsistencies are reported in the result.
-    pub fn check(&self) -> Result<Integrity, FileError> {
-        let mut integrity = Integrity::default();
+    pub fn check(&self) -> Result<IntegrityReport, FileError> {
+        let mut integrity = IntegrityReport::default();
         let mut record = |problem: String| {
             integrity.count += 1;
             if integrity.problems.len() < PROBLEMS_MAX {
                 integrity.problems.push(problem);
             }
         };
-        let mut walk = Walk::new(self.meta.pages);
+        let mut walk = VisitedPages::new(self.meta.pages);
         walk.mark(0);
         walk.mark(1);
         let mut keep_going = |_: &[u8], _: &[u8]| Ok(ControlFlow::Continue(()));
@@ -244,7 +244,7 @@ impl BoltFile {
 
     fn read_buckets(&self) -> Result<Vec<(Vec<u8>, Bucket)>, FileError> {
         let mut buckets = Vec::new();
-        let mut walk = Walk::new(self.meta.pages);
+        let mut walk = VisitedPages::new(self.meta.pages);
         let root = self.meta.root;
         let _ = self.scan_tree(root, 0, &mut walk, &mut |page, element| {
             if element.flags & FLAG_BUCKET == 0 {
@@ -276,7 +276,7 @@ impl BoltFile {
     fn scan_bucket(
         &self,
         bucket: &Bucket,
-        walk: &mut Walk,
+        walk: &mut VisitedPages,
         visit: &mut Visitor<'_>,
     ) -> Result<(), FileError> {
         walk.has_last_key = false;
@@ -291,7 +291,7 @@ impl BoltFile {
         &self,
         page: u64,
         depth: usize,
-        walk: &mut Walk,
+        walk: &mut VisitedPages,
         visit: &mut ElementVisitor<'_>,
     ) -> Result<ControlFlow<()>, FileError> {
         if depth == DEPTH_MAX {
@@ -328,7 +328,7 @@ impl BoltFile {
         &self,
         page: u64,
         bytes: &[u8],
-        walk: &mut Walk,
+        walk: &mut VisitedPages,
         visit: &mut ElementVisitor<'_>,
     ) -> Result<ControlFlow<()>, FileError> {
         let header = Header::decode(bytes);
@@ -359,7 +359,7 @@ impl BoltFile {
     fn read_page(
         &self,
         page: u64,
-        walk: Option<&mut Walk>,
+        walk: Option<&mut VisitedPages>,
     ) -> Result<(Header, Vec<u8>), FileError> {
         if page < 2 || page >= self.meta.pages {
             return Err(self.damaged_page(
@@ -395,7 +395,7 @@ impl BoltFile {
         Ok((header, first))
     }
 
-    fn read_free_list(&self, walk: &mut Walk) -> Result<Vec<u64>, FileError> {
+    fn read_free_list(&self, walk: &mut VisitedPages) -> Result<Vec<u64>, FileError> {
         let page = self.meta.free_list;
         let (header, bytes) = self.read_page(page, Some(walk))?;
         if header.kind != KIND_FREE_LIST {

@@ -211,7 +211,7 @@ pub struct EtcdLog {
     /// Term, vote and committed index.
     pub state: EtcdHardState,
     /// The term of the entry at the applied index, or `None` if it is no longer in the log.
-    pub term_at: Option<u64>,
+    pub applied_term: Option<u64>,
     /// The entries up to the applied index that passed the filter given to [`EtcdLog::read`].
     pub applied_entries: Vec<EtcdEntry>,
     /// The log holds every entry from this index to `last_index`. Both are 0 if the log is empty.
@@ -289,7 +289,7 @@ impl EtcdLog {
                 let index = snapshot.index.unwrap_or_default();
                 self.snapshot_index = self.snapshot_index.max(index);
                 if index == applied && index > 0 {
-                    self.term_at = self.term_at.or(snapshot.term);
+                    self.applied_term = self.applied_term.or(snapshot.term);
                 }
             }
             CHECKSUM => {}
@@ -314,7 +314,7 @@ impl EtcdLog {
         self.entries.clear();
         self.applied_entries.retain(|kept| kept.index < entry.index);
         if entry.index == Some(applied) {
-            self.term_at = entry.term;
+            self.applied_term = entry.term;
         }
         if should_keep(&entry) {
             self.applied_entries.push(entry);

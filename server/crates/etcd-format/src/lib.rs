@@ -20,6 +20,6 @@ pub mod etcd_log;
 mod tests;
 
 pub use bolt_builder::{BoltBuilder, BuildError, Layout, NullSink, PageSink};
-pub use bolt_file::{BoltFile, Bucket, Integrity, Row};
+pub use bolt_file::{BoltFile, Bucket, IntegrityReport, Row};
 pub use bolt_page::PAGE_BYTES;
 pub use error::FileError;

@@ -201,7 +201,7 @@ mod log {
             let read = EtcdLog::read(&log, after, |_| true).expect("an intact log");
             assert_eq!((read.member_id, read.cluster_id), (7, 9));
             assert_eq!(read.entries.len() as u64, 2 - after);
-            assert_eq!(read.term_at, (after > 0).then_some(1));
+            assert_eq!(read.applied_term, (after > 0).then_some(1));
             assert_eq!(read.state.commit, Some(2));
             assert_eq!(read.snapshot_index, 2);
             assert!(!read.has_torn_tail);

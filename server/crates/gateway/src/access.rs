@@ -76,7 +76,7 @@ impl AccessRules {
     }
 
     /// Adds the CORS headers if the origin is allowed.
-    pub fn allow_origin(&self, origin: Option<HeaderValue>, headers: &mut HeaderMap) {
+    pub fn add_cors_headers(&self, origin: Option<HeaderValue>, headers: &mut HeaderMap) {
         let allowed = if allows(&self.origins, None) {
             HeaderValue::from_static(WILDCARD)
         } else {

@@ -51,25 +51,25 @@ where
         )));
     }
     let request =
-        request.map(|body| RequestBody::Local(Body::new(Decompressing::new(body, bytes_max))));
+        request.map(|body| RequestBody::Local(Body::new(DecompressingBody::new(body, bytes_max))));
     let mut response = handler(request).await;
     // A trailers-only response has nothing to compress.
     if response.headers().contains_key(STATUS) {
         return response;
     }
     response.headers_mut().insert(ENCODING, GZIP);
-    response.map(|body| ResponseBody::streaming(Compressing::new(body)))
+    response.map(|body| ResponseBody::streaming(CompressingBody::new(body)))
 }
 
 /// A request body that decompresses its messages.
-struct Decompressing {
+struct DecompressingBody {
     body: RequestBody,
     received: BytesMut,
     /// Maximum message size, both before and after decompression.
     bytes_max: usize,
 }
 
-impl Decompressing {
+impl DecompressingBody {
     fn new(body: RequestBody, bytes_max: usize) -> Self {
         Self { body, received: BytesMut::new(), bytes_max }
     }
@@ -89,7 +89,7 @@ impl Decompressing {
     }
 }
 
-impl HttpBody for Decompressing {
+impl HttpBody for DecompressingBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -136,12 +136,12 @@ fn decompress(message: &[u8], bytes_max: usize) -> Result<Vec<u8>, Status> {
 }
 
 /// A response body that compresses its messages.
-struct Compressing {
+struct CompressingBody {
     body: ResponseBody,
     received: BytesMut,
 }
 
-impl Compressing {
+impl CompressingBody {
     fn new(body: ResponseBody) -> Self {
         Self { body, received: BytesMut::new() }
     }
@@ -168,7 +168,7 @@ fn compress(message: &[u8]) -> Result<Vec<u8>, Status> {
         .map_err(|error| Status::internal(format!("grpc: error while compressing: {error}")))
 }
 
-impl HttpBody for Compressing {
+impl HttpBody for CompressingBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -202,7 +202,7 @@ mod tests {
     const BYTES_MAX: usize = 1000;
 
     async fn decompressed(body: Vec<u8>) -> Result<Bytes, String> {
-        let body = Decompressing::new(
+        let body = DecompressingBody::new(
             RequestBody::Local(Body::new(Full::new(Bytes::from(body)))),
             BYTES_MAX,
         );

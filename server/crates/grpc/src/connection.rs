@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use crate::body::{RequestBody, ResponseBody};
 use crate::chunked_body::ChunkedBody;
-use crate::executor::PollFirst;
+use crate::executor::EagerExecutor;
 use crate::http2::{FrameStream, PingEnforcer};
 use crate::protocol::{PREFACE, Protocol};
 
@@ -95,7 +95,7 @@ pub struct ClientAddress(pub SocketAddr);
 
 /// Request extension that marks a TLS connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OverTls;
+pub struct TlsMarker;
 
 /// Settings of the listener that accepted a connection.
 pub struct ClientEndpoint {
@@ -125,7 +125,7 @@ pub struct ConnectionOptions {
 
 struct HttpOptions {
     http1: http1::Builder,
-    http2: http2::Builder<PollFirst>,
+    http2: http2::Builder<EagerExecutor>,
     /// A client that pings more often than this is disconnected.
     ping_interval_min: Duration,
 }
@@ -138,7 +138,7 @@ impl HttpOptions {
             // Match Go's header casing, because scripts grep for `Content-Type`.
             .title_case_headers(true)
             .header_read_timeout(HEADER_TIMEOUT);
-        let mut http2 = http2::Builder::new(PollFirst);
+        let mut http2 = http2::Builder::new(EagerExecutor);
         http2
             .timer(TokioTimer::new())
             // etcd's gRPC responses have no Date header. It is added to all other responses elsewhere.
@@ -209,21 +209,21 @@ type Handler = dyn Fn(
 /// State shared by all connections.
 ///
 /// ```no_run
-/// # use metastore_grpc::connection::{ConnectionOptions, ConnectionService, Serving};
+/// # use metastore_grpc::connection::{ConnectionOptions, ConnectionService, ConnectionContext};
 /// # async fn example(service: impl ConnectionService, options: ConnectionOptions) {
-/// let serving = Serving::new(service, &options);
+/// let serving = ConnectionContext::new(service, &options);
 /// // Pass it to `serve` with each accepted socket. On shutdown:
 /// serving.drain().await;
 /// # }
 /// ```
-pub struct Serving {
+pub struct ConnectionContext {
     handler: Box<Handler>,
     options: HttpOptions,
     /// Whether the server is draining. Each connection holds a receiver until it closes.
     draining: watch::Sender<bool>,
 }
 
-impl Serving {
+impl ConnectionContext {
     /// Creates the shared state for serving `service`.
     pub fn new(service: impl ConnectionService, options: &ConnectionOptions) -> Self {
         let service = Arc::new(service);
@@ -279,7 +279,7 @@ where
 pub fn serve(
     socket: DetachedSocket,
     endpoint: Arc<ClientEndpoint>,
-    serving: Arc<Serving>,
+    serving: Arc<ConnectionContext>,
 ) -> BoxFuture<'static, ()> {
     async move {
         let result = match socket.attach() {
@@ -301,7 +301,7 @@ type ConnectionResult = io::Result<()>;
 async fn serve_socket(
     socket: StreamSocket,
     endpoint: &ClientEndpoint,
-    serving: &Arc<Serving>,
+    serving: &Arc<ConnectionContext>,
 ) -> ConnectionResult {
     let mut detected = None;
     if endpoint.insecure
@@ -333,7 +333,7 @@ async fn serve_tls(
     stream: BoxedStream,
     remote: &Remote,
     endpoint: &ClientEndpoint,
-    serving: &Arc<Serving>,
+    serving: &Arc<ConnectionContext>,
 ) -> ConnectionResult {
     let Some(tls) = &endpoint.tls else {
         return Err(io::Error::other(format!(
@@ -372,7 +372,7 @@ struct TlsExtensions {
 impl TlsExtensions {
     fn add_to<B>(&self, request: &mut Request<B>) {
         let extensions = request.extensions_mut();
-        extensions.insert(OverTls);
+        extensions.insert(TlsMarker);
         if let Some(certificate) = &self.certificate {
             extensions.insert(certificate.clone());
         }
@@ -385,7 +385,7 @@ async fn serve_http(
     remote: Option<SocketAddr>,
     tls_extensions: Option<TlsExtensions>,
     endpoint: &ClientEndpoint,
-    serving: &Arc<Serving>,
+    serving: &Arc<ConnectionContext>,
 ) -> ConnectionResult {
     let traffic = endpoint.traffic;
     let options = &serving.options;

@@ -116,14 +116,14 @@ impl Counters {
 }
 
 /// Whether durations of calls are measured: `--metrics=extensive`.
-static EXTENSIVE: AtomicBool = AtomicBool::new(false);
+static HISTOGRAMS_ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// Enables the call latency histograms (`--metrics=extensive`).
-pub fn measure_durations(histogram_of: impl Fn(&[&str]) -> Histogram) {
+pub fn enable_latency_histograms(histogram_of: impl Fn(&[&str]) -> Histogram) {
     for counters in COUNTERS.iter().filter(|counters| counters.is_always_exported()) {
         counters.handling_seconds.get_or_init(|| histogram_of(&counters.labels()));
     }
-    EXTENSIVE.store(true, Ordering::Relaxed);
+    HISTOGRAMS_ENABLED.store(true, Ordering::Relaxed);
 }
 
 /// Metrics for one call in flight. Dropping it before `end` means that the client disconnected, and counts as
@@ -143,7 +143,7 @@ impl CountedCall {
         counters.started.fetch_add(1, Ordering::Relaxed);
         Self {
             counters,
-            started: EXTENSIVE.load(Ordering::Relaxed).then(Instant::now),
+            started: HISTOGRAMS_ENABLED.load(Ordering::Relaxed).then(Instant::now),
             span: CallSpan::start(rpc.path(), headers).map(Box::new),
             ended: false,
         }

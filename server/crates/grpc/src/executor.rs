@@ -10,9 +10,9 @@ use hyper::rt::Executor;
 /// A read served from memory never waits, and spawning would cost as much as the read itself. A pending request is
 /// polled again by its task, which registers the real waker.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PollFirst;
+pub(crate) struct EagerExecutor;
 
-impl<F> Executor<F> for PollFirst
+impl<F> Executor<F> for EagerExecutor
 where
     F: Future<Output = ()> + Send + 'static,
 {
@@ -40,7 +40,7 @@ mod tests {
     async fn a_pending_request_is_spawned() {
         let (input_tx, input_rx) = oneshot::channel::<u32>();
         let (output_tx, output_rx) = oneshot::channel();
-        PollFirst.execute(async move {
+        EagerExecutor.execute(async move {
             let _ = output_tx.send(input_rx.await);
         });
         input_tx.send(7).expect("the request is pending");
@@ -51,12 +51,12 @@ mod tests {
     fn a_ready_request_completes_inline_without_a_runtime() {
         let done = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&done);
-        PollFirst.execute(async move { flag.store(true, Ordering::Relaxed) });
+        EagerExecutor.execute(async move { flag.store(true, Ordering::Relaxed) });
         assert!(done.load(Ordering::Relaxed));
     }
 
     #[test]
     fn a_panic_is_contained() {
-        PollFirst.execute(async { panic!("injected panic") });
+        EagerExecutor.execute(async { panic!("injected panic") });
     }
 }

@@ -30,13 +30,13 @@ pub trait LocalService: Clone + Send + Sync + 'static {
 
 /// Calls services on behalf of one client.
 #[derive(Clone)]
-pub struct Caller<S> {
+pub struct InProcessClient<S> {
     services: S,
     headers: HeaderMap,
     extensions: Extensions,
 }
 
-impl<S: LocalService> Caller<S> {
+impl<S: LocalService> InProcessClient<S> {
     /// Uses these headers as gRPC metadata, and these extensions as the client's connection data.
     pub fn new(services: S, headers: HeaderMap, extensions: Extensions) -> Self {
         Self { services, headers, extensions }

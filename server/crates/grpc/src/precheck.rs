@@ -53,7 +53,7 @@ pub fn is_grpc<B>(request: &Request<B>) -> bool {
 }
 
 /// The response to a non-gRPC request on a gRPC-only port.
-pub fn not_grpc<B>(request: &Request<B>) -> Response<ResponseBody> {
+pub fn non_grpc_response<B>(request: &Request<B>) -> Response<ResponseBody> {
     let content_type = request
         .headers()
         .get(header::CONTENT_TYPE)

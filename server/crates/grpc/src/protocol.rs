@@ -1,6 +1,6 @@
 //! Protocol detection.
 
-use metastore_network::tls::HANDSHAKE;
+use metastore_network::tls::HANDSHAKE_RECORD_TYPE;
 
 /// The HTTP/2 connection preface.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -17,7 +17,7 @@ impl Protocol {
     pub(crate) fn of(first: &[u8]) -> Option<Self> {
         match first {
             [] => None,
-            [HANDSHAKE, ..] => Some(Self::Tls),
+            [HANDSHAKE_RECORD_TYPE, ..] => Some(Self::Tls),
             _ if first.starts_with(PREFACE) => Some(Self::Http2),
             _ if PREFACE.starts_with(first) => None,
             _ => Some(Self::Http1),

@@ -29,7 +29,7 @@ use metastore_telemetry::metrics::RequestKind;
 use tokio::time::Instant;
 
 use crate::auth::Credentials;
-use crate::mirror::is_for_source;
+use crate::mirror::is_handled_by_source;
 use crate::{CommandOutput, Keyspace};
 
 /// The delay before retrying a write that was rejected by the alarm raised for a cutover.
@@ -76,7 +76,7 @@ impl Keyspace {
         credentials: &Credentials,
     ) -> Result<CommandOutput, RequestError> {
         loop {
-            if !self.is_mirroring() || !is_for_source(&request) {
+            if !self.is_mirroring() || !is_handled_by_source(&request) {
                 // Keep a copy only if there is a source cluster, which may become authoritative mid-request.
                 let retry = self.source.get().map(|_| request.clone());
                 request = match (self.propose_locally(request, credentials).await, retry) {

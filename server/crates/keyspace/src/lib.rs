@@ -52,7 +52,7 @@ use self::limits::{ClientLimits, ListBudget};
 use self::mirror::MirrorTracker;
 pub use self::proposals::Proposal;
 use self::read_latency::ReadLatency;
-use self::space::SpaceGauge;
+use self::space::QuotaUsage;
 pub use self::state::{Batch, State, StateOptions, WrittenBatch};
 
 /// The apply backlog up to which lease revocations are accepted with the `PriorityRequest` feature gate.
@@ -98,7 +98,7 @@ pub struct KeyspaceOptions {
     /// `--auto-compaction-mode` and `--auto-compaction-retention`.
     pub auto_compaction: AutoCompaction,
     /// Per-client limits on watches, streams and bytes. 0 means unlimited.
-    pub client_max: [u64; 3],
+    pub per_client_limits: [u64; 3],
     /// The memory budget shared by all large range reads, in bytes. 0 means unlimited.
     pub lists_bytes_max: u64,
 }
@@ -138,7 +138,7 @@ impl Keyspace {
             cluster_id,
             state,
             replication,
-            client_limits: ClientLimits::new(options.client_max),
+            client_limits: ClientLimits::new(options.per_client_limits),
             list_budget: ListBudget::new(options.lists_bytes_max),
             read_latency: ReadLatency::default(),
             source: OnceLock::new(),
@@ -162,7 +162,7 @@ impl Keyspace {
     }
 
     /// The quota usage.
-    pub fn space(&self) -> &SpaceGauge {
+    pub fn space(&self) -> &QuotaUsage {
         &self.state.space
     }
 

@@ -30,7 +30,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 pub use self::direct_writers::DirectWrite;
-use self::direct_writers::DirectWriters;
+use self::direct_writers::DirectWriteDetector;
 pub use self::stall::Stall;
 use self::stall::StallDetector;
 use crate::Keyspace;
@@ -55,7 +55,7 @@ pub struct MirrorTracker {
     changed: watch::Sender<()>,
     /// The latest source revision that is visible to readers.
     published: watch::Sender<i64>,
-    direct_writers: Mutex<DirectWriters>,
+    direct_writers: Mutex<DirectWriteDetector>,
     /// Revisions of the writes that this member has forwarded but not yet reported to the other members.
     pub(crate) forwarded: Mutex<Vec<i64>>,
     stall_detector: StallDetector,
@@ -126,7 +126,7 @@ impl MirrorTracker {
     }
 
     /// Subscribes to leadership transfer requests from members that can reach the source.
-    pub fn candidates(&self) -> watch::Receiver<MemberId> {
+    pub fn leader_candidates(&self) -> watch::Receiver<MemberId> {
         self.candidate.subscribe()
     }
 
@@ -341,7 +341,7 @@ fn is_source_authoritative(record: &Record) -> bool {
 }
 
 /// Whether the source handles this request while mirroring. Tokens are issued here, where the password is verified.
-pub(crate) fn is_for_source(request: &Request) -> bool {
+pub(crate) fn is_handled_by_source(request: &Request) -> bool {
     !matches!(request, Request::Authenticate(_) | Request::MirrorBatch(_) | Request::CutoverStep(_))
 }
 

@@ -82,13 +82,13 @@ fn warn(
 }
 
 /// The part of a unary request that is retained for logging, in case the call turns out to be slow.
-pub struct Excerpt {
+pub struct RequestExcerpt {
     /// The encoded request, or its first [`Self::BYTES_MAX`] bytes.
     start: Bytes,
     request_bytes: usize,
 }
 
-impl Excerpt {
+impl RequestExcerpt {
     const BYTES_MAX: usize = 16 * 1024;
 
     /// Copies only the start of a large request, so that its buffer can be freed once the command is encoded.
@@ -109,7 +109,7 @@ pub fn warn_slow_unary<A: Message + 'static>(
     path: &str,
     remote: Option<SocketAddr>,
     took: Duration,
-    request: Option<&Excerpt>,
+    request: Option<&RequestExcerpt>,
     response: Option<&A>,
 ) {
     let remote =
@@ -258,8 +258,8 @@ mod tests {
 
     #[test]
     fn only_the_start_of_a_long_request_is_kept() {
-        let request = Bytes::from(put(&[7; Excerpt::BYTES_MAX]).encode_to_vec());
-        let excerpt = Excerpt::of(request.clone());
+        let request = Bytes::from(put(&[7; RequestExcerpt::BYTES_MAX]).encode_to_vec());
+        let excerpt = RequestExcerpt::of(request.clone());
         assert!(request.is_unique());
         assert_eq!(excerpt.request_bytes, request.len());
         let put = descriptors::message("etcdserverpb.PutRequest");

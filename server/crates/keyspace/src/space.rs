@@ -6,7 +6,7 @@ use tokio::sync::Notify;
 
 /// A member's quota usage. Updated by the apply and compaction threads, read by requests.
 #[derive(Debug, Default)]
-pub struct SpaceGauge {
+pub struct QuotaUsage {
     /// The quota in bytes, or `None` if unlimited.
     quota_bytes: Option<u64>,
     used_bytes: AtomicU64,
@@ -17,7 +17,7 @@ pub struct SpaceGauge {
     pub quorum_lacks_space: AtomicBool,
 }
 
-impl SpaceGauge {
+impl QuotaUsage {
     /// Creates a gauge. `None` means unlimited.
     pub fn new(quota_bytes: Option<u64>) -> Self {
         Self { quota_bytes, ..Self::default() }
@@ -53,7 +53,7 @@ impl SpaceGauge {
         }
     }
 
-    /// Waits until [`SpaceGauge::report_if_over_quota`] requests an alarm.
+    /// Waits until [`QuotaUsage::report_if_over_quota`] requests an alarm.
     pub async fn over_quota(&self) {
         self.over_quota.notified().await;
     }
@@ -65,13 +65,13 @@ mod tests {
 
     #[test]
     fn a_request_must_stay_below_the_quota() {
-        let gauge = SpaceGauge::new(Some(1000));
+        let gauge = QuotaUsage::new(Some(1000));
         gauge.set(700);
         assert!(gauge.has_room_for(299));
         assert!(!gauge.has_room_for(300));
         assert!(!gauge.has_room_for(u64::MAX));
         gauge.set(100);
         assert!(gauge.has_room_for(300), "a compaction makes room");
-        assert!(SpaceGauge::new(None).has_room_for(u64::MAX));
+        assert!(QuotaUsage::new(None).has_room_for(u64::MAX));
     }
 }

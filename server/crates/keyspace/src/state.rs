@@ -21,8 +21,8 @@ use crate::alarms::Alarms;
 use crate::auth::{AuthBatch, AuthManager};
 use crate::compaction::Compaction;
 use crate::lease::LeaseManager;
-use crate::mirror::{MirrorTracker, is_for_source};
-use crate::space::SpaceGauge;
+use crate::mirror::{MirrorTracker, is_handled_by_source};
+use crate::space::QuotaUsage;
 use crate::{Applied, CommandOutput, slow_requests};
 
 /// Options for [`State`].
@@ -61,7 +61,7 @@ pub struct State {
     /// Active alarms.
     pub alarms: Alarms,
     /// Quota usage.
-    pub space: SpaceGauge,
+    pub space: QuotaUsage,
     /// The watch hub.
     pub hub: Hub,
     /// Lease expiry.
@@ -97,7 +97,7 @@ impl State {
             applier: Mutex::new(applier),
             alarms: Alarms::load(&reader)?,
             mirror: MirrorTracker::load(&reader, startup_index)?,
-            space: SpaceGauge::new(options.quota_bytes),
+            space: QuotaUsage::new(options.quota_bytes),
             warning_apply_duration: options.warning_apply_duration,
             hub: Hub::new(reader.clone(), options.watches),
             leases: LeaseManager::new(options.election_timeout, options.lease_checkpoints),
@@ -238,7 +238,7 @@ impl<'a> Batch<'a> {
             return Ok(Ok(CommandOutput::Done));
         };
         let mirror = &self.state.mirror;
-        if !mirror.is_authoritative() && is_for_source(request) {
+        if !mirror.is_authoritative() && is_handled_by_source(request) {
             // The command was in flight when authority moved to the source.
             return Ok(Ok(CommandOutput::AuthorityChanged));
         }

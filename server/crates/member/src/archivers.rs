@@ -72,7 +72,7 @@ impl Archivers {
     }
 
     /// Returns the `history` field of `/recent.json`, or `None` if there is no archiver.
-    pub(crate) fn recent(&self) -> Option<Value> {
+    pub(crate) fn status_json(&self) -> Option<Value> {
         let state = self.0.lock();
         let (report, at) = state.report.as_ref().filter(|(_, at)| at.elapsed() < EXPIRED_AFTER)?;
         let error = if at.elapsed() > STALE_AFTER {

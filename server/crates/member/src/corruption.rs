@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metastore_consensus::StorageHealth;
-use metastore_data_directory::health::Part;
+use metastore_data_directory::health::CorruptionKind;
 use metastore_keyspace::DEFAULT_KEYSPACE;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{AlarmType, HashKvResponse};
@@ -153,7 +153,9 @@ impl Member {
         self.replication.linearize().await?;
         let after = self.keyspace.hash_kv(0).await?;
         let checked = peers.iter().filter(|peer| peer.hash.is_ok()).count();
-        if let Some(member) = first_corrupt(self.replication.member_id, &before, &after, &peers) {
+        if let Some(member) =
+            first_corrupt_member(self.replication.member_id, &before, &after, &peers)
+        {
             self.raise_corrupt_alarm(member).await;
         }
         tracing::info!("number-of-peers-checked" = checked, "finished peer corruption check");
@@ -191,7 +193,7 @@ impl Member {
         };
         let peers = self.peer_hashes(revision, NO_TIMEOUT).await;
         match compare_hashes(self.replication.member_id, &local, &peers) {
-            Verdict::Equal => {
+            HashComparison::Equal => {
                 tracing::info!(
                     "number-of-peers-checked" = peers.len(),
                     revision,
@@ -200,7 +202,7 @@ impl Member {
                 );
                 Ok(Some(revision))
             }
-            Verdict::Unknown { checked } => {
+            HashComparison::Unknown { checked } => {
                 tracing::warn!(
                     "number-of-peers-checked" = checked,
                     "number-of-peers" = peers.len(),
@@ -210,7 +212,7 @@ impl Member {
                 );
                 Ok(None)
             }
-            Verdict::Corrupt(members) => {
+            HashComparison::Corrupt(members) => {
                 for member in members {
                     tracing::error!(
                         "leader-id" = format!("{:x}", self.replication.member_id),
@@ -230,7 +232,7 @@ impl Member {
 
 /// Returns the first member whose hash is inconsistent with the leader's. `before` was taken before querying the
 /// peers, and `after` following a linearizable read.
-fn first_corrupt(
+fn first_corrupt_member(
     leader: MemberId,
     before: &HashKv,
     after: &HashKv,
@@ -275,7 +277,7 @@ fn first_corrupt(
 
 /// Result of comparing the hashes at one compaction.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum HashComparison {
     /// All members have the same data.
     Equal,
     /// No mismatch, but some members could not be checked.
@@ -284,7 +286,7 @@ enum Verdict {
     Corrupt(Vec<MemberId>),
 }
 
-fn compare_hashes(leader: MemberId, local: &HashKv, peers: &[PeerHash]) -> Verdict {
+fn compare_hashes(leader: MemberId, local: &HashKv, peers: &[PeerHash]) -> HashComparison {
     let mut members_by_hash = BTreeMap::from([(local.hash, vec![leader])]);
     let mut checked = 0;
     for PeerHash { member, hash } in peers {
@@ -296,7 +298,11 @@ fn compare_hashes(leader: MemberId, local: &HashKv, peers: &[PeerHash]) -> Verdi
         members_by_hash.entry(hash.hash).or_default().push(*member);
     }
     if members_by_hash.len() == 1 {
-        return if checked == peers.len() { Verdict::Equal } else { Verdict::Unknown { checked } };
+        return if checked == peers.len() {
+            HashComparison::Equal
+        } else {
+            HashComparison::Unknown { checked }
+        };
     }
     let members = peers.len() + 1;
     let quorum = members / 2 + 1;
@@ -305,7 +311,7 @@ fn compare_hashes(leader: MemberId, local: &HashKv, peers: &[PeerHash]) -> Verdi
     match quorum_hash {
         Some(quorum_hash) => {
             members_by_hash.remove(&quorum_hash);
-            Verdict::Corrupt(members_by_hash.into_values().flatten().collect())
+            HashComparison::Corrupt(members_by_hash.into_values().flatten().collect())
         }
         None => {
             tracing::error!(
@@ -315,7 +321,7 @@ fn compare_hashes(leader: MemberId, local: &HashKv, peers: &[PeerHash]) -> Verdi
                 "leader-hash" = local.hash,
                 "Detected compaction hash mismatch but cannot identify the corrupted members, so intentionally set the memberID as 0"
             );
-            Verdict::Corrupt(vec![MemberId(0)])
+            HashComparison::Corrupt(vec![MemberId(0)])
         }
     }
 }
@@ -373,7 +379,7 @@ fn evaluate_self_check(
 
 /// Runs the self-check, unless one of etcd's checks is enabled.
 pub async fn check_self_periodically(member: Arc<Member>) {
-    if !member.options.self_check_enabled || !member.options.has_threads {
+    if !member.options.self_check_enabled || !member.options.use_os_threads {
         return;
     }
     let (mut delay, mut checked_index, mut saw_mismatch) = (SELF_CHECK_DELAY, 0, false);
@@ -394,7 +400,7 @@ pub async fn check_self_periodically(member: Arc<Member>) {
                 long_delay
             }
             Ok(SelfCheck::Differs(reason)) if is_repeated => {
-                return member.health.report(Part::Hash, &reason);
+                return member.health.report(CorruptionKind::Hash, &reason);
             }
             Ok(SelfCheck::Differs(_)) => {
                 saw_mismatch = true;
@@ -414,7 +420,7 @@ pub async fn check_self_periodically(member: Arc<Member>) {
 }
 
 /// Runs the `--corrupt-check-time` check.
-pub async fn check_periodically(member: Arc<Member>) {
+pub async fn monitor_kv_hash(member: Arc<Member>) {
     let Some(interval) = member.options.corrupt_check_interval else {
         return;
     };
@@ -433,7 +439,7 @@ pub async fn check_periodically(member: Arc<Member>) {
 }
 
 /// Runs the `CompactHashCheck` check.
-pub async fn check_compactions(member: Arc<Member>) {
+pub async fn monitor_compact_hash(member: Arc<Member>) {
     let Some(interval) = member.options.compact_hash_check_interval else {
         return;
     };
@@ -477,23 +483,26 @@ mod tests {
     fn members_outside_the_quorum_are_reported() {
         let local = hash(1, 5);
         let equal = [peer(2, local), peer(3, local)];
-        assert_eq!(compare_hashes(LEADER, &local, &equal), Verdict::Equal);
+        assert_eq!(compare_hashes(LEADER, &local, &equal), HashComparison::Equal);
         let one_differs = [peer(2, local), peer(3, hash(9, 5))];
         assert_eq!(
             compare_hashes(LEADER, &local, &one_differs),
-            Verdict::Corrupt(vec![MemberId(3)])
+            HashComparison::Corrupt(vec![MemberId(3)])
         );
         let leader_differs = [peer(2, hash(9, 5)), peer(3, hash(9, 5))];
-        assert_eq!(compare_hashes(LEADER, &local, &leader_differs), Verdict::Corrupt(vec![LEADER]));
+        assert_eq!(
+            compare_hashes(LEADER, &local, &leader_differs),
+            HashComparison::Corrupt(vec![LEADER])
+        );
         let all_differ = [peer(2, hash(8, 5)), peer(3, hash(9, 5))];
         assert_eq!(
             compare_hashes(LEADER, &local, &all_differ),
-            Verdict::Corrupt(vec![MemberId(0)])
+            HashComparison::Corrupt(vec![MemberId(0)])
         );
         let two_members = [peer(2, hash(9, 5))];
         assert_eq!(
             compare_hashes(LEADER, &local, &two_members),
-            Verdict::Corrupt(vec![MemberId(0)])
+            HashComparison::Corrupt(vec![MemberId(0)])
         );
     }
 
@@ -501,10 +510,10 @@ mod tests {
     fn an_unresponsive_or_differently_compacted_peer_is_inconclusive() {
         let local = hash(1, 5);
         let verdict = compare_hashes(LEADER, &local, &[unresponsive(2), peer(3, local)]);
-        assert_eq!(verdict, Verdict::Unknown { checked: 1 });
+        assert_eq!(verdict, HashComparison::Unknown { checked: 1 });
         let verdict = compare_hashes(LEADER, &local, &[peer(2, hash(9, 4)), peer(3, local)]);
-        assert_eq!(verdict, Verdict::Unknown { checked: 1 });
-        assert_eq!(compare_hashes(LEADER, &local, &[]), Verdict::Equal, "a single member");
+        assert_eq!(verdict, HashComparison::Unknown { checked: 1 });
+        assert_eq!(compare_hashes(LEADER, &local, &[]), HashComparison::Equal, "a single member");
     }
 
     #[test]
@@ -529,7 +538,7 @@ mod tests {
     #[test]
     fn periodic_check_detects_inconsistent_members() {
         let local = hash(1, 5);
-        let corrupt = |peer| first_corrupt(LEADER, &local, &local, &[peer]);
+        let corrupt = |peer| first_corrupt_member(LEADER, &local, &local, &[peer]);
         assert_eq!(corrupt(peer(2, local)), None);
         assert_eq!(corrupt(unresponsive(2)), None);
         assert_eq!(corrupt(peer(2, hash(9, 5))), Some(MemberId(2)));
@@ -537,7 +546,7 @@ mod tests {
         assert_eq!(corrupt(peer(2, hash(1, 6))), Some(MemberId(2)));
         let ahead = HashKv { revision: 11, ..local };
         assert_eq!(corrupt(peer(2, ahead)), Some(MemberId(2)));
-        let corrupt_member = first_corrupt(LEADER, &local, &hash(2, 5), &[]);
+        let corrupt_member = first_corrupt_member(LEADER, &local, &hash(2, 5), &[]);
         assert_eq!(corrupt_member, Some(LEADER), "the leader's own data changed");
     }
 }

@@ -82,7 +82,7 @@ pub struct MemberOptions {
     /// The directories in which a repair quarantines files.
     pub quarantine_directories: Vec<PathBuf>,
     /// Whether background work may use OS threads. False in simulations, which must be deterministic.
-    pub has_threads: bool,
+    pub use_os_threads: bool,
     /// `--downgrade-check-time`. With `None`, a downgrade must be ended manually.
     pub downgrade_check_interval: Option<Duration>,
     /// `--bootstrap-defrag-threshold-megabytes`, in bytes. `None` disables defragmentation at startup.
@@ -123,7 +123,7 @@ pub struct Member {
     /// Held while this member defragments its store.
     defragmenting: tokio::sync::Mutex<()>,
     started: Instant,
-    recent: recent::Recent,
+    metric_samples: recent::MetricSamples,
     /// Becomes true when the member has caught up after its start and serves clients.
     pub ready: tokio::sync::watch::Sender<bool>,
     /// The connected history archivers.
@@ -172,7 +172,7 @@ impl Member {
             options,
             defragmenting: tokio::sync::Mutex::default(),
             started: Instant::now(),
-            recent: recent::Recent::default(),
+            metric_samples: recent::MetricSamples::default(),
             ready: tokio::sync::watch::Sender::default(),
             archivers: archivers::Archivers::default(),
         }

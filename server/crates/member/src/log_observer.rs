@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use metastore_raft_log::Observer;
 use metastore_telemetry::metrics::METRICS;
-use metastore_telemetry::recent::LOG_SYNCS;
+use metastore_telemetry::recent::WAL_FSYNC_LATENCIES;
 
 /// Records the log's writes and syncs as metrics.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,7 +22,7 @@ impl Observer for LogObserver {
 
     fn synced(&self, duration: Duration) {
         METRICS.log_sync.observe(duration.as_secs_f64());
-        LOG_SYNCS.observe(duration.as_secs_f64());
+        WAL_FSYNC_LATENCIES.observe(duration.as_secs_f64());
         if duration > SLOW_SYNC_THRESHOLD {
             // etcd's wording, which guides on slow disks refer to.
             tracing::warn!(

@@ -1,6 +1,6 @@
 //! Metrics that are collected on each scrape.
 
-use metastore_consensus::{CounterValues, TransferValues};
+use metastore_consensus::{CounterValues, SnapshotTransferStats};
 use metastore_proto::etcdserverpb::AlarmType;
 use metastore_proto::{MemberId, version};
 use metastore_store::EngineError;
@@ -13,15 +13,15 @@ use crate::Member;
 /// # Errors
 /// An [`EngineError`] if the store's size or key count cannot be read. `families` is then incomplete.
 pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineError> {
-    identity(member, families);
-    leadership(member, families);
-    peers(member, families);
-    consensus(&member.replication.consensus.counters(), families);
+    collect_identity(member, families);
+    collect_leadership(member, families);
+    collect_peers(member, families);
+    collect_consensus(&member.replication.consensus.counters(), families);
     let timed_out = member.replication.read_index_timeouts() as f64;
     families.add("etcd_server_slow_read_indexes_total", timed_out);
-    store(member, families)?;
-    storage_health(member, families);
-    watches(member, families);
+    collect_store(member, families)?;
+    collect_storage_health(member, families);
+    collect_watches(member, families);
     let auth_revision = member.keyspace.auth().revision() as f64;
     families.add("etcd_debugging_auth_revision", auth_revision);
     let alarms = member.keyspace.alarms().list(AlarmType::None as i32);
@@ -41,7 +41,7 @@ pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineErr
     Ok(())
 }
 
-fn storage_health(member: &Member, families: &mut Families) {
+fn collect_storage_health(member: &Member, families: &mut Families) {
     let (health, totals) = (&member.health, member.health.totals());
     for (name, value) in [
         ("metastore_storage_corrupt", to_gauge(health.corruption().is_some())),
@@ -62,7 +62,7 @@ fn to_gauge(value: bool) -> f64 {
     f64::from(u8::from(value))
 }
 
-fn identity(member: &Member, families: &mut Families) {
+fn collect_identity(member: &Member, families: &mut Families) {
     let add_info = |name: &str, label: &'static str, value: String, families: &mut Families| {
         families.add_labelled(name, vec![(label, value)], 1.0);
     };
@@ -92,7 +92,7 @@ fn identity(member: &Member, families: &mut Families) {
     );
 }
 
-fn leadership(member: &Member, families: &mut Families) {
+fn collect_leadership(member: &Member, families: &mut Families) {
     let leader = member.replication.leader();
     let committed = member.replication.status().committed.map_or(0, |last| last.index + 1);
     let applied = member.applied_index();
@@ -118,7 +118,7 @@ fn peer_labels(member: &Member, other: MemberId) -> Labels {
     vec![("Local", hex(member.replication.member_id)), ("Remote", hex(other))]
 }
 
-fn peers(member: &Member, families: &mut Families) {
+fn collect_peers(member: &Member, families: &mut Families) {
     let member_list = member.member_list.current();
     families.add_all(
         "etcd_network_known_peers",
@@ -128,7 +128,7 @@ fn peers(member: &Member, families: &mut Families) {
     families.add_all(
         "etcd_network_active_peers",
         others().map(|id| {
-            let active = member.replication.contacts.active_for(*id).is_some();
+            let active = member.replication.peer_health.active_for(*id).is_some();
             (peer_labels(member, *id), to_gauge(active))
         }),
     );
@@ -142,7 +142,7 @@ fn peers(member: &Member, families: &mut Families) {
     );
 }
 
-fn consensus(counters: &CounterValues, families: &mut Families) {
+fn collect_consensus(counters: &CounterValues, families: &mut Families) {
     for (name, value) in [
         ("etcd_server_leader_changes_seen_total", counters.leader_changes),
         ("etcd_server_heartbeat_send_failures_total", counters.late_heartbeats),
@@ -173,19 +173,19 @@ fn consensus(counters: &CounterValues, families: &mut Families) {
                 round_trip.as_secs_f64(),
             );
         }
-        transfers("send", &peer.snapshots_sent, &to, families);
-        transfers("receive", &peer.snapshots_received, &from, families);
+        collect_transfers("send", &peer.snapshots_sent, &to, families);
+        collect_transfers("receive", &peer.snapshots_received, &from, families);
     }
 }
 
 /// Adds the snapshot metrics for one direction. They are absent until the first transfer.
-fn transfers(
+fn collect_transfers(
     direction: &str,
-    transfers: &TransferValues,
+    transfers: &SnapshotTransferStats,
     labels: &dyn Fn() -> Labels,
     families: &mut Families,
 ) {
-    let TransferValues { in_flight, failed, buckets, total } = transfers;
+    let SnapshotTransferStats { in_flight, failed, buckets, total } = transfers;
     let succeeded: u64 = buckets.iter().sum();
     let name = |suffix: &str| format!("etcd_network_snapshot_{direction}_{suffix}");
     if succeeded + failed + in_flight > 0 {
@@ -205,7 +205,7 @@ fn transfers(
     }
 }
 
-fn store(member: &Member, families: &mut Families) -> Result<(), EngineError> {
+fn collect_store(member: &Member, families: &mut Families) -> Result<(), EngineError> {
     let reader = member.keyspace.reader();
     let size = reader.size()?;
     let counters = reader.counters();
@@ -236,7 +236,7 @@ fn store(member: &Member, families: &mut Families) -> Result<(), EngineError> {
     Ok(())
 }
 
-fn watches(member: &Member, families: &mut Families) {
+fn collect_watches(member: &Member, families: &mut Families) {
     let hub = member.keyspace.hub().statistics();
     for (name, value) in [
         ("etcd_debugging_mvcc_watch_stream_total", hub.streams),

@@ -13,7 +13,7 @@ use metastore_replication::PeerCall;
 use metastore_store::EngineError;
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::{METRICS, process};
-use metastore_telemetry::recent::{LOG_SYNCS, event, events_since, now};
+use metastore_telemetry::recent::{WAL_FSYNC_LATENCIES, event, events_since, now};
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
@@ -31,9 +31,8 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// in use, revision. Latencies are in seconds, or NaN (`null` in JSON) without data.
 type Sample = [f64; 9];
 
-/// This member's latest samples.
 #[derive(Debug, Default)]
-pub(crate) struct Recent(Mutex<VecDeque<Sample>>);
+pub(crate) struct MetricSamples(Mutex<VecDeque<Sample>>);
 
 /// Rounds to microseconds to keep the response small.
 fn round_to_micros(seconds: Option<f64>) -> f64 {
@@ -56,7 +55,7 @@ pub(crate) async fn sample_periodically(member: Arc<Member>) {
     while !member.replication.is_stopping() {
         ticks.tick().await;
         let requests = METRICS.request_duration.recent.take();
-        let syncs = LOG_SYNCS.take();
+        let syncs = WAL_FSYNC_LATENCIES.take();
         let seconds = sampled_at.elapsed().as_secs_f64().max(1.0);
         sampled_at = Instant::now();
         let cpu_before = std::mem::replace(&mut cpu, cpu_seconds());
@@ -72,7 +71,7 @@ pub(crate) async fn sample_periodically(member: Arc<Member>) {
             round_to_micros(Some((cpu - cpu_before) / seconds)),
             reader.revision() as f64,
         ];
-        let mut samples = member.recent.0.lock();
+        let mut samples = member.metric_samples.0.lock();
         if samples.len() == SAMPLES_MAX {
             samples.pop_front();
         }
@@ -82,12 +81,12 @@ pub(crate) async fn sample_periodically(member: Arc<Member>) {
 
 impl Member {
     /// Returns this member's status, and its samples and events from the last `seconds`.
-    pub(crate) fn local_recent(&self, seconds: u32) -> Value {
+    pub(crate) fn local_overview(&self, seconds: u32) -> Value {
         let status = self.replication.status();
         let now = now();
         let since = now - f64::from(seconds);
         let disk = self.disk_space();
-        let samples = self.recent.0.lock();
+        let samples = self.metric_samples.0.lock();
         let samples: Vec<&Sample> = samples.iter().filter(|sample| sample[0] > since).collect();
         json!({
             "time": now,
@@ -114,14 +113,19 @@ impl Member {
     ///
     /// # Errors
     /// An [`EngineError`] other than corruption, if the key count cannot be read. Return it to the client.
-    pub async fn recent(&self, seconds: u32, is_anonymous: bool) -> Result<Value, EngineError> {
+    pub async fn cluster_overview(
+        &self,
+        seconds: u32,
+        is_anonymous: bool,
+    ) -> Result<Value, EngineError> {
         let id = self.replication.member_id;
         let mut members = self.member_list.list();
         // Until it has joined, a member is not in its own list.
         if members.iter().all(|record| record.id() != id) {
             members.push(MemberRecord { id: id.0, ..MemberRecord::default() });
         }
-        let members = members.iter().map(|record| self.recent_of(record, seconds, is_anonymous));
+        let members =
+            members.iter().map(|record| self.member_overview(record, seconds, is_anonymous));
         let members = futures::future::join_all(members).await;
         let keyspace = &self.keyspace;
         let alarms = keyspace.alarms().list(0).into_iter();
@@ -149,13 +153,18 @@ impl Member {
                 .collect::<Vec<_>>(),
             "mirroring": keyspace.is_mirroring(),
             "stall": stall.map(|stall| stall.to_string()),
-            "history": (!is_anonymous).then(|| self.archivers.recent()),
+            "history": (!is_anonymous).then(|| self.archivers.status_json()),
             "members": members,
         }))
     }
 
-    async fn recent_of(&self, record: &MemberRecord, seconds: u32, is_anonymous: bool) -> Value {
-        let silent_for = self.replication.contacts.silent_for(record.id());
+    async fn member_overview(
+        &self,
+        record: &MemberRecord,
+        seconds: u32,
+        is_anonymous: bool,
+    ) -> Value {
+        let inactive_for = self.replication.peer_health.inactive_for(record.id());
         let is_local = record.id() == self.replication.member_id;
         let mut record = record.clone();
         if is_local {
@@ -167,15 +176,15 @@ impl Member {
             (record.name, record.peer_urls, record.client_urls) = Default::default();
         }
         let recent = if is_local {
-            let mut recent = self.local_recent(seconds);
+            let mut recent = self.local_overview(seconds);
             if is_anonymous {
                 recent["events"] = json!([]);
             }
             Some(recent)
-        } else if silent_for.is_none() && !is_anonymous {
+        } else if inactive_for.is_none() && !is_anonymous {
             let request = Bytes::copy_from_slice(&seconds.to_be_bytes());
             let consensus = &self.replication.consensus;
-            let call = PeerCall::Recent as u32;
+            let call = PeerCall::MetricSamples as u32;
             let response = consensus.call_peer(record.id(), call, request, PEER_TIMEOUT);
             // Older versions do not support this call.
             response.await.ok().and_then(|response| serde_json::from_slice(&response).ok())
@@ -188,7 +197,7 @@ impl Member {
             "peer_urls": record.peer_urls,
             "client_urls": record.client_urls,
             "is_learner": record.is_learner,
-            "silent_for_seconds": silent_for.map(|silent_for| silent_for.as_secs_f64().round()),
+            "silent_for_seconds": inactive_for.map(|inactive_for| inactive_for.as_secs_f64().round()),
             "recent": recent,
         })
     }

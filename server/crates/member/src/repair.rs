@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metastore_consensus::StorageHealth;
-use metastore_data_directory::health::Part;
+use metastore_data_directory::health::CorruptionKind;
 use metastore_proto::MemberId;
 use metastore_proto::etcdserverpb::StatusResponse;
 use metastore_proto::storage_status::is_intact;
@@ -31,10 +31,10 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
         if replication.is_leader() {
             member.transfer_to_intact_voter().await;
         }
-        let is_due = corruption.part == Part::Hash
+        let is_due = corruption.part == CorruptionKind::Hash
             || (!member.health.is_rate_limited()
                 && member.has_intact_leader(corruption.part).await);
-        if is_due && (member.health.schedule_repair() || corruption.part == Part::Hash) {
+        if is_due && (member.health.schedule_repair() || corruption.part == CorruptionKind::Hash) {
             return;
         }
         replication.sleep(RETRY_ELECTION_TIMEOUTS * replication.election_timeout()).await;
@@ -88,7 +88,7 @@ impl Member {
 
     /// Whether the leader is another member that can repair `part`. Before a store repair, the leader scrubs its own
     /// storage: if that is corrupt too, this member's store may be the best copy.
-    pub(crate) async fn has_intact_leader(&self, part: Part) -> bool {
+    pub(crate) async fn has_intact_leader(&self, part: CorruptionKind) -> bool {
         let leader = self.replication.leader().filter(|id| *id != self.replication.member_id);
         let Some(leader) = leader else {
             return false;
@@ -103,7 +103,7 @@ impl Member {
         if !status.is_some_and(|status: StatusResponse| is_intact(&status.errors)) {
             return false;
         }
-        if part == Part::Log {
+        if part == CorruptionKind::Log {
             return true;
         }
         // No timeout, because scrub time grows with the store. A leader whose disk hangs loses its leadership anyway.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use metastore_consensus::StorageHealth;
 use metastore_consensus::state_machine::StateMachine as _;
-use metastore_data_directory::health::{self, Part};
+use metastore_data_directory::health::{self, CorruptionKind};
 use metastore_data_directory::repair::quarantine_directories;
 use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
@@ -60,7 +60,7 @@ impl Member {
     /// # Errors
     /// An I/O error if the scrub cannot complete, as on a full disk, or `Stopped` if its thread has died. Safe to retry.
     pub async fn scrub(self: &Arc<Self>, rate: ScrubRate) -> Result<ScrubResponse, RequestError> {
-        if !self.options.has_threads {
+        if !self.options.use_os_threads {
             return self.scrub_blocking(ScrubRate::Urgent);
         }
         let (member, (done, result)) = (Arc::clone(self), oneshot::channel());
@@ -82,7 +82,7 @@ impl Member {
         self.scrubs.urgent.fetch_sub(urgency, Ordering::Relaxed);
         match &result {
             Ok(None) => {
-                self.health.scrub_passed(known.as_ref());
+                self.health.record_clean_scrub(known.as_ref());
                 tracing::info!(took = ?started.elapsed(), "finished scrub");
             }
             Ok(Some(corruption)) => tracing::error!(corruption, "a scrub found corruption"),
@@ -101,7 +101,7 @@ impl Member {
             Err(error) if error.is_corruption() => {
                 let reason =
                     format!("a checkpoint of the live store failed its verification: {error}");
-                self.health.report(Part::Store, &reason);
+                self.health.report(CorruptionKind::Store, &reason);
                 return Ok(Some(reason));
             }
             result => result?,
@@ -171,7 +171,7 @@ impl Member {
 
 /// Frees disk space for the repair in progress, and cleans up once it has finished.
 pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
-    let Some(part) = member.health.part_under_repair().filter(|_| member.options.has_threads)
+    let Some(part) = member.health.part_under_repair().filter(|_| member.options.use_os_threads)
     else {
         return;
     };
@@ -186,7 +186,7 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
                  or salvage the data as docs/self-healing.md describes"
             );
         }
-        if needs_space && member.has_intact_leader(Part::Store).await {
+        if needs_space && member.has_intact_leader(CorruptionKind::Store).await {
             member.remove_quarantined_files(true).await;
             needs_space = false;
         }
@@ -194,7 +194,8 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
             return;
         }
     }
-    let is_low_on_space = part != Part::Hash && member.is_short_of_space(RETENTION_SPACE_FACTOR);
+    let is_low_on_space =
+        part != CorruptionKind::Hash && member.is_short_of_space(RETENTION_SPACE_FACTOR);
     member.remove_quarantined_files(is_low_on_space).await;
 }
 

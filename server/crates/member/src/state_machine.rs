@@ -267,7 +267,7 @@ impl StateMachine {
 
     /// Reports corruption, so that the member repairs itself on restart.
     fn report_error(&self, error: &EngineError) -> StateMachineError {
-        self.engines.health().check(error);
+        self.engines.health().report_if_corruption(error);
         StateMachineError(error.to_string())
     }
 

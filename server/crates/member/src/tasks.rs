@@ -16,7 +16,7 @@ use metastore_proto::internal::cutover_step::Step;
 use metastore_proto::internal::mirror_state::Stage;
 use metastore_proto::internal::{Bootstrap, CutoverStep, MemberPublish};
 use metastore_proto::{RequestError, Term};
-use metastore_replication::contacts;
+use metastore_replication::peer_health;
 use metastore_store::EngineError;
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::{METRICS, process};
@@ -46,9 +46,9 @@ pub fn start(member: &Arc<Member>, bootstrap: Option<Bootstrap>) {
     let tasks: [BoxFuture<'static, ()>; _] = [
         // On every member.
         monitor_leadership(clone_member(), bootstrap).boxed(),
-        contacts::run(Arc::clone(&member.replication)).boxed(),
+        peer_health::run(Arc::clone(&member.replication)).boxed(),
         Arc::clone(&member.replication).monitor_leader().boxed(),
-        report_progress(clone_member()).boxed(),
+        notify_watch_progress(clone_member()).boxed(),
         expire_tokens(clone_member()).boxed(),
         monitor_quota(clone_member()).boxed(),
         monitor_file_descriptors(clone_member()).boxed(),
@@ -64,8 +64,8 @@ pub fn start(member: &Arc<Member>, bootstrap: Option<Bootstrap>) {
         changes::auto_promote_learners(clone_member()).boxed(),
         versions::monitor_cluster_version(clone_member()).boxed(),
         versions::monitor_downgrade(clone_member()).boxed(),
-        corruption::check_periodically(clone_member()).boxed(),
-        corruption::check_compactions(clone_member()).boxed(),
+        corruption::monitor_kv_hash(clone_member()).boxed(),
+        corruption::monitor_compact_hash(clone_member()).boxed(),
     ];
     for task in tasks {
         tokio::spawn(task);
@@ -89,7 +89,7 @@ pub fn start_threads(
         let thread = thread::Builder::new().name(name.to_owned());
         thread.spawn(move || {
             if let Err(error) = body(&hub) {
-                health.check(&error);
+                health.report_if_corruption(&error);
                 fatal(format!("watch failed: {error}"));
             }
         })?;
@@ -351,7 +351,7 @@ pub async fn expire_tokens(member: Arc<Member>) {
 }
 
 /// Drives the watch hub's periodic progress notifications.
-pub async fn report_progress(member: Arc<Member>) {
+pub async fn notify_watch_progress(member: Arc<Member>) {
     let started = tokio::time::Instant::now();
     let mut ticks = tokio::time::interval(member.options.watch_progress_interval / PROGRESS_TICKS);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

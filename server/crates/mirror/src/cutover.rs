@@ -63,13 +63,13 @@ pub enum CutoverError {
     NotLeader,
     /// Another cutover or rollback is in progress.
     #[error("a cutover is already in progress: see `mirror status` for its outcome")]
-    Running,
+    InProgress,
     /// A precondition failed. Fix it and retry.
     #[error("not started: {0}")]
     Rejected(String),
     /// The outcome is unknown. The leader will complete or abort it.
     #[error("the result is not known yet, run `mirror status` in a few seconds: {0}")]
-    Unknown(String),
+    OutcomeUnknown(String),
     /// The attempt was aborted, and can be retried.
     #[error("cancelled, the authoritative cluster has not changed: {0}")]
     Aborted(String),
@@ -211,9 +211,9 @@ impl Mirror {
 
     /// Compares the full history of both clusters, up to the latest local revision.
     async fn compare_hashes(&self) -> Result<(), ComparisonError> {
-        let endpoint = self.source.spare_endpoint().await;
+        let endpoint = self.source.least_loaded_endpoint().await;
         if self.source.endpoint_count() > 1 {
-            let announced = self.announce_busy(&endpoint).await;
+            let announced = self.announce_busy_endpoint(&endpoint).await;
             announced.map_err(|error| comparison_error(&error))?;
             // Give all members time to start avoiding the busy endpoint.
             tokio::time::sleep(2 * HEALTH_CHECK_INTERVAL).await;
@@ -224,11 +224,11 @@ impl Mirror {
             Err(error) => Err(comparison_error(&error)),
         };
         // If this fails or the future is dropped, members merely keep trying that endpoint last.
-        let _ = self.announce_busy("").await;
+        let _ = self.announce_busy_endpoint("").await;
         compared
     }
 
-    async fn announce_busy(&self, endpoint: &str) -> Result<(), IngestError> {
+    async fn announce_busy_endpoint(&self, endpoint: &str) -> Result<(), IngestError> {
         self.propose(MirrorBatch {
             busy_endpoint: Some(endpoint.to_owned()),
             ..MirrorBatch::default()
@@ -269,7 +269,7 @@ impl Mirror {
     /// Makes this cluster authoritative instead of the source.
     ///
     /// # Errors
-    /// After [`CutoverError::Unknown`] or [`CutoverError::Running`], poll the status for the outcome. After any other
+    /// After [`CutoverError::OutcomeUnknown`] or [`CutoverError::InProgress`], poll the status. After any other
     /// error, nothing has changed and the call can be retried.
     pub async fn cutover(&self, options: CutoverOptions) -> Result<CutoverResult, CutoverError> {
         if !self.keyspace.replication().is_leader() {
@@ -279,7 +279,7 @@ impl Mirror {
             return Err(CutoverError::Rejected(self.describe_authority()));
         }
         // A cutover keeps running after its client disconnects.
-        let _guard = self.cutover_lock.try_lock().map_err(|_| CutoverError::Running)?;
+        let _guard = self.cutover_lock.try_lock().map_err(|_| CutoverError::InProgress)?;
         if options.accepts_data_loss {
             if self.source_revision().await > 0 {
                 let reason = "the source cluster is reachable and would still accept writes: cut over without --accept-data-loss, or stop it first";
@@ -338,7 +338,7 @@ impl Mirror {
                     Some(record) if record.last_revision > 0 => Ok(record.last_revision),
                     _ => Ok(self.keyspace.reader().revision()),
                 },
-                Err(error) => Err(CutoverError::Unknown(format!("{reason}; {error}"))),
+                Err(error) => Err(CutoverError::OutcomeUnknown(format!("{reason}; {error}"))),
             },
         };
         *self.active_cutover.lock() = None;

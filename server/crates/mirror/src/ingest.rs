@@ -44,7 +44,7 @@ const QUEUED_RESPONSES_MAX: usize = 64;
 /// A batch is proposed once it reaches this size.
 const BATCH_BYTES: usize = 1 << 20;
 /// How often the source's identity, compact revision and auth revision are polled.
-const TICK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The lease sync interval, in ticks.
 const LEASE_SYNC_TICKS: u32 = 10;
 /// The replication lag above which the mirror counts as behind.
@@ -61,7 +61,7 @@ const RESEED_HINT: &str = "move all clients to the source cluster, delete the da
     its first member again";
 
 /// Responses from the watch on all keys.
-type Responses = mpsc::Receiver<Result<WatchResponse, Status>>;
+type WatchResponses = mpsc::Receiver<Result<WatchResponse, Status>>;
 
 /// Why the leader cannot make progress.
 #[derive(Debug, thiserror::Error)]
@@ -167,7 +167,7 @@ impl Mirror {
     /// Volunteers to become leader while the mirror is stalled and this member can reach the source.
     async fn volunteer_as_leader(&self) {
         let replication = self.keyspace.replication();
-        while replication.sleep(TICK).await {
+        while replication.sleep(POLL_INTERVAL).await {
             let stall = self.keyspace.mirror().stall();
             let is_voter = replication.status().voters.contains(&replication.member_id);
             if stall.is_some_and(|stall| !stall.is_permanent)
@@ -185,10 +185,10 @@ impl Mirror {
     /// Waits for a volunteer, and transfers leadership to it if this member cannot reach the source.
     async fn transfer_to_volunteer(&self) {
         let replication = self.keyspace.replication();
-        let mut candidates = self.keyspace.mirror().candidates();
+        let mut candidates = self.keyspace.mirror().leader_candidates();
         while candidates.changed().await.is_ok() {
             let candidate = *candidates.borrow_and_update();
-            if let Ok(Ok(_)) = tokio::time::timeout(TICK, self.check_source()).await {
+            if let Ok(Ok(_)) = tokio::time::timeout(POLL_INTERVAL, self.check_source()).await {
                 continue;
             }
             tracing::warn!(
@@ -237,7 +237,7 @@ impl Mirror {
     }
 
     /// Proposes key changes until an error occurs.
-    async fn mirror_events(&self, mut responses: Responses) -> Result<(), IngestError> {
+    async fn mirror_events(&self, mut responses: WatchResponses) -> Result<(), IngestError> {
         loop {
             let response = responses.recv().await;
             let response = response.unwrap_or_else(|| Err(Status::unavailable("the watch ended")));
@@ -249,7 +249,7 @@ impl Mirror {
     async fn report_health_periodically(&self) -> Result<(), IngestError> {
         // Do not report healthy before auth is in sync: revoked permissions would still be honored.
         while !self.is_auth_in_sync().await? {
-            tokio::time::sleep(TICK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let doublings = self.idle_watch_timeouts.load(Ordering::Relaxed);
         let idle_timeout =
@@ -273,13 +273,13 @@ impl Mirror {
             }
             let problem = if is_caught_up { "" } else { "it is behind" };
             self.report_health(problem.to_owned(), false).await?;
-            tokio::time::sleep(TICK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Syncs the state that a watch does not report, until an error occurs.
     async fn sync_metadata(&self) -> Result<(), IngestError> {
-        let mut ticks = tokio::time::interval(TICK);
+        let mut ticks = tokio::time::interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut tick_count = 0;
         loop {
@@ -343,7 +343,7 @@ impl Mirror {
                 }
                 Err(RequestError::Etcd(EtcdError::Compacted)) if revision < newest => {}
                 Err(RequestError::Etcd(EtcdError::Compacted)) => {
-                    let compact_revision = self.source.compacted_after(newest).await?;
+                    let compact_revision = self.source.compact_revision_after(newest).await?;
                     return Err(compacted_error(compact_revision.unwrap_or(newest + 1), newest));
                 }
                 Err(error) => return Err(error.into()),
@@ -380,7 +380,7 @@ impl Mirror {
     async fn propose_responses(
         &self,
         first: Result<WatchResponse, Status>,
-        queue: &mut Responses,
+        queue: &mut WatchResponses,
     ) -> Result<(), IngestError> {
         let mut events = Vec::new();
         let mut bytes = 0;
@@ -474,7 +474,7 @@ impl Mirror {
 
     pub(crate) async fn sync_compactions(&self) -> Result<(), IngestError> {
         let known = self.keyspace.reader().compact_revision();
-        let Some(compact_revision) = self.source.compacted_after(known).await? else {
+        let Some(compact_revision) = self.source.compact_revision_after(known).await? else {
             return Ok(());
         };
         self.propose(MirrorBatch { compact_revision, ..MirrorBatch::default() }).await
@@ -482,7 +482,7 @@ impl Mirror {
 
     pub(crate) async fn sync_leases(&self) -> Result<(), IngestError> {
         // Read local leases first, so that one granted in between is not mistaken for a revoked one.
-        let local: HashSet<i64> = self.keyspace.leases().by_expiry().into_iter().collect();
+        let local: HashSet<i64> = self.keyspace.leases().ids_by_expiry().into_iter().collect();
         let response: LeaseLeasesResponse =
             self.source.invoke(&rpc::LEASE_LEASES, &LeaseLeasesRequest {}).await?;
         let remote: HashSet<i64> = response.leases.iter().map(|lease| lease.id).collect();
@@ -510,7 +510,7 @@ impl Mirror {
             return Ok(());
         }
         // A forwarded auth change is replayed here shortly after the source has applied it.
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if self.is_auth_in_sync().await? {
             return Ok(());
         }

@@ -115,7 +115,7 @@ impl Mirror {
         let tracker = self.keyspace.mirror();
         while self.keyspace.replication().sleep(HEALTH_CHECK_INTERVAL).await {
             tracker.check_for_stall();
-            self.source.avoid(&tracker.busy_endpoint());
+            self.source.deprioritize(&tracker.busy_endpoint());
         }
     }
 

@@ -62,7 +62,7 @@ impl Mirror {
     /// Makes the cluster at `--mirror-endpoints` authoritative and starts mirroring it.
     ///
     /// # Errors
-    /// After [`CutoverError::Unknown`] or [`CutoverError::Running`], poll the status for the outcome. After any other
+    /// After [`CutoverError::OutcomeUnknown`] or [`CutoverError::InProgress`], poll the status. After any other
     /// error, this cluster is still authoritative.
     pub async fn rollback(&self, pause_max: Duration) -> Result<CutoverResult, CutoverError> {
         if !self.keyspace.replication().is_leader() {
@@ -72,7 +72,7 @@ impl Mirror {
             return Err(CutoverError::Rejected(self.describe_authority()));
         }
         // A rollback keeps running after its client disconnects.
-        let _guard = self.cutover_lock.try_lock().map_err(|_| CutoverError::Running)?;
+        let _guard = self.cutover_lock.try_lock().map_err(|_| CutoverError::InProgress)?;
         let not_started = |error: IngestError| CutoverError::Rejected(error.to_string());
         let mut replay = Replay::begin(self).await.map_err(not_started)?;
         let leases = Arc::clone(&replay.leases);
@@ -91,7 +91,7 @@ impl Mirror {
             };
             let steps = replay.finish(cutover_id);
             let outcome = self.switch_authority(begin, pause_max, steps).await;
-            if matches!(outcome, Err(CutoverError::Unknown(_))) {
+            if matches!(outcome, Err(CutoverError::OutcomeUnknown(_))) {
                 // Retry the abort, or writes would stay paused until the next leader election.
                 let replication = self.keyspace.replication();
                 while !replication.is_stopping()
@@ -166,7 +166,7 @@ impl<'a> Replay<'a> {
     async fn catch_up(&mut self) -> Result<(), IngestError> {
         self.replay_until_nearly_caught_up().await?;
         self.copy_compaction(true).await?;
-        let endpoint = self.mirror.source.spare_endpoint().await;
+        let endpoint = self.mirror.source.least_loaded_endpoint().await;
         let compared = self.mirror.compare_hashes_at(self.revision, &endpoint).await;
         compared.map_err(|error| rejected(error.to_string()))?;
         self.replay_until_nearly_caught_up().await
@@ -312,7 +312,7 @@ impl<'a> Replay<'a> {
     /// Grants and revokes leases until they match on both clusters. All revisions have been replayed, so revoking
     /// deletes no keys.
     async fn copy_leases(&self) -> Result<(), IngestError> {
-        let local = self.mirror.keyspace.leases().by_expiry();
+        let local = self.mirror.keyspace.leases().ids_by_expiry();
         let local: HashSet<i64> = local.into_iter().collect();
         let remote = self.leases.lock().clone();
         let granted: Vec<i64> = local.difference(&remote).copied().collect();

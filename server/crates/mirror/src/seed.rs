@@ -11,7 +11,7 @@ use metastore_etcd_files::ImportError;
 use metastore_etcd_files::etcd_members::read_members;
 use metastore_etcd_files::format::digest::{self, DigestCheck};
 use metastore_etcd_files::format::{BoltFile, FileError};
-use metastore_etcd_files::import::{NewMember, RestoredAuth, Target, import};
+use metastore_etcd_files::import::{ImportTarget, NewMember, RestoredAuth, import};
 use metastore_grpc::rpc;
 use metastore_keyspace::mirror::initial_row;
 use metastore_proto::RequestError;
@@ -129,7 +129,7 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
         auth: RestoredAuth::Kept,
         mirror_state: Some(initial_row(header.raft_term)),
     };
-    let target = Target {
+    let target = ImportTarget {
         member_directory: seed.member_directory,
         wal_directory: seed.wal_directory,
         engine: seed.engine,

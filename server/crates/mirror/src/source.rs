@@ -26,7 +26,7 @@ use metastore_proto::etcdserverpb::{
     StatusRequest, StatusResponse, TxnResponse, WatchCreateRequest,
 };
 use metastore_proto::internal::command::Request;
-use metastore_proto::retry::is_lost;
+use metastore_proto::retry::is_member_unavailable;
 use metastore_proto::{LogIndex, RequestError};
 use metastore_store::CommandResponse;
 use parking_lot::Mutex;
@@ -130,8 +130,8 @@ impl SourceCluster {
 
     /// Picks the endpoint best suited for slow work: neither the one serving the watch, nor the leader, which renews
     /// leases.
-    pub async fn spare_endpoint(&self) -> String {
-        let names = self.cluster.spare_endpoints();
+    pub async fn least_loaded_endpoint(&self) -> String {
+        let names = self.cluster.endpoints_without_watches();
         for name in &names {
             let request = StatusRequest::default();
             let status = self.invoke_at(Some(name), STATUS_TIMEOUT, &rpc::STATUS, &request);
@@ -155,8 +155,8 @@ impl SourceCluster {
     }
 
     /// Tries this endpoint last. An empty name restores round robin.
-    pub fn avoid(&self, endpoint: &str) {
-        self.cluster.avoid(endpoint);
+    pub fn deprioritize(&self, endpoint: &str) {
+        self.cluster.deprioritize(endpoint);
     }
 
     /// A fresh response header with the source's ids and latest revision.
@@ -205,7 +205,7 @@ impl SourceCluster {
     ///
     /// # Errors
     /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication error, fix the credentials.
-    pub async fn compacted_after(&self, known: i64) -> Result<Option<i64>, RequestError> {
+    pub async fn compact_revision_after(&self, known: i64) -> Result<Option<i64>, RequestError> {
         let known = known.max(1);
         let request = RangeRequest {
             key: Bytes::from_static(MISSING_KEY),
@@ -460,7 +460,7 @@ fn to_request_error(status: &Status) -> RequestError {
             status.message()
         )),
         // Report it like an etcd member that has lost its leader.
-        None if is_lost(status) => {
+        None if is_member_unavailable(status) => {
             tracing::debug!(%status, "a call to the source cluster was lost");
             EtcdError::TimeoutDueToConnectionLost.into()
         }

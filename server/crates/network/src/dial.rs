@@ -28,7 +28,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 pub async fn connect(host: &str, port: u16, local: Option<IpAddr>) -> io::Result<TcpStream> {
     let is_usable = |remote: &SocketAddr| local.is_none_or(|ip| ip.is_ipv4() == remote.is_ipv4());
     let addresses = lookup_host((host, port)).await?.filter(is_usable).collect();
-    race(interleave(addresses), local).await
+    happy_eyeballs(interleave(addresses), local).await
 }
 
 /// Like [`connect`], for `host:port`.
@@ -93,7 +93,10 @@ fn interleave(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
 }
 
 /// Starts the next attempt when one fails or after [`ATTEMPT_DELAY`]. The first connection wins.
-async fn race(addresses: Vec<SocketAddr>, local: Option<IpAddr>) -> io::Result<TcpStream> {
+async fn happy_eyeballs(
+    addresses: Vec<SocketAddr>,
+    local: Option<IpAddr>,
+) -> io::Result<TcpStream> {
     let mut untried = addresses.into_iter();
     let mut attempts = FuturesUnordered::new();
     let mut error = io::Error::other("no suitable address found");

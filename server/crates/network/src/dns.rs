@@ -23,7 +23,7 @@ pub enum DnsError {
 
 /// One SRV record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Target {
+pub struct SrvRecord {
     /// Lower values are tried first.
     pub priority: u16,
     /// The host, without the trailing dot.
@@ -32,7 +32,7 @@ pub struct Target {
     pub port: u16,
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for SrvRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.host.contains(':') {
             write!(formatter, "[{}]:{}", self.host, self.port)
@@ -49,11 +49,11 @@ impl fmt::Display for Target {
 pub fn lookup<'a>(
     service: &'a str,
     domain: &'a str,
-) -> BoxFuture<'a, Result<Vec<Target>, DnsError>> {
+) -> BoxFuture<'a, Result<Vec<SrvRecord>, DnsError>> {
     query(service, domain).boxed()
 }
 
-async fn query(service: &str, domain: &str) -> Result<Vec<Target>, DnsError> {
+async fn query(service: &str, domain: &str) -> Result<Vec<SrvRecord>, DnsError> {
     let resolver = TokioResolver::builder_tokio()
         .and_then(|builder| builder.build())
         .map_err(|error| DnsError::Resolver(error.to_string()))?;
@@ -62,11 +62,11 @@ async fn query(service: &str, domain: &str) -> Result<Vec<Target>, DnsError> {
         .srv_lookup(name.as_str())
         .await
         .map_err(|error| DnsError::Lookup { name: name.clone(), reason: error.to_string() })?;
-    let mut targets: Vec<Target> = response
+    let mut targets: Vec<SrvRecord> = response
         .answers()
         .iter()
         .filter_map(|record| match &record.data {
-            RData::SRV(srv) => Some(Target {
+            RData::SRV(srv) => Some(SrvRecord {
                 priority: srv.priority,
                 host: srv.target.to_utf8().trim_end_matches('.').to_owned(),
                 port: srv.port,
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn ipv6_addresses_have_brackets() {
-        let target = |host: &str| Target { priority: 0, host: host.to_owned(), port: 2379 };
+        let target = |host: &str| SrvRecord { priority: 0, host: host.to_owned(), port: 2379 };
         assert_eq!(target("a.example").to_string(), "a.example:2379");
         assert_eq!(target("::1").to_string(), "[::1]:2379");
     }

@@ -16,12 +16,12 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 /// The error for an artifact that none of the given keys decrypts.
 #[derive(Debug, thiserror::Error)]
 #[error("the artifact is encrypted with another key")]
-pub struct WrongKey;
+pub struct WrongDecryptionKey;
 
-/// The suffix of a compressed artifact. Precedes [`ENCRYPTED`].
-pub const COMPRESSED: &str = ".zst";
+/// The suffix of a compressed artifact. Precedes [`ENCRYPTED_SUFFIX`].
+pub const COMPRESSED_SUFFIX: &str = ".zst";
 /// The suffix of an encrypted artifact.
-pub const ENCRYPTED: &str = ".age";
+pub const ENCRYPTED_SUFFIX: &str = ".age";
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// Uploads a file as an artifact. Returns the artifact's size and SHA-256.
@@ -47,7 +47,7 @@ pub async fn upload(
 /// Downloads an artifact and writes its decoded content to a file.
 ///
 /// # Errors
-/// [`WrongKey`], a checksum mismatch, a decoding error, or an I/O error. Discard the file; retry only I/O errors.
+/// [`WrongDecryptionKey`], a checksum mismatch, a decoding error, or an I/O error. Discard the file; retry only I/O errors.
 pub async fn download(
     store: &dyn ObjectStore,
     name: String,
@@ -82,7 +82,7 @@ pub fn write<W: Write>(
     key: Option<&str>,
     output: W,
 ) -> anyhow::Result<W> {
-    let Some(name) = name.strip_suffix(ENCRYPTED) else {
+    let Some(name) = name.strip_suffix(ENCRYPTED_SUFFIX) else {
         return Ok(compress(snapshot, name, output)?);
     };
     let recipients = identities(key)?.to_recipients()?;
@@ -92,7 +92,7 @@ pub fn write<W: Write>(
 }
 
 fn compress<W: Write>(mut snapshot: impl Read, name: &str, mut output: W) -> io::Result<W> {
-    if !name.ends_with(COMPRESSED) {
+    if !name.ends_with(COMPRESSED_SUFFIX) {
         io::copy(&mut snapshot, &mut output)?;
         return Ok(output);
     }
@@ -105,24 +105,25 @@ fn compress<W: Write>(mut snapshot: impl Read, name: &str, mut output: W) -> io:
 /// Decodes an artifact into the snapshot it contains.
 ///
 /// # Errors
-/// [`WrongKey`], a missing or invalid key, a corrupt artifact, or an I/O error. Discard the output.
+/// [`WrongDecryptionKey`], a missing or invalid key, a corrupt artifact, or an I/O error. Discard the output.
 pub fn read(
     artifact: impl BufRead,
     name: &str,
     key: Option<&str>,
     snapshot: &mut impl Write,
 ) -> anyhow::Result<()> {
-    let Some(name) = name.strip_suffix(ENCRYPTED) else {
+    let Some(name) = name.strip_suffix(ENCRYPTED_SUFFIX) else {
         return Ok(decompress(artifact, name, snapshot)?);
     };
     let identities = identities(key)?.into_identities()?;
     let identities = identities.iter().map(|identity| identity.as_ref() as _);
-    let plain = Decryptor::new_buffered(artifact)?.decrypt(identities).context(WrongKey)?;
+    let plain =
+        Decryptor::new_buffered(artifact)?.decrypt(identities).context(WrongDecryptionKey)?;
     Ok(decompress(BufReader::new(plain), name, snapshot)?)
 }
 
 fn decompress(mut artifact: impl BufRead, name: &str, snapshot: &mut impl Write) -> io::Result<()> {
-    if name.ends_with(COMPRESSED) {
+    if name.ends_with(COMPRESSED_SUFFIX) {
         io::copy(&mut zstd::Decoder::with_buffer(artifact)?, snapshot)?
     } else {
         io::copy(&mut artifact, snapshot)?

@@ -1,7 +1,7 @@
 //! Environment variables: `ETCD_…` for etcd's options, `METASTORE_…` for MetaStore-specific ones.
 
 use super::options::{FLAGS_THAT_BECAME_GATES, OPTIONS};
-use super::settings::{Settings, Target};
+use super::settings::{SettingKey, Settings};
 use super::{ConfigError, Notice};
 
 /// The variable that names the configuration file.
@@ -23,12 +23,12 @@ pub fn apply(
 ) -> Result<(), ConfigError> {
     let from_flags = settings.clone();
     for (variable, value) in environment {
-        let target = target(variable);
+        let target = setting_key(variable);
         if value.is_empty() {
             continue;
         }
         match target {
-            Some(Target::Option(option)) if from_flags.is_set(option.name) => {
+            Some(SettingKey::Option(option)) if from_flags.is_set(option.name) => {
                 return Err(ConfigError::conflict(variable));
             }
             Some(target) => {
@@ -63,15 +63,15 @@ pub fn apply(
 }
 
 /// The setting that a variable refers to, including deprecated names.
-fn target(variable: &str) -> Option<Target> {
+fn setting_key(variable: &str) -> Option<SettingKey> {
     if !variable.starts_with("ETCD_") && !variable.starts_with("METASTORE_") {
         return None;
     }
     if let Some(option) = OPTIONS.iter().find(|option| option.environment_variable() == variable) {
-        return Some(Target::Option(option));
+        return Some(SettingKey::Option(option));
     }
     let name = variable.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-");
     let is_deprecated_name = name.starts_with("experimental-")
         || FLAGS_THAT_BECAME_GATES.iter().any(|(flag, _)| *flag == name);
-    if is_deprecated_name { Target::find(&name) } else { None }
+    if is_deprecated_name { SettingKey::find(&name) } else { None }
 }

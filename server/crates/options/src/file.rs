@@ -7,7 +7,7 @@ use super::feature_gates::FeatureGates;
 use super::options::{
     FEATURE_GATES_OPTION, FLAGS_THAT_BECAME_GATES, OPTIONS, OptionSpec, find, is_legacy,
 };
-use super::settings::{Settings, Target};
+use super::settings::{SettingKey, Settings};
 use super::value::{Kind, Value};
 use super::{ConfigError, Notice};
 
@@ -98,20 +98,20 @@ fn apply(
     if json.is_null() {
         return Ok(());
     }
-    match target(path) {
+    match setting_key(path) {
         // Legacy options are ignored, whatever the type of their value.
-        Some(Target::Option(option)) if is_legacy(option) => Ok(()),
-        Some(Target::Option(option)) => {
+        Some(SettingKey::Option(option)) if is_legacy(option) => Ok(()),
+        Some(SettingKey::Option(option)) => {
             if let Some(value) = value(option, json)? {
                 settings.set_value(option, value);
             }
             Ok(())
         }
-        Some(Target::Gate(gate)) => match json {
-            Json::Bool(on) => {
-                settings.set_text(Target::Gate(gate), &on.to_string()).map_err(ConfigError::invalid)
-            }
-            other => Err(mismatch(path, Kind::Boolean, other)),
+        Some(SettingKey::Gate(gate)) => match json {
+            Json::Bool(on) => settings
+                .set_text(SettingKey::Gate(gate), &on.to_string())
+                .map_err(ConfigError::invalid),
+            other => Err(type_mismatch(path, Kind::Boolean, other)),
         },
         None => {
             notices.push(Notice::warn("unknown key in the configuration file").with("key", path));
@@ -122,27 +122,27 @@ fn apply(
 
 /// The option for a key, matched case-insensitively like Go's JSON decoder. An option that belongs in a section is
 /// unknown outside it.
-fn target(path: &str) -> Option<Target> {
+fn setting_key(path: &str) -> Option<SettingKey> {
     let path = path.to_ascii_lowercase();
     if V2_ONLY_KEYS.contains(&path.as_str()) {
         return None;
     }
     if let Some(option) = OPTIONS.iter().find(|option| option.file_path() == path) {
-        return Some(Target::Option(option));
+        return Some(SettingKey::Option(option));
     }
     if FLAGS_THAT_BECAME_GATES.iter().any(|(flag, _)| *flag == path) {
-        return Target::find(&path);
+        return SettingKey::find(&path);
     }
     path.starts_with("experimental-")
         .then(|| find(&path))
         .flatten()
         .filter(|option| option.file_key.is_empty())
-        .map(Target::Option)
+        .map(SettingKey::Option)
 }
 
 /// Converts JSON to a value. Returns `None` if an empty value keeps the default.
 fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError> {
-    let type_error = || mismatch(option.file_path(), option.kind, json);
+    let type_error = || type_mismatch(option.file_path(), option.kind, json);
     let value = match option.kind {
         Kind::Boolean => Value::Boolean(json.as_bool().ok_or_else(type_error)?),
         Kind::Unsigned => Value::Unsigned(unsigned(json).ok_or_else(type_error)?),
@@ -213,10 +213,10 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError>
 /// Reads an integer, which may be in float notation such as `1e4` or `8589934592.0`.
 fn signed(json: &Json) -> Option<i64> {
     // Above 2^53, an `f64` cannot represent every integer.
-    const LARGEST_EXACT: f64 = 9_007_199_254_740_992.0;
+    const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
     json.as_i64().or_else(|| {
         let number = json.as_f64()?;
-        let is_exact = number.fract() == 0.0 && number.abs() <= LARGEST_EXACT;
+        let is_exact = number.fract() == 0.0 && number.abs() <= MAX_EXACT_INTEGER;
         is_exact.then_some(number as i64)
     })
 }
@@ -250,7 +250,7 @@ const CONFIG_JSON_KEYS: &[&str] = &[
     "feature-gates",
 ];
 
-fn mismatch(path: &str, kind: Kind, json: &Json) -> ConfigError {
+fn type_mismatch(path: &str, kind: Kind, json: &Json) -> ConfigError {
     let hint = match kind {
         Kind::Duration => " (durations are integer nanoseconds in the configuration file)",
         _ => "",

@@ -3,7 +3,7 @@
 use metastore_proto::parse_boolean;
 
 use super::hints;
-use super::settings::{Settings, Target};
+use super::settings::{SettingKey, Settings};
 
 /// The parsed command line.
 #[derive(Debug, Default)]
@@ -24,14 +24,14 @@ pub enum FlagError {
     /// `-h` or `--help`.
     Help,
     /// An invalid flag or value. The message matches that of Go's `flag` package.
-    Bad(String),
+    Invalid(String),
 }
 
 /// Parses the arguments after the binary's name.
 ///
 /// # Errors
 ///
-/// [`FlagError::Help`] for `--help`, or [`FlagError::Bad`] for the first unknown flag or missing or invalid value.
+/// [`FlagError::Help`] for `--help`, or [`FlagError::Invalid`] for the first unknown flag or missing or invalid value.
 pub fn parse(arguments: &[String]) -> Result<CommandLine, FlagError> {
     let mut line = CommandLine::default();
     let mut rest = arguments.iter();
@@ -47,15 +47,14 @@ pub fn parse(arguments: &[String]) -> Result<CommandLine, FlagError> {
             "h" | "help" => FlagError::Help,
             _ => {
                 let hint = hints::for_unknown_flag(name);
-                FlagError::Bad(format!("flag provided but not defined: -{name}{hint}"))
+                FlagError::Invalid(format!("flag provided but not defined: -{name}{hint}"))
             }
         })?;
-        if !flag.is_switch() && value.is_none() {
-            value = Some(
-                rest.next()
-                    .cloned()
-                    .ok_or_else(|| FlagError::Bad(format!("flag needs an argument: -{name}")))?,
-            );
+        if !flag.is_bool_flag() && value.is_none() {
+            value =
+                Some(rest.next().cloned().ok_or_else(|| {
+                    FlagError::Invalid(format!("flag needs an argument: -{name}"))
+                })?);
         }
         flag.apply(&mut line, name, value)?;
     }
@@ -69,7 +68,7 @@ fn split(argument: &str) -> Result<Option<(&str, Option<&str>)>, FlagError> {
     }
     let text = argument.strip_prefix("--").unwrap_or(&argument[1..]);
     if text.is_empty() || text.starts_with(['-', '=']) {
-        return Err(FlagError::Bad(format!("bad flag syntax: {argument}")));
+        return Err(FlagError::Invalid(format!("bad flag syntax: {argument}")));
     }
     Ok(Some(match text.split_once('=') {
         Some((name, value)) => (name, Some(value)),
@@ -79,7 +78,7 @@ fn split(argument: &str) -> Result<Option<(&str, Option<&str>)>, FlagError> {
 
 /// `ConfigFile` and `Version` are separate because they are not in the `OPTIONS` table.
 enum Flag {
-    Setting(Target),
+    Setting(SettingKey),
     ConfigFile,
     Version,
 }
@@ -89,13 +88,13 @@ impl Flag {
         match name {
             "config-file" => Some(Self::ConfigFile),
             "version" => Some(Self::Version),
-            _ => Target::find(name).map(Self::Setting),
+            _ => SettingKey::find(name).map(Self::Setting),
         }
     }
 
-    fn is_switch(&self) -> bool {
+    fn is_bool_flag(&self) -> bool {
         match self {
-            Self::Setting(target) => target.kind().is_switch(),
+            Self::Setting(target) => target.kind().is_bool_flag(),
             Self::ConfigFile => false,
             Self::Version => true,
         }
@@ -127,7 +126,7 @@ impl Flag {
 }
 
 fn bad_value(name: &str, text: &str, is_boolean: bool, error: &str) -> FlagError {
-    FlagError::Bad(if is_boolean {
+    FlagError::Invalid(if is_boolean {
         format!("invalid boolean value {text:?} for -{name}: {error}")
     } else {
         format!("invalid value {text:?} for flag -{name}: {error}")
@@ -202,7 +201,7 @@ mod tests {
                 "invalid value \"localhost\" for flag -listen-client-urls: URL scheme must be http, https, unix, or unixs: localhost",
             ),
         ] {
-            let Err(FlagError::Bad(error)) = read(arguments) else { panic!("{text}") };
+            let Err(FlagError::Invalid(error)) = read(arguments) else { panic!("{text}") };
             assert_eq!(error.lines().next(), Some(text));
         }
         assert_eq!(read(&["--help"]).expect_err("help"), FlagError::Help);

@@ -115,7 +115,7 @@ fn description(option: &OptionSpec) -> String {
     }
     text.push_str(&meaning_of_empty(option));
     match option.status {
-        Status::Used => {}
+        Status::Supported => {}
         Status::Ignored(_) => text.push_str(" Accepted without effect."),
         Status::Unsupported(_) => text.push_str(" Not supported yet."),
     }
@@ -146,7 +146,7 @@ fn table_row(option: &OptionSpec) -> String {
         default => format!("`{default}`"),
     };
     let (effect, reason) = match option.status {
-        Status::Used => ("yes", String::new()),
+        Status::Supported => ("yes", String::new()),
         Status::Ignored(reason) => ("none", format!(" *Ignored: {reason}.*")),
         Status::Unsupported(missing) => ("rejected", format!(" *Missing: {missing}.*")),
     };

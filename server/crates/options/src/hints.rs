@@ -45,7 +45,7 @@ mod tests {
             ("--initial-cluster-state=old", Some("`new` or `existing`")),
             ("--zzz", None),
         ] {
-            let Err(FlagError::Bad(error)) = parse(&[argument.to_owned()]) else {
+            let Err(FlagError::Invalid(error)) = parse(&[argument.to_owned()]) else {
                 panic!("{argument} is accepted");
             };
             let actual = error.lines().nth(1);

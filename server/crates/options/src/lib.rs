@@ -208,7 +208,7 @@ fn read(
         Err(flags::FlagError::Help) => {
             return Ok(Parsed::Print { stdout: help_text(), stderr: usage_text() });
         }
-        Err(flags::FlagError::Bad(text)) => {
+        Err(flags::FlagError::Invalid(text)) => {
             return Err(ConfigError::Usage(format!("{text}\n{}", usage_text())));
         }
     };

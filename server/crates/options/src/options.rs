@@ -77,7 +77,7 @@ impl Group {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     /// Implemented.
-    Used,
+    Supported,
     /// Accepted but has no effect, for the given reason.
     Ignored(&'static str),
     /// A non-default value is rejected, because silently ignoring it would be unsafe.
@@ -126,7 +126,7 @@ impl OptionSpec {
             help,
             group,
             empty: "",
-            status: Status::Used,
+            status: Status::Supported,
             file_key: "",
             field: "",
         }
@@ -152,7 +152,7 @@ impl OptionSpec {
         self
     }
 
-    const fn in_file(mut self, key: &'static str) -> Self {
+    const fn file_key(mut self, key: &'static str) -> Self {
         self.file_key = key;
         self
     }
@@ -341,9 +341,9 @@ options! {
     grpc_keepalive_timeout: Option<Duration> = O::new(G::Member, "grpc-keepalive-timeout", K::Duration, "20s", "Timeout for a keepalive ping, after which the connection is closed.")
         .empty("0 = never");
     socket_reuse_port: bool = O::new(G::Member, "socket-reuse-port", K::Boolean, "false", "Set SO_REUSEPORT on listeners.")
-        .in_file("socket-options.reuse-port");
+        .file_key("socket-options.reuse-port");
     _ = O::new(G::Member, "socket-reuse-address", K::Boolean, "false", "Set SO_REUSEADDR on listeners.")
-        .in_file("socket-options.reuse-address")
+        .file_key("socket-options.reuse-address")
         .ignored("listeners always set SO_REUSEADDR");
     enable_grpc_gateway: bool = O::new(G::Member, "enable-grpc-gateway", K::Boolean, "true", "Serve the JSON gateway under /v3/.");
     _ = O::new(G::Member, "raft-read-timeout", K::Duration, "5s", "Read timeout of connections between members.")
@@ -360,31 +360,31 @@ options! {
         .empty("required when --listen-client-urls is given");
     _ = O::new(G::Clustering, "discovery", K::Text, "", "URL of a v2 discovery service.").unsupported("v2 discovery");
     discovery_token: String = O::new(G::Clustering, "discovery-token", K::Text, "", "Token of the cluster in the discovery service.")
-        .in_file("discovery-config.token");
+        .file_key("discovery-config.token");
     discovery_endpoints: Vec<String> = O::new(G::Clustering, "discovery-endpoints", K::Set, "", "gRPC endpoints of the discovery service.")
-        .in_file("discovery-config.client.endpoints");
+        .file_key("discovery-config.client.endpoints");
     discovery_dial_timeout: Duration = O::new(G::Clustering, "discovery-dial-timeout", K::Duration, "2s", "Timeout for connecting to the discovery service.")
-        .in_file("discovery-config.client.dial-timeout");
+        .file_key("discovery-config.client.dial-timeout");
     discovery_request_timeout: Duration = O::new(G::Clustering, "discovery-request-timeout", K::Duration, "5s", "Timeout for a request to the discovery service.")
-        .in_file("discovery-config.client.request-timeout");
+        .file_key("discovery-config.client.request-timeout");
     discovery_keepalive_time: Duration = O::new(G::Clustering, "discovery-keepalive-time", K::Duration, "2s", "Interval of pings to the discovery service. Less than 10s counts as 10s: members disconnect clients that ping faster.")
-        .in_file("discovery-config.client.keepalive-time");
+        .file_key("discovery-config.client.keepalive-time");
     discovery_keepalive_timeout: Duration = O::new(G::Clustering, "discovery-keepalive-timeout", K::Duration, "6s", "Timeout for a ping to the discovery service.")
-        .in_file("discovery-config.client.keepalive-timeout");
+        .file_key("discovery-config.client.keepalive-timeout");
     discovery_insecure_transport: bool = O::new(G::Clustering, "discovery-insecure-transport", K::Boolean, "true", "Connect to the discovery service without TLS.")
-        .in_file("discovery-config.client.secure.insecure-transport");
+        .file_key("discovery-config.client.secure.insecure-transport");
     discovery_insecure_skip_tls_verify: bool = O::new(G::Clustering, "discovery-insecure-skip-tls-verify", K::Boolean, "false", "Do not verify the discovery service's certificate.")
-        .in_file("discovery-config.client.secure.insecure-skip-tls-verify");
+        .file_key("discovery-config.client.secure.insecure-skip-tls-verify");
     discovery_cert: Option<PathBuf> = O::new(G::Clustering, "discovery-cert", K::Text, "", "Client certificate for the discovery service.")
-        .in_file("discovery-config.client.secure.cert");
+        .file_key("discovery-config.client.secure.cert");
     discovery_key: Option<PathBuf> = O::new(G::Clustering, "discovery-key", K::Text, "", "Private key of --discovery-cert.")
-        .in_file("discovery-config.client.secure.key");
+        .file_key("discovery-config.client.secure.key");
     discovery_cacert: Option<PathBuf> = O::new(G::Clustering, "discovery-cacert", K::Text, "", "CA bundle for verifying the discovery service.")
-        .in_file("discovery-config.client.secure.cacert");
+        .file_key("discovery-config.client.secure.cacert");
     discovery_user: String = O::new(G::Clustering, "discovery-user", K::Text, "", "User name, or name:password, for the discovery service.")
-        .in_file("discovery-config.client.auth.username");
+        .file_key("discovery-config.client.auth.username");
     discovery_password: String = O::new(G::Clustering, "discovery-password", K::Text, "", "Password for the discovery service.")
-        .in_file("discovery-config.client.auth.password");
+        .file_key("discovery-config.client.auth.password");
     discovery_fallback: String = O::new(G::Clustering, "discovery-fallback", K::Choice(&["exit", "proxy"]), "exit", "What to do when discovery fails.")
         .ignored("only 'exit' exists, as in etcd");
     _ = O::new(G::Clustering, "discovery-proxy", K::Text, "", "HTTP proxy in front of the v2 discovery service.").unsupported("v2 discovery");
@@ -398,28 +398,28 @@ options! {
     _ = O::new(G::Clustering, "v2-deprecation", K::Text, "write-only", "Deprecation stage of the v2 store.")
         .ignored("there is no v2 store");
     // Security
-    cert_file: Option<PathBuf> = O::new(G::Security, "cert-file", K::Text, "", "Server certificate for client connections.").in_file("client-transport-security.cert-file");
-    key_file: Option<PathBuf> = O::new(G::Security, "key-file", K::Text, "", "Private key of --cert-file.").in_file("client-transport-security.key-file");
-    client_cert_auth: bool = O::new(G::Security, "client-cert-auth", K::Boolean, "false", "Require client certificates.").in_file("client-transport-security.client-cert-auth");
-    client_cert_file: Option<PathBuf> = O::new(G::Security, "client-cert-file", K::Text, "", "Client certificate for the member's calls to its own API.").in_file("client-transport-security.client-cert-file");
-    client_key_file: Option<PathBuf> = O::new(G::Security, "client-key-file", K::Text, "", "Private key of --client-cert-file.").in_file("client-transport-security.client-key-file");
-    client_crl_file: Option<PathBuf> = O::new(G::Security, "client-crl-file", K::Text, "", "Revocation list for client certificates.").in_file("client-transport-security.crl-file");
-    client_cert_allowed_hostname: Vec<String> = O::new(G::Security, "client-cert-allowed-hostname", K::List, "", "Allowed host names in client certificates.").in_file("client-transport-security.allowed-hostname");
-    client_cert_allowed_cn: Vec<String> = O::new(G::Security, "client-cert-allowed-cn", K::List, "", "Allowed common names in client certificates. etcd only supports this in the configuration file.").in_file("client-transport-security.allowed-cn");
-    trusted_ca_file: Option<PathBuf> = O::new(G::Security, "trusted-ca-file", K::Text, "", "CA bundle for verifying client certificates.").in_file("client-transport-security.trusted-ca-file");
-    auto_tls: bool = O::new(G::Security, "auto-tls", K::Boolean, "false", "Use self-signed certificates for client TLS.").in_file("client-transport-security.auto-tls");
-    peer_cert_file: Option<PathBuf> = O::new(G::Security, "peer-cert-file", K::Text, "", "Server certificate for peer connections.").in_file("peer-transport-security.cert-file");
-    peer_key_file: Option<PathBuf> = O::new(G::Security, "peer-key-file", K::Text, "", "Private key of --peer-cert-file.").in_file("peer-transport-security.key-file");
-    peer_client_cert_auth: bool = O::new(G::Security, "peer-client-cert-auth", K::Boolean, "false", "Require certificates from peers.").in_file("peer-transport-security.client-cert-auth");
-    peer_client_cert_file: Option<PathBuf> = O::new(G::Security, "peer-client-cert-file", K::Text, "", "Client certificate for calls to the other members.").in_file("peer-transport-security.client-cert-file");
-    peer_client_key_file: Option<PathBuf> = O::new(G::Security, "peer-client-key-file", K::Text, "", "Private key of --peer-client-cert-file.").in_file("peer-transport-security.client-key-file");
-    peer_trusted_ca_file: Option<PathBuf> = O::new(G::Security, "peer-trusted-ca-file", K::Text, "", "CA bundle for verifying peer certificates.").in_file("peer-transport-security.trusted-ca-file");
-    peer_cert_allowed_cn: Vec<String> = O::new(G::Security, "peer-cert-allowed-cn", K::List, "", "Allowed common names in peer certificates.").in_file("peer-transport-security.allowed-cn");
-    peer_cert_allowed_hostname: Vec<String> = O::new(G::Security, "peer-cert-allowed-hostname", K::List, "", "Allowed host names in peer certificates.").in_file("peer-transport-security.allowed-hostname");
-    peer_auto_tls: bool = O::new(G::Security, "peer-auto-tls", K::Boolean, "false", "Use self-signed certificates for peer TLS.").in_file("peer-transport-security.auto-tls");
+    cert_file: Option<PathBuf> = O::new(G::Security, "cert-file", K::Text, "", "Server certificate for client connections.").file_key("client-transport-security.cert-file");
+    key_file: Option<PathBuf> = O::new(G::Security, "key-file", K::Text, "", "Private key of --cert-file.").file_key("client-transport-security.key-file");
+    client_cert_auth: bool = O::new(G::Security, "client-cert-auth", K::Boolean, "false", "Require client certificates.").file_key("client-transport-security.client-cert-auth");
+    client_cert_file: Option<PathBuf> = O::new(G::Security, "client-cert-file", K::Text, "", "Client certificate for the member's calls to its own API.").file_key("client-transport-security.client-cert-file");
+    client_key_file: Option<PathBuf> = O::new(G::Security, "client-key-file", K::Text, "", "Private key of --client-cert-file.").file_key("client-transport-security.client-key-file");
+    client_crl_file: Option<PathBuf> = O::new(G::Security, "client-crl-file", K::Text, "", "Revocation list for client certificates.").file_key("client-transport-security.crl-file");
+    client_cert_allowed_hostname: Vec<String> = O::new(G::Security, "client-cert-allowed-hostname", K::List, "", "Allowed host names in client certificates.").file_key("client-transport-security.allowed-hostname");
+    client_cert_allowed_cn: Vec<String> = O::new(G::Security, "client-cert-allowed-cn", K::List, "", "Allowed common names in client certificates. etcd only supports this in the configuration file.").file_key("client-transport-security.allowed-cn");
+    trusted_ca_file: Option<PathBuf> = O::new(G::Security, "trusted-ca-file", K::Text, "", "CA bundle for verifying client certificates.").file_key("client-transport-security.trusted-ca-file");
+    auto_tls: bool = O::new(G::Security, "auto-tls", K::Boolean, "false", "Use self-signed certificates for client TLS.").file_key("client-transport-security.auto-tls");
+    peer_cert_file: Option<PathBuf> = O::new(G::Security, "peer-cert-file", K::Text, "", "Server certificate for peer connections.").file_key("peer-transport-security.cert-file");
+    peer_key_file: Option<PathBuf> = O::new(G::Security, "peer-key-file", K::Text, "", "Private key of --peer-cert-file.").file_key("peer-transport-security.key-file");
+    peer_client_cert_auth: bool = O::new(G::Security, "peer-client-cert-auth", K::Boolean, "false", "Require certificates from peers.").file_key("peer-transport-security.client-cert-auth");
+    peer_client_cert_file: Option<PathBuf> = O::new(G::Security, "peer-client-cert-file", K::Text, "", "Client certificate for calls to the other members.").file_key("peer-transport-security.client-cert-file");
+    peer_client_key_file: Option<PathBuf> = O::new(G::Security, "peer-client-key-file", K::Text, "", "Private key of --peer-client-cert-file.").file_key("peer-transport-security.client-key-file");
+    peer_trusted_ca_file: Option<PathBuf> = O::new(G::Security, "peer-trusted-ca-file", K::Text, "", "CA bundle for verifying peer certificates.").file_key("peer-transport-security.trusted-ca-file");
+    peer_cert_allowed_cn: Vec<String> = O::new(G::Security, "peer-cert-allowed-cn", K::List, "", "Allowed common names in peer certificates.").file_key("peer-transport-security.allowed-cn");
+    peer_cert_allowed_hostname: Vec<String> = O::new(G::Security, "peer-cert-allowed-hostname", K::List, "", "Allowed host names in peer certificates.").file_key("peer-transport-security.allowed-hostname");
+    peer_auto_tls: bool = O::new(G::Security, "peer-auto-tls", K::Boolean, "false", "Use self-signed certificates for peer TLS.").file_key("peer-transport-security.auto-tls");
     self_signed_cert_validity_years: u64 = O::new(G::Security, "self-signed-cert-validity", K::Unsigned, "1", "Validity of self-signed certificates.").unit("years");
-    peer_crl_file: Option<PathBuf> = O::new(G::Security, "peer-crl-file", K::Text, "", "Revocation list for peer certificates.").in_file("peer-transport-security.crl-file");
-    peer_skip_client_san_verification: bool = O::new(G::Security, "peer-skip-client-san-verification", K::Boolean, "false", "Do not verify the SANs of peer client certificates.").in_file("peer-transport-security.skip-client-san-verification");
+    peer_crl_file: Option<PathBuf> = O::new(G::Security, "peer-crl-file", K::Text, "", "Revocation list for peer certificates.").file_key("peer-transport-security.crl-file");
+    peer_skip_client_san_verification: bool = O::new(G::Security, "peer-skip-client-san-verification", K::Boolean, "false", "Do not verify the SANs of peer client certificates.").file_key("peer-transport-security.skip-client-san-verification");
     cipher_suites: Vec<String> = O::new(G::Security, "cipher-suites", K::List, "", "TLS cipher suites.");
     tls_min_version: String = O::new(G::Security, "tls-min-version", K::Text, "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3.");
     tls_max_version: String = O::new(G::Security, "tls-max-version", K::Text, "", "Maximum TLS version: TLS1.2 or TLS1.3.").empty("the newest");

@@ -21,14 +21,14 @@ pub struct Settings {
 
 /// What a name on the command line, in the environment or in the file refers to.
 #[derive(Clone, Copy, Debug)]
-pub enum Target {
+pub enum SettingKey {
     /// An option.
     Option(&'static OptionSpec),
     /// A feature gate that used to be a flag.
     Gate(&'static str),
 }
 
-impl Target {
+impl SettingKey {
     /// Resolves a name, including deprecated names.
     #[must_use]
     pub fn find(name: &str) -> Option<Self> {
@@ -54,9 +54,9 @@ impl Settings {
     ///
     /// # Errors
     /// A [`ValueError`] if the value is invalid for the option. Report it as a usage error.
-    pub fn set_text(&mut self, target: Target, text: &str) -> Result<(), ValueError> {
+    pub fn set_text(&mut self, target: SettingKey, text: &str) -> Result<(), ValueError> {
         match target {
-            Target::Option(option) => {
+            SettingKey::Option(option) => {
                 let keeps_default =
                     text.is_empty() && matches!(option.kind, Kind::Urls | Kind::UrlsOrWildcard);
                 let value = if keeps_default {
@@ -77,7 +77,7 @@ impl Settings {
                 };
                 self.set_value(option, value);
             }
-            Target::Gate(gate) => {
+            SettingKey::Gate(gate) => {
                 let value = parse_boolean(text)?;
                 let mut gates = FeatureGates::from(self.value(FEATURE_GATES_OPTION));
                 gates.set(gate, value)?;

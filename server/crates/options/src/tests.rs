@@ -498,7 +498,7 @@ fn every_flag_of_etcd_is_known() {
         "experimental-wait-cluster-ready-timeout",
         "experimental-enable-v2v3",
     ] {
-        assert!(settings::Target::find(flag).is_some(), "--{flag}");
+        assert!(settings::SettingKey::find(flag).is_some(), "--{flag}");
     }
 }
 

@@ -397,7 +397,7 @@ fn check_supported(
             continue;
         }
         match option.status {
-            Status::Used | Status::Ignored(_) => {}
+            Status::Supported | Status::Ignored(_) => {}
             Status::Unsupported(missing) => {
                 return Err(ConfigError::invalid(format!(
                     "--{} is not supported yet: {missing} (docs/limitations.md)",

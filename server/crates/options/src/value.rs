@@ -65,7 +65,7 @@ pub enum Kind {
 impl Kind {
     /// Whether the flag may be given without a value.
     #[must_use]
-    pub const fn is_switch(self) -> bool {
+    pub const fn is_bool_flag(self) -> bool {
         matches!(self, Self::Boolean | Self::Legacy)
     }
 

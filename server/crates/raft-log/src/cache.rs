@@ -7,15 +7,14 @@ use crate::types::LogEntry;
 /// Memory per entry besides its payload: the struct and the allocation overhead.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
 
-fn cost(entry: &LogEntry) -> usize {
+fn memory_bytes(entry: &LogEntry) -> usize {
     entry.payload.len() + ENTRY_OVERHEAD_BYTES
 }
 
 /// The entries of one append that have not been written yet.
 #[derive(Clone, Copy, Debug)]
 struct PendingAppend {
-    /// The sequence number of the append request.
-    ticket: u64,
+    request_seq: u64,
     first: u64,
     last: u64,
 }
@@ -56,13 +55,17 @@ impl EntryCache {
         }
     }
 
-    pub fn append(&mut self, ticket: u64, entries: &[LogEntry]) {
+    pub fn append(&mut self, request_seq: u64, entries: &[LogEntry]) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return;
         };
-        self.bytes += entries.iter().map(cost).sum::<usize>();
+        self.bytes += entries.iter().map(memory_bytes).sum::<usize>();
         self.entries.extend(entries.iter().cloned());
-        self.unwritten.push_back(PendingAppend { ticket, first: first.index, last: last.index });
+        self.unwritten.push_back(PendingAppend {
+            request_seq,
+            first: first.index,
+            last: last.index,
+        });
     }
 
     /// Removes the entries from `next` on.
@@ -70,7 +73,7 @@ impl EntryCache {
         while let Some(entry) = self.entries.back()
             && entry.index >= next
         {
-            self.bytes -= cost(entry);
+            self.bytes -= memory_bytes(entry);
             self.entries.pop_back();
         }
         while self.unwritten.back().is_some_and(|append| append.first >= next) {
@@ -91,9 +94,9 @@ impl EntryCache {
         }
     }
 
-    /// Marks all appends up to `ticket` as written, and evicts old entries.
-    pub fn mark_written(&mut self, ticket: u64) {
-        while self.unwritten.front().is_some_and(|append| append.ticket <= ticket) {
+    /// Marks all appends up to `request_seq` as written, and evicts old entries.
+    pub fn mark_written(&mut self, request_seq: u64) {
+        while self.unwritten.front().is_some_and(|append| append.request_seq <= request_seq) {
             self.unwritten.pop_front();
         }
         let keep_from = self.unwritten.front().map_or(u64::MAX, |append| append.first);
@@ -106,7 +109,7 @@ impl EntryCache {
 
     fn drop_front(&mut self) {
         if let Some(entry) = self.entries.pop_front() {
-            self.bytes -= cost(&entry);
+            self.bytes -= memory_bytes(&entry);
         }
     }
 }

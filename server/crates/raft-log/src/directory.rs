@@ -34,7 +34,7 @@ impl LogDirectory {
     }
 
     /// Preallocates a zeroed spare segment. Background callers pass `stop` as a cancellation flag.
-    pub fn make_spare(&self, bytes: u64, stop: Option<&AtomicBool>) -> Result<(), LogError> {
+    pub fn preallocate_spare(&self, bytes: u64, stop: Option<&AtomicBool>) -> Result<(), LogError> {
         let unfinished = self.file_path(UNFINISHED_SPARE_NAME);
         let file = self.disk.create(&unfinished).map_err(LogError::io("create", &unfinished))?;
         let result = self.fill_spare(&unfinished, &*file, bytes, stop);
@@ -86,7 +86,7 @@ impl LogDirectory {
     ) -> Result<Arc<Segment>, LogError> {
         let spare = self.file_path(SPARE_NAME);
         if !spare_ready || !self.spare_has_length(&spare, header.segment_bytes)? {
-            self.make_spare(header.segment_bytes, None)?;
+            self.preallocate_spare(header.segment_bytes, None)?;
         }
         let file = self.disk.open(&spare).map_err(LogError::io("open", &spare))?;
         let mut head = Vec::with_capacity(HEAD_BYTES);

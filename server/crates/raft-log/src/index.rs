@@ -7,7 +7,7 @@ const POINT_SPACING_BYTES: u64 = 64 * 1024;
 
 /// The location of one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Point {
+pub(crate) struct IndexPoint {
     pub index: u64,
     pub segment: u64,
     pub offset: u64,
@@ -19,11 +19,11 @@ pub(crate) struct Point {
 /// truncation always gets a point. A scan from a point to an entry it covers therefore never meets a truncated entry.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SparseIndex {
-    points: VecDeque<Point>,
+    points: VecDeque<IndexPoint>,
 }
 
 impl SparseIndex {
-    pub fn push(&mut self, point: Point) {
+    pub fn push(&mut self, point: IndexPoint) {
         debug_assert!(self.points.back().is_none_or(|last| last.index < point.index));
         self.points.push_back(point);
     }
@@ -46,7 +46,7 @@ impl SparseIndex {
         self.points.clear();
     }
 
-    pub fn first(&self) -> Option<Point> {
+    pub fn first(&self) -> Option<IndexPoint> {
         self.points.front().copied()
     }
 
@@ -57,7 +57,7 @@ impl SparseIndex {
     }
 
     /// The point to read `index` from, and the index of the next point.
-    pub fn find(&self, index: u64) -> Option<(Point, Option<u64>)> {
+    pub fn find(&self, index: u64) -> Option<(IndexPoint, Option<u64>)> {
         let after = self.points.partition_point(|point| point.index <= index);
         let point = *self.points.get(after.checked_sub(1)?)?;
         let next = self.points.get(after).map(|point| point.index);

@@ -13,7 +13,7 @@ use crate::cache::{EntryCache, ReadBudget};
 use crate::directory::LogDirectory;
 use crate::disk::Disk;
 use crate::error::LogError;
-use crate::index::Point;
+use crate::index::IndexPoint;
 use crate::record::{RecordKind, decode_position, entry_record_bytes, record_bytes};
 use crate::recovery::{active_segment, recover};
 use crate::repair::verify_segment;
@@ -21,7 +21,8 @@ use crate::segment::{LOCK_NAME, RecordReader, Segment, VOTE_BYTES_MAX};
 use crate::shared::{Failure, Inner, Operation, Request, Shared};
 use crate::synced_end::SyncedEnd;
 use crate::types::{
-    Completion, LogEntry, LogIdentity, LogOptions, LogPosition, LogState, may_follow, next_index,
+    Completion, LogEntry, LogIdentity, LogOptions, LogPosition, LogState, is_valid_next_index,
+    next_index,
 };
 use crate::writer::{self, Step, Writer};
 
@@ -36,7 +37,7 @@ const READ_CHUNK_BYTES: usize = 64 * 1024;
 const PAYLOAD_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// Who runs the writer.
-enum Driver {
+enum WriterMode {
     /// A dedicated thread, or the caller if inline writes are enabled.
     Thread(WriterThread),
     /// The caller of each request.
@@ -56,11 +57,11 @@ struct WriterThread {
 
 /// How soon a request is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Urgency {
+enum WriteTiming {
     /// As soon as the disk is free.
-    Now,
-    /// With the next request, or when [`RaftLog::write_hints`] is called.
-    Later,
+    Immediate,
+    /// With the next request, or when [`RaftLog::write_commit_hints`] is called.
+    Deferred,
 }
 
 /// A handle to an open log. Clones share the log.
@@ -84,7 +85,7 @@ pub struct RaftLog {
 
 struct Handle {
     shared: Arc<Shared>,
-    driver: Driver,
+    writer_mode: WriterMode,
 }
 
 impl RaftLog {
@@ -112,7 +113,7 @@ impl RaftLog {
         };
         Ok(Self::new(
             shared,
-            Driver::Thread(WriterThread {
+            WriterMode::Thread(WriterThread {
                 writer,
                 thread: Mutex::new(Some(thread)),
                 inline_writes: AtomicBool::new(false),
@@ -132,7 +133,7 @@ impl RaftLog {
         options: LogOptions,
     ) -> Result<Self, LogError> {
         let (shared, writer) = open_parts(disk, directory, identity, options, false)?;
-        Ok(Self::new(shared, Driver::Caller(Mutex::new(Some(writer)))))
+        Ok(Self::new(shared, WriterMode::Caller(Mutex::new(Some(writer)))))
     }
 
     /// Opens the log without threads, for simulations that model disk latency. Requests queue until [`RaftLog::step`].
@@ -146,24 +147,24 @@ impl RaftLog {
         options: LogOptions,
     ) -> Result<Self, LogError> {
         let (shared, writer) = open_parts(disk, directory, identity, options, false)?;
-        Ok(Self::new(shared, Driver::Step(Mutex::new(Some(writer)))))
+        Ok(Self::new(shared, WriterMode::Step(Mutex::new(Some(writer)))))
     }
 
-    fn new(shared: Arc<Shared>, driver: Driver) -> Self {
-        Self { handle: Arc::new(Handle { shared, driver }) }
+    fn new(shared: Arc<Shared>, writer_mode: WriterMode) -> Self {
+        Self { handle: Arc::new(Handle { shared, writer_mode }) }
     }
 
     /// Makes callers write, sync and run completions themselves instead of waking the writer thread. That saves two
     /// context switches per group, but blocks the caller. Only affects a log opened with [`RaftLog::open`].
     pub fn set_inline_writes(&self, inline_writes: bool) {
-        if let Driver::Thread(thread) = &self.handle.driver {
+        if let WriterMode::Thread(thread) = &self.handle.writer_mode {
             thread.inline_writes.store(inline_writes, Ordering::Relaxed);
         }
     }
 
     /// Writes any [`RaftLog::save_committed`] hints still waiting to piggyback on a request. Call it periodically on a
     /// log with a writer thread. Cheap if there are none.
-    pub fn write_hints(&self) {
+    pub fn write_commit_hints(&self) {
         let shared = &self.handle.shared;
         let mut inner = shared.inner.lock();
         if !inner.queue.is_empty() && inner.writer_parked {
@@ -232,13 +233,13 @@ impl RaftLog {
     ///
     /// Never blocks on the disk, unless writes are inline.
     pub fn append(&self, entries: Vec<LogEntry>, done: Completion) {
-        self.submit(Urgency::Now, Some(done), |inner, ticket| {
+        self.submit(WriteTiming::Immediate, Some(done), |inner, request_seq| {
             let Some(last) = entries.last() else {
                 return Ok((Request::Barrier, 0));
             };
             check_append(&inner.state, &entries)?;
             inner.state.last = Some(last.position());
-            inner.cache.append(ticket, &entries);
+            inner.cache.append(request_seq, &entries);
             let bytes =
                 entries.iter().map(|entry| entry_record_bytes(entry.payload.len()) as usize).sum();
             Ok((Request::Append(entries), bytes))
@@ -248,7 +249,7 @@ impl RaftLog {
     /// Saves the vote, which [`RaftLog::state`] returns after a restart. `done` gets `InvalidInput` if the vote
     /// exceeds 4096 bytes.
     pub fn save_vote(&self, vote: Bytes, done: Completion) {
-        self.submit(Urgency::Now, Some(done), |inner, _| {
+        self.submit(WriteTiming::Immediate, Some(done), |inner, _| {
             if vote.len() > VOTE_BYTES_MAX {
                 return Err(invalid("the vote is too long"));
             }
@@ -258,13 +259,13 @@ impl RaftLog {
         });
     }
 
-    /// Saves the commit position as a hint. It is written with the next request or by [`RaftLog::write_hints`], but
+    /// Saves the commit position as a hint. It is written with the next request or by [`RaftLog::write_commit_hints`], but
     /// not synced, so a crash may restore an older one.
     ///
     /// Because it is written after the preceding entries were synced, it also proves on recovery that they were
     /// durable (see [`crate::record`]).
     pub fn save_committed(&self, committed: LogPosition) {
-        self.submit(Urgency::Later, None, |inner, _| {
+        self.submit(WriteTiming::Deferred, None, |inner, _| {
             inner.state.committed = Some(committed);
             Ok((Request::Committed(committed), record_bytes(16) as usize))
         });
@@ -273,13 +274,13 @@ impl RaftLog {
     /// Removes all entries after `last_kept`, or all entries for `None`. Does nothing at or beyond the end. `done`
     /// gets `InvalidInput` if the position is before the last purged entry.
     pub fn truncate_after(&self, last_kept: Option<LogPosition>, done: Completion) {
-        self.submit(Urgency::Now, Some(done), |inner, _| {
+        self.submit(WriteTiming::Immediate, Some(done), |inner, _| {
             let next = next_index(last_kept);
             if next >= next_index(inner.state.last) {
                 return Ok((Request::Barrier, 0));
             }
             let first_removed = next.unwrap_or(0);
-            if first_removed < inner.state.first_live() {
+            if first_removed < inner.state.first_index() {
                 return Err(invalid("a truncation must not remove purged entries"));
             }
             if let Some(kept) = last_kept
@@ -297,9 +298,9 @@ impl RaftLog {
     /// Removes all entries up to a position, which must be covered by a durable snapshot. If `up_to` is beyond the end,
     /// the log becomes empty and continues from there. Idempotent.
     pub fn purge(&self, up_to: LogPosition, done: Completion) {
-        self.submit(Urgency::Now, Some(done), |inner, _| {
+        self.submit(WriteTiming::Immediate, Some(done), |inner, _| {
             let first = up_to.index + 1;
-            if first <= inner.state.first_live() {
+            if first <= inner.state.first_index() {
                 return Ok((Request::Barrier, 0));
             }
             inner.state.purged = Some(up_to);
@@ -384,17 +385,17 @@ impl RaftLog {
                 .clone();
             (segment, point, next_point.unwrap_or(u64::MAX).min(file_end))
         };
-        read_interval(&segment, point, next, end, budget, entries)
+        read_from_segment(&segment, point, next, end, budget, entries)
     }
 
     /// Writes and syncs the queue of a log opened with [`RaftLog::open_stepwise`]. Returns whether there was any work.
     pub fn step(&self) -> bool {
-        match &self.handle.driver {
-            Driver::Step(writer) => match &mut *writer.lock() {
+        match &self.handle.writer_mode {
+            WriterMode::Step(writer) => match &mut *writer.lock() {
                 Some(writer) => matches!(writer.step(), Step::Worked),
                 None => false,
             },
-            Driver::Thread(_) | Driver::Caller(_) => false,
+            WriterMode::Thread(_) | WriterMode::Caller(_) => false,
         }
     }
 
@@ -407,18 +408,18 @@ impl RaftLog {
     /// Queues a request. `prepare` validates it and updates the in-memory state.
     fn submit(
         &self,
-        urgency: Urgency,
+        timing: WriteTiming,
         done: Option<Completion>,
         prepare: impl FnOnce(&mut Inner, u64) -> io::Result<(Request, usize)>,
     ) {
-        let (writer, wake_thread) = match &self.handle.driver {
-            Driver::Thread(_) if urgency == Urgency::Later => (None, false),
-            Driver::Thread(thread) if thread.inline_writes.load(Ordering::Relaxed) => {
+        let (writer, wake_thread) = match &self.handle.writer_mode {
+            WriterMode::Thread(_) if timing == WriteTiming::Deferred => (None, false),
+            WriterMode::Thread(thread) if thread.inline_writes.load(Ordering::Relaxed) => {
                 (Some(&*thread.writer), false)
             }
-            Driver::Thread(_) => (None, true),
-            Driver::Caller(writer) => (Some(writer), false),
-            Driver::Step(_) => (None, false),
+            WriterMode::Thread(_) => (None, true),
+            WriterMode::Caller(writer) => (Some(writer), false),
+            WriterMode::Step(_) => (None, false),
         };
         match self.enqueue(wake_thread, done, prepare) {
             Ok(()) => {
@@ -445,15 +446,15 @@ impl RaftLog {
         if let Err(failure) = inner.check_usable() {
             return Err((done, failure.to_io()));
         }
-        let ticket = inner.last_ticket + 1;
-        let (request, bytes) = match prepare(&mut inner, ticket) {
+        let request_seq = inner.last_ticket + 1;
+        let (request, bytes) = match prepare(&mut inner, request_seq) {
             Ok(accepted) => accepted,
             Err(error) => return Err((done, error)),
         };
-        inner.last_ticket = ticket;
+        inner.last_ticket = request_seq;
         let bytes = bytes + REQUEST_OVERHEAD_BYTES;
         let queued_bytes = shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        inner.queue.push(Operation { ticket, request, done, bytes });
+        inner.queue.push(Operation { request_seq, request, done, bytes });
         if queued_bytes > shared.options.queue_bytes_max {
             let message = format!(
                 "raft log: the disk is too far behind: {queued_bytes} bytes are waiting to be written"
@@ -500,8 +501,8 @@ impl Handle {
 
     fn close(&self) {
         self.begin_close();
-        match &self.driver {
-            Driver::Thread(writer_thread) => {
+        match &self.writer_mode {
+            WriterMode::Thread(writer_thread) => {
                 let mut thread = writer_thread.thread.lock();
                 if let Some(thread) = thread.take()
                     && thread.thread().id() != thread::current().id()
@@ -510,7 +511,7 @@ impl Handle {
                     let _ = thread.join();
                 }
             }
-            Driver::Caller(writer) | Driver::Step(writer) => {
+            WriterMode::Caller(writer) | WriterMode::Step(writer) => {
                 if let Some(mut writer) = writer.lock().take() {
                     while matches!(writer.step(), Step::Worked) {}
                     writer.finish();
@@ -522,9 +523,9 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        match &self.driver {
-            Driver::Thread(_) => self.close(),
-            Driver::Caller(writer) | Driver::Step(writer) => {
+        match &self.writer_mode {
+            WriterMode::Thread(_) => self.close(),
+            WriterMode::Caller(writer) | WriterMode::Step(writer) => {
                 if let Some(mut writer) = writer.lock().take() {
                     writer.abandon();
                 }
@@ -592,7 +593,7 @@ fn check_options(options: &LogOptions) -> Result<(), LogError> {
 fn check_append(state: &LogState, entries: &[LogEntry]) -> io::Result<()> {
     let mut last = state.last;
     for entry in entries {
-        if !may_follow(last, entry.index) {
+        if !is_valid_next_index(last, entry.index) {
             return Err(invalid(&format!(
                 "entry {} does not continue a log that ends at {last:?}",
                 entry.index
@@ -612,9 +613,9 @@ fn invalid(reason: &str) -> io::Error {
 
 /// Reads the entries in `[next, end)` from a file, within the budget. `point` is the last index point at or before
 /// `next`.
-fn read_interval(
+fn read_from_segment(
     segment: &Segment,
-    point: Point,
+    point: IndexPoint,
     next: u64,
     end: u64,
     budget: &mut ReadBudget,

@@ -105,13 +105,13 @@ pub(crate) fn is_intact(record: &[u8], seed: u32) -> bool {
 
 /// The header fields that depend on a record's location rather than its content.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Frame {
+pub(crate) struct RecordFraming {
     pub seed: u32,
     pub group: u64,
     pub group_start: u32,
 }
 
-impl Frame {
+impl RecordFraming {
     /// Appends a record whose payload is the concatenation of `parts`.
     pub fn put(&self, buffer: &mut Vec<u8>, kind: RecordKind, parts: [&[u8]; 2]) {
         let payload_bytes = parts[0].len() + parts[1].len();
@@ -180,7 +180,7 @@ pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
 mod tests {
     use super::*;
 
-    const FRAME: Frame = Frame { seed: 7, group: 42, group_start: 4096 };
+    const FRAME: RecordFraming = RecordFraming { seed: 7, group: 42, group_start: 4096 };
 
     #[test]
     fn a_record_round_trips() {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use crate::directory::LogDirectory;
 use crate::error::LogError;
-use crate::index::{Point, PointSpacing, SparseIndex};
+use crate::index::{IndexPoint, PointSpacing, SparseIndex};
 use crate::record::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, decode_position};
 use crate::repair::QUARANTINE_PREFIX;
 use crate::segment::{
@@ -22,7 +22,7 @@ use crate::segment::{
     UNFINISHED_SPARE_NAME, sequence_of,
 };
 use crate::synced_end::SYNCED_END_NAME;
-use crate::types::{LogPosition, LogState, may_follow, next_index};
+use crate::types::{LogPosition, LogState, is_valid_next_index, next_index};
 
 /// Why a record with a valid checksum cannot be replayed.
 #[derive(Debug, thiserror::Error)]
@@ -331,13 +331,13 @@ impl Replay {
     fn replay_entry(&mut self, segment: u64, position: LogPosition) -> Result<(), ReplayError> {
         let is_contiguous = match self.next {
             Some(next) => position.index == next,
-            None => may_follow(None, position.index),
+            None => is_valid_next_index(None, position.index),
         };
         if !is_contiguous {
             return Err(ReplayError::UnexpectedEntry(position.index, self.next));
         }
         if self.spacing.needs_point(self.offset) {
-            self.index.push(Point { index: position.index, segment, offset: self.offset });
+            self.index.push(IndexPoint { index: position.index, segment, offset: self.offset });
         }
         self.state.last = Some(position);
         self.next = Some(position.index + 1);
@@ -346,7 +346,7 @@ impl Replay {
 
     fn replay_truncate(&mut self, last_kept: Option<LogPosition>) -> Result<(), ReplayError> {
         let next = next_index(last_kept);
-        if next > self.next || next.unwrap_or(0) < self.state.first_live() {
+        if next > self.next || next.unwrap_or(0) < self.state.first_index() {
             return Err(ReplayError::BadTruncation(last_kept, self.next));
         }
         self.index.truncate(next.unwrap_or(0));
@@ -366,7 +366,7 @@ impl Replay {
 
     fn replay_purge(&mut self, up_to: LogPosition) {
         let first = up_to.index + 1;
-        if first <= self.state.first_live() {
+        if first <= self.state.first_index() {
             return;
         }
         self.state.purged = Some(up_to);
@@ -382,7 +382,7 @@ impl Replay {
 
     /// Checks that nothing is missing before the oldest segment.
     fn finish(&mut self, oldest: &Path, oldest_sequence: u64) -> Result<LogState, LogError> {
-        let first = self.state.first_live();
+        let first = self.state.first_index();
         let missing = match self.state.purged {
             // Nothing was ever purged, so no segment was ever removed.
             None => oldest_sequence != 1,

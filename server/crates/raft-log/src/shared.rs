@@ -12,7 +12,7 @@ use crate::cache::EntryCache;
 use crate::directory::LogDirectory;
 use crate::index::SparseIndex;
 use crate::segment::Segment;
-use crate::synced_end::End;
+use crate::synced_end::SegmentOffset;
 use crate::types::{Completion, LogEntry, LogOptions, LogPosition, LogState};
 
 /// Requests to the writer.
@@ -26,9 +26,9 @@ pub(crate) enum Request {
     Barrier,
 }
 
-/// A queued request. `ticket` is its sequence number.
+/// A queued request.
 pub(crate) struct Operation {
-    pub ticket: u64,
+    pub request_seq: u64,
     pub request: Request,
     pub done: Option<Completion>,
     pub bytes: usize,
@@ -66,7 +66,7 @@ pub(crate) struct Inner {
     pub index: SparseIndex,
     pub segments: BTreeMap<u64, Arc<Segment>>,
     /// How far the segments are synced.
-    pub synced_end: End,
+    pub synced_end: SegmentOffset,
     pub queue: Vec<Operation>,
     pub last_ticket: u64,
     pub writer_parked: bool,

@@ -33,7 +33,7 @@ struct State {
     names: BTreeMap<PathBuf, u64>,
     durable_names: BTreeMap<PathBuf, u64>,
     /// Changes that no directory sync has covered yet, in order.
-    name_changes: Vec<NameChange>,
+    name_changes: Vec<DirEntryChange>,
     locks: BTreeMap<PathBuf, u64>,
     /// Incremented when processes are killed, which invalidates their handles.
     generation: u64,
@@ -61,13 +61,13 @@ struct UnsyncedSector {
     dirty: bool,
 }
 
-enum NameChange {
+enum DirEntryChange {
     Create { path: PathBuf, file: u64 },
     Rename { from: PathBuf, to: PathBuf },
     Remove { path: PathBuf },
 }
 
-impl NameChange {
+impl DirEntryChange {
     fn is_in(&self, directory: &Path) -> bool {
         let path = match self {
             Self::Create { path, .. } | Self::Remove { path } => path,
@@ -172,7 +172,7 @@ impl SimulatedDisk {
     }
 
     /// Durably creates a file.
-    pub fn put_content(&self, path: &Path, content: Vec<u8>) {
+    pub fn write_file(&self, path: &Path, content: Vec<u8>) {
         let mut state = self.state.lock();
         let file = state.next_file;
         state.next_file += 1;
@@ -204,8 +204,8 @@ impl State {
     /// Frees unlinked files that have no open handles.
     fn free_files(&mut self) {
         let created = self.name_changes.iter().filter_map(|change| match change {
-            NameChange::Create { file, .. } => Some(*file),
-            NameChange::Rename { .. } | NameChange::Remove { .. } => None,
+            DirEntryChange::Create { file, .. } => Some(*file),
+            DirEntryChange::Rename { .. } | DirEntryChange::Remove { .. } => None,
         });
         let reachable: BTreeSet<u64> = self
             .names
@@ -249,7 +249,7 @@ impl State {
         Ok(self.powered_off)
     }
 
-    fn change_names(&mut self, change: NameChange) -> io::Result<()> {
+    fn change_names(&mut self, change: DirEntryChange) -> io::Result<()> {
         let power_fails = self.begin_change()?;
         change.apply(&mut self.names);
         self.name_changes.push(change);
@@ -356,7 +356,7 @@ impl Disk for SimulatedDisk {
         let file = state.next_file;
         state.next_file += 1;
         state.files.insert(file, FileState::default());
-        state.change_names(NameChange::Create { path: path.to_owned(), file })?;
+        state.change_names(DirEntryChange::Create { path: path.to_owned(), file })?;
         Ok(state.handle(&self.state, file))
     }
 
@@ -366,7 +366,7 @@ impl Disk for SimulatedDisk {
         if !state.names.contains_key(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.change_names(NameChange::Rename { from: from.to_owned(), to: to.to_owned() })
+        state.change_names(DirEntryChange::Rename { from: from.to_owned(), to: to.to_owned() })
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -375,7 +375,7 @@ impl Disk for SimulatedDisk {
         if !state.names.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.change_names(NameChange::Remove { path: path.to_owned() })
+        state.change_names(DirEntryChange::Remove { path: path.to_owned() })
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {

@@ -22,7 +22,7 @@ pub(crate) const SYNCED_END_NAME: &str = "end";
 const BYTES: usize = 20;
 
 /// A segment's sequence number and an offset in it.
-pub(crate) type End = (u64, u64);
+pub(crate) type SegmentOffset = (u64, u64);
 
 /// The open `end` file.
 pub(crate) struct SyncedEnd {
@@ -34,7 +34,7 @@ pub(crate) struct SyncedEnd {
 
 impl SyncedEnd {
     /// Opens or creates the `end` file for a log that ends at `end`. Corrupt contents are ignored.
-    pub fn open(directory: &LogDirectory, end: End) -> Result<Self, LogError> {
+    pub fn open(directory: &LogDirectory, end: SegmentOffset) -> Result<Self, LogError> {
         let path = directory.file_path(SYNCED_END_NAME);
         let file = directory.disk.open(&path).or_else(|_| directory.disk.create(&path));
         let file = file.map_err(LogError::io("create", &path))?;
@@ -51,7 +51,7 @@ impl SyncedEnd {
     }
 
     /// Records that the log is durable up to `end`.
-    pub fn write(&mut self, end: End) -> Result<(), LogError> {
+    pub fn write(&mut self, end: SegmentOffset) -> Result<(), LogError> {
         let mut bytes = [0; BYTES];
         bytes[..8].copy_from_slice(&end.0.to_le_bytes());
         bytes[8..16].copy_from_slice(&end.1.to_le_bytes());

@@ -56,7 +56,7 @@ pub struct LogState {
 
 impl LogState {
     /// Index of the first entry that may still be read.
-    pub(crate) fn first_live(&self) -> u64 {
+    pub(crate) fn first_index(&self) -> u64 {
         next_index(self.purged).unwrap_or(0)
     }
 }
@@ -67,7 +67,7 @@ pub(crate) fn next_index(last: Option<LogPosition>) -> Option<u64> {
 }
 
 /// Whether an entry with `index` may follow a log that ends at `last`.
-pub(crate) fn may_follow(last: Option<LogPosition>, index: u64) -> bool {
+pub(crate) fn is_valid_next_index(last: Option<LogPosition>, index: u64) -> bool {
     match next_index(last) {
         Some(next) => index == next,
         None => index <= 1,

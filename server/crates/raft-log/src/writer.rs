@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use crate::directory::LogDirectory;
 use crate::disk::DiskLock;
 use crate::error::LogError;
-use crate::index::{Point, PointSpacing};
-use crate::record::{Frame, RecordKind, entry_record_bytes, record_bytes};
+use crate::index::{IndexPoint, PointSpacing};
+use crate::record::{RecordFraming, RecordKind, entry_record_bytes, record_bytes};
 use crate::recovery::{Recovered, active_segment};
 use crate::segment::{HEAD_BYTES, HEADER_BYTES, Segment, SegmentHeader};
 use crate::shared::{Failure, Operation, Request, Shared};
@@ -39,7 +39,7 @@ pub(crate) enum Step {
 
 /// An index update that takes effect once its records are written.
 enum IndexChange {
-    Point(Point),
+    Point(IndexPoint),
     Truncate { next: u64 },
     Purge { first: u64, emptied: bool },
 }
@@ -81,11 +81,11 @@ pub(crate) struct Writer {
 
     spare_ready: bool,
     spare_thread: Option<SpareSegmentThread>,
-    removal: Option<Removal>,
+    removal: Option<SegmentRemoval>,
 }
 
 /// A segment removal that a background thread is making durable.
-struct Removal {
+struct SegmentRemoval {
     /// Signalled once the removal is durable. The space is freed afterwards.
     durable: mpsc::Receiver<Result<(), LogError>>,
     /// Whether one of the segments was recycled as the spare (the preallocated next segment).
@@ -283,13 +283,13 @@ impl Writer {
 
     fn write_operations(&mut self) -> Result<(), LogError> {
         while let Some(operation) = self.operations.pop_front() {
-            let Operation { ticket, request, done, bytes } = operation;
+            let Operation { request_seq, request, done, bytes } = operation;
             if let Err(error) = self.encode(&request) {
                 self.completions.extend(done);
                 return Err(error);
             }
             self.completions.extend(done);
-            self.written_ticket = ticket;
+            self.written_ticket = request_seq;
             self.written_bytes += bytes;
             if self.buffer.len() >= GROUP_BYTES_MAX {
                 self.flush()?;
@@ -348,7 +348,7 @@ impl Writer {
         self.rotate_if_full(entry_record_bytes(entry.payload.len()))?;
         let offset = self.end();
         if self.spacing.needs_point(offset) {
-            self.index_changes.push(IndexChange::Point(Point {
+            self.index_changes.push(IndexChange::Point(IndexPoint {
                 index: entry.index,
                 segment: self.segment.sequence,
                 offset,
@@ -372,8 +372,8 @@ impl Writer {
         Ok(())
     }
 
-    fn frame(&self) -> Frame {
-        Frame {
+    fn frame(&self) -> RecordFraming {
+        RecordFraming {
             seed: self.segment.seed(),
             group: self.group,
             group_start: u32::try_from(self.group_start).expect("segments are below 4 GiB"),
@@ -503,7 +503,7 @@ impl Writer {
 
     /// Encodes the state records that make older segments redundant.
     fn encode_state(&self, header: &SegmentHeader) -> Vec<u8> {
-        let frame = Frame {
+        let frame = RecordFraming {
             seed: header.sequence as u32,
             group: header.first_group,
             group_start: HEADER_BYTES as u32,
@@ -570,7 +570,7 @@ impl Writer {
         });
         match remover {
             Ok(_) => {
-                self.removal = Some(Removal { durable: removal, recycles });
+                self.removal = Some(SegmentRemoval { durable: removal, recycles });
                 Ok(())
             }
             Err(error) => {
@@ -615,7 +615,7 @@ impl Writer {
             let bytes = self.next_segment_bytes();
             thread::Builder::new()
                 .name("raft-log-spare".to_owned())
-                .spawn(move || directory.make_spare(bytes, Some(&stop)))
+                .spawn(move || directory.preallocate_spare(bytes, Some(&stop)))
         };
         match thread {
             Ok(thread) => self.spare_thread = Some(SpareSegmentThread { stop, thread }),

@@ -192,7 +192,7 @@ fn a_missing_segment_is_detected() {
         for sequence in 1.. {
             match disk.content(&segment(sequence)) {
                 Some(_) if sequence == missing => {}
-                Some(content) => copy.put_content(&segment(sequence), content),
+                Some(content) => copy.write_file(&segment(sequence), content),
                 None => break,
             }
         }
@@ -208,7 +208,7 @@ fn a_truncated_file_is_detected() {
         let copy = SimulatedDisk::new();
         let mut content = disk.content(&segment(1)).unwrap();
         content.truncate(length);
-        copy.put_content(&segment(1), content);
+        copy.write_file(&segment(1), content);
         let message = error_message(open(&copy));
         assert!(message.contains("truncated") || message.contains("shorter"), "{message}");
     }
@@ -218,18 +218,18 @@ fn a_truncated_file_is_detected() {
 fn a_renamed_segment_is_detected() {
     let (disk, _) = disk_with_log(10);
     let copy = SimulatedDisk::new();
-    copy.put_content(&segment(2), disk.content(&segment(1)).unwrap());
+    copy.write_file(&segment(2), disk.content(&segment(1)).unwrap());
     assert!(error_message(open(&copy)).contains("renamed"));
 }
 
 #[test]
 fn foreign_files_are_rejected() {
     let disk = SimulatedDisk::new();
-    disk.put_content(&segment(1), vec![b'x'; 20_000]);
+    disk.write_file(&segment(1), vec![b'x'; 20_000]);
     assert!(error_message(open(&disk)).contains("the header is damaged"));
 
     let disk = SimulatedDisk::new();
-    disk.put_content(&log_directory().join("0000000000000000-0000000000000000.wal"), vec![1; 10]);
+    disk.write_file(&log_directory().join("0000000000000000-0000000000000000.wal"), vec![1; 10]);
     assert!(error_message(open(&disk)).contains("empty directory"));
 }
 
@@ -238,13 +238,13 @@ fn a_newer_format_is_rejected() {
     let (disk, _) = disk_with_log(10);
     let mut content = disk.content(&segment(1)).unwrap();
     content[8] = 2;
-    disk.put_content(&segment(1), content.clone());
+    disk.write_file(&segment(1), content.clone());
     assert!(
         error_message(open(&disk)).contains("the header is damaged"),
         "only the version field differs"
     );
     content[124] ^= 1;
-    disk.put_content(&segment(1), content);
+    disk.write_file(&segment(1), content);
     assert!(error_message(open(&disk)).contains("format version 2"));
 }
 

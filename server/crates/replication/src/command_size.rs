@@ -17,7 +17,7 @@ const AUTH_REVISION_FIELD: u32 = 3;
 const ID_COUNTER_BITS: u32 = 48;
 
 /// The size of the header that etcd would write for a command.
-pub(crate) fn header(command: &Command) -> usize {
+pub(crate) fn etcd_header_bytes(command: &Command) -> usize {
     let member = command.origin_member & u64::from(u16::MAX);
     let id = member << ID_COUNTER_BITS | 1 << (ID_COUNTER_BITS - 1);
     let mut bytes = key_len(ID_FIELD) + encoded_len_varint(id);
@@ -38,7 +38,7 @@ mod tests {
     #[test]
     fn header_size_matches_etcd() {
         let header_size = |origin_member, username: &str, auth_revision| {
-            header(&Command {
+            etcd_header_bytes(&Command {
                 origin_member,
                 username: username.to_owned(),
                 auth_revision,

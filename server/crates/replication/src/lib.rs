@@ -10,13 +10,13 @@
 //! thread.
 
 mod command_size;
-pub mod contacts;
 mod leader;
 mod peer_call;
+pub mod peer_health;
 mod pending_requests;
+mod read_index_timer;
 mod reads;
 mod submit;
-mod unconfirmed_reads;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,13 +31,13 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use self::contacts::Contacts;
 pub use self::leader::LeaderOnlyHandler;
 pub use self::peer_call::{
     LeaderCallError, LeaderOnlyRequest, PeerCall, PeerResponse, ProposeResponse, decode_proposal,
 };
+pub use self::peer_health::PeerHealth;
 pub use self::pending_requests::{PendingRequest, PendingRequests};
-use self::unconfirmed_reads::UnconfirmedReads;
+use self::read_index_timer::ReadIndexTimer;
 
 /// Maximum committed but unapplied entries before new requests are rejected.
 pub const APPLY_BACKLOG_ENTRIES_MAX: u64 = 5000;
@@ -74,7 +74,7 @@ pub struct Replication {
     /// The Raft node.
     pub consensus: Consensus,
     /// Peer health.
-    pub contacts: Contacts,
+    pub peer_health: PeerHealth,
     options: ReplicationOptions,
     status: watch::Receiver<ConsensusStatus>,
     stopping: watch::Receiver<bool>,
@@ -84,7 +84,7 @@ pub struct Replication {
     leaderless: watch::Sender<bool>,
     /// When the leader last changed. Determines which of etcd's timeout errors to return.
     last_elected: Mutex<Option<Instant>>,
-    unconfirmed_reads: Arc<UnconfirmedReads>,
+    read_index_timer: Arc<ReadIndexTimer>,
 }
 
 impl Replication {
@@ -99,13 +99,13 @@ impl Replication {
             member_id,
             status: consensus.watch_status(),
             consensus,
-            contacts: Contacts::default(),
+            peer_health: PeerHealth::default(),
             options,
             stopping,
             draining: watch::Sender::default(),
             leaderless: watch::Sender::default(),
             last_elected: Mutex::default(),
-            unconfirmed_reads: Arc::default(),
+            read_index_timer: Arc::default(),
         }
     }
 
@@ -231,16 +231,16 @@ impl Replication {
 
     /// How many read index requests have timed out.
     pub fn read_index_timeouts(&self) -> u64 {
-        self.unconfirmed_reads.timed_out()
+        self.read_index_timer.timed_out()
     }
 
     /// How many of `members`, including this one, have been connected for `at_least`.
-    pub fn connected_since(&self, at_least: Duration, members: &BTreeSet<MemberId>) -> usize {
+    pub fn count_connected_for(&self, at_least: Duration, members: &BTreeSet<MemberId>) -> usize {
         members
             .iter()
             .filter(|id| {
                 **id == self.member_id
-                    || self.contacts.active_for(**id).is_some_and(|age| age >= at_least)
+                    || self.peer_health.active_for(**id).is_some_and(|age| age >= at_least)
             })
             .count()
     }
@@ -281,10 +281,10 @@ impl Replication {
         let is_connected = match status.leader {
             Some(leader) if leader == self.member_id => {
                 let quorum = status.voters.len() / 2 + 1;
-                self.connected_since(started.elapsed(), &status.voters) >= quorum
+                self.count_connected_for(started.elapsed(), &status.voters) >= quorum
             }
             Some(leader) => {
-                self.contacts.active_for(leader).is_some_and(|age| age >= started.elapsed())
+                self.peer_health.active_for(leader).is_some_and(|age| age >= started.elapsed())
             }
             None => true,
         };

@@ -31,7 +31,7 @@ pub enum PeerCall {
     /// Returns the member's `StatusResponse` in a [`PeerResponse`].
     Status = 18,
     /// Returns the member's recent metrics and events as JSON. Takes the time window in seconds (4 bytes).
-    Recent = 19,
+    RecentMetricsAndEvents = 19,
     /// Defragments the member's store, then returns an empty [`PeerResponse`].
     Defragment = 20,
     /// Transfers leadership. Takes the target's member ID (8 bytes); returns an empty [`PeerResponse`].
@@ -52,7 +52,7 @@ impl PeerCall {
             Self::HashKv,
             Self::ServerVersion,
             Self::Status,
-            Self::Recent,
+            Self::RecentMetricsAndEvents,
             Self::Defragment,
             Self::MoveLeader,
             Self::Scrub,

@@ -17,7 +17,7 @@ impl Replication {
     /// All are safe to retry.
     pub async fn linearize(&self) -> Result<(), RequestError> {
         let started = Instant::now();
-        let outcome = tokio::time::timeout(self.request_timeout(), self.confirm()).await;
+        let outcome = tokio::time::timeout(self.request_timeout(), self.wait_read_index()).await;
         METRICS.linearizable_read_wait.observe(started.elapsed().as_secs_f64());
         match outcome {
             Ok(result) => Ok(result?),
@@ -35,7 +35,7 @@ impl Replication {
         self.check_backlog(APPLY_BACKLOG_ENTRIES_MAX)?;
         let started = Instant::now();
         let metrics = ProposalMetricsGuard::start();
-        let attempt = self.confirm_with_any_leader();
+        let attempt = self.wait_read_index_with_retry();
         let result = match tokio::time::timeout(self.request_timeout(), attempt).await {
             Ok(result) => result.map_err(RequestError::from),
             Err(_) if self.leader().is_none() => Err(RequestError::NotProposed),
@@ -51,14 +51,14 @@ impl Replication {
     /// # Errors
     /// `Timeout` after the request timeout, which can be retried, or `Stopped` on shutdown.
     pub async fn catch_up_with_leader(&self) -> Result<(), EtcdError> {
-        tokio::time::timeout(self.request_timeout(), self.confirm_with_any_leader())
+        tokio::time::timeout(self.request_timeout(), self.wait_read_index_with_retry())
             .await
             .unwrap_or(Err(EtcdError::Timeout))
     }
 
-    async fn confirm_with_any_leader(&self) -> Result<(), EtcdError> {
+    async fn wait_read_index_with_retry(&self) -> Result<(), EtcdError> {
         loop {
-            match self.confirm().await {
+            match self.wait_read_index().await {
                 Err(EtcdError::LeaderChanged) => self.wait_before_retry().await?,
                 result => return result,
             }
@@ -66,21 +66,21 @@ impl Replication {
     }
 
     /// Gets a read index and waits until it is applied. Retries until there is a leader.
-    async fn confirm(&self) -> Result<(), EtcdError> {
+    async fn wait_read_index(&self) -> Result<(), EtcdError> {
         loop {
             match self.consensus.read_index().await {
                 Ok(read_index) => {
-                    self.unconfirmed_reads.end();
+                    self.read_index_timer.end();
                     self.consensus.wait_applied(read_index.index).await;
                     return Ok(());
                 }
                 Err(ReadIndexError::LeaderChanged) => {
-                    self.unconfirmed_reads.end();
+                    self.read_index_timer.end();
                     return Err(EtcdError::LeaderChanged);
                 }
                 Err(ReadIndexError::Stopped) => return Err(EtcdError::Stopped),
                 Err(ReadIndexError::NoLeader | ReadIndexError::TimedOut) => {
-                    self.unconfirmed_reads.begin(self.request_timeout());
+                    self.read_index_timer.begin(self.request_timeout());
                     Box::pin(self.wait_before_retry()).await?;
                 }
             }

@@ -64,7 +64,7 @@ impl Replication {
             ..Command::default()
         };
         let header_bytes = command.encoded_len();
-        let etcd_header_bytes = command_size::header(&command);
+        let etcd_header_bytes = command_size::etcd_header_bytes(&command);
         // Mirrored changes are exempt: the source cluster has already accepted them.
         let is_limited = !matches!(request, Request::MirrorBatch(_));
         command.request = Some(request);
@@ -138,7 +138,7 @@ impl Replication {
                         Forwarded::Applied(result) => return result.ok_or(EtcdError::Stopped),
                         Forwarded::Accepted => true,
                         Forwarded::Rejected => false,
-                        Forwarded::Lost(sent) => {
+                        Forwarded::OutcomeUnknown(sent) => {
                             match Box::pin(self.wait_applied_or_dropped(sent, &mut pending)).await {
                                 Some(result) => return result.ok_or(EtcdError::Stopped),
                                 None => false,
@@ -206,7 +206,7 @@ impl Replication {
             outcome = call => match ProposeResponse::read(outcome) {
                 ProposeResponse::Accepted => Forwarded::Accepted,
                 ProposeResponse::Rejected => Forwarded::Rejected,
-                ProposeResponse::Unknown => Forwarded::Lost(sent),
+                ProposeResponse::Unknown => Forwarded::OutcomeUnknown(sent),
             },
         }
     }
@@ -220,5 +220,5 @@ enum Forwarded<T> {
     /// The leader definitely did not accept it.
     Rejected,
     /// The connection was lost or the call timed out. The leader of this term may have accepted it.
-    Lost(AppliedTerm),
+    OutcomeUnknown(AppliedTerm),
 }

@@ -2,8 +2,8 @@
 //!
 //! Defines their in-memory and on-disk representations. Does no I/O and is independent of the storage engine.
 
+pub mod key_encoding;
 mod key_range;
-pub mod key_text;
 mod record;
 mod revision;
 

@@ -21,7 +21,7 @@ use rocksdb::{
 };
 
 use crate::error::{io_failed, operation_failed};
-use crate::old_files::OldFiles;
+use crate::old_files::PinnedSstFiles;
 use crate::open::{self, sync_directory};
 use crate::options::{LAST_LEVEL, LATEST, REVISIONS, RocksDbOptions, family_names, write_options};
 use crate::reclaim::{Reclaimer, SlowRange, skipped_entries};
@@ -109,9 +109,9 @@ impl RocksDbEngine {
     /// If the database is locked by another process, is corrupt, belongs to another application or a newer version, or
     /// on an I/O error. Retrying does not help; the message tells the administrator what to do.
     pub fn open(directory: &Path, options: &RocksDbOptions) -> Result<Self, EngineError> {
-        let translated = options.translate();
+        let translated = options.to_settings();
         // Do this first: on a full disk, opening may have no room for its own files.
-        OldFiles::remove_leftovers(directory)
+        PinnedSstFiles::remove_leftovers(directory)
             .map_err(|error| io_failed("removing replaced files in", directory, error))?;
         let db = Arc::new(open::open(directory, &translated)?);
         let engine = Self {
@@ -165,7 +165,7 @@ impl RocksDbEngine {
         family_names().map(|name| self.family(name))
     }
 
-    fn failed(&self, action: &str) -> impl Fn(rocksdb::Error) -> EngineError {
+    fn map_error(&self, action: &str) -> impl Fn(rocksdb::Error) -> EngineError {
         move |error| {
             let error = operation_failed(action, &self.directory, &error);
             if error.is_corruption() {
@@ -176,8 +176,10 @@ impl RocksDbEngine {
     }
 
     fn property(&self, name: &rocksdb::properties::PropName) -> Result<u64, EngineError> {
-        let value =
-            self.db.property_int_value(name).map_err(self.failed("reading a database property"))?;
+        let value = self
+            .db
+            .property_int_value(name)
+            .map_err(self.map_error("reading a database property"))?;
         Ok(value.unwrap_or(0))
     }
 
@@ -193,12 +195,12 @@ impl RocksDbEngine {
         let value = self
             .db
             .property_int_value_cf(family, name)
-            .map_err(self.failed("reading a database property"))?;
+            .map_err(self.map_error("reading a database property"))?;
         Ok(value.unwrap_or(0))
     }
 
     fn get(&self, family: &str, key: &[u8]) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
-        self.db.get_pinned_cf(self.family(family), key).map_err(self.failed("reading"))
+        self.db.get_pinned_cf(self.family(family), key).map_err(self.map_error("reading"))
     }
 
     fn multi_get<T>(
@@ -214,7 +216,7 @@ impl RocksDbEngine {
             .map(|result| match result {
                 Ok(Some(value)) => Ok(Some(decode(&value)?)),
                 Ok(None) => Ok(None),
-                Err(error) => Err(self.failed("reading")(error)),
+                Err(error) => Err(self.map_error("reading")(error)),
             })
             .collect()
     }
@@ -285,7 +287,7 @@ impl RocksDbEngine {
                     (Err(error), ScanMode::Limited(_)) if error.kind() == ErrorKind::Incomplete => {
                         break SegmentEnd::SkipLimitReached;
                     }
-                    (Err(error), _) => return Err(self.failed("scanning")(error)),
+                    (Err(error), _) => return Err(self.map_error("scanning")(error)),
                 }
             };
             visited += 1;
@@ -348,7 +350,7 @@ impl RocksDbEngine {
         let text = self
             .db
             .property_value_cf(family, properties::AGGREGATED_TABLE_PROPERTIES)
-            .map_err(self.failed("reading a database property"))?
+            .map_err(self.map_error("reading a database property"))?
             .unwrap_or_default();
         let property = |name: &str| {
             text.split("; ").find_map(|field| field.strip_prefix(name)?.parse::<u64>().ok())
@@ -370,7 +372,7 @@ impl RocksDbEngine {
             return Ok(tombstones > 0);
         }
         // The last level has one version of each row, so only rows above it can have overwritten others.
-        let files = self.db.live_files().map_err(self.failed("listing files"))?;
+        let files = self.db.live_files().map_err(self.map_error("listing files"))?;
         let upper =
             files.iter().filter(|file| file.column_family_name == name && file.level < LAST_LEVEL);
         if upper.map(|file| file.num_entries).sum::<u64>() <= entries / 20 {
@@ -385,7 +387,7 @@ impl RocksDbEngine {
     }
 
     /// Converts a batch to RocksDB's format.
-    fn translate(&self, batch: WriteBatch) -> rocksdb::WriteBatch {
+    fn to_rocksdb_batch(&self, batch: WriteBatch) -> rocksdb::WriteBatch {
         let WriteBatch { latest, put_revisions, delete_revisions, rows } = batch;
         // Each new key-value pair may be written twice: to `revisions` and inline to `latest`.
         let pairs_bytes: usize =
@@ -530,7 +532,7 @@ impl Engine for RocksDbEngine {
         let mut rows = Vec::with_capacity(keys.len());
         for key in keys {
             iterator.seek(key);
-            iterator.status().map_err(self.failed("reading"))?;
+            iterator.status().map_err(self.map_error("reading"))?;
             let row = iterator.item();
             rows.push(
                 row.map(|(key, value)| {
@@ -551,10 +553,10 @@ impl Engine for RocksDbEngine {
             batch.rows.iter().filter(|(table, _, row)| *table == Table::LeaseKeys && row.is_none());
         let detached =
             SlowRange::of_deletions(Table::LeaseKeys.name(), detached.map(|(_, key, _)| &key[..]));
-        let batch = self.translate(batch);
+        let batch = self.to_rocksdb_batch(batch);
         let bytes = batch.size_in_bytes() as u64;
         self.reclaimer.admit_write(bytes)?;
-        self.db.write_opt(batch, &self.write_options).map_err(self.failed("writing"))?;
+        self.db.write_opt(batch, &self.write_options).map_err(self.map_error("writing"))?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         for range in deleted.into_iter().chain(detached) {
             self.reclaimer.record_deletions(range);
@@ -571,7 +573,7 @@ impl Engine for RocksDbEngine {
         wait.set_wait(true);
         let families: Vec<_> = self.families().collect();
         let written = self.written_bytes.load(Ordering::Relaxed);
-        self.db.flush_cfs_opt(&families, &wait).map_err(self.failed("flushing"))?;
+        self.db.flush_cfs_opt(&families, &wait).map_err(self.map_error("flushing"))?;
         self.written_bytes.fetch_sub(written, Ordering::Relaxed);
         Ok(())
     }
@@ -589,7 +591,7 @@ impl Engine for RocksDbEngine {
         // This flushes all column families atomically, then hard-links the files.
         Checkpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(into))
-            .map_err(self.failed(&format!("writing a checkpoint to {}", into.display())))?;
+            .map_err(self.map_error(&format!("writing a checkpoint to {}", into.display())))?;
         let row = open::read_row(into, table, key)?;
         sync_checkpoint(into)?;
         Ok(row)
@@ -609,7 +611,7 @@ impl Engine for RocksDbEngine {
             let family = self.family(name);
             // Without hard link support, the old files are freed as RocksDB deletes them. Release them after each
             // table, because holding them all would double the disk usage.
-            let old_files = OldFiles::hold(&self.directory).ok();
+            let old_files = PinnedSstFiles::hold(&self.directory).ok();
             // The bottommost level has nothing to reclaim, unless a trivial move brought tombstones there.
             for last_level in
                 [BottommostLevelCompaction::Skip, BottommostLevelCompaction::ForceOptimized]

@@ -20,9 +20,9 @@ const LINKS_DIRECTORY: &str = "replaced-files";
 const SST_EXTENSION: &str = "sst";
 
 /// Hard links to a database's SST files, so that no blocks are freed when RocksDB deletes them.
-pub(crate) struct OldFiles(PathBuf);
+pub(crate) struct PinnedSstFiles(PathBuf);
 
-impl OldFiles {
+impl PinnedSstFiles {
     /// Hard-links every SST file in `directory`.
     ///
     /// # Errors
@@ -144,7 +144,7 @@ mod tests {
         fs::write(root.path().join("000007.sst"), "x").unwrap();
         // Hard-linking a directory always fails.
         fs::create_dir(root.path().join("000008.sst")).unwrap();
-        assert!(OldFiles::hold(root.path()).is_err());
+        assert!(PinnedSstFiles::hold(root.path()).is_err());
         assert!(!root.path().join(LINKS_DIRECTORY).exists());
     }
 
@@ -174,7 +174,7 @@ mod tests {
         let table = root.path().join("000007.sst");
         large_file(&table);
         fs::write(root.path().join("CURRENT"), "").unwrap();
-        let old_files = OldFiles::hold(root.path()).unwrap();
+        let old_files = PinnedSstFiles::hold(root.path()).unwrap();
         let names: Vec<_> = fs::read_dir(root.path().join(LINKS_DIRECTORY)).unwrap().collect();
         assert_eq!(names.len(), 1, "only SST files are linked");
         assert_eq!(fs::metadata(&table).unwrap().nlink(), 2);
@@ -189,10 +189,10 @@ mod tests {
         let table = root.path().join("000007.sst");
         fs::write(&table, "x").unwrap();
         for _ in 0..2 {
-            drop(OldFiles::hold(root.path()).unwrap());
+            drop(PinnedSstFiles::hold(root.path()).unwrap());
             assert!(root.path().join(LINKS_DIRECTORY).exists(), "links must remain");
         }
-        OldFiles::remove_leftovers(root.path()).unwrap();
+        PinnedSstFiles::remove_leftovers(root.path()).unwrap();
         assert!(!root.path().join(LINKS_DIRECTORY).exists());
         assert!(table.exists());
     }

@@ -18,7 +18,7 @@ use crate::options::{DEFAULT, RocksDbSettings, family_names, write_options};
 /// The format version that this binary writes. Increment it when the column families or row formats change.
 const FORMAT: u32 = 3;
 /// Older formats may have this column family instead of the history index.
-const OLD_INDEX: &str = "history_index";
+const LEGACY_INDEX_FAMILY: &str = "history_index";
 /// Key of the format row, in the default column family.
 const FORMAT_KEY: &[u8] = b"metastore-rocksdb-format";
 /// Name prefixes of the files that RocksDB creates before `CURRENT`.
@@ -58,8 +58,8 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
     let is_index = |name: &str| {
         Table::ALL.iter().any(|table| table.is_history_index() && table.name() == name)
     };
-    let has_old_layout =
-        missing.iter().all(|name| is_index(name)) && unknown.iter().all(|name| *name == OLD_INDEX);
+    let has_old_layout = missing.iter().all(|name| is_index(name))
+        && unknown.iter().all(|name| *name == LEGACY_INDEX_FAMILY);
     match read_format(&db, directory)? {
         // The caller updates the format row after it has migrated the data.
         Some(format) if format < FORMAT && has_old_layout => {

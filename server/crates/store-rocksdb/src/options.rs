@@ -106,7 +106,7 @@ pub(crate) struct RocksDbSettings {
 }
 
 impl RocksDbOptions {
-    pub(crate) fn translate(&self) -> RocksDbSettings {
+    pub(crate) fn to_settings(&self) -> RocksDbSettings {
         let memory_bytes = self.memory_bytes.max(MEMORY_BYTES_MIN);
         let memtables_bytes =
             (memory_bytes / 100 * MEMTABLE_SHARE_PERCENT).min(MEMTABLES_BYTES_MAX);
@@ -159,13 +159,16 @@ impl RocksDbSettings {
     /// Every column family with its options.
     pub(crate) fn column_families(&self) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
         let mut families = vec![
-            ColumnFamilyDescriptor::new(DEFAULT, self.small_table()),
+            ColumnFamilyDescriptor::new(DEFAULT, self.auxiliary_table()),
             ColumnFamilyDescriptor::new(LATEST, self.latest()),
             ColumnFamilyDescriptor::new(REVISIONS, self.revisions()?),
         ];
         families.extend(Table::ALL.map(|table| {
-            let options =
-                if table.is_history_index() { self.history_index() } else { self.small_table() };
+            let options = if table.is_history_index() {
+                self.history_index()
+            } else {
+                self.auxiliary_table()
+            };
             ColumnFamilyDescriptor::new(table.name(), options)
         }));
         Ok(families)
@@ -211,7 +214,7 @@ impl RocksDbSettings {
         options
     }
 
-    fn small_table(&self) -> Options {
+    fn auxiliary_table(&self) -> Options {
         let mut blocks = self.block_options();
         blocks.set_bloom_filter(FILTER_BITS_PER_KEY, false);
         self.cf_options(&blocks)

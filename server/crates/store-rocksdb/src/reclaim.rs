@@ -77,14 +77,14 @@ impl SlowRange {
 
 /// The sizes, in bytes, that determine a table's space limit.
 #[derive(Clone, Copy)]
-struct Space {
+struct SpaceUsage {
     logical: u64,
     peak: u64,
     free: u64,
     slack: u64,
 }
 
-impl Space {
+impl SpaceUsage {
     /// Returns `None` if files of this size need no compaction. Otherwise returns how many bytes may be written
     /// unthrottled while it runs.
     fn compaction_headroom(self, file_bytes: u64) -> Option<u64> {
@@ -94,12 +94,13 @@ impl Space {
         let garbage_max = (free / 4).clamp(logical / 4, logical);
         let room = (BACKPRESSURE_FACTOR * peak + slack).saturating_sub(file_bytes);
         let is_due = file_bytes > logical + garbage_max + slack;
-        (is_due && fits(file_bytes.min(logical), free)).then_some(room.min(free / 4))
+        (is_due && has_space_for_compaction(file_bytes.min(logical), free))
+            .then_some(room.min(free / 4))
     }
 }
 
 /// Whether a compaction's output leaves room for the log and for flushes. Its input is only freed at the end.
-const fn fits(output_bytes: u64, free_bytes: u64) -> bool {
+const fn has_space_for_compaction(output_bytes: u64, free_bytes: u64) -> bool {
     output_bytes <= free_bytes / 4 * 3
 }
 
@@ -287,7 +288,7 @@ impl State {
     fn compact_oversized_table(&self) -> Result<Option<bool>, rocksdb::Error> {
         let Some(logical) = self.logical_bytes.get() else { return Ok(None) };
         let logical = logical.load(Ordering::Relaxed);
-        let space = Space {
+        let space = SpaceUsage {
             logical,
             peak: self.peak_bytes.load(Ordering::Relaxed),
             free: self.free_bytes(),
@@ -329,7 +330,7 @@ impl State {
             });
             let bytes: u64 = files.iter().map(|file| file.size as u64).sum();
             if range.skipped >= FLUSH_COST + bytes / BYTES_PER_SKIPPED_ENTRY
-                && fits(bytes, self.free_bytes())
+                && has_space_for_compaction(bytes, self.free_bytes())
                 && let Some(family) = self.db.cf_handle(range.family)
             {
                 let upper = range.upper.as_deref();
@@ -358,18 +359,18 @@ mod tests {
 
     #[test]
     fn compaction_is_skipped_without_enough_free_space() {
-        let full = Space { logical: 1000, peak: 2000, free: 500, slack: 50 };
+        let full = SpaceUsage { logical: 1000, peak: 2000, free: 500, slack: 50 };
         assert_eq!(full.compaction_headroom(2000), None);
-        assert!(Space { logical: 300, ..full }.compaction_headroom(2000).is_some());
+        assert!(SpaceUsage { logical: 300, ..full }.compaction_headroom(2000).is_some());
     }
 
     #[test]
     fn compaction_threshold_depends_on_logical_size_and_free_space() {
-        let ample_space = Space { logical: 1000, peak: 1200, free: 100_000, slack: 50 };
+        let ample_space = SpaceUsage { logical: 1000, peak: 1200, free: 100_000, slack: 50 };
         assert_eq!(ample_space.compaction_headroom(2050), None);
         assert_eq!(ample_space.compaction_headroom(2051), Some(1599));
         assert_eq!(ample_space.compaction_headroom(4000), Some(0));
-        let low_space = Space { free: 2000, ..ample_space };
+        let low_space = SpaceUsage { free: 2000, ..ample_space };
         assert_eq!(low_space.compaction_headroom(1550), None);
         assert_eq!(low_space.compaction_headroom(1551), Some(500));
     }

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use metastore_mutations::{seed, seeds};
 use metastore_store::reference_model::{
-    Shape, check_engine, check_old_reads, check_read_before_publication, check_wrong_key_counts,
+    KeyDistribution, check_engine, check_old_reads, check_read_before_publication,
+    check_wrong_key_counts,
 };
 
-fn check(shape: Shape, runs: u64, steps: usize) {
+fn check(shape: KeyDistribution, runs: u64, steps: usize) {
     for seed in seeds(runs) {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let engine = Arc::new(common::open(directory.path()));
@@ -19,12 +20,12 @@ fn check(shape: Shape, runs: u64, steps: usize) {
 
 #[test]
 fn the_store_agrees_with_the_model_on_few_keys() {
-    check(Shape::Narrow, 8, 150);
+    check(KeyDistribution::Narrow, 8, 150);
 }
 
 #[test]
 fn the_store_agrees_with_the_model_on_many_keys() {
-    check(Shape::Wide, 2, 80);
+    check(KeyDistribution::Wide, 2, 80);
 }
 
 #[test]

@@ -20,7 +20,7 @@ use metastore_proto::internal::{Command, LeaseRevokeCommand};
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 
 use crate::counters::UncommittedCounts;
-use crate::encoding::{self, Fields};
+use crate::encoding::{self, KeyValueRef};
 use crate::engine::{Direction, EngineError, RowParts, Table, WriteBatch};
 use crate::garbage::record_bytes;
 use crate::history_index;
@@ -58,7 +58,7 @@ pub struct Applier {
     deletion_bytes: usize,
     deletion_bytes_max: usize,
     /// Negative cache: keys that the prefetch did not find, so that creating them needs no second lookup.
-    absent: HashSet<Bytes>,
+    negative_cache: HashSet<Bytes>,
     /// What is left of [`PREVIOUS_BYTES_PER_COMMAND`]; 0 if no watcher wants `prev_kv`.
     previous_bytes_left: usize,
     /// See [`Committed::counts_rebuilt`].
@@ -67,7 +67,7 @@ pub struct Applier {
 }
 
 /// The changes of the current command. They share one main revision.
-pub(crate) struct Write {
+pub(crate) struct WriteTxn {
     base: i64,
     changes: i64,
     events: Vec<StoredEvent>,
@@ -75,7 +75,7 @@ pub(crate) struct Write {
     spilled: Option<(Bytes, Bytes)>,
 }
 
-impl Write {
+impl WriteTxn {
     /// The revision that a read inside the command sees and reports in its header.
     pub fn revision(&self) -> i64 {
         self.base + i64::from(self.changes > 0)
@@ -133,7 +133,7 @@ impl Applier {
             key_changes_bytes_max: (options.metadata_cache_bytes / 4).min(KEY_CHANGES_BYTES_MAX),
             deletion_bytes: 0,
             deletion_bytes_max: options.deletion_bytes_max,
-            absent: HashSet::new(),
+            negative_cache: HashSet::new(),
             previous_bytes_left: 0,
             counts_rebuilt: false,
             op_counts: UncommittedCounts::default(),
@@ -179,7 +179,7 @@ impl Applier {
             match row {
                 Some(row) => self.cache.insert(&key, Metadata::from(&row)),
                 None => {
-                    self.absent.insert(key);
+                    self.negative_cache.insert(key);
                 }
             }
         }
@@ -326,7 +326,7 @@ impl Applier {
 
     /// The first half of [`commit`](Self::commit): writes the batch, while readers stay at the previous revision.
     pub(crate) fn write(&mut self) -> Result<BlockChanges, EngineError> {
-        self.absent.clear();
+        self.negative_cache.clear();
         self.deletion_bytes = 0;
         self.op_counts.publish(&self.shared.counters);
         let changes = match self.block_changes()? {
@@ -429,7 +429,7 @@ impl Applier {
             let mut counts = self.shared.counts.write();
             counts.apply(changes);
             for events in &self.events {
-                counts.recent.push(events, self.key_changes_bytes_max);
+                counts.recent_changes.push(events, self.key_changes_bytes_max);
             }
             counts.revision = revision;
             self.shared.revision.store(revision, Ordering::Release);
@@ -485,12 +485,12 @@ impl Applier {
 
     // ---- key writes -------------------------------------------------------------------------
 
-    pub(crate) fn begin(&self) -> Write {
-        Write { base: self.state.revision, changes: 0, events: Vec::new(), spilled: None }
+    pub(crate) fn begin(&self) -> WriteTxn {
+        WriteTxn { base: self.state.revision, changes: 0, events: Vec::new(), spilled: None }
     }
 
     /// Advances the revision if anything was written, and returns the revision after the command.
-    pub(crate) fn finish(&mut self, write: Write) -> i64 {
+    pub(crate) fn finish(&mut self, write: WriteTxn) -> i64 {
         let revision = write.revision();
         if write.changes > 0 {
             let omitted = write.spilled.map(|(lowest, highest)| {
@@ -532,7 +532,7 @@ impl Applier {
     /// Writes a key. The caller must have called `check_put`.
     pub(crate) fn put(
         &mut self,
-        write: &mut Write,
+        write: &mut WriteTxn,
         put: &PutRequest,
     ) -> Result<PutResponse, EngineError> {
         let before = self.metadata(&put.key)?;
@@ -552,7 +552,7 @@ impl Applier {
         let revision = write.next();
         let version = live.map_or(1, |live| live.version + 1);
         let create_revision = live.map_or(revision.main, |live| live.create_revision);
-        let pair = Fields {
+        let pair = KeyValueRef {
             key: &put.key,
             create_revision,
             mod_revision: revision.main,
@@ -605,7 +605,7 @@ impl Applier {
 
     pub(crate) fn delete_range(
         &mut self,
-        write: &mut Write,
+        write: &mut WriteTxn,
         delete: &DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, EngineError> {
         self.op_counts.deletes += 1;
@@ -624,7 +624,7 @@ impl Applier {
     /// Deletes keys and appends their old key-value pairs to `previous_pairs`. Spills deletions if the overlay is full.
     fn delete_chunk(
         &mut self,
-        write: &mut Write,
+        write: &mut WriteTxn,
         chunk: DeletionChunk,
         mut previous_pairs: Option<&mut Vec<EncodedKeyValue>>,
     ) -> Result<(), EngineError> {
@@ -666,13 +666,13 @@ impl Applier {
 
     fn delete(
         &mut self,
-        write: &mut Write,
+        write: &mut WriteTxn,
         key: &[u8],
         live: Metadata,
         previous_pair: Option<&EncodedKeyValue>,
     ) -> Result<(), EngineError> {
         let revision = write.next();
-        let stored = Fields { key, ..Fields::default() }.encode();
+        let stored = KeyValueRef { key, ..KeyValueRef::default() }.encode();
         let key = encoding::key(&stored)?;
         let row = LatestRow {
             revision,
@@ -692,7 +692,7 @@ impl Applier {
     #[allow(clippy::too_many_arguments)]
     fn record(
         &mut self,
-        write: &mut Write,
+        write: &mut WriteTxn,
         key: Bytes,
         row: LatestRow,
         pair: EncodedKeyValue,
@@ -768,11 +768,11 @@ impl Applier {
             return;
         }
         if from != 0 {
-            let row = lease_rows::attachment(from, key);
+            let row = lease_rows::attachment_row_key(from, key);
             self.overlay.set_row(Table::LeaseKeys, row, None);
         }
         if to != 0 {
-            let row = lease_rows::attachment(to, key);
+            let row = lease_rows::attachment_row_key(to, key);
             self.overlay.set_row(Table::LeaseKeys, row, Some(Bytes::new()));
         }
     }
@@ -792,7 +792,7 @@ impl Applier {
         if let Some(cached) = self.cache.get(key) {
             return Ok(Some(cached));
         }
-        if !self.absent.is_empty() && self.absent.contains(key) {
+        if !self.negative_cache.is_empty() && self.negative_cache.contains(key) {
             return Ok(None);
         }
         let row = self.shared.engine.get_latest(key, RowParts::Metadata)?;
@@ -857,7 +857,7 @@ impl Applier {
     /// Executes a range inside a transaction, which has already checked its revision.
     pub(crate) fn range(
         &self,
-        write: &Write,
+        write: &WriteTxn,
         request: &RangeRequest,
     ) -> Result<RangeResponse, EngineError> {
         let current = write.revision();

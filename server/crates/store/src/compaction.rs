@@ -13,9 +13,9 @@ use metastore_revision_model::{Revision, RevisionRecord};
 
 use crate::encoding;
 use crate::engine::{EngineError, Table, WriteBatch};
-use crate::garbage::{Window, record_bytes};
+use crate::garbage::{CompactionWindow, record_bytes};
 use crate::history_index;
-use crate::shared::{COLLECTED_ROW, CollectedState, Shared};
+use crate::shared::{GC_PROGRESS_ROW, GcProgress, Shared};
 
 /// How many records a step may read per record that it may delete. A read costs about a tenth of a delete, and after a
 /// bulk load most records supersede nothing.
@@ -39,7 +39,7 @@ pub(crate) fn collect_step(
             if to <= finished {
                 return Ok(shared.compact_revision() > finished);
             }
-            garbage.window.insert(Window {
+            garbage.window.insert(CompactionWindow {
                 from: finished,
                 to,
                 next: Revision::new(finished.max(0), 0),
@@ -49,12 +49,11 @@ pub(crate) fn collect_step(
     let batch = scan_window(shared, window, batch_revisions.max(1))?;
     let is_last = batch.next.is_none();
     let bytes_removed = shared.bytes_removed.load(Ordering::Relaxed) + batch.bytes;
-    let state =
-        CollectedState { finished: if is_last { window.to } else { finished }, bytes_removed };
+    let state = GcProgress { finished: if is_last { window.to } else { finished }, bytes_removed };
     let records = batch.dead.len();
     if is_last || !batch.dead.is_empty() || !batch.index_rows.is_empty() {
         let mut rows = batch.index_rows;
-        rows.push((Table::Meta, COLLECTED_ROW, Some(state.encode())));
+        rows.push((Table::Meta, GC_PROGRESS_ROW, Some(state.encode())));
         shared.engine.write(WriteBatch {
             delete_revisions: batch.dead,
             rows,
@@ -93,7 +92,7 @@ impl GarbageBatch {
 
 fn scan_window(
     shared: &Shared,
-    window: &Window,
+    window: &CompactionWindow,
     dead_max: usize,
 ) -> Result<GarbageBatch, EngineError> {
     let mut batch = GarbageBatch::default();

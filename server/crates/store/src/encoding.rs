@@ -16,7 +16,7 @@ const LEASE_TAG: u8 = 0x30;
 
 /// A borrowed `mvccpb.KeyValue`.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Fields<'a> {
+pub(crate) struct KeyValueRef<'a> {
     pub key: &'a [u8],
     pub create_revision: i64,
     pub mod_revision: i64,
@@ -25,7 +25,7 @@ pub(crate) struct Fields<'a> {
     pub lease: i64,
 }
 
-impl Fields<'_> {
+impl KeyValueRef<'_> {
     /// Encodes the fields in tag order, omitting zero values.
     pub fn encode(&self) -> EncodedKeyValue {
         let int_len = |number: i64| match number {
@@ -70,9 +70,9 @@ fn put_bytes(encoded: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
 }
 
 /// Decodes a stored pair without copying.
-pub(crate) fn fields(encoded: &EncodedKeyValue) -> Result<Fields<'_>, RecordError> {
+pub(crate) fn fields(encoded: &EncodedKeyValue) -> Result<KeyValueRef<'_>, RecordError> {
     let error = || RecordError { what: "key-value pair", bytes: encoded.0.len() };
-    let mut fields = Fields::default();
+    let mut fields = KeyValueRef::default();
     let mut rest = &encoded.0[..];
     while let Some((&tag, after)) = rest.split_first() {
         rest = after;
@@ -118,7 +118,8 @@ mod tests {
             (&[7; 200], &[9; 70_000], [2, 128, 1, i64::MIN]),
         ] {
             let [create_revision, mod_revision, version, lease] = numbers;
-            let original = Fields { key, create_revision, mod_revision, version, value, lease };
+            let original =
+                KeyValueRef { key, create_revision, mod_revision, version, value, lease };
             let expected = EncodedKeyValue::from(&KeyValue {
                 key: Bytes::copy_from_slice(key),
                 create_revision,

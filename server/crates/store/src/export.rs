@@ -6,7 +6,7 @@ use metastore_revision_model::RecordError;
 
 use crate::engine::{EngineError, ReadView, RevisionVisitor, Table};
 use crate::lease_rows::LeaseRecord;
-use crate::shared::{COLLECTED_ROW, CollectedState, STATE_ROW, StoreState};
+use crate::shared::{GC_PROGRESS_ROW, GcProgress, STATE_ROW, StoreState};
 
 /// The revision counters of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,12 +26,12 @@ impl StoreRevisions {
     /// [`EngineError`] if the engine fails or a row is corrupt. Abort the export.
     pub fn of(view: &dyn ReadView) -> Result<Self, EngineError> {
         let mut state = StoreState::new();
-        let mut collected = CollectedState::new();
+        let mut collected = GcProgress::new();
         scan_decoded(view, Table::Meta, &mut |key, value| {
             if key == STATE_ROW {
                 state = StoreState::decode(value)?;
-            } else if key == COLLECTED_ROW {
-                collected = CollectedState::decode(value)?;
+            } else if key == GC_PROGRESS_ROW {
+                collected = GcProgress::decode(value)?;
             }
             Ok(())
         })?;

@@ -14,11 +14,11 @@ pub(crate) fn record_bytes(record: &RevisionRecord) -> i64 {
 /// The compaction in progress, if any.
 #[derive(Default)]
 pub(crate) struct GcState {
-    pub window: Option<Window>,
+    pub window: Option<CompactionWindow>,
 }
 
 /// The range of revisions that one compaction scans.
-pub(crate) struct Window {
+pub(crate) struct CompactionWindow {
     /// The last finished compaction.
     pub from: i64,
     /// The target revision.

@@ -21,7 +21,7 @@ const BUCKET_NAME: &[u8] = b"key";
 
 /// What a hash is for. This matters only if no key is live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum HashPurpose {
     /// A HashKV request.
     HashKv,
     /// The hash that etcd computes while compacting. A key deleted at the new compact revision still counts as live.
@@ -35,7 +35,7 @@ pub(crate) fn hash_at(
     revision: i64,
     compacted: i64,
     finished: i64,
-    purpose: Purpose,
+    purpose: HashPurpose,
 ) -> Result<u32, EngineError> {
     let initial = crc32c::crc32c(BUCKET_NAME);
     if revision < 0 {
@@ -46,7 +46,7 @@ pub(crate) fn hash_at(
     let mut filtered = initial;
     let mut unfiltered = initial;
     let mut any_live = superseded.live_after_compaction > 0
-        || (purpose == Purpose::Compaction && superseded.ends_with_tombstone);
+        || (purpose == HashPurpose::Compaction && superseded.ends_with_tombstone);
     let to = Revision::new(compacted.max(0), i64::MAX);
     scan(engine, Revision::NONE, to, |at, tombstone, record| {
         if tombstone || superseded.at_compaction.contains(&at) {

@@ -137,7 +137,7 @@ fn index_record(
     if !record.previous.is_none()
         && let Some((false, replaced)) = engine.get_revision(record.previous)?
     {
-        let encoding::Fields { key, create_revision, version, lease, .. } =
+        let encoding::KeyValueRef { key, create_revision, version, lease, .. } =
             encoding::fields(&replaced.key_value)?;
         let replaced = Metadata {
             revision: record.previous,

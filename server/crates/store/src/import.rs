@@ -18,7 +18,7 @@ use crate::history_index;
 use crate::key_counts::{BLOCK_KEYS, KeyCounts};
 use crate::lease_rows::{self, LEASE_BYTES, LeaseRecord};
 use crate::metadata_cache::Metadata;
-use crate::shared::{COLLECTED_ROW, CollectedState, STATE_ROW, StoreState};
+use crate::shared::{GC_PROGRESS_ROW, GcProgress, STATE_ROW, StoreState};
 
 /// Records that are looked up and written together.
 const BATCH_RECORDS: usize = 4096;
@@ -168,10 +168,10 @@ impl Importer {
             return;
         }
         if self.leases.contains(&from) {
-            rows.push((Table::LeaseKeys, lease_rows::attachment(from, key), None));
+            rows.push((Table::LeaseKeys, lease_rows::attachment_row_key(from, key), None));
         }
         if self.leases.contains(&lease) {
-            let row = lease_rows::attachment(lease, key);
+            let row = lease_rows::attachment_row_key(lease, key);
             rows.push((Table::LeaseKeys, row, Some(Bytes::new())));
         }
     }
@@ -191,10 +191,10 @@ impl Importer {
         }
         self.write_batch()?;
         let state = StoreState { revision, compact_revision, bytes_added: self.bytes_added };
-        let collected = CollectedState { finished: finished_compact_revision, bytes_removed: 0 };
+        let collected = GcProgress { finished: finished_compact_revision, bytes_removed: 0 };
         let mut batch = WriteBatch::default();
         batch.rows.push((Table::Meta, STATE_ROW, Some(state.encode())));
-        batch.rows.push((Table::Meta, COLLECTED_ROW, Some(collected.encode())));
+        batch.rows.push((Table::Meta, GC_PROGRESS_ROW, Some(collected.encode())));
         self.count_keys(&mut batch)?;
         self.engine.write(batch)?;
         self.engine.flush()?;

@@ -29,7 +29,7 @@ pub(crate) struct KeyCounts {
     /// The revision whose live keys are counted.
     pub revision: i64,
     /// The creations and deletions that led to these counts.
-    pub recent: KeyChanges,
+    pub recent_changes: KeyChanges,
 }
 
 /// A range's count: the total of the blocks that it covers fully, and the remaining ranges to scan.
@@ -47,7 +47,7 @@ impl KeyCounts {
         Self {
             blocks: BTreeMap::from([(Bytes::new(), 0)]),
             revision,
-            recent: KeyChanges::new(revision),
+            recent_changes: KeyChanges::new(revision),
         }
     }
 

@@ -50,7 +50,7 @@ impl LeaseRecord {
 }
 
 /// The row key that attaches `key` to a lease. A lease's rows sort by key.
-pub(crate) fn attachment(id: i64, key: &[u8]) -> Bytes {
+pub(crate) fn attachment_row_key(id: i64, key: &[u8]) -> Bytes {
     let mut bytes = Vec::with_capacity(8 + key.len());
     bytes.extend_from_slice(&id.to_be_bytes());
     bytes.extend_from_slice(key);

@@ -15,7 +15,7 @@ use crate::garbage::GcState;
 use crate::key_counts::KeyCounts;
 use crate::lease_rows::LeaseRecord;
 use crate::reader::Reader;
-use crate::shared::{COLLECTED_ROW, CollectedState, STATE_ROW, Shared, StoreOptions, StoreState};
+use crate::shared::{GC_PROGRESS_ROW, GcProgress, STATE_ROW, Shared, StoreOptions, StoreState};
 use crate::spill;
 
 /// Opens the store in `engine`, which may be empty.
@@ -27,9 +27,9 @@ pub fn open(engine: SharedEngine, options: StoreOptions) -> Result<(Applier, Rea
         Some(stored) => StoreState::decode(&stored)?,
         None => StoreState::new(),
     };
-    let collected = match engine.get_row(Table::Meta, &COLLECTED_ROW)? {
-        Some(stored) => CollectedState::decode(&stored)?,
-        None => CollectedState::new(),
+    let collected = match engine.get_row(Table::Meta, &GC_PROGRESS_ROW)? {
+        Some(stored) => GcProgress::decode(&stored)?,
+        None => GcProgress::new(),
     };
     spill::roll_back(&*engine, state.revision)?;
     check_state(&engine, &state, &collected)?;
@@ -59,7 +59,7 @@ pub fn open(engine: SharedEngine, options: StoreOptions) -> Result<(Applier, Rea
 fn check_state(
     engine: &SharedEngine,
     state: &StoreState,
-    collected: &CollectedState,
+    collected: &GcProgress,
 ) -> Result<(), EngineError> {
     let mut unexpected = None;
     let from = Revision::new(state.revision + 1, 0);

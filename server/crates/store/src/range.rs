@@ -10,7 +10,7 @@ use metastore_proto::etcdserverpb::RangeRequest;
 use metastore_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use metastore_revision_model::{KeyRange, Revision};
 
-use crate::encoding::{self, Fields};
+use crate::encoding::{self, KeyValueRef};
 use crate::engine::Direction;
 use crate::view::{LiveKey, NeededData, ScanError, View, load_pairs, scan_live};
 
@@ -21,13 +21,13 @@ pub(crate) struct RangeResult {
     pub more: bool,
     pub count: i64,
     /// Positions in `key_values` that are not loaded yet. Values are loaded last, so that only returned ones are read.
-    missing: Vec<(usize, Revision)>,
+    unloaded: Vec<(usize, Revision)>,
 }
 
 impl RangeResult {
     fn push(&mut self, live: LiveKey) {
         if live.key_value.0.is_empty() {
-            self.missing.push((self.key_values.len(), live.revision));
+            self.unloaded.push((self.key_values.len(), live.revision));
         }
         self.key_values.push(live.key_value);
     }
@@ -42,7 +42,7 @@ impl RangeResult {
 }
 
 /// Counts the live keys in a range. Called if the scan stopped early.
-pub(crate) type Counter<'a> = dyn FnMut(&KeyRange) -> Result<i64, ScanError> + 'a;
+pub(crate) type KeyCounter<'a> = dyn FnMut(&KeyRange) -> Result<i64, ScanError> + 'a;
 
 /// Whether the request asks for ascending key order.
 pub(crate) fn is_default_order(request: &RangeRequest) -> bool {
@@ -64,7 +64,7 @@ pub(crate) fn execute(
     view: &impl View,
     request: &RangeRequest,
     revision: i64,
-    counter: &mut Counter<'_>,
+    counter: &mut KeyCounter<'_>,
 ) -> Result<RangeResult, ScanError> {
     let range = KeyRange::new(request.key.clone(), request.range_end.clone());
     if range.is_empty() {
@@ -100,12 +100,12 @@ pub(crate) fn execute(
     if result.count < 0 {
         result.count = counter(&range)?;
     }
-    let missing = std::mem::take(&mut result.missing);
-    load_pairs(view, &missing, |index, pair| result.key_values[index] = pair)?;
+    let unloaded = std::mem::take(&mut result.unloaded);
+    load_pairs(view, &unloaded, |index, pair| result.key_values[index] = pair)?;
     if request.keys_only && needed == NeededData::Pair {
         for key_value in &mut result.key_values {
             let fields = encoding::fields(key_value)?;
-            *key_value = Fields { value: &[], ..fields }.encode();
+            *key_value = KeyValueRef { value: &[], ..fields }.encode();
         }
     }
     Ok(result)

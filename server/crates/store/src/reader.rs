@@ -19,7 +19,7 @@ use metastore_revision_model::{KeyRange, Revision, RevisionRecord};
 use crate::applier::{branch, header};
 use crate::compaction;
 use crate::counters::StoreCounterValues;
-use crate::encoding::{self, Fields};
+use crate::encoding::{self, KeyValueRef};
 use crate::engine::{EngineError, SharedEngine, Table};
 use crate::hash;
 use crate::lease_rows::{self, LeaseRecord};
@@ -249,7 +249,7 @@ impl Reader {
             "a transaction that writes is executed by the apply thread"
         );
         let mut state = StateAt { view, revision: current, reads: 0 };
-        let mut path = txn::Path::new();
+        let mut path = txn::TxnPath::new();
         txn::choose_path(&mut state, request, &mut path)?;
         let succeeded = txn::next_branch(&mut path.iter());
         let ops = branch(request, succeeded);
@@ -364,7 +364,7 @@ impl Reader {
                 requested => requested,
             };
             let engine = &*self.shared.engine;
-            let purpose = hash::Purpose::HashKv;
+            let purpose = hash::HashPurpose::HashKv;
             let hash = hash::hash_at(engine, hash_revision, compact_revision, finished, purpose)?;
             if self.compact_revision() == compact_revision {
                 return Ok(HashKv { hash, revision: current, compact_revision, hash_revision });
@@ -380,7 +380,7 @@ impl Reader {
     /// [`EngineError`] if the read fails. Its variants say how to recover.
     pub fn hash_of_compaction(&self, previous: i64, revision: i64) -> Result<u32, EngineError> {
         let finished = self.finished_compact_revision();
-        let purpose = hash::Purpose::Compaction;
+        let purpose = hash::HashPurpose::Compaction;
         hash::hash_at(&*self.shared.engine, revision, previous, finished, purpose)
     }
 
@@ -566,7 +566,7 @@ impl Reader {
             let counts = self.shared.counts.read();
             let sum = counts.sum(range);
             let changes_max = (sum.full_block_keys as usize).saturating_mul(CHANGES_PER_KEY);
-            (sum, counts.revision, counts.recent.net_change(range, revision, changes_max))
+            (sum, counts.revision, counts.recent_changes.net_change(range, revision, changes_max))
         };
         let Some(change) = change.filter(|_| sum.full_block_keys > 0) else {
             return count_live(view, range, revision);
@@ -784,7 +784,8 @@ impl EventCollector {
         let key = record.key_value.0.slice_ref(fields.key);
         let created = !tombstone && fields.version == 1;
         let key_value = if tombstone {
-            Fields { key: &key, mod_revision: revision.main, ..Fields::default() }.encode()
+            KeyValueRef { key: &key, mod_revision: revision.main, ..KeyValueRef::default() }
+                .encode()
         } else {
             record.key_value
         };

@@ -28,7 +28,7 @@ use crate::response::{CommandResponse, CommandResult};
 pub use check_engine::{
     check_engine, check_old_reads, check_read_before_publication, check_wrong_key_counts,
 };
-pub use random_commands::{RandomCommands, Shape};
+pub use random_commands::{KeyDistribution, RandomCommands};
 
 /// One change of one key.
 #[derive(Clone, Debug, PartialEq)]

@@ -9,7 +9,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_revision_model::{KeyRange, RecordError, Revision};
 
-use crate::encoding::{self, Fields};
+use crate::encoding::{self, KeyValueRef};
 
 /// The result of a command. A failed command changes nothing, and fails with the same error on every member.
 pub type CommandResult = Result<CommandResponse, EtcdError>;
@@ -81,7 +81,8 @@ impl StoredEvent {
         revision: Revision,
         previous: Revision,
     ) -> Result<Self, RecordError> {
-        let key_value = Fields { key, mod_revision: revision.main, ..Fields::default() }.encode();
+        let key_value =
+            KeyValueRef { key, mod_revision: revision.main, ..KeyValueRef::default() }.encode();
         let key = encoding::key(&key_value)?;
         Ok(Self {
             key,

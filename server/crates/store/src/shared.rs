@@ -16,7 +16,7 @@ use crate::key_counts::KeyCounts;
 /// The `meta` row for [`StoreState`]. The apply thread writes it in every batch that changes it.
 pub(crate) const STATE_ROW: Bytes = Bytes::from_static(b"store/state");
 /// Row of `meta` that the garbage collector writes.
-pub(crate) const COLLECTED_ROW: Bytes = Bytes::from_static(b"store/collected");
+pub(crate) const GC_PROGRESS_ROW: Bytes = Bytes::from_static(b"store/collected");
 /// The prefix of the `meta` keys that the server owns.
 pub(crate) const SERVER_META_PREFIX: &[u8] = b"server/";
 
@@ -24,7 +24,7 @@ pub(crate) const SERVER_META_PREFIX: &[u8] = b"server/";
 const FIRST_REVISION: i64 = 1;
 /// The compact revision of a store that was never compacted. As in etcd, `Compact(0)` succeeds once.
 const NEVER_COMPACTED: i64 = -1;
-/// The format version, stored as the first byte of [`STATE_ROW`] and [`COLLECTED_ROW`].
+/// The format version, stored as the first byte of [`STATE_ROW`] and [`GC_PROGRESS_ROW`].
 const FORMAT: u8 = 1;
 
 /// Options for opening a store.
@@ -63,7 +63,7 @@ pub(crate) struct StoreState {
 
 /// The garbage collector's progress on this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CollectedState {
+pub(crate) struct GcProgress {
     /// The revision of the last physically finished compaction.
     pub finished: i64,
     /// Bytes of all records that were ever deleted.
@@ -125,7 +125,7 @@ impl StoreState {
     }
 }
 
-impl CollectedState {
+impl GcProgress {
     /// The state of a store that was never compacted.
     pub fn new() -> Self {
         Self { finished: NEVER_COMPACTED, bytes_removed: 0 }

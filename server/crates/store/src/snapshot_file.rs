@@ -51,9 +51,9 @@ pub(crate) fn write(
     tables: &[std::collections::BTreeMap<Bytes, Bytes>],
     mut next_entries: impl FnMut(Bound<Revision>, &mut Vec<Entry>) -> Option<Revision>,
 ) -> Result<(), EngineError> {
-    std::fs::create_dir_all(directory).map_err(io("create", directory))?;
+    std::fs::create_dir_all(directory).map_err(io_error("create", directory))?;
     let path = directory.join(FILE_NAME);
-    let file = File::create(&path).map_err(io("create", &path))?;
+    let file = File::create(&path).map_err(io_error("create", &path))?;
     let mut frames =
         FrameWriter { out: BufWriter::new(file), path: &path, payload: Vec::new(), unsynced: 0 };
     frames.write_all(MAGIC)?;
@@ -95,10 +95,13 @@ pub(crate) fn write(
     encode_varint(written_entries, payload);
     encode_varint(written_rows, payload);
     frames.close()?;
-    let file = frames.out.into_inner().map_err(|error| io("write", &path)(error.into_error()))?;
-    file.sync_all().map_err(io("sync", &path))?;
+    let file =
+        frames.out.into_inner().map_err(|error| io_error("write", &path)(error.into_error()))?;
+    file.sync_all().map_err(io_error("sync", &path))?;
     // Sync the directory too, so that the file's name survives a crash (etcd #22340).
-    File::open(directory).and_then(|directory| directory.sync_all()).map_err(io("sync", directory))
+    File::open(directory)
+        .and_then(|directory| directory.sync_all())
+        .map_err(io_error("sync", directory))
 }
 
 /// Reads the file in `directory`. `before_frame` gets the rows so far and the size of the next frame.
@@ -218,7 +221,7 @@ fn take_bytes(payload: &mut Bytes) -> Option<Bytes> {
     (length <= payload.len()).then(|| payload.split_to(length))
 }
 
-fn io<'a>(verb: &'a str, path: &'a Path) -> impl FnOnce(std::io::Error) -> EngineError + 'a {
+fn io_error<'a>(verb: &'a str, path: &'a Path) -> impl FnOnce(std::io::Error) -> EngineError + 'a {
     move |source| EngineError::Io { context: format!("cannot {verb} {}", path.display()), source }
 }
 
@@ -228,7 +231,7 @@ fn read_failed(path: &Path) -> impl FnOnce(std::io::Error) -> EngineError {
         if error.kind() == std::io::ErrorKind::NotFound || error.raw_os_error() == Some(EIO) {
             return EngineError::Corrupt(format!("cannot read {}: {error}", path.display()));
         }
-        io("read", path)(error)
+        io_error("read", path)(error)
     }
 }
 
@@ -264,15 +267,15 @@ impl FrameWriter<'_> {
         self.unsynced += 1;
         if self.unsynced == FRAMES_PER_SYNC {
             self.unsynced = 0;
-            self.out.flush().map_err(io("write", self.path))?;
+            self.out.flush().map_err(io_error("write", self.path))?;
             let file = self.out.get_ref();
-            file.sync_data().map_err(io("sync", self.path))?;
+            file.sync_data().map_err(io_error("sync", self.path))?;
         }
         Ok(())
     }
 
     fn write_all(&mut self, bytes: &[u8]) -> Result<(), EngineError> {
-        self.out.write_all(bytes).map_err(io("write", self.path))
+        self.out.write_all(bytes).map_err(io_error("write", self.path))
     }
 }
 

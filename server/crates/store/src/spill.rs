@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use metastore_revision_model::{LatestRow, Revision, RevisionRecord};
 
-use crate::encoding::{self, Fields};
+use crate::encoding::{self, KeyValueRef};
 use crate::engine::{Direction, Engine, EngineError, Table, WriteBatch};
 use crate::garbage::record_bytes;
 use crate::history_index;
@@ -35,7 +35,7 @@ pub(crate) fn add(batch: &mut WriteBatch, key: Bytes, live: Metadata, revision: 
     if batch.is_empty() {
         batch.rows.push((Table::Meta, SPILLED_ROW, Some(Bytes::new())));
     }
-    let key_value = Fields { key: &key, ..Fields::default() }.encode();
+    let key_value = KeyValueRef { key: &key, ..KeyValueRef::default() }.encode();
     let record = RevisionRecord { previous: live.revision, key_value };
     let bytes = record_bytes(&record);
     let row = history_index::row_key(&key, revision);
@@ -105,7 +105,7 @@ pub(crate) fn roll_back(engine: &dyn Engine, committed: i64) -> Result<(), Engin
             return Err(ScanError::MissingRecord(revision).into_engine_error());
         };
         bytes += deletion_bytes(&key);
-        let Fields { create_revision, version, lease, .. } = encoding::fields(&key_value)?;
+        let KeyValueRef { create_revision, version, lease, .. } = encoding::fields(&key_value)?;
         // Do not inline the pair: the disk may be nearly full, and the replay deletes the key again.
         let (tombstone, key_value) = (false, None);
         let row =

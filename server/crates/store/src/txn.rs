@@ -16,13 +16,13 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_revision_model::KeyRange;
 
-use crate::applier::{Applier, Write, branch, header};
+use crate::applier::{Applier, WriteTxn, branch, header};
 use crate::engine::{Direction, EngineError};
 use crate::response::{CommandResponse, CommandResult};
 use crate::view::{LiveKey, NeededData, ScanError, View, scan_live};
 
 /// The branch that each transaction takes, in pre-order.
-pub(crate) type Path = Vec<bool>;
+pub(crate) type TxnPath = Vec<bool>;
 
 /// The state that compares are evaluated against.
 pub(crate) trait CompareState {
@@ -43,7 +43,7 @@ pub(crate) trait CompareState {
 pub(crate) fn choose_path(
     state: &mut impl CompareState,
     txn: &TxnRequest,
-    path: &mut Path,
+    path: &mut TxnPath,
 ) -> Result<(), ScanError> {
     let mut succeeded = true;
     for compare in &txn.compare {
@@ -78,7 +78,7 @@ pub(crate) fn check_range(
 
 impl Applier {
     pub(crate) fn execute_txn(&mut self, txn: &TxnRequest) -> Result<CommandResult, EngineError> {
-        let mut path = Path::new();
+        let mut path = TxnPath::new();
         choose_path(self, txn, &mut path).map_err(ScanError::into_engine_error)?;
         let checked = self.check_txn(txn, &mut path.iter())?;
         // As in etcd, the compares and checks count as a separate read transaction.
@@ -115,7 +115,7 @@ impl Applier {
 
     fn run_txn(
         &mut self,
-        write: &mut Write,
+        write: &mut WriteTxn,
         txn: &TxnRequest,
         path: &mut std::slice::Iter<'_, bool>,
     ) -> Result<TxnResponse, EngineError> {

@@ -14,7 +14,7 @@ use metastore_revision_model::{
     KeyRange, LatestRow, RangeEnd, RecordError, Revision, RevisionRecord,
 };
 
-use crate::encoding::{self, Fields};
+use crate::encoding::{self, KeyValueRef};
 use crate::engine::{Direction, EngineError, LatestVisitor, Row, RowParts, RowVisitor, Table};
 use crate::history_index;
 use crate::shared::Shared;
@@ -440,7 +440,14 @@ fn resolve(
             NeededData::Existence | NeededData::Metadata => EncodedKeyValue::default(),
             NeededData::KeyOnlyPair => {
                 let mod_revision = revision.main;
-                Fields { key, create_revision, mod_revision, version, ..Fields::default() }.encode()
+                KeyValueRef {
+                    key,
+                    create_revision,
+                    mod_revision,
+                    version,
+                    ..KeyValueRef::default()
+                }
+                .encode()
             }
             NeededData::InlinePair | NeededData::Pair => key_value.unwrap_or_default(),
         };

@@ -8,7 +8,7 @@ use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, MirrorBatch};
 use metastore_proto::mvccpb::Event;
 use metastore_proto::mvccpb::event::EventType;
-use metastore_store::reference_model::{RandomCommands, Shape};
+use metastore_store::reference_model::{KeyDistribution, RandomCommands};
 use metastore_store::{
     Applier, Committed, LeaseChange, MemoryEngine, MirrorError, Reader, StoreOptions, open,
 };
@@ -49,7 +49,7 @@ fn to_batch(committed: &Committed) -> MirrorBatch {
 #[test]
 fn a_mirror_has_the_same_history_at_every_revision() {
     for seed in metastore_mutations::seeds(20) {
-        let mut random = RandomCommands::new(seed, Shape::Narrow);
+        let mut random = RandomCommands::new(seed, KeyDistribution::Narrow);
         let (mut source, source_reader) = empty_store();
         let (mut mirror, mirror_reader) = empty_store();
         for _ in 0..300 {

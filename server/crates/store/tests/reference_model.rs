@@ -6,10 +6,11 @@ use std::sync::Arc;
 use metastore_mutations::{seed, seeds};
 use metastore_store::MemoryEngine;
 use metastore_store::reference_model::{
-    Shape, check_engine, check_old_reads, check_read_before_publication, check_wrong_key_counts,
+    KeyDistribution, check_engine, check_old_reads, check_read_before_publication,
+    check_wrong_key_counts,
 };
 
-fn check(shape: Shape, runs: u64, steps: usize) {
+fn check(shape: KeyDistribution, runs: u64, steps: usize) {
     for seed in seeds(runs).with_regressions(&[10574899296831887561]) {
         let engine = Arc::new(MemoryEngine::new());
         check_engine(engine, seed, shape, steps);
@@ -18,17 +19,17 @@ fn check(shape: Shape, runs: u64, steps: usize) {
 
 #[test]
 fn the_memory_engine_agrees_with_the_model_on_few_keys() {
-    check(Shape::Narrow, 40, 150);
+    check(KeyDistribution::Narrow, 40, 150);
 }
 
 #[test]
 fn the_memory_engine_agrees_with_the_model_over_a_long_history() {
-    check(Shape::Narrow, 2, 1000);
+    check(KeyDistribution::Narrow, 2, 1000);
 }
 
 #[test]
 fn the_memory_engine_agrees_with_the_model_on_many_keys() {
-    check(Shape::Wide, 2, 60);
+    check(KeyDistribution::Wide, 2, 60);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use std::ffi::c_void;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
-use super::profile::{Tables, messages};
+use super::profile::{InternTables, messages};
 
 /// Mean bytes between samples, as in Go.
 const SAMPLE_BYTES: u64 = 512 << 10;
@@ -104,14 +104,14 @@ struct Samples {
     /// Stack ids by their code addresses, innermost first.
     stack_ids: HashMap<Box<[usize]>, usize>,
     /// Totals by stack id. Id 0 aggregates all stacks beyond `STACKS_MAX`.
-    totals: Vec<Total>,
+    totals: Vec<StackTotals>,
     /// Sizes and stacks of live samples by their addresses.
     live: HashMap<usize, (u64, usize)>,
 }
 
 /// The samples of one stack, scaled.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Total {
+struct StackTotals {
     allocated: Weight,
     live: Weight,
 }
@@ -228,7 +228,7 @@ fn on_free(address: *mut u8) {
 impl Samples {
     fn record_alloc(&mut self, address: usize, size: u64, frames: &[usize]) {
         if self.totals.is_empty() {
-            self.totals.push(Total::default());
+            self.totals.push(StackTotals::default());
         }
         let stack_id = match self.stack_ids.get(frames) {
             Some(stack_id) => *stack_id,
@@ -236,7 +236,7 @@ impl Samples {
             None => {
                 let stack_id = self.totals.len();
                 self.stack_ids.insert(frames.into(), stack_id);
-                self.totals.push(Total::default());
+                self.totals.push(StackTotals::default());
                 stack_id
             }
         };
@@ -278,7 +278,7 @@ pub fn heap_profile(view: View) -> Option<Vec<u8>> {
     // Symbolize without the lock, since that is slow and allocates.
     let (stack_ids, totals) =
         with_samples(|samples| (samples.stack_ids.clone(), samples.totals.clone()))?;
-    let mut tables = Tables::default();
+    let mut tables = InternTables::default();
     tables.intern("");
     let mut kind =
         |kind, unit| messages::ValueType { kind: tables.intern(kind), unit: tables.intern(unit) };
@@ -324,7 +324,7 @@ pub fn heap_profile(view: View) -> Option<Vec<u8>> {
 }
 
 /// A stack's locations, without the frames of this file and the allocator.
-fn locations(tables: &mut Tables, frames: &[usize]) -> Vec<u64> {
+fn locations(tables: &mut InternTables, frames: &[usize]) -> Vec<u64> {
     let mut is_allocator_frame = true;
     let mut locations = Vec::new();
     for address in frames {

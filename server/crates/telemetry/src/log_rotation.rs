@@ -90,10 +90,10 @@ impl RotationOptions {
 /// The file that lines are appended to.
 pub(super) struct RotatingFile {
     files: Arc<LogFiles>,
-    current: Mutex<Current>,
+    current: Mutex<ActiveFile>,
 }
 
-struct Current {
+struct ActiveFile {
     file: File,
     bytes: u64,
 }
@@ -105,7 +105,7 @@ impl RotatingFile {
             fs::create_dir_all(directory)?;
         }
         let rotating = Self {
-            current: Mutex::new(Current::open(path)?),
+            current: Mutex::new(ActiveFile::open(path)?),
             files: Arc::new(LogFiles {
                 path: path.to_owned(),
                 options,
@@ -125,7 +125,7 @@ impl RotatingFile {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
-            let before = std::mem::replace(&mut *current, Current::open(path)?);
+            let before = std::mem::replace(&mut *current, ActiveFile::open(path)?);
             // Preserve the file mode (best effort), since the umask is tightened after the log is first opened.
             let _ =
                 before.file.metadata().and_then(|old| fs::set_permissions(path, old.permissions()));
@@ -218,7 +218,7 @@ impl LogFiles {
     }
 }
 
-impl Current {
+impl ActiveFile {
     fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let bytes = file.metadata()?.len();

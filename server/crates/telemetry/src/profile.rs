@@ -129,7 +129,7 @@ pub(super) mod messages {
 
 /// A profile's interned strings, functions and locations.
 #[derive(Default)]
-pub(super) struct Tables {
+pub(super) struct InternTables {
     strings: HashMap<String, i64>,
     string_list: Vec<String>,
     functions: HashMap<(i64, i64), u64>,
@@ -138,7 +138,7 @@ pub(super) struct Tables {
     location_list: Vec<messages::Location>,
 }
 
-impl Tables {
+impl InternTables {
     /// Interns a string. The first one, index 0, must be the empty string.
     pub(super) fn intern(&mut self, text: &str) -> i64 {
         if let Some(position) = self.strings.get(text) {
@@ -205,7 +205,7 @@ impl Tables {
 }
 
 fn encode(report: &Report, duration: Duration) -> Vec<u8> {
-    let mut tables = Tables::default();
+    let mut tables = InternTables::default();
     tables.intern("");
     let count_type =
         messages::ValueType { kind: tables.intern("samples"), unit: tables.intern("count") };

@@ -34,16 +34,16 @@ impl Latencies {
     }
 
     /// Returns the durations since the last call.
-    pub fn take(&self) -> Distribution {
-        Distribution(self.0.each_ref().map(|count| count.swap(0, Ordering::Relaxed)))
+    pub fn take(&self) -> LatencySnapshot {
+        LatencySnapshot(self.0.each_ref().map(|count| count.swap(0, Ordering::Relaxed)))
     }
 }
 
 /// A snapshot of the bucket counts.
 #[derive(Clone, Debug)]
-pub struct Distribution([u64; BUCKETS]);
+pub struct LatencySnapshot([u64; BUCKETS]);
 
-impl Distribution {
+impl LatencySnapshot {
     /// The number of durations.
     pub fn count(&self) -> u64 {
         self.0.iter().sum()
@@ -67,7 +67,7 @@ impl Distribution {
 }
 
 /// WAL fsync durations.
-pub static LOG_SYNCS: LazyLock<Latencies> = LazyLock::new(Latencies::default);
+pub static WAL_FSYNC_LATENCIES: LazyLock<Latencies> = LazyLock::new(Latencies::default);
 
 const EVENTS_MAX: usize = 200;
 

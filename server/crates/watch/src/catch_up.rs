@@ -11,7 +11,7 @@ use crate::chunk::{Chunk, ChunkBuilder};
 use crate::core::{Core, EventEncoder, RESPONSE_REVISIONS_MAX, Watcher, WatcherState};
 use crate::event::{RevisionEvents, memory_bytes};
 use crate::history::{History, HistoryError};
-use crate::index::Index;
+use crate::index::RangeIndex;
 use crate::selector::Selector;
 
 /// Up to this many revisions from the ring are processed without releasing the lock, so that new changes cannot
@@ -22,7 +22,7 @@ const LOCKED_REVISIONS_MAX: usize = 64;
 const TURN_REVISIONS_MAX: i64 = 64 << 10;
 
 /// One catch-up turn: up to one response for each of a set of watchers, read in several batches.
-struct Plan {
+struct CatchUpPlan {
     epoch: u64,
     history: Arc<dyn History>,
     from: i64,
@@ -38,7 +38,7 @@ struct Plan {
     source: ChangeSource,
     watchers: Vec<PlanWatcher>,
     groups: Vec<PlanGroup>,
-    index: Index<usize>,
+    index: RangeIndex<usize>,
 }
 
 /// Where the next batch is read from.
@@ -120,14 +120,14 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
 }
 
 /// Plans the next scan. Watchers at the head of the queue that need no scan are synced or canceled first.
-fn plan(core: &mut Core) -> Option<Plan> {
+fn plan(core: &mut Core) -> Option<CatchUpPlan> {
     let from = loop {
         let first = core.catch_up.first()?;
         let WatcherState::Queued { next, ticket } = core.watchers[first].state else {
             unreachable!("watchers in the queue are queued");
         };
         let compact_revision = core.history.compact_revision();
-        if next > core.processed {
+        if next > core.dispatched_revision {
             core.catch_up.remove(next, ticket);
             core.sync(first, next);
         } else if !core.ring.covers(next) && next < compact_revision {
@@ -137,8 +137,8 @@ fn plan(core: &mut Core) -> Option<Plan> {
             break next;
         }
     };
-    let to = core.processed.min(from + TURN_REVISIONS_MAX - 1);
-    let mut plan = Plan {
+    let to = core.dispatched_revision.min(from + TURN_REVISIONS_MAX - 1);
+    let mut plan = CatchUpPlan {
         epoch: core.epoch,
         history: Arc::clone(&core.history),
         from,
@@ -150,7 +150,7 @@ fn plan(core: &mut Core) -> Option<Plan> {
         source: ChangeSource::choose(core, from, to),
         watchers: Vec::new(),
         groups: Vec::new(),
-        index: Index::new(),
+        index: RangeIndex::new(),
     };
     let mut group_of = HashMap::new();
     core.catch_up.end_turn();
@@ -169,7 +169,7 @@ fn plan(core: &mut Core) -> Option<Plan> {
     Some(plan)
 }
 
-impl Plan {
+impl CatchUpPlan {
     fn add_group(&mut self, selector: Selector, from: i64) -> usize {
         let group = self.groups.len();
         self.index.insert(&selector.range, group);
@@ -274,7 +274,7 @@ impl Plan {
 }
 
 /// Delivers the scanned events to the watchers that still need them.
-fn finish(core: &mut Core, plan: &mut Plan) {
+fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
     let scan_end = plan.next;
     let scanned: Vec<ScanResult> = plan
         .groups
@@ -302,7 +302,7 @@ fn finish(core: &mut Core, plan: &mut Plan) {
             continue;
         }
         let next = scanned.next;
-        if next > core.processed {
+        if next > core.dispatched_revision {
             core.sync(planned.watcher, next);
         } else {
             core.enqueue(planned.watcher, next);
@@ -311,7 +311,7 @@ fn finish(core: &mut Core, plan: &mut Plan) {
 }
 
 /// Handles a plan whose start has been compacted.
-fn finish_compacted(core: &mut Core, plan: &Plan) {
+fn finish_compacted(core: &mut Core, plan: &CatchUpPlan) {
     let compact_revision = core.history.compact_revision();
     for planned in &plan.watchers {
         if !still_reading(core, planned) {
@@ -325,7 +325,7 @@ fn finish_compacted(core: &mut Core, plan: &Plan) {
     }
 }
 
-fn requeue(core: &mut Core, plan: &Plan) {
+fn requeue(core: &mut Core, plan: &CatchUpPlan) {
     for planned in &plan.watchers {
         if still_reading(core, planned) {
             core.enqueue(planned.watcher, planned.next);

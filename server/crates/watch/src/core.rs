@@ -17,10 +17,10 @@ use crate::chunk::{ChunkBuilder, LargeChunks};
 use crate::event::{RevisionEvents, StoredEvent, encode};
 use crate::history::History;
 use crate::inbox::Inbox;
-use crate::index::Index;
+use crate::index::RangeIndex;
 use crate::options::HubOptions;
 use crate::output::WatchOutput;
-use crate::ring::Ring;
+use crate::ring::RevisionRing;
 use crate::selector::Selector;
 use crate::stream_queue::StreamQueue;
 
@@ -121,13 +121,13 @@ pub(crate) struct Core {
     pub(crate) epoch: u64,
     inbox: Arc<Inbox>,
     /// All changes up to this revision have been delivered to the synced watchers.
-    pub(crate) processed: i64,
-    pub(crate) ring: Ring,
+    pub(crate) dispatched_revision: i64,
+    pub(crate) ring: RevisionRing,
     pub(crate) watchers: SlotMap<WatcherKey, Watcher>,
     pub(crate) groups: SlotMap<GroupKey, Group>,
     group_of: HashMap<Selector, GroupKey>,
     /// Groups with synced members.
-    index: Index<GroupKey>,
+    index: RangeIndex<GroupKey>,
     streams: HashMap<StreamId, StreamState>,
     next_stream: StreamId,
     pub(crate) catch_up: CatchUpQueue,
@@ -143,24 +143,28 @@ pub(crate) struct Core {
     /// Connections to wake when the lock is released.
     pub(crate) wakers: Vec<Waker>,
     /// Groups with a non-empty builder. Only used within one dispatch.
-    touched: Vec<GroupKey>,
+    dirty_groups: Vec<GroupKey>,
 }
 
 impl Core {
     pub(crate) fn new(history: Arc<dyn History>, options: HubOptions, inbox: Arc<Inbox>) -> Self {
-        let processed = history.revision();
+        let dispatched_revision = history.revision();
         Self {
-            ring: Ring::new(processed + 1, options.recent_events_max, options.recent_bytes_max),
+            ring: RevisionRing::new(
+                dispatched_revision + 1,
+                options.recent_events_max,
+                options.recent_bytes_max,
+            ),
             large_chunks: LargeChunks::above(options.chunk_bytes_max()),
             options,
             history,
             epoch: 0,
             inbox,
-            processed,
+            dispatched_revision,
             watchers: SlotMap::with_key(),
             groups: SlotMap::with_key(),
             group_of: HashMap::new(),
-            index: Index::new(),
+            index: RangeIndex::new(),
             streams: HashMap::new(),
             next_stream: 0,
             catch_up: CatchUpQueue::default(),
@@ -172,7 +176,7 @@ impl Core {
             responses_sent: 0,
             closed: false,
             wakers: Vec::new(),
-            touched: Vec::new(),
+            dirty_groups: Vec::new(),
         }
     }
 
@@ -254,7 +258,7 @@ impl Core {
         let is_batched = stream.is_batched;
         let (published, first) = self.inbox.add_watcher(is_batched);
         if first {
-            self.processed = published;
+            self.dispatched_revision = published;
             self.ring.restart(published + 1);
         }
         let visible = published.max(self.history.revision());
@@ -296,7 +300,7 @@ impl Core {
             self.sync(watcher, visible + 1);
         } else if start <= visible && start < compact_revision {
             self.cancel_compacted(watcher, compact_revision);
-        } else if start <= self.processed {
+        } else if start <= self.dispatched_revision {
             self.enqueue(watcher, start);
         } else {
             self.sync(watcher, start);
@@ -325,14 +329,14 @@ impl Core {
     /// that it is not older than anything the client has read from this member.
     pub(crate) fn request_progress(&mut self, stream: StreamId) {
         let visible = self.visible_revision();
-        if self.processed >= visible {
+        if self.dispatched_revision >= visible {
             self.send_progress(stream);
         } else if !self.progress_requests.contains(&(stream, visible)) {
             self.progress_requests.push((stream, visible));
         }
     }
 
-    pub(crate) fn offer_progress(&mut self, stream: StreamId) {
+    pub(crate) fn send_unsolicited_progress(&mut self, stream: StreamId) {
         let watchers = self.streams.get(&stream).into_iter();
         let mut watchers = watchers.flat_map(|stream| stream.watchers.values());
         if watchers.all(|watcher| self.watchers[*watcher].progress_notify) {
@@ -353,14 +357,14 @@ impl Core {
         let all_caught_up =
             stream.watchers.values().all(|watcher| self.is_caught_up(&self.watchers[*watcher]));
         if all_caught_up && !stream.watchers.is_empty() {
-            let output = WatchOutput::progress(INVALID_WATCH_ID, self.processed);
+            let output = WatchOutput::progress(INVALID_WATCH_ID, self.dispatched_revision);
             stream.queue.push_control(output, &mut self.wakers);
         }
     }
 
     fn is_caught_up(&self, watcher: &Watcher) -> bool {
         matches!(watcher.state, WatcherState::Synced { .. })
-            && self.processed >= watcher.progress_from
+            && self.dispatched_revision >= watcher.progress_from
     }
 
     /// Sends the periodic progress notifications that are due.
@@ -390,7 +394,7 @@ impl Core {
                 continue;
             }
             if watcher.is_idle && is_client_reading && self.is_caught_up(watcher) {
-                let output = WatchOutput::progress(watcher.watch_id, self.processed);
+                let output = WatchOutput::progress(watcher.watch_id, self.dispatched_revision);
                 stream.queue.push_control(output, &mut self.wakers);
             }
             self.watchers[key].is_idle = true;
@@ -416,9 +420,9 @@ impl Core {
     /// were none.
     pub(crate) fn dispatch(&mut self) -> Result<bool, EngineError> {
         let bytes_max = self.options.chunk_bytes_max();
-        let taken = self.inbox.take(self.processed, bytes_max, RESPONSE_REVISIONS_MAX);
+        let taken = self.inbox.take(self.dispatched_revision, bytes_max, RESPONSE_REVISIONS_MAX);
         let made_progress = !taken.revisions.is_empty() || taken.resume_at.is_some();
-        let first = self.processed + 1;
+        let first = self.dispatched_revision + 1;
         // The store omits unwatched events of a large deletion, but a watcher may have been created since.
         for omitted in taken.revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
             self.unsync_where(|selector| selector.overlaps(omitted));
@@ -428,7 +432,7 @@ impl Core {
             self.ring.push(Arc::new(revision));
         }
         self.deliver(first);
-        self.processed = taken.covered;
+        self.dispatched_revision = taken.covered_revision;
         if let Some(resume_at) = taken.resume_at {
             self.unsync_all(resume_at);
         }
@@ -449,7 +453,7 @@ impl Core {
                 match encoder.get(group.selector.prev_kv, self.history.as_ref()) {
                     Ok(encoded) => {
                         if group.builder.is_empty() {
-                            self.touched.push(key);
+                            self.dirty_groups.push(key);
                         }
                         group.builder.push(revision.revision, encoded);
                     }
@@ -466,7 +470,7 @@ impl Core {
     /// Sends the builders' contents, which start no earlier than revision `first`.
     fn deliver(&mut self, first: i64) {
         let mut full = Vec::new();
-        for key in std::mem::take(&mut self.touched) {
+        for key in std::mem::take(&mut self.dirty_groups) {
             let group = &mut self.groups[key];
             let chunk = group.builder.finish();
             for member in &group.members {
@@ -503,7 +507,7 @@ impl Core {
         }
         let (ready, waiting) = std::mem::take(&mut self.progress_requests)
             .into_iter()
-            .partition(|(_, visible)| self.processed >= *visible);
+            .partition(|(_, visible)| self.dispatched_revision >= *visible);
         self.progress_requests = waiting;
         let ready: Vec<(StreamId, i64)> = ready;
         for (stream, _) in ready {
@@ -511,10 +515,10 @@ impl Core {
         }
     }
 
-    /// Unsyncs all watchers, because the changes from `processed` to `resume_at` are only in the history.
+    /// Unsyncs all watchers, because the changes from `dispatched_revision` to `resume_at` are only in the history.
     fn unsync_all(&mut self, resume_at: i64) {
         self.unsync_where(|_| true);
-        self.processed = resume_at;
+        self.dispatched_revision = resume_at;
         self.ring.restart(resume_at + 1);
     }
 
@@ -529,7 +533,7 @@ impl Core {
             .collect();
         for key in behind {
             let min_revision = self.unsync(key);
-            self.enqueue(key, min_revision.max(self.processed + 1));
+            self.enqueue(key, min_revision.max(self.dispatched_revision + 1));
         }
     }
 
@@ -585,7 +589,7 @@ impl Core {
 
     /// Syncs a watcher: live delivery starts at `min_revision`. The watcher must already have all processed changes.
     pub(crate) fn sync(&mut self, key: WatcherKey, min_revision: i64) {
-        debug_assert!(min_revision > self.processed);
+        debug_assert!(min_revision > self.dispatched_revision);
         let watcher = &mut self.watchers[key];
         let Some(stream) = self.streams.get(&watcher.stream) else {
             return;

@@ -28,7 +28,7 @@ struct InboxState {
     /// The number of watchers that accept batching.
     batched_watchers: usize,
     /// The first revision dropped on overflow. Later ones are dropped until the hub notices, so `pending` has no gaps.
-    lost_from: Option<i64>,
+    first_dropped_revision: Option<i64>,
     closed: bool,
     hub_is_waiting: bool,
 }
@@ -38,8 +38,8 @@ struct InboxState {
 pub(crate) struct TakenChanges {
     pub(crate) revisions: Vec<RevisionEvents>,
     /// All changes up to this revision have been taken.
-    pub(crate) covered: i64,
-    /// Changes after `covered` were dropped. The hub resumes at this revision, and watchers catch up from the history.
+    pub(crate) covered_revision: i64,
+    /// Changes after `covered_revision` were dropped. The hub resumes at this revision, and watchers catch up from the history.
     pub(crate) resume_at: Option<i64>,
 }
 
@@ -52,7 +52,7 @@ impl Inbox {
                 bytes: 0,
                 watchers: 0,
                 batched_watchers: 0,
-                lost_from: None,
+                first_dropped_revision: None,
                 closed: false,
                 hub_is_waiting: false,
             }),
@@ -69,7 +69,7 @@ impl Inbox {
             state.published
         );
         state.published = revision;
-        if state.watchers == 0 || state.lost_from.is_some() {
+        if state.watchers == 0 || state.first_dropped_revision.is_some() {
             // Release the lock before freeing the events, which is the expensive part.
             drop(state);
             return;
@@ -77,7 +77,7 @@ impl Inbox {
         for events in committed {
             let bytes = memory_bytes(&events);
             if state.bytes + bytes > self.bytes_max && !state.pending.is_empty() {
-                state.lost_from = Some(events.revision);
+                state.first_dropped_revision = Some(events.revision);
                 break;
             }
             state.bytes += bytes;
@@ -89,15 +89,16 @@ impl Inbox {
         }
     }
 
-    /// Takes revisions up to the limits, and at least one if any are pending. `processed` is the last one dispatched.
+    /// Takes revisions up to the limits, and at least one if any are pending.
     pub(crate) fn take(
         &self,
-        processed: i64,
+        dispatched_revision: i64,
         bytes_max: usize,
         revisions_max: usize,
     ) -> TakenChanges {
         let mut state = self.state.lock();
-        let mut taken = TakenChanges { covered: processed, ..TakenChanges::default() };
+        let mut taken =
+            TakenChanges { covered_revision: dispatched_revision, ..TakenChanges::default() };
         let mut total = 0;
         while let Some((_, bytes)) = state.pending.front() {
             total += bytes;
@@ -107,14 +108,14 @@ impl Inbox {
             }
             if let Some((events, bytes)) = state.pending.pop_front() {
                 state.bytes -= bytes;
-                taken.covered = events.revision;
+                taken.covered_revision = events.revision;
                 taken.revisions.push(events);
             }
         }
-        match state.lost_from.take() {
-            None => taken.covered = state.published,
+        match state.first_dropped_revision.take() {
+            None => taken.covered_revision = state.published,
             Some(first_lost) => {
-                taken.covered = first_lost - 1;
+                taken.covered_revision = first_lost - 1;
                 taken.resume_at = Some(state.published);
             }
         }
@@ -189,12 +190,12 @@ impl InboxState {
     }
 
     fn is_idle(&self) -> bool {
-        !self.closed && self.pending.is_empty() && self.lost_from.is_none()
+        !self.closed && self.pending.is_empty() && self.first_dropped_revision.is_none()
     }
 
     fn clear(&mut self) {
         self.pending.clear();
         self.bytes = 0;
-        self.lost_from = None;
+        self.first_dropped_revision = None;
     }
 }

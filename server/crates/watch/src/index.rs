@@ -26,14 +26,14 @@ type Values<T> = SmallVec<[T; 1]>;
 /// Most watchers are on single keys, and nearly all others on prefixes (Kubernetes uses nothing else), so the tree is
 /// usually empty.
 #[derive(Debug)]
-pub(crate) struct Index<T> {
+pub(crate) struct RangeIndex<T> {
     keys: HashMap<Bytes, Values<T>>,
     prefixes: BTreeMap<usize, HashMap<Bytes, Values<T>>>,
     ranges: IntervalTree<Bound, Values<T>>,
     range_count: usize,
 }
 
-impl<T: Copy + PartialEq> Index<T> {
+impl<T: Copy + PartialEq> RangeIndex<T> {
     pub(crate) fn new() -> Self {
         Self {
             keys: HashMap::new(),
@@ -184,7 +184,7 @@ mod tests {
             ranges in prop::collection::vec((range(), any::<bool>()), 0..40),
             keys in prop::collection::vec(key(), 1..20),
         ) {
-            let mut index = Index::new();
+            let mut index = RangeIndex::new();
             for (id, (range, _)) in ranges.iter().enumerate() {
                 index.insert(range, id);
             }

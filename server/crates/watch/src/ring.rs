@@ -7,7 +7,7 @@ use crate::event::{RevisionEvents, memory_bytes};
 
 /// A contiguous run of recent revisions, bounded in events and bytes.
 #[derive(Debug)]
-pub(crate) struct Ring {
+pub(crate) struct RevisionRing {
     /// Revisions and their sizes in bytes. Revisions without events are omitted.
     revisions: VecDeque<(Arc<RevisionEvents>, usize)>,
     /// The first revision that the ring covers.
@@ -18,7 +18,7 @@ pub(crate) struct Ring {
     bytes_max: usize,
 }
 
-impl Ring {
+impl RevisionRing {
     /// An empty ring that covers revisions from `first` on.
     pub(crate) fn new(first: i64, events_max: usize, bytes_max: usize) -> Self {
         Self { revisions: VecDeque::new(), first, events: 0, bytes: 0, events_max, bytes_max }
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn the_ring_evicts_the_oldest_revisions() {
-        let mut ring = Ring::new(2, 3, usize::MAX);
+        let mut ring = RevisionRing::new(2, 3, usize::MAX);
         assert!(ring.covers(2) && !ring.covers(1));
         for number in 2..=5 {
             ring.push(revision(number));
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_revision_that_is_too_large_for_the_ring_is_not_kept() {
-        let mut ring = Ring::new(2, 100, 10);
+        let mut ring = RevisionRing::new(2, 100, 10);
         ring.push(revision(2));
         assert!(!ring.covers(2) && ring.covers(3));
     }

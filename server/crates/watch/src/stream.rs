@@ -10,13 +10,13 @@ use metastore_proto::etcdserverpb::WatchCreateRequest;
 use crate::core::StreamId;
 use crate::output::WatchOutput;
 use crate::shared::Shared;
-use crate::stream_queue::{Queued, StreamQueue};
+use crate::stream_queue::{QueuedOutput, StreamQueue};
 
 /// A client's watch stream: takes requests, and yields responses in send order. Dropping it cancels its watchers.
 pub struct Stream {
     control: StreamControl,
     /// Responses taken from the queue but not yet returned.
-    taken: VecDeque<Queued>,
+    taken: VecDeque<QueuedOutput>,
 }
 
 /// The request half of a [`Stream`], for use from another task. Does nothing once the stream is dropped.
@@ -52,8 +52,8 @@ impl StreamControl {
     }
 
     /// Like [`Self::request_progress`], but unsolicited. Does nothing unless all watchers have `progress_notify`.
-    pub fn offer_progress(&self) {
-        self.shared.with_core(|core| core.offer_progress(self.id));
+    pub fn send_unsolicited_progress(&self) {
+        self.shared.with_core(|core| core.send_unsolicited_progress(self.id));
     }
 
     /// Whether both handles belong to the same stream.

@@ -20,7 +20,7 @@ const RETAINED_CAPACITY: usize = 64;
 
 /// A response and the bytes charged for it.
 #[derive(Debug)]
-pub(crate) struct Queued {
+pub(crate) struct QueuedOutput {
     output: WatchOutput,
     cost: usize,
 }
@@ -43,7 +43,7 @@ pub(crate) struct StreamQueue {
 
 #[derive(Debug, Default)]
 struct QueueState {
-    outputs: VecDeque<Queued>,
+    outputs: VecDeque<QueuedOutput>,
     waker: Option<Waker>,
     closed: bool,
 }
@@ -109,7 +109,7 @@ impl StreamQueue {
         let events = if shared { 0 } else { output.events.len() };
         let cost = OUTPUT_OVERHEAD_BYTES + events;
         self.bytes.fetch_add(cost, Ordering::SeqCst);
-        state.outputs.push_back(Queued { output, cost });
+        state.outputs.push_back(QueuedOutput { output, cost });
         wakers.extend(state.waker.take());
     }
 
@@ -134,7 +134,7 @@ impl StreamQueue {
     /// Polls for the next response. `taken` is the consumer's buffer. The flag is true if a paused queue has drained.
     pub(crate) fn take_next(
         &self,
-        taken: &mut VecDeque<Queued>,
+        taken: &mut VecDeque<QueuedOutput>,
         context: &mut Context<'_>,
     ) -> Poll<Option<(WatchOutput, bool)>> {
         if taken.is_empty() {
@@ -192,7 +192,7 @@ mod tests {
         queue.push_events(events(length), None, &mut Vec::new())
     }
 
-    fn take(queue: &StreamQueue, taken: &mut VecDeque<Queued>) -> bool {
+    fn take(queue: &StreamQueue, taken: &mut VecDeque<QueuedOutput>) -> bool {
         let mut context = Context::from_waker(Waker::noop());
         match queue.take_next(taken, &mut context) {
             Poll::Ready(Some((_, drained))) => drained,

@@ -10,12 +10,12 @@ use prost::Message;
 use tokio::time::sleep;
 
 use super::state::{Archiver, EXPIRY_INTERVALS, HEARTBEAT_INTERVALS};
-use crate::bucket::{Bucket, Unreadable};
+use crate::bucket::{Bucket, UnreadableFile};
 use crate::cluster::MAX_CONCURRENT_CALLS;
 use crate::format::History;
 use crate::snapshot::{Snapshot, path_of, scratch_file};
 use crate::status::Status;
-use crate::text::{DAY_MS, SECOND_MS, milliseconds, now_ms, span};
+use crate::text::{DAY_MS, SECOND_MS, format_duration, milliseconds, now_ms};
 use crate::timeline::Timeline;
 
 /// Maximum size of a merged file, before compression.
@@ -103,7 +103,10 @@ pub async fn run(archiver: &Archiver) {
             let clean_up = async {
                 let retention_ms = retention_ms(archiver).await?;
                 if logged_retention_ms.replace(retention_ms) != Some(retention_ms) {
-                    tracing::info!(retention = span(retention_ms), "older files will be deleted");
+                    tracing::info!(
+                        retention = format_duration(retention_ms),
+                        "older files will be deleted"
+                    );
                 }
                 if !is_standby {
                     clean_up(archiver, retention_ms).await?;
@@ -121,7 +124,7 @@ pub async fn run(archiver: &Archiver) {
 async fn list(archiver: &Archiver, number: u32) -> anyhow::Result<(Timeline, u64)> {
     let timelines = Timeline::all(&archiver.bucket).await?;
     let mut progress = archiver.progress.lock();
-    progress.listed = Status::of(&timelines);
+    progress.listed_status = Status::of(&timelines);
     let timeline = timelines.into_iter().find(|timeline| timeline.number == number);
     Ok((
         timeline.with_context(|| format!("timeline {number} is missing from the bucket"))?,
@@ -193,8 +196,8 @@ async fn retention_ms(archiver: &Archiver) -> anyhow::Result<i64> {
     let rejection = longer_stored_ms.map(|stored| {
         anyhow::anyhow!(
             "--retention={} is shorter than the archive's retention, {}, which stays in force; --shorten-retention deletes the older files",
-            span(requested_ms),
-            span(stored)
+            format_duration(requested_ms),
+            format_duration(stored)
         )
     });
     archiver.report(RETENTION, rejection.as_ref());
@@ -223,7 +226,11 @@ async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> 
     // The times of snapshots are rounded up to seconds.
     for names in expired(&timelines, cutoff_ms, now + SECOND_MS) {
         delete(&archiver.bucket, names, |file| {
-            tracing::info!(file, retention = span(retention_ms), "deleted an expired file");
+            tracing::info!(
+                file,
+                retention = format_duration(retention_ms),
+                "deleted an expired file"
+            );
         })
         .await?;
     }
@@ -285,7 +292,7 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
 /// Reads a file. Returns `None` if it is missing or damaged.
 async fn read_if_intact(bucket: &Bucket, name: &str) -> anyhow::Result<Option<History>> {
     match bucket.read(name).await {
-        Err(error) if error.is::<Unreadable>() => {
+        Err(error) if error.is::<UnreadableFile>() => {
             tracing::warn!(%error, "skipping an unreadable file");
             Ok(None)
         }

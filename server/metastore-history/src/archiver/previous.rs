@@ -18,8 +18,8 @@ use tokio::time::Instant;
 
 use super::state::Archiver;
 use crate::cluster::{Cluster, Compacted, Watch};
-use crate::format::{Event, PreviousBudget};
-use crate::selection::detached;
+use crate::format::{Event, PrevKvBudget};
+use crate::selection::deep_copy;
 
 /// Memory that a cached pair needs in addition to its key and value.
 const PAIR_OVERHEAD_BYTES: usize = 256;
@@ -29,7 +29,7 @@ const CACHE_BYTES_PER_PAGE_KEY: usize = 4 << 20;
 const KEYS_PAGE: usize = 1000;
 
 /// The latest key-value pair of each key.
-struct Cache {
+struct PrevKvCache {
     pairs: HashMap<Bytes, KeyValue>,
     bytes: usize,
     /// The keys deleted during the scan, which may still return their old pairs. `None` once the scan has finished.
@@ -40,7 +40,7 @@ fn memory_bytes(pair: &KeyValue) -> usize {
     PAIR_OVERHEAD_BYTES + pair.key.len() + pair.value.len()
 }
 
-impl Cache {
+impl PrevKvCache {
     fn new() -> Self {
         Self { pairs: HashMap::new(), bytes: 0, deleted: Some(HashSet::new()) }
     }
@@ -48,7 +48,7 @@ impl Cache {
     fn insert(&mut self, pair: &KeyValue) {
         self.remove(&pair.key);
         self.bytes += memory_bytes(pair);
-        let pair = detached(pair);
+        let pair = deep_copy(pair);
         self.pairs.insert(pair.key.clone(), pair);
     }
 
@@ -79,7 +79,7 @@ impl Cache {
     fn fill_previous(&mut self, events: &mut [Event]) -> Option<()> {
         // As in etcd, the previous value is that of the revision before, even if a revision changes a key twice.
         for revision in events.chunk_by_mut(|a, b| a.revision() == b.revision()) {
-            let mut budget = PreviousBudget::default();
+            let mut budget = PrevKvBudget::default();
             for event in revision.iter_mut().filter(|event| event.lacks_previous()) {
                 event.previous = self.pairs.get(&event.pair.key).cloned();
                 budget.apply(event);
@@ -96,7 +96,7 @@ impl Cache {
 }
 
 /// The result of the background work that runs alongside the watch.
-enum Step {
+enum BackgroundResult {
     /// The cache has all keys once the watch has reached this revision.
     Scanned(i64),
     TooLarge,
@@ -111,7 +111,11 @@ enum Step {
 
 /// Reads all keys into the cache. A Range request has no byte limit, so each page has few values. Each page also has a bounded
 /// range, because etcd counts all keys up to the range end.
-async fn scan(cluster: &Cluster, cache: &Mutex<Cache>, bytes_max: usize) -> anyhow::Result<Step> {
+async fn scan(
+    cluster: &Cluster,
+    cache: &Mutex<PrevKvCache>,
+    bytes_max: usize,
+) -> anyhow::Result<BackgroundResult> {
     let page_keys = (bytes_max / CACHE_BYTES_PER_PAGE_KEY).clamp(4, 64);
     // "\0" is the smallest key, and as a range end it means no upper bound.
     let nul = Bytes::from_static(b"\0");
@@ -148,34 +152,34 @@ async fn scan(cluster: &Cluster, cache: &Mutex<Cache>, bytes_max: usize) -> anyh
     }
     cache.lock().deleted = None;
     let revision = cluster.header(&KeyRange::all()).await?.revision;
-    Ok(if fits { Step::Scanned(revision) } else { Step::TooLarge })
+    Ok(if fits { BackgroundResult::Scanned(revision) } else { BackgroundResult::TooLarge })
 }
 
-async fn receive(mut watch: Box<Watch>, target_revision: i64) -> anyhow::Result<Step> {
+async fn receive(mut watch: Box<Watch>, target_revision: i64) -> anyhow::Result<BackgroundResult> {
     let events = watch.next().await?;
-    Ok(Step::Received { watch, events, target_revision })
+    Ok(BackgroundResult::Received { watch, events, target_revision })
 }
 
 /// The events of all keys, with their previous values.
-pub struct Events<'a> {
+pub struct PrevKvWatch<'a> {
     archiver: &'a Archiver,
     watch: Watch,
     /// The last revision that [`Self::next`] has returned.
     revision: i64,
     /// `None` if the member sends the previous values for the rest of this watch.
-    cache: Option<Arc<Mutex<Cache>>>,
+    cache: Option<Arc<Mutex<PrevKvCache>>>,
     /// The next watch opens when the current one has reached this revision.
     switch_revision: Option<i64>,
-    step: Option<BoxFuture<'a, anyhow::Result<Step>>>,
+    step: Option<BoxFuture<'a, anyhow::Result<BackgroundResult>>>,
 }
 
-impl<'a> Events<'a> {
+impl<'a> PrevKvWatch<'a> {
     /// Watches the changes after a revision. The cache begins empty, because the cluster may have been restored.
     pub async fn after(archiver: &'a Archiver, revision: i64) -> anyhow::Result<Self> {
         let Archiver { cluster, cache_bytes, progress, .. } = archiver;
         let watch = cluster.watch(&KeyRange::all(), revision + 1).await?;
         let may_fit = *cache_bytes > 0 && !progress.lock().has_outgrown_cache;
-        let cache = may_fit.then(|| Arc::new(Mutex::new(Cache::new())));
+        let cache = may_fit.then(|| Arc::new(Mutex::new(PrevKvCache::new())));
         let step = cache
             .clone()
             .map(|cache| async move { scan(cluster, &cache, *cache_bytes).await }.boxed());
@@ -218,12 +222,15 @@ impl<'a> Events<'a> {
         }));
     }
 
-    fn handle_step(&mut self, step: anyhow::Result<Step>) -> anyhow::Result<Vec<Event>> {
+    fn handle_step(
+        &mut self,
+        step: anyhow::Result<BackgroundResult>,
+    ) -> anyhow::Result<Vec<Event>> {
         self.step = None;
         match step {
-            Ok(Step::Scanned(revision)) => self.switch_revision = Some(revision),
-            Ok(Step::TooLarge) => self.disable_cache(),
-            Ok(Step::Received { watch, events, target_revision }) => {
+            Ok(BackgroundResult::Scanned(revision)) => self.switch_revision = Some(revision),
+            Ok(BackgroundResult::TooLarge) => self.disable_cache(),
+            Ok(BackgroundResult::Received { watch, events, target_revision }) => {
                 if events
                     .last()
                     .is_none_or(|last| last.revision() < target_revision.min(self.revision))
@@ -301,7 +308,7 @@ mod tests {
 
     #[test]
     fn stale_scan_result_is_ignored() {
-        let mut cache = Cache::new();
+        let mut cache = PrevKvCache::new();
         for (key, version) in [("changed", 2), ("deleted", 0)] {
             cache.apply(&event(key, version, 5));
             cache.add_scanned(&event(key, 1, 4).pair);
@@ -314,7 +321,7 @@ mod tests {
     #[test]
     fn version_mismatch_is_rejected() {
         for wrong in [event("a", 3, 5), event("a", 1, 5), event("b", 2, 5), event("b", 0, 5)] {
-            let mut cache = Cache::new();
+            let mut cache = PrevKvCache::new();
             cache.add_scanned(&event("a", 1, 4).pair);
             assert_eq!(cache.fill_previous(&mut [wrong]), None);
         }

@@ -12,12 +12,12 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::previous::Events;
+use super::previous::PrevKvWatch;
 use super::state::{Archiver, HEARTBEAT_INTERVALS};
 use crate::cluster::MAX_CONCURRENT_CALLS;
 use crate::format::{Changes, History, Lease};
-use crate::text::{later, milliseconds, now_ms};
-use crate::timeline::End;
+use crate::text::{latest_plausible, milliseconds, now_ms};
+use crate::timeline::TimelineEnd;
 
 /// A file is closed before its interval ends if it reaches this size.
 const FILE_BYTES: usize = 16 << 20;
@@ -35,7 +35,7 @@ const WATCH: &str = "watch the cluster";
 const SPOOL: &str = "add a spooled file";
 
 /// Records the changes after `start`, or from now on, until `stop`. Flushes everything to the spool before it returns.
-pub async fn run(archiver: &Archiver, start: Option<End>, stop: &CancellationToken) {
+pub async fn run(archiver: &Archiver, start: Option<TimelineEnd>, stop: &CancellationToken) {
     let (files, queue) = mpsc::channel(1);
     let file = start.map(|end| History {
         base: end.position,
@@ -95,7 +95,7 @@ impl Recorder<'_> {
             self.file = Some(History { base, complete_ms, is_restart: true, ..History::default() });
         }
         let start = self.file.get_or_insert_default().base;
-        let mut watch = Events::after(self.archiver, start.revision).await?;
+        let mut watch = PrevKvWatch::after(self.archiver, start.revision).await?;
         self.archiver.progress.lock().unchecked_start = Some(start);
         self.flush_file().await;
 
@@ -116,7 +116,7 @@ impl Recorder<'_> {
                 events = watch.next() => {
                     let events = events?;
                     self.bytes += events.iter().map(Message::encoded_len).sum::<usize>();
-                    until_ms = later(now_ms(), later(until_ms, file.complete_ms));
+                    until_ms = latest_plausible(now_ms(), latest_plausible(until_ms, file.complete_ms));
                     match file.changes.last_mut().filter(|last| last.until_ms == until_ms) {
                         Some(last) => last.events.extend(events),
                         None => file.changes.push(Changes { after_ms: file.complete_ms, until_ms, events }),
@@ -151,9 +151,9 @@ impl Recorder<'_> {
                 && revision <= file.last_revision()
             {
                 unconfirmed.pop_front();
-                file.complete_ms = later(file.complete_ms, requested_ms);
+                file.complete_ms = latest_plausible(file.complete_ms, requested_ms);
                 if revision <= file.base.revision {
-                    self.archiver.confirm(file.base, requested_ms);
+                    self.archiver.confirm_unchanged(file.base, requested_ms);
                 }
             }
             if is_due || self.bytes >= FILE_BYTES {

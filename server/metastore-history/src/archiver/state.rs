@@ -10,7 +10,7 @@ use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::format::Position;
 use crate::status::{Status, seconds_since};
-use crate::timeline::End;
+use crate::timeline::TimelineEnd;
 
 /// The period and the TTL of `heartbeat.json`, in upload intervals.
 pub const HEARTBEAT_INTERVALS: u32 = 12;
@@ -38,7 +38,7 @@ pub struct Archiver {
 #[derive(Default)]
 pub struct Progress {
     /// The number and end of the newest timeline. `None` until that timeline contains this cluster's changes.
-    pub stored: Option<(u32, End)>,
+    pub stored: Option<(u32, TimelineEnd)>,
     /// According to the uploaded files, the archive is complete up to this time. The time in `stored` can be later.
     pub uploaded_ms: i64,
     /// Where the latest watch started. Cleared once the archive up to there has been checked against the cluster.
@@ -52,18 +52,18 @@ pub struct Progress {
     /// Whether the cache of previous values exceeded its limit. If so, later watches do not try to fill it.
     pub has_outgrown_cache: bool,
     /// The status from the last listing of the bucket.
-    pub listed: Status,
+    pub listed_status: Status,
     /// The current error of each task.
     errors: BTreeMap<&'static str, String>,
 }
 
 impl Archiver {
     /// Records that the cluster had no change after `position` up to `time_ms`.
-    pub fn confirm(&self, position: Position, time_ms: i64) {
+    pub fn confirm_unchanged(&self, position: Position, time_ms: i64) {
         if let Some((_, end)) = &mut self.progress.lock().stored
             && end.position == position
         {
-            end.complete_ms = crate::text::later(end.complete_ms, time_ms);
+            end.complete_ms = crate::text::latest_plausible(end.complete_ms, time_ms);
         }
     }
 
@@ -88,7 +88,7 @@ impl Archiver {
         let mut status = Status {
             lag_seconds: seconds_since(self.started_ms),
             error: errors.collect::<Vec<_>>().join("; "),
-            ..progress.listed.clone()
+            ..progress.listed_status.clone()
         };
         if let Some((_, end)) = progress.stored {
             status.set_end(end);

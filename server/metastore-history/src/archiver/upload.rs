@@ -11,10 +11,10 @@ use metastore_revision_model::KeyRange;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::state::{Archiver, EXPIRY_INTERVALS, HEARTBEAT_INTERVALS, Progress};
-use crate::bucket::{Heartbeat, TimelineStart, Unreadable};
+use crate::bucket::{Heartbeat, TimelineStart, UnreadableFile};
 use crate::format::{History, Position};
-use crate::text::{later, milliseconds, now_ms};
-use crate::timeline::{Damage, End, Timeline};
+use crate::text::{latest_plausible, milliseconds, now_ms};
+use crate::timeline::{Damage, Timeline, TimelineEnd};
 
 /// A standby uploads a file only after the file has been in the spool for this many intervals.
 const STANDBY_INTERVALS: u32 = 3;
@@ -29,13 +29,13 @@ struct NewestTimeline {
     /// 0 if there is none.
     number: u32,
     /// `Err` explains why the timeline cannot be appended to.
-    end: Result<End, String>,
+    end: Result<TimelineEnd, String>,
 }
 
 pub struct Uploader<'a> {
     archiver: &'a Archiver,
     /// Caches the change file last read from the bucket, usually one that another archiver wrote.
-    other: Option<History>,
+    cached_file: Option<History>,
     /// `None` if the bucket must be listed.
     newest: Option<NewestTimeline>,
     /// When the last file was processed. After a long pause the archiver lists the bucket again: another one may have added and
@@ -49,7 +49,7 @@ impl<'a> Uploader<'a> {
     pub fn new(archiver: &'a Archiver) -> Self {
         Self {
             archiver,
-            other: None,
+            cached_file: None,
             newest: None,
             last_processed_ms: now_ms(),
             heartbeat_ms: 0,
@@ -62,7 +62,7 @@ impl<'a> Uploader<'a> {
     }
 
     /// Returns the end of the archive, or `None` if there is nothing to continue.
-    pub async fn end(&mut self) -> anyhow::Result<Option<End>> {
+    pub async fn end(&mut self) -> anyhow::Result<Option<TimelineEnd>> {
         Ok(self.list().await?.end.ok())
     }
 
@@ -87,13 +87,13 @@ impl<'a> Uploader<'a> {
             _ if number == 0 => Err(String::new()),
             _ => Err(format!("timeline {number} has no readable timeline.json")),
         };
-        self.other = None;
+        self.cached_file = None;
         Ok(self.newest.insert(NewestTimeline { number, end }).clone())
     }
 
     /// Uploads spooled files. Returns the archive's end if the next file is not contiguous with it but the cluster can
     /// still fill the gap. The caller must then restart recording from there.
-    pub async fn run(&mut self) -> End {
+    pub async fn run(&mut self) -> TimelineEnd {
         let Archiver { spool, bucket, interval, .. } = self.archiver;
         let mut backoff = RETRY_DELAY;
         loop {
@@ -107,7 +107,9 @@ impl<'a> Uploader<'a> {
                 }
                 // Skips a damaged file, but not one that is encrypted with another key: the right key can still read it.
                 Err(error)
-                    if error.downcast_ref().is_some_and(|file: &Unreadable| !file.is_wrong_key) =>
+                    if error
+                        .downcast_ref()
+                        .is_some_and(|file: &UnreadableFile| !file.is_wrong_key) =>
                 {
                     tracing::warn!(%error, "skipping a spooled file");
                     Ok(None)
@@ -144,7 +146,7 @@ impl<'a> Uploader<'a> {
         mut file: History,
         mut stored: Option<Bytes>,
         written: Instant,
-    ) -> anyhow::Result<Option<End>> {
+    ) -> anyhow::Result<Option<TimelineEnd>> {
         let Archiver { bucket, cluster, .. } = self.archiver;
         if now_ms() - self.last_processed_ms > self.intervals_ms(EXPIRY_INTERVALS) {
             self.newest = None;
@@ -188,7 +190,10 @@ impl<'a> Uploader<'a> {
                     continue;
                 }
                 if continues || is_already_archived {
-                    let end = End { complete_ms: later(end.complete_ms, file.complete_ms), ..end };
+                    let end = TimelineEnd {
+                        complete_ms: latest_plausible(end.complete_ms, file.complete_ms),
+                        ..end
+                    };
                     self.record_stored(number, end, file.changes.is_empty()).await?;
                     return Ok(None);
                 }
@@ -228,7 +233,12 @@ impl<'a> Uploader<'a> {
     }
 
     /// Whether the first file of a watch matches the end of a timeline only by coincidence, because the cluster was restored meanwhile.
-    async fn was_restored(&self, number: u32, end: End, file: &History) -> anyhow::Result<bool> {
+    async fn was_restored(
+        &self,
+        number: u32,
+        end: TimelineEnd,
+        file: &History,
+    ) -> anyhow::Result<bool> {
         let Archiver { bucket, cluster, progress, .. } = self.archiver;
         let start = file.base;
         if start != end.position || progress.lock().unchecked_start != Some(start) {
@@ -246,16 +256,21 @@ impl<'a> Uploader<'a> {
     /// Whether a timeline contains `position`. Compares digests, since two clusters can share an id and revisions.
     async fn bucket_has(&mut self, timeline: u32, position: Position) -> anyhow::Result<bool> {
         let archived = |file: &Option<History>| file.as_ref()?.position(position.revision);
-        if archived(&self.other).is_none()
+        if archived(&self.cached_file).is_none()
             && let Some(timeline) = Timeline::open(&self.archiver.bucket, timeline).await?
         {
-            self.other = timeline.file_with(position.revision).await?;
+            self.cached_file = timeline.file_with(position.revision).await?;
         }
-        Ok(archived(&self.other) == Some(position))
+        Ok(archived(&self.cached_file) == Some(position))
     }
 
     /// Appends a file to a timeline, unless another archiver has already written one with that name. Returns the new end.
-    async fn write(&mut self, timeline: u32, file: &History, stored: Bytes) -> anyhow::Result<End> {
+    async fn write(
+        &mut self,
+        timeline: u32,
+        file: &History,
+        stored: Bytes,
+    ) -> anyhow::Result<TimelineEnd> {
         let Archiver { bucket, progress, .. } = self.archiver;
         let name = bucket.changes_name(timeline, false, file.base.revision + 1);
         let is_standby = progress.lock().is_standby;
@@ -285,8 +300,8 @@ impl<'a> Uploader<'a> {
             written.last_revision() > file.base.revision,
             "{name} contains revisions that do not match its name"
         );
-        let end = End { position: written.end(), complete_ms: written.complete_ms };
-        self.other = other;
+        let end = TimelineEnd { position: written.end(), complete_ms: written.complete_ms };
+        self.cached_file = other;
         Ok(end)
     }
 
@@ -294,7 +309,7 @@ impl<'a> Uploader<'a> {
     async fn record_stored(
         &mut self,
         timeline: u32,
-        end: End,
+        end: TimelineEnd,
         is_idle: bool,
     ) -> anyhow::Result<()> {
         if is_idle || now_ms() - self.heartbeat_ms >= self.intervals_ms(HEARTBEAT_INTERVALS) {
@@ -307,7 +322,7 @@ impl<'a> Uploader<'a> {
             );
             // An archiver that uploads old files must not move the end back.
             let is_newer = |heartbeat: &Heartbeat| {
-                later(heartbeat.time_ms, end.complete_ms) != end.complete_ms
+                latest_plausible(heartbeat.time_ms, end.complete_ms) != end.complete_ms
             };
             let newer = bucket.heartbeat(timeline).await?.filter(is_newer);
             let (revision, time_ms) = newer
@@ -325,10 +340,12 @@ impl<'a> Uploader<'a> {
         }
         self.newest = Some(NewestTimeline { number: timeline, end: Ok(end) });
         let Progress { stored, uploaded_ms, .. } = &mut *self.archiver.progress.lock();
-        *uploaded_ms = later(*uploaded_ms, end.complete_ms);
+        *uploaded_ms = latest_plausible(*uploaded_ms, end.complete_ms);
         let confirmed_ms = stored.map_or(0, |(_, before)| before.complete_ms);
-        *stored =
-            Some((timeline, End { complete_ms: later(end.complete_ms, confirmed_ms), ..end }));
+        *stored = Some((
+            timeline,
+            TimelineEnd { complete_ms: latest_plausible(end.complete_ms, confirmed_ms), ..end },
+        ));
         Ok(())
     }
 
@@ -354,7 +371,7 @@ impl<'a> Uploader<'a> {
     }
 
     /// Explains a gap: why neither the file nor the cluster continues the archive from `end`.
-    async fn gap_reason(&self, end: End, file: &History) -> anyhow::Result<String> {
+    async fn gap_reason(&self, end: TimelineEnd, file: &History) -> anyhow::Result<String> {
         let (archived, next) = (end.position, file.base);
         let is_compacted = self
             .archiver
@@ -382,8 +399,7 @@ impl<'a> Uploader<'a> {
     }
 }
 
-/// Waits until the spool is empty.
-pub async fn drained(archiver: &Archiver) {
+pub async fn wait_until_spool_empty(archiver: &Archiver) {
     let mut ticks = tokio::time::interval_at(Instant::now(), RETRY_DELAY / 20);
     while archiver.spool.newest().is_some() {
         ticks.tick().await;

@@ -10,7 +10,7 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use serde_json::{Map, Value, json};
 
 /// The web UI's table of field names. `.ci/scripts/kubernetes-fields.py` writes it and explains its format.
-const TABLE: &str = include_str!("../../../crates/gateway/ui/kubernetes.txt");
+const FIELD_TABLE: &str = include_str!("../../../crates/gateway/ui/kubernetes.txt");
 const DEPTH_MAX: usize = 64;
 
 struct Field {
@@ -44,23 +44,22 @@ static MESSAGES: LazyLock<HashMap<&str, HashMap<u32, Field>>> = LazyLock::new(||
         };
         (message, fields.split_whitespace().map(field).collect())
     };
-    TABLE.lines().map(message).collect()
+    FIELD_TABLE.lines().map(message).collect()
 });
 
-/// A field's wire-format value.
 #[derive(Clone, Copy)]
-enum Raw<'a> {
+enum WireValue<'a> {
     Varint(u64),
     Bytes(&'a [u8]),
 }
 
-fn fields(mut bytes: &[u8]) -> Option<Vec<(u32, Raw<'_>)>> {
+fn fields(mut bytes: &[u8]) -> Option<Vec<(u32, WireValue<'_>)>> {
     let mut fields = Vec::new();
     while !bytes.is_empty() {
         let (number, wire_type) = decode_key(&mut bytes).ok()?;
         let length = match wire_type {
             WireType::Varint => {
-                fields.push((number, Raw::Varint(decode_varint(&mut bytes).ok()?)));
+                fields.push((number, WireValue::Varint(decode_varint(&mut bytes).ok()?)));
                 continue;
             }
             WireType::LengthDelimited => usize::try_from(decode_varint(&mut bytes).ok()?).ok()?,
@@ -69,7 +68,7 @@ fn fields(mut bytes: &[u8]) -> Option<Vec<(u32, Raw<'_>)>> {
             WireType::StartGroup | WireType::EndGroup => return None,
         };
         let (value, rest) = bytes.split_at_checked(length)?;
-        fields.push((number, Raw::Bytes(value)));
+        fields.push((number, WireValue::Bytes(value)));
         bytes = rest;
     }
     Some(fields)
@@ -93,7 +92,7 @@ pub fn to_json(api_version: &str, kind: &str, bytes: &[u8]) -> Option<Value> {
         Map::from_iter([("apiVersion".into(), json!(api_version)), ("kind".into(), json!(kind))]);
     add_fields(&mut object, bytes, name, 0)?;
     if object.remove("1").is_some() {
-        let metadata = Raw::Bytes(encoded_field_bytes(bytes, 1)?);
+        let metadata = WireValue::Bytes(encoded_field_bytes(bytes, 1)?);
         object.insert("metadata".into(), convert(metadata, "meta.v1.ObjectMeta", 0)?);
     }
     Some(object.into())
@@ -114,19 +113,19 @@ fn add_fields(
             continue;
         };
         match (field.collection, raw) {
-            (Some('%'), Raw::Bytes(entry)) => {
+            (Some('%'), WireValue::Bytes(entry)) => {
                 let part = |number| encoded_field_bytes(entry, number).unwrap_or_default();
-                let value = convert(Raw::Bytes(part(2)), &field.kind, depth)?;
+                let value = convert(WireValue::Bytes(part(2)), &field.kind, depth)?;
                 let map = object.entry(field.name).or_insert(json!({})).as_object_mut()?;
                 map.insert(String::from_utf8_lossy(part(1)).into(), value);
             }
             (Some(_), _) => push(object, field.name, convert(raw, &field.kind, depth)?)?,
-            (None, Raw::Bytes(inline)) if field.name == "^" => {
+            (None, WireValue::Bytes(inline)) if field.name == "^" => {
                 add_fields(object, inline, &field.kind, depth + 1)?;
             }
             (None, _) => {
                 let value = convert(raw, &field.kind, depth)?;
-                let is_zero = matches!(raw, Raw::Varint(0)) && !field.keeps_zero;
+                let is_zero = matches!(raw, WireValue::Varint(0)) && !field.keeps_zero;
                 if !is_zero && !value.is_null() && value != "" {
                     object.insert(field.name.into(), value);
                 }
@@ -136,15 +135,15 @@ fn add_fields(
     Some(())
 }
 
-fn convert(raw: Raw, kind: &str, depth: usize) -> Option<Value> {
+fn convert(raw: WireValue, kind: &str, depth: usize) -> Option<Value> {
     let bytes = match raw {
-        Raw::Varint(number) if kind == "?" => return Some(json!(number != 0)),
-        Raw::Varint(number) => return Some(json!(number as i64)),
-        Raw::Bytes(bytes) => bytes,
+        WireValue::Varint(number) if kind == "?" => return Some(json!(number != 0)),
+        WireValue::Varint(number) => return Some(json!(number as i64)),
+        WireValue::Bytes(bytes) => bytes,
     };
     let part = |number| encoded_field_bytes(bytes, number).unwrap_or_default();
     let number = |tag| match fields(bytes)?.into_iter().find(|(number, _)| *number == tag) {
-        Some((_, Raw::Varint(number))) => Some(number as i64),
+        Some((_, WireValue::Varint(number))) => Some(number as i64),
         _ => Some(0),
     };
     Some(match kind {

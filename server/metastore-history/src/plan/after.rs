@@ -8,12 +8,12 @@ use serde_json::Value;
 
 use super::reason::*;
 use super::{Action, Planner, Write, Writes};
-use crate::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, Object, SERVICES, VOLUMES};
-use crate::selection::{State, detached, prefixed};
+use crate::kubernetes::{CLAIMS, CRDS, NAMESPACES, Object, SERVICES, VOLUMES};
+use crate::selection::{State, deep_copy, prefix_range};
 
 /// An index of ownership and containment for all current objects. Built only if the plan deletes objects.
 #[derive(Default)]
-pub struct Inventory {
+pub struct OwnershipIndex {
     /// The keys and the UIDs of dependents, by the UID of their owner.
     dependents: HashMap<String, Vec<(Bytes, String)>>,
     /// The objects of each Namespace or CRD, each with whether controllers regenerate it.
@@ -24,7 +24,7 @@ pub struct Inventory {
 
 /// The holders of values that must be unique after the plan: cluster IPs, node ports and disks.
 #[derive(Default)]
-struct Holders {
+struct UniqueValueOwners {
     by_name: HashMap<String, Vec<Bytes>>,
     /// Whether some objects could not be decoded, so that `by_name` may be incomplete.
     is_partial: bool,
@@ -34,12 +34,12 @@ type Verdict = anyhow::Result<Option<Reason>>;
 
 impl Planner<'_> {
     /// Returns the writes that would be unsafe if the whole plan were applied.
-    pub(super) async fn check_after(
+    pub(super) async fn unsafe_writes(
         &mut self,
         writes: &Writes,
     ) -> anyhow::Result<Vec<(Bytes, Reason)>> {
         let registry = self.registry;
-        let mut holders = HashMap::new();
+        let mut value_owners = HashMap::new();
         let mut rejected = Vec::new();
         for write in writes.values() {
             let [restored, existing] =
@@ -55,11 +55,15 @@ impl Planner<'_> {
                 reason = self.check_object(write, restored, existing.as_ref(), writes).await?;
                 let resource = restored.name.resource;
                 if reason.is_none() && [SERVICES, VOLUMES].contains(&resource) {
-                    if !holders.contains_key(resource) {
-                        holders.insert(resource, self.holders(resource, writes).await?);
+                    if !value_owners.contains_key(resource) {
+                        value_owners.insert(resource, self.value_owners(resource, writes).await?);
                     }
-                    reason =
-                        self.check_unique(write, restored, existing.as_ref(), &holders[resource]);
+                    reason = self.check_unique(
+                        write,
+                        restored,
+                        existing.as_ref(),
+                        &value_owners[resource],
+                    );
                 }
             }
             rejected.extend(reason.map(|reason| (write.key.clone(), reason)));
@@ -67,7 +71,7 @@ impl Planner<'_> {
         Ok(rejected)
     }
 
-    fn unchecked(&self) -> Option<Reason> {
+    fn unchecked_reason(&self) -> Option<Reason> {
         (!self.options.with_unchecked).then_some(UNCHECKED)
     }
 
@@ -77,7 +81,7 @@ impl Planner<'_> {
         if !self.resources.contains_key(resource) {
             let mut state = State::new();
             let collect = |pair: KeyValue| state.insert(pair.key.clone(), pair).is_none();
-            self.cluster.scan(&prefixed(&prefix), 0, false, collect).await?;
+            self.cluster.scan(&prefix_range(&prefix), 0, false, collect).await?;
             self.resources.insert(resource.to_owned(), state);
         }
         let mut state = self.resources[resource].clone();
@@ -103,7 +107,7 @@ impl Planner<'_> {
         let (registry, name) = (self.registry, object.name);
         for key in registry.containers(&write.key) {
             let is_namespace = registry.name(&key).is_some_and(|name| name.resource == NAMESPACES);
-            let pair = self.after(&key, writes).await?;
+            let pair = self.read_after_plan(&key, writes).await?;
             let reason = match pair.as_ref().filter(|pair| !registry.is_terminating(pair)) {
                 None => Some(if is_namespace { NO_NAMESPACE } else { NO_DEFINITION }),
                 Some(_) if is_namespace => None,
@@ -121,7 +125,7 @@ impl Planner<'_> {
             return Ok(if name.is_volume() {
                 Some(UNCHECKED_STORAGE)
             } else {
-                self.unchecked().filter(|_| is_risky)
+                self.unchecked_reason().filter(|_| is_risky)
             });
         }
         let same = current.filter(|current| current.uid() == object.uid());
@@ -131,7 +135,7 @@ impl Planner<'_> {
             self.check_claim(object, same, writes).await
         } else if name.resource == "statefulsets" {
             self.check_stateful_set(object, writes).await
-        } else if let Some(current) = current.filter(|_| name.resource == DEFINITIONS) {
+        } else if let Some(current) = current.filter(|_| name.resource == CRDS) {
             let (restored, existing) = (object.json(), current.json());
             let mut stored = existing["status"]["storedVersions"].as_array().into_iter().flatten();
             Ok(stored.any(|name| version(&restored, name).is_none()).then_some(VERSION_IN_USE))
@@ -155,8 +159,8 @@ impl Planner<'_> {
                     .state
                     .get(&definition.key)
                     .is_some_and(|past| past.value == definition.value)
-                || !self.past.is_foreign && definition.mod_revision <= self.past.revision;
-            return Ok(self.unchecked().filter(|_| !is_unchanged));
+                || !self.past.may_be_other_cluster && definition.mod_revision <= self.past.revision;
+            return Ok(self.unchecked_reason().filter(|_| !is_unchanged));
         }
         let Some(stored) = version(&crd, &object.api_version.rsplit('/').next().into()) else {
             return Ok(Some(VERSION_REMOVED));
@@ -178,7 +182,10 @@ impl Planner<'_> {
         if let Some((namespace, name)) = service["namespace"].as_str().zip(service["name"].as_str())
             && stored["storage"] != true
             && self
-                .after(&self.registry.key(SERVICES, &format!("{namespace}/{name}")), writes)
+                .read_after_plan(
+                    &self.registry.key(SERVICES, &format!("{namespace}/{name}")),
+                    writes,
+                )
                 .await?
                 .is_none()
         {
@@ -223,7 +230,7 @@ impl Planner<'_> {
         let Some((key, uid)) = volume.claim.filter(|_| !volume.is_released) else {
             return Ok(None);
         };
-        let claim = self.after(&key, writes).await?;
+        let claim = self.read_after_plan(&key, writes).await?;
         Ok(match claim.as_ref().and_then(|pair| registry.object(pair)) {
             Some(claim) if !claim.is_readable() => Some(UNCHECKED_STORAGE),
             Some(claim)
@@ -235,7 +242,7 @@ impl Planner<'_> {
                 let mut survives = true;
                 for container in registry.containers(&key) {
                     survives &= self
-                        .after(&container, writes)
+                        .read_after_plan(&container, writes)
                         .await?
                         .is_some_and(|pair| !registry.is_terminating(&pair));
                 }
@@ -257,7 +264,7 @@ impl Planner<'_> {
             return Ok(Some(STORAGE_CHANGE));
         }
         let Some(key) = registry.volume_of(claim) else { return Ok(None) };
-        let pair = self.after(&key, writes).await?;
+        let pair = self.read_after_plan(&key, writes).await?;
         let holder = pair.as_ref().and_then(|pair| registry.volume(&registry.object(pair)?)?.claim);
         Ok(holder.filter(|(_, uid)| Some(&uid[..]) != claim.uid()).map(|_| VOLUME_TAKEN))
     }
@@ -289,7 +296,7 @@ impl Planner<'_> {
             return self
                 .registry
                 .volume(object)
-                .and_then(|volume| volume.disk)
+                .and_then(|volume| volume.csi_handle)
                 .into_iter()
                 .collect();
         }
@@ -297,16 +304,20 @@ impl Planner<'_> {
         ips.into_iter().chain(ports.iter().map(u64::to_string)).collect()
     }
 
-    async fn holders(&mut self, resource: &str, writes: &Writes) -> anyhow::Result<Holders> {
-        let mut holders = Holders::default();
+    async fn value_owners(
+        &mut self,
+        resource: &str,
+        writes: &Writes,
+    ) -> anyhow::Result<UniqueValueOwners> {
+        let mut value_owners = UniqueValueOwners::default();
         for pair in self.resource_after(resource, writes).await?.values() {
             let Some(object) = self.registry.object(pair) else { continue };
-            holders.is_partial |= !object.is_readable();
+            value_owners.is_partial |= !object.is_readable();
             for name in self.unique_values(&object) {
-                holders.by_name.entry(name).or_default().push(pair.key.clone());
+                value_owners.by_name.entry(name).or_default().push(pair.key.clone());
             }
         }
-        Ok(holders)
+        Ok(value_owners)
     }
 
     fn check_unique(
@@ -314,7 +325,7 @@ impl Planner<'_> {
         write: &Write,
         object: &Object,
         current: Option<&Object>,
-        holders: &Holders,
+        value_owners: &UniqueValueOwners,
     ) -> Option<Reason> {
         let held = current.map(|current| self.unique_values(current)).unwrap_or_default();
         let mut names = self.unique_values(object);
@@ -323,10 +334,10 @@ impl Planner<'_> {
         // Two volumes may have shared a disk all along.
         let is_other =
             |key: &Bytes| *key != write.key && (is_service || !self.past.state.contains_key(key));
-        if names.iter().filter_map(|name| holders.by_name.get(name)).flatten().any(is_other) {
+        if names.iter().filter_map(|name| value_owners.by_name.get(name)).flatten().any(is_other) {
             return Some(if is_service { ADDRESS_TAKEN } else { DISK_IN_USE });
         }
-        self.unchecked().filter(|_| holders.is_partial && !names.is_empty())
+        self.unchecked_reason().filter(|_| value_owners.is_partial && !names.is_empty())
     }
 
     /// Checks an object that is deleted or replaced.
@@ -358,7 +369,7 @@ impl Planner<'_> {
             }
         }
         if let Some((key, uid)) = registry.volume(object).and_then(|volume| volume.claim)
-            && let Some(claim) = self.after(&key, writes).await?
+            && let Some(claim) = self.read_after_plan(&key, writes).await?
             && registry
                 .object(&claim)
                 .is_some_and(|claim| claim.uid().is_none_or(|actual| actual == uid))
@@ -366,13 +377,13 @@ impl Planner<'_> {
             return Ok(Some(STILL_CLAIMED));
         }
 
-        let checks_unreadable = name.definition().is_some() && !self.options.with_unchecked;
-        let inventory = self.inventory().await?;
+        let checks_unreadable = name.crd_name().is_some() && !self.options.with_unchecked;
+        let ownership_index = self.ownership_index().await?;
         let mut owners = Vec::from_iter(object.uid());
         let mut visited = std::collections::HashSet::new();
         while let Some(owner) = owners.pop() {
             // A dependent that the plan writes is checked on its own.
-            let dependents = inventory.dependents.get(owner).into_iter().flatten();
+            let dependents = ownership_index.dependents.get(owner).into_iter().flatten();
             for (key, uid) in dependents
                 .filter(|(key, _)| writes.get(key).is_none_or(|write| write.pair.is_none()))
             {
@@ -393,36 +404,40 @@ impl Planner<'_> {
                 && !writes.contains_key(key)
                 && (name.namespace.is_none() || name.namespace == namespace)
         };
-        if checks_unreadable && inventory.unreadable.iter().any(may_depend) {
+        if checks_unreadable && ownership_index.unreadable.iter().any(may_depend) {
             return Ok(Some(MAY_HAVE_DEPENDENTS));
         }
         let survives = |(key, is_regenerated): &(Bytes, bool)| {
             !is_regenerated && writes.get(key).is_none_or(|write| write.pair.is_some())
         };
         let is_orphaning = write.action == Action::Delete
-            && inventory.contents.get(&write.key).is_some_and(|all| all.iter().any(survives));
+            && ownership_index.contents.get(&write.key).is_some_and(|all| all.iter().any(survives));
         Ok(is_orphaning.then_some(NOT_EMPTY))
     }
 
-    async fn inventory(&mut self) -> anyhow::Result<&Inventory> {
+    async fn ownership_index(&mut self) -> anyhow::Result<&OwnershipIndex> {
         let registry = self.registry;
-        if self.inventory.is_none() {
-            let mut inventory = Inventory::default();
+        if self.ownership_index.is_none() {
+            let mut ownership_index = OwnershipIndex::default();
             let collect = |pair: KeyValue| {
                 let Some(object) = registry.object(&pair) else { return true };
                 let (key, name) = (Bytes::copy_from_slice(&pair.key), object.name);
                 for owner in object.owners() {
                     let dependent = (key.clone(), object.uid().unwrap_or_default().to_owned());
-                    inventory.dependents.entry(owner.uid.clone()).or_default().push(dependent);
+                    ownership_index
+                        .dependents
+                        .entry(owner.uid.clone())
+                        .or_default()
+                        .push(dependent);
                 }
                 if !object.is_readable() && !name.is_generated() {
-                    inventory.unreadable.push((key.clone(), pair.mod_revision));
+                    ownership_index.unreadable.push((key.clone(), pair.mod_revision));
                 }
                 let is_regenerated = name.is_namespace_default()
                     || name.is_transient() && name.resource != "pods"
                     || name.is_generated() && !object.owners().is_empty();
                 for container in registry.containers(&key) {
-                    inventory
+                    ownership_index
                         .contents
                         .entry(container)
                         .or_default()
@@ -430,10 +445,10 @@ impl Planner<'_> {
                 }
                 true
             };
-            self.cluster.scan(&prefixed(registry.0.as_bytes()), 0, false, collect).await?;
-            self.inventory = Some(inventory);
+            self.cluster.scan(&prefix_range(registry.0.as_bytes()), 0, false, collect).await?;
+            self.ownership_index = Some(ownership_index);
         }
-        Ok(self.inventory.get_or_insert_default())
+        Ok(self.ownership_index.get_or_insert_default())
     }
 
     /// Deletes the objects that controllers have created in a namespace that the plan deletes. Otherwise they would be orphaned.
@@ -441,16 +456,17 @@ impl Planner<'_> {
         &mut self,
         writes: &mut Writes,
     ) -> anyhow::Result<()> {
-        let Some(inventory) = &self.inventory else { return Ok(()) };
+        let Some(ownership_index) = &self.ownership_index else { return Ok(()) };
         let deleted = writes.values().filter(|write| write.action == Action::Delete);
-        let contents = deleted.filter_map(|write| inventory.contents.get(&write.key)).flatten();
+        let contents =
+            deleted.filter_map(|write| ownership_index.contents.get(&write.key)).flatten();
         let keys: Vec<_> =
             contents.map(|(key, _)| key.clone()).filter(|key| !writes.contains_key(key)).collect();
         for key in keys {
             if let Some(pair) = self.read_current(&key).await? {
                 writes.insert(
                     key,
-                    Write::new(self.past, Action::Delete, Some(&detached(&pair)), None),
+                    Write::new(self.past, Action::Delete, Some(&deep_copy(&pair)), None),
                 );
             }
         }

@@ -9,11 +9,11 @@ use metastore_proto::KeyValue;
 use super::Planner;
 use super::reason::*;
 use crate::kubernetes::{API_SERVER_LEASES, Encoding, NAMESPACES, Object, has_magic};
-use crate::selection::prefixed;
+use crate::selection::prefix_range;
 
 /// The encodings and API versions that a resource's stored objects currently use.
 #[derive(Clone, Default)]
-struct Usage {
+struct EncodingsInUse {
     encodings: HashSet<Encoding>,
     /// The encodings of the values that were written after the restore point.
     newer: HashSet<Encoding>,
@@ -24,7 +24,7 @@ struct Usage {
     is_complete: bool,
 }
 
-impl Usage {
+impl EncodingsInUse {
     fn is_encrypted(encodings: &HashSet<Encoding>) -> bool {
         encodings.iter().any(|encoding| matches!(encoding, Encoding::Encrypted(_)))
     }
@@ -32,8 +32,8 @@ impl Usage {
 
 /// Cached observations from which the API server's configuration is inferred.
 #[derive(Default)]
-pub struct Evidence {
-    resources: HashMap<String, Usage>,
+pub struct EncodingCache {
+    resources: HashMap<String, EncodingsInUse>,
     /// The identities of the running API servers.
     api_servers: Option<BTreeSet<String>>,
 }
@@ -59,23 +59,26 @@ impl Planner<'_> {
         let version = &object.api_version;
         let may_be_removed =
             !name.is_extension() && (version.contains("alpha") || version.contains("beta"));
-        let has_version = |usage: &Usage| !may_be_removed || usage.api_versions.contains(version);
+        let has_version =
+            |usage: &EncodingsInUse| !may_be_removed || usage.api_versions.contains(version);
         // A key rotation rewrites all values. So the key still works if a value that is at least as old remains.
-        let newest = if encoding.hides_key() { pair.mod_revision } else { i64::MAX };
-        let has_encoding =
-            |usage: &Usage| usage.oldest.get(&encoding).is_some_and(|oldest| *oldest <= newest);
+        let newest = if encoding.lacks_key_id() { pair.mod_revision } else { i64::MAX };
+        let has_encoding = |usage: &EncodingsInUse| {
+            usage.oldest.get(&encoding).is_some_and(|oldest| *oldest <= newest)
+        };
         let usage =
             self.usage(name.resource, |usage| has_encoding(usage) && has_version(usage)).await?;
-        let (is_used, is_foreign) = (has_encoding(&usage), self.past.is_foreign);
+        let (is_used, may_be_other_cluster) =
+            (has_encoding(&usage), self.past.may_be_other_cluster);
         let is_encrypted = matches!(encoding, Encoding::Encrypted(_));
-        if is_used && has_version(&usage) && !(is_encrypted && is_foreign) {
+        if is_used && has_version(&usage) && !(is_encrypted && may_be_other_cluster) {
             return Ok(None);
         }
 
         // API servers that have not restarted can still decode the value, unless they reloaded their encryption
         // configuration. Values written since the restore point would reveal a reload.
         let (past_ids, live_ids) = self.api_servers().await?;
-        let is_same_process = !is_foreign
+        let is_same_process = !may_be_other_cluster
             && if live_ids.is_empty() {
                 self.past.has_same_api_servers
             } else {
@@ -86,7 +89,8 @@ impl Planner<'_> {
         } else if usage.encodings.iter().any(|other| !matches!(other, Encoding::Encrypted(_))) {
             None
         } else if !usage.encodings.is_empty() {
-            (!is_same_process || Usage::is_encrypted(&usage.newer)).then_some(NOT_ENCRYPTED)
+            (!is_same_process || EncodingsInUse::is_encrypted(&usage.newer))
+                .then_some(NOT_ENCRYPTED)
         } else if is_same_process {
             None
         } else {
@@ -94,7 +98,7 @@ impl Planner<'_> {
             let namespaces = self.usage(NAMESPACES, |usage| !usage.encodings.is_empty()).await?;
             let may_be_encrypted =
                 name.resource == "secrets" && !(past_ids.is_empty() && live_ids.is_empty());
-            (may_be_encrypted || Usage::is_encrypted(&namespaces.encodings))
+            (may_be_encrypted || EncodingsInUse::is_encrypted(&namespaces.encodings))
                 .then_some(NOT_ENCRYPTED)
         };
         let is_unknown = !has_version(&usage)
@@ -109,10 +113,10 @@ impl Planner<'_> {
     async fn usage(
         &mut self,
         resource: &str,
-        is_done: impl Fn(&Usage) -> bool,
-    ) -> anyhow::Result<Usage> {
+        is_done: impl Fn(&EncodingsInUse) -> bool,
+    ) -> anyhow::Result<EncodingsInUse> {
         let Self { registry, past, .. } = *self;
-        let usage = self.evidence.resources.entry(resource.to_owned()).or_default();
+        let usage = self.encoding_cache.resources.entry(resource.to_owned()).or_default();
         if !usage.is_complete && !is_done(usage) {
             let collect = |pair: KeyValue| {
                 if let Some(object) = registry.object(&pair) {
@@ -127,7 +131,9 @@ impl Planner<'_> {
                 }
                 !is_done(usage)
             };
-            self.cluster.scan(&prefixed(&registry.key(resource, "")), 0, false, collect).await?;
+            self.cluster
+                .scan(&prefix_range(&registry.key(resource, "")), 0, false, collect)
+                .await?;
             usage.is_complete = !is_done(usage);
         }
         Ok(usage.clone())
@@ -137,18 +143,18 @@ impl Planner<'_> {
     async fn api_servers(&mut self) -> anyhow::Result<(BTreeSet<String>, BTreeSet<String>)> {
         let registry = self.registry;
         let identity = |pair: &KeyValue| registry.lease_holder(pair);
-        if self.evidence.api_servers.is_none() {
+        if self.encoding_cache.api_servers.is_none() {
             let mut live_ids = BTreeSet::new();
             let collect = |pair: KeyValue| {
                 live_ids.insert(identity(&pair).unwrap_or_default());
                 true
             };
             self.cluster
-                .scan(&prefixed(&registry.key("leases", API_SERVER_LEASES)), 0, false, collect)
+                .scan(&prefix_range(&registry.key("leases", API_SERVER_LEASES)), 0, false, collect)
                 .await?;
-            self.evidence.api_servers = Some(live_ids);
+            self.encoding_cache.api_servers = Some(live_ids);
         }
         let past_ids = self.past.api_servers.values().filter_map(identity).collect();
-        Ok((past_ids, self.evidence.api_servers.clone().unwrap_or_default()))
+        Ok((past_ids, self.encoding_cache.api_servers.clone().unwrap_or_default()))
     }
 }

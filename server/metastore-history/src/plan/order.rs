@@ -7,8 +7,8 @@ use metastore_proto::KeyValue;
 
 use super::reason::{NO_OWNER, OWNED_BY_POD, Reason, SCALED_DOWN};
 use super::{Action, Planner, Write, Writes};
-use crate::kubernetes::{CLAIMS, Object, Owner, SERVICES};
-use crate::selection::prefixed;
+use crate::kubernetes::{CLAIMS, Object, OwnerReference, SERVICES};
+use crate::selection::prefix_range;
 
 /// Resources that workloads depend on, and for which no controller creates further objects.
 const DEPENDENCIES: [&str; 5] = ["configmaps", "secrets", "serviceaccounts", CLAIMS, SERVICES];
@@ -17,7 +17,7 @@ impl Planner<'_> {
     /// Whether `owner` exists after the plan and is not terminating. Encrypted objects are matched by name, not UID.
     async fn has_owner(
         &mut self,
-        owner: &Owner,
+        owner: &OwnerReference,
         namespace: Option<&str>,
         writes: &Writes,
     ) -> anyhow::Result<bool> {
@@ -30,7 +30,7 @@ impl Planner<'_> {
                 }
                 true
             };
-            self.cluster.scan(&prefixed(registry.0.as_bytes()), 0, true, collect).await?;
+            self.cluster.scan(&prefix_range(registry.0.as_bytes()), 0, true, collect).await?;
             self.by_name = Some(by_name);
         }
         let keys = self.by_name.as_ref().and_then(|by_name| by_name.get(&owner.name)).cloned();
@@ -38,7 +38,7 @@ impl Planner<'_> {
             if registry
                 .name(&key)
                 .is_some_and(|name| name.namespace.is_none() || name.namespace == namespace)
-                && let Some(pair) = self.after(&key, writes).await?
+                && let Some(pair) = self.read_after_plan(&key, writes).await?
                 && let Some(object) = registry.object(&pair)
                 && match object.uid() {
                     Some(uid) => uid == owner.uid && object.deletion_ms().is_none(),
@@ -102,7 +102,7 @@ impl Planner<'_> {
                 let is_owned_by_pods = object.owners().iter().all(|owner| owner.kind == "Pod");
                 // A StatefulSet's claim is named TEMPLATE-POD, and an ephemeral one POD-VOLUME.
                 let is_name_suffix =
-                    |pod: &Owner| object.name.name.ends_with(&format!("-{}", pod.name));
+                    |pod: &OwnerReference| object.name.name.ends_with(&format!("-{}", pod.name));
                 let reason = if !is_owned_by_pods {
                     NO_OWNER
                 } else if object.name.resource == CLAIMS
@@ -165,7 +165,7 @@ impl Planner<'_> {
     }
 
     /// Sorts the writes, and joins each volume with its claim.
-    pub(super) async fn in_order(&mut self, writes: Writes) -> anyhow::Result<Vec<Write>> {
+    pub(super) async fn sort_writes(&mut self, writes: Writes) -> anyhow::Result<Vec<Write>> {
         let registry = self.registry;
         // If a wave needs several transactions, workloads come after their data. Encrypted objects come later: their owners are
         // unknown. A namespace is deleted after its objects.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use metastore_network::dns::{Target, lookup, service};
+use metastore_network::dns::{SrvRecord, lookup, service};
 use metastore_network::{ListenUrl, join};
 use metastore_options::Config;
 
@@ -77,7 +77,7 @@ async fn advertised_addresses(
 }
 
 /// Resolves the targets, skipping those that fail.
-async fn resolve(targets: Vec<Target>) -> Vec<(Target, SocketAddr)> {
+async fn resolve(targets: Vec<SrvRecord>) -> Vec<(SrvRecord, SocketAddr)> {
     let mut resolved = Vec::new();
     for target in targets {
         match address_of(&target.host, target.port).await {
@@ -93,7 +93,7 @@ async fn resolve(targets: Vec<Target>) -> Vec<(Target, SocketAddr)> {
 fn name_members(
     local_name: &str,
     scheme: &str,
-    targets: &[(Target, SocketAddr)],
+    targets: &[(SrvRecord, SocketAddr)],
     local_urls: &BTreeMap<SocketAddr, ListenUrl>,
 ) -> Result<Vec<String>, DiscoveryError> {
     let mut members = Vec::new();
@@ -126,9 +126,9 @@ fn name_members(
 mod tests {
     use super::*;
 
-    fn target(host: &str, address: &str) -> (Target, SocketAddr) {
+    fn target(host: &str, address: &str) -> (SrvRecord, SocketAddr) {
         let address: SocketAddr = address.parse().expect("an address");
-        let target = Target { priority: 0, host: host.to_owned(), port: address.port() };
+        let target = SrvRecord { priority: 0, host: host.to_owned(), port: address.port() };
         (target, address)
     }
 

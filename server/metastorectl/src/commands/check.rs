@@ -304,7 +304,7 @@ async fn clean_up(context: &Context, client: &Client, prefix: &Bytes) -> Result<
     if context.arguments.boolean("auto-defrag") {
         for endpoint in &context.options.endpoints {
             print_line(format!("Defragmenting {}", quote(endpoint.as_bytes())));
-            let member = Client::connect(&context.options.at(endpoint))
+            let member = Client::connect(&context.options.with_endpoint(endpoint))
                 .await?
                 .with_command_timeout(CLEAN_UP_TIMEOUT);
             member

@@ -75,7 +75,7 @@ impl Session {
     }
 
     /// Runs `work`, and fails if the lease is lost first.
-    async fn guard<T>(
+    async fn run_while_alive<T>(
         &mut self,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
@@ -266,10 +266,10 @@ async fn hold(
     name: &OsStr,
     value: &OsStr,
 ) -> Result<(), Failure> {
-    let held = session.guard(acquire(client, name, value, session.lease)).await?;
+    let held = session.run_while_alive(acquire(client, name, value, session.lease)).await?;
     context.printer.range(&held)?;
-    session.guard(interrupted()).await?;
-    session.guard(delete(client, &own_key(&held))).await
+    session.run_while_alive(interrupted()).await?;
+    session.run_while_alive(delete(client, &own_key(&held))).await
 }
 
 /// The key that [`acquire`] returned.
@@ -289,9 +289,9 @@ async fn lock(context: Context) -> Result<(), Failure> {
         return hold(&context, &client, session, name, OsStr::new("")).await;
     };
     let acquisition = acquire(&client, name, OsStr::new(""), session.lease);
-    let held = session.guard(acquisition).await?;
+    let held = session.run_while_alive(acquisition).await?;
     let outcome = run_locked(program, arguments, &held, &mut session).await;
-    let unlocked = session.guard(delete(&client, &own_key(&held))).await;
+    let unlocked = session.run_while_alive(delete(&client, &own_key(&held))).await;
     outcome.and(unlocked)
 }
 
@@ -311,7 +311,7 @@ async fn run_locked(
         .stdin(Stdio::null())
         .spawn()
         .map_err(|error| Failure::error(format!("exec: {program:?}: {error}")))?;
-    let outcome = session.guard(async { Ok(child.wait().await?) }).await;
+    let outcome = session.run_while_alive(async { Ok(child.wait().await?) }).await;
     let status = match outcome {
         Ok(status) => status,
         Err(expired) => {

@@ -81,7 +81,7 @@ async fn health(context: Context) -> Result<(), Failure> {
 async fn check_health(endpoint: &str, options: &ClientOptions) -> EndpointHealth {
     let mut health =
         EndpointHealth { endpoint: endpoint.to_owned(), took: String::new(), error: String::new() };
-    let client = match Client::connect(&options.at(endpoint)).await {
+    let client = match Client::connect(&options.with_endpoint(endpoint)).await {
         Ok(client) => client,
         Err(failure) => {
             health.error = failure.message;
@@ -121,7 +121,7 @@ async fn status(context: Context) -> Result<(), Failure> {
     let mut responses = Vec::new();
     let mut failed = false;
     for endpoint in endpoints(&context).await? {
-        let client = Client::connect(&context.options.at(&endpoint)).await;
+        let client = Client::connect(&context.options.with_endpoint(&endpoint)).await;
         let response = match client {
             Ok(client) => {
                 client.with_timeout(client.maintenance().status(pb::StatusRequest::default())).await
@@ -145,7 +145,7 @@ async fn hash_kv(context: Context) -> Result<(), Failure> {
     let mut last_failure = None;
     let revision = context.arguments.number("rev");
     for endpoint in endpoints(&context).await? {
-        let client = Client::connect(&context.options.at(&endpoint)).await?;
+        let client = Client::connect(&context.options.with_endpoint(&endpoint)).await?;
         let request = pb::HashKvRequest { revision };
         let spinner = progress::spinner(format!("Hashing {endpoint}"));
         let result = client.maintenance().hash_kv(request).await;

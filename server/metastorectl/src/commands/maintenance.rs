@@ -115,7 +115,7 @@ async fn alarms(context: Context, action: pb::alarm_request::AlarmAction) -> Res
 async fn defrag(context: Context) -> Result<(), Failure> {
     let mut failed = false;
     for endpoint in endpoints(&context).await? {
-        let client = Client::connect(&context.options.at(&endpoint)).await?;
+        let client = Client::connect(&context.options.with_endpoint(&endpoint)).await?;
         let started = Instant::now();
         let spinner = progress::spinner(format!("Defragmenting {endpoint}"));
         let response = client
@@ -144,7 +144,7 @@ async fn scrub(context: Context) -> Result<(), Failure> {
     let mut result = Ok(());
     for endpoint in endpoints(&context).await? {
         let scrub = async {
-            let client = Client::connect(&context.options.at(&endpoint)).await?;
+            let client = Client::connect(&context.options.with_endpoint(&endpoint)).await?;
             // Fail early if the endpoint does not respond.
             client.with_timeout(client.maintenance().status(pb::StatusRequest::default())).await?;
             let _spinner = progress::spinner(format!("Scrubbing {endpoint}"));
@@ -172,7 +172,7 @@ async fn move_leader(context: Context) -> Result<(), Failure> {
     let target_id = u64::from_str_radix(&target.to_string_lossy(), 16)
         .map_err(|error| Failure::arguments(format!("{target:?}: {error}")))?;
     for endpoint in &context.options.endpoints {
-        let client = Client::connect(&context.options.at(endpoint)).await?;
+        let client = Client::connect(&context.options.with_endpoint(endpoint)).await?;
         let status =
             client.with_timeout(client.maintenance().status(pb::StatusRequest::default())).await?;
         let member = status.header.as_ref().map_or(0, |header| header.member_id);

@@ -66,7 +66,7 @@ async fn leader(context: &Context) -> Result<Client, Failure> {
     let mut members = members.members.into_iter();
     let leader = members.find(|member| member.id == status.leader);
     match leader.and_then(|leader| leader.client_ur_ls.into_iter().next()) {
-        Some(url) => Client::connect(&context.options.at(&url)).await,
+        Some(url) => Client::connect(&context.options.with_endpoint(&url)).await,
         None => Err(Failure::error("the cluster has no leader")),
     }
 }
@@ -162,7 +162,8 @@ async fn rollback(context: Context) -> Result<(), Failure> {
         let url = member.client_ur_ls.first();
         let url =
             url.ok_or_else(|| Failure::error(format!("{} has no client URL", member.name)))?;
-        wait_for_source(&member.name, &Client::connect(&context.options.at(url)).await?).await?;
+        wait_for_source(&member.name, &Client::connect(&context.options.with_endpoint(url)).await?)
+            .await?;
     }
     let request = RollbackRequest { pause_max_milliseconds: pause_max_milliseconds(&context) };
     let response = client.mirror().rollback(request).await?.into_inner();

@@ -58,12 +58,12 @@ pub(super) const COMMANDS: &[Command] = &[command(
 
 /// A number of keys or writes, with the bytes of their keys and values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Amount {
+struct CountAndBytes {
     count: u64,
     bytes: u64,
 }
 
-impl Amount {
+impl CountAndBytes {
     fn add(&mut self, bytes: u64) {
         self.count += 1;
         self.bytes += bytes;
@@ -72,13 +72,13 @@ impl Amount {
 
 /// Counts and sizes per group. Small groups may be evicted, but the total stays exact.
 #[derive(Default)]
-struct Tally {
-    groups: HashMap<Vec<u8>, Amount>,
-    total: Amount,
+struct GroupTotals {
+    groups: HashMap<Vec<u8>, CountAndBytes>,
+    total: CountAndBytes,
     has_evicted: bool,
 }
 
-impl Tally {
+impl GroupTotals {
     fn add(&mut self, name: &[u8], bytes: u64) {
         let name = &name[..name.len().min(GROUP_NAME_BYTES_MAX)];
         self.total.add(bytes);
@@ -89,25 +89,25 @@ impl Tally {
         if self.groups.len() == GROUPS_MAX {
             self.evict();
         }
-        self.groups.insert(name.to_vec(), Amount { count: 1, bytes });
+        self.groups.insert(name.to_vec(), CountAndBytes { count: 1, bytes });
     }
 
     /// Keeps the half of the groups with the largest share of either the count or the bytes.
     fn evict(&mut self) {
         let product = |a, b| u128::from(a) * u128::from(b);
         let mut groups: Vec<_> = self.groups.drain().collect();
-        groups.sort_unstable_by_key(|(_, Amount { count, bytes })| {
+        groups.sort_unstable_by_key(|(_, CountAndBytes { count, bytes })| {
             Reverse(product(*count, self.total.bytes).max(product(*bytes, self.total.count)))
         });
         self.groups.extend(groups.into_iter().take(GROUPS_MAX / 2));
         self.has_evicted = true;
     }
 
-    fn get(&self, name: &[u8]) -> Amount {
+    fn get(&self, name: &[u8]) -> CountAndBytes {
         self.groups.get(name).copied().unwrap_or_default()
     }
 
-    fn top(&self, count: usize, by: fn(&Amount) -> u64) -> impl Iterator<Item = &[u8]> {
+    fn top(&self, count: usize, by: fn(&CountAndBytes) -> u64) -> impl Iterator<Item = &[u8]> {
         let mut groups: Vec<_> = self.groups.iter().collect();
         groups.sort_unstable_by_key(|(name, amount)| (Reverse(by(amount)), *name));
         groups.into_iter().take(count).map(|(name, _)| name.as_slice())
@@ -118,7 +118,7 @@ impl Tally {
 struct Usage {
     prefix_bytes: usize,
     depth: usize,
-    tallies: [Tally; GROUPINGS.len()],
+    tallies: [GroupTotals; GROUPINGS.len()],
 }
 
 impl Usage {
@@ -235,7 +235,7 @@ async fn scan(client: &Client, range: (Bytes, Bytes), usage: &mut Usage) -> Resu
         key = [&decode_pair(last).key[..], b"\0"].concat().into();
         let bytes: usize = page.kvs.iter().map(|pair| pair.0.len()).sum();
         limit = (PAGE_BYTES * page.kvs.len() / bytes.max(1)).clamp(1, PAGE_KEYS_MAX.min(2 * limit));
-        let Amount { count, bytes } = usage.tallies[0].total;
+        let CountAndBytes { count, bytes } = usage.tallies[0].total;
         spinner.set_message(format!("Read {count} keys, {}", human_bytes(bytes)));
     }
 }
@@ -286,8 +286,8 @@ struct Report {
 
 struct Row {
     name: String,
-    stored: Amount,
-    written: Amount,
+    stored: CountAndBytes,
+    written: CountAndBytes,
 }
 
 impl Report {
@@ -435,7 +435,7 @@ mod tests {
 
     #[test]
     fn a_tally_is_bounded_and_keeps_its_largest_groups() {
-        let mut tally = Tally::default();
+        let mut tally = GroupTotals::default();
         tally.add(b"large", 1 << 20);
         for number in 0..3 * GROUPS_MAX {
             tally.add(number.to_string().as_bytes(), 10);
@@ -444,7 +444,7 @@ mod tests {
         }
         assert!(tally.has_evicted);
         assert_eq!(tally.total.count, 1 + 6 * GROUPS_MAX as u64);
-        assert_eq!(tally.get(b"large"), Amount { count: 1, bytes: 1 << 20 });
+        assert_eq!(tally.get(b"large"), CountAndBytes { count: 1, bytes: 1 << 20 });
         assert_eq!(tally.get(b"busy").count, 3 * GROUPS_MAX as u64);
     }
 }

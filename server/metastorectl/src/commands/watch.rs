@@ -152,7 +152,7 @@ async fn watch(context: Context) -> Result<(), Failure> {
     let first = if interactive { None } else { Some(parse(&context.arguments, &environment)?) };
     let client = context.client().await?;
     let Some(spec) = first else {
-        return interact(&context, WatchStream::open(&client), &environment).await;
+        return run_interactive(&context, WatchStream::open(&client), &environment).await;
     };
     let exec_by_watch_id = [spec.exec];
     let mut watch = Watch::new(&client, spec.create);
@@ -167,7 +167,7 @@ async fn watch(context: Context) -> Result<(), Failure> {
 }
 
 /// Reads `watch …` and `progress` from the standard input while events arrive.
-async fn interact(
+async fn run_interactive(
     context: &Context,
     mut stream: WatchStream,
     environment: &[OsString],

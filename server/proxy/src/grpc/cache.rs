@@ -12,8 +12,7 @@ use parking_lot::Mutex;
 const ENTRIES_MAX: usize = 2048;
 /// Maximum total size, so that large lists cannot exhaust memory.
 const BYTES_MAX: usize = 64 << 20;
-/// The range end that means "unbounded".
-const NO_END: &[u8] = b"\0";
+const UNBOUNDED_END: &[u8] = b"\0";
 
 /// A key, or a range of keys, in etcd's `key`/`range_end` form.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +37,7 @@ impl Interval {
     fn starts_before_end_of(&self, other: &Self) -> bool {
         match &other.range_end[..] {
             [] => self.key <= other.key,
-            NO_END => true,
+            UNBOUNDED_END => true,
             end => self.key < end,
         }
     }
@@ -99,7 +98,7 @@ impl Entry {
 }
 
 /// A read in flight.
-pub struct Read<'a> {
+pub struct PendingRead<'a> {
     cache: &'a Cache,
     id: u64,
     cache_key: CacheKey,
@@ -120,11 +119,11 @@ impl Cache {
     }
 
     /// Registers a read. Its response is cached unless a write to its range intervenes.
-    pub fn begin(&self, cache_key: CacheKey) -> Read<'_> {
+    pub fn begin(&self, cache_key: CacheKey) -> PendingRead<'_> {
         let mut state = self.state.lock();
         let id = state.tick();
         state.reads.insert(id, (cache_key.interval.clone(), false));
-        Read { cache: self, id, cache_key }
+        PendingRead { cache: self, id, cache_key }
     }
 
     /// Evicts the responses for the current revision that overlap `changed`.
@@ -157,7 +156,7 @@ impl Cache {
     }
 }
 
-impl Read<'_> {
+impl PendingRead<'_> {
     /// Caches the response.
     pub fn complete(self, response: &Bytes) {
         let mut state = self.cache.state.lock();
@@ -170,7 +169,7 @@ impl Read<'_> {
     }
 }
 
-impl Drop for Read<'_> {
+impl Drop for PendingRead<'_> {
     fn drop(&mut self) {
         self.cache.state.lock().reads.remove(&self.id);
     }

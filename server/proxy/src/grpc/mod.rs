@@ -35,8 +35,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http_body::Frame;
 use http_body_util::StreamBody;
-use metastore_client::{Cluster, DialOptions, forwarded, trailers};
-use metastore_grpc::connection::{ClientEndpoint, ConnectionOptions, Serving, serve};
+use metastore_client::{Cluster, DialOptions, forwarded_headers, trailers};
+use metastore_grpc::connection::{ClientEndpoint, ConnectionContext, ConnectionOptions, serve};
 use metastore_grpc::frame::{PLAIN, framed};
 use metastore_grpc::precheck::{is_grpc, rejection};
 use metastore_grpc::{
@@ -120,7 +120,7 @@ async fn proxy(options: Options) -> anyhow::Result<()> {
     let services = Proxy::new(&options, &upstream, listen_tls.as_ref())?;
     services.members.start();
     sync_endpoints(&upstream, options.endpoints_auto_sync_interval);
-    let serving = Arc::new(Serving::new(
+    let serving = Arc::new(ConnectionContext::new(
         services,
         &ConnectionOptions {
             max_concurrent_streams: options.max_concurrent_streams,
@@ -158,7 +158,7 @@ fn listen_tls(options: &Options) -> anyhow::Result<Option<TlsSettings>> {
             Some(host).filter(|host| !host.is_empty()).map(str::to_owned).into_iter().collect();
         let years = options.self_signed_cert_validity;
         let generated = tls::generate(&directory, &hosts, years)?;
-        settings.use_generated(&generated.cert_file, &generated.key_file);
+        settings.use_self_signed(&generated.cert_file, &generated.key_file);
     }
     tracing::info!("tls-info" = %settings, "gRPC proxy server TLS");
     Ok(Some(settings))
@@ -299,7 +299,7 @@ fn sync_endpoints(upstream: &Cluster, interval: Duration) {
 }
 
 /// Accepts connections forever.
-async fn accept(socket: Socket, endpoint: Arc<ClientEndpoint>, serving: Arc<Serving>) {
+async fn accept(socket: Socket, endpoint: Arc<ClientEndpoint>, serving: Arc<ConnectionContext>) {
     loop {
         match socket.accept().await.and_then(|stream| stream.detach()) {
             Ok(stream) => {
@@ -401,7 +401,7 @@ impl Proxy {
     }
 
     async fn dispatch(&self, rpc: &'static Rpc, request: Request<RequestBody>) -> Response<Body> {
-        let headers = forwarded(request.headers());
+        let headers = forwarded_headers(request.headers());
         let body = request.into_body();
         let result = match rpc.call_type() {
             CallType::Unary => self.unary(rpc.path(), &headers, body).await.map(unary_response),

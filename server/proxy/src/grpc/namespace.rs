@@ -13,8 +13,7 @@ use metastore_proto::etcdserverpb::{
 use metastore_proto::mvccpb::Event;
 use metastore_revision_model::prefix_end;
 
-/// The range end that means "unbounded".
-const NO_END: &[u8] = b"\0";
+const UNBOUNDED_END: &[u8] = b"\0";
 
 /// The key prefix, which may be empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,7 +42,7 @@ impl Namespace {
     pub fn range_end(&self, range_end: &[u8]) -> Bytes {
         match range_end {
             [] => Bytes::new(),
-            NO_END => prefix_end(&self.0),
+            UNBOUNDED_END => prefix_end(&self.0),
             end => self.key(end),
         }
     }

@@ -32,7 +32,7 @@ use metastore_proto::etcdserverpb::{
     watch_create_request::FilterType, watch_request::RequestUnion,
 };
 use metastore_proto::mvccpb::{Event, event::EventType};
-use metastore_proto::retry::is_lost;
+use metastore_proto::retry::is_member_unavailable;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use prost::Message;
@@ -63,7 +63,7 @@ pub struct WatchProxy(Arc<Inner>);
 struct Inner {
     upstream: Cluster,
     namespace: Namespace,
-    groups: Mutex<HashMap<WatchKey, Arc<Mutex<Group>>>>,
+    groups: Mutex<HashMap<WatchKey, Arc<Mutex<BroadcastGroup>>>>,
     /// The last id given to a receiver or broadcast.
     last_id: AtomicU64,
     /// Events that the cluster did not have to send again.
@@ -105,7 +105,7 @@ impl WatchKey {
 
 /// The broadcasts that share a [`WatchKey`].
 #[derive(Default)]
-struct Group {
+struct BroadcastGroup {
     broadcasts: Vec<Broadcast>,
 }
 
@@ -397,7 +397,7 @@ impl WatchProxy {
     async fn run_upstream(
         self,
         watch_key: WatchKey,
-        group: Arc<Mutex<Group>>,
+        group: Arc<Mutex<BroadcastGroup>>,
         id: u64,
         start_revision: i64,
     ) {
@@ -423,7 +423,7 @@ impl WatchProxy {
     async fn run_upstream_once(
         &self,
         watch_key: &WatchKey,
-        group: &Mutex<Group>,
+        group: &Mutex<BroadcastGroup>,
         id: u64,
         start_revision: i64,
     ) -> Option<Status> {
@@ -473,7 +473,7 @@ fn filters(create: &WatchCreateRequest) -> Vec<EventType> {
         .collect()
 }
 
-impl Group {
+impl BroadcastGroup {
     fn position(&self, id: u64) -> Option<usize> {
         self.broadcasts.iter().position(|broadcast| broadcast.id == id)
     }
@@ -505,7 +505,7 @@ impl Group {
             }
             return Some(broadcast.next_revision);
         }
-        if is_lost(status) {
+        if is_member_unavailable(status) {
             return Some(broadcast.next_revision);
         }
         let response = WatchResponse {
@@ -751,7 +751,7 @@ mod tests {
     #[test]
     fn a_watch_is_not_merged_into_one_that_may_be_compacted() {
         let coalesced = IntCounter::new("events", "help").expect("a valid name");
-        let mut group = Group::default();
+        let mut group = BroadcastGroup::default();
         let mut create = |id, next_revision| {
             group.broadcasts.push(Broadcast {
                 id,

@@ -16,7 +16,7 @@ use rustix::fs::statfs;
 const TMPFS_MAGIC: i64 = 0x0102_1994;
 
 /// How long to measure the disk's raw fsync latency.
-const DISK_PROBE: Duration = Duration::from_secs(1);
+const DISK_PROBE_DURATION: Duration = Duration::from_secs(1);
 
 /// The probe's write size, about that of a small group commit.
 const DISK_PROBE_BYTES: usize = 4096;
@@ -255,7 +255,7 @@ fn median_fsync_latency(directory: &Path) -> Result<Duration, std::io::Error> {
     let mut file = File::create(&path)?;
     let started = Instant::now();
     let mut times = Vec::new();
-    while started.elapsed() < DISK_PROBE {
+    while started.elapsed() < DISK_PROBE_DURATION {
         let before = Instant::now();
         file.write_all(&[0; DISK_PROBE_BYTES])?;
         file.sync_data()?;

@@ -6,7 +6,7 @@ use metastore_proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, Lease
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::recorder::{Recorder, Shared};
+use super::recorder::{Recorder, RunState};
 use super::{LoadOptions, connect, wire};
 use crate::client::{BidiStream, CallError, frame};
 
@@ -16,7 +16,7 @@ const TTL_SECONDS: i64 = 3600;
 /// Grants the leases, opens the streams, and starts the clients.
 pub async fn spawn(
     options: &LoadOptions,
-    shared: &Arc<Shared>,
+    shared: &Arc<RunState>,
     tasks: &mut JoinSet<Recorder>,
 ) -> Result<(), CallError> {
     let mut connections = connect(options, options.clients).await?;
@@ -37,7 +37,7 @@ pub async fn spawn(
 async fn keep_alive(
     mut stream: BidiStream,
     request: bytes::Bytes,
-    shared: Arc<Shared>,
+    shared: Arc<RunState>,
 ) -> Recorder {
     let mut recorder = Recorder::new(&shared);
     // The first request was sent when the stream was opened.

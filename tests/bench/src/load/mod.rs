@@ -28,7 +28,7 @@ pub use object::{ObjectEncoding, pod};
 use crate::client::{CallError, Connection, Endpoint};
 use crate::measure::{Sample, Usage};
 use operation::Worker;
-use recorder::{Recorder, Shared};
+use recorder::{Recorder, RunState};
 
 /// How long in-flight calls get to complete when a run ends.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
@@ -198,7 +198,7 @@ pub async fn run_until(
     options: &LoadOptions,
     end: impl Future<Output = ()>,
 ) -> Result<LoadReport, CallError> {
-    let shared = Arc::new(Shared::default());
+    let shared = Arc::new(RunState::default());
     let mut tasks = JoinSet::new();
     match options.operation {
         Operation::Watch => watch::spawn(options, &shared, &mut tasks).await?,
@@ -246,7 +246,7 @@ async fn connect(options: &LoadOptions, count: usize) -> Result<Vec<Connection>,
 
 async fn spawn_workers(
     options: &LoadOptions,
-    shared: &Arc<Shared>,
+    shared: &Arc<RunState>,
     tasks: &mut JoinSet<Recorder>,
 ) -> Result<(), CallError> {
     let connections = connect(options, options.clients).await?;
@@ -260,7 +260,7 @@ async fn spawn_workers(
     Ok(())
 }
 
-async fn run_client(mut worker: Worker, mut schedule: Schedule, shared: Arc<Shared>) -> Recorder {
+async fn run_client(mut worker: Worker, mut schedule: Schedule, shared: Arc<RunState>) -> Recorder {
     let mut recorder = Recorder::new(&shared);
     let mut consecutive_errors = 0;
     while !shared.stopped() {

@@ -14,7 +14,7 @@ use rand::{Rng, SeedableRng};
 
 use super::body::{KeySpace, Template, random_value};
 use super::object::{self, ObjectEncoding};
-use super::recorder::{Recorder, Shared};
+use super::recorder::{Recorder, RunState};
 use super::wire::{self, header_revision};
 use super::{KeyOrder, LoadOptions, Operation};
 use crate::client::{CallError, Connection, frame};
@@ -38,7 +38,7 @@ pub struct Worker {
     page: u64,
     batch: u64,
     objects: Option<ObjectEncoding>,
-    shared: Arc<Shared>,
+    shared: Arc<RunState>,
     random: StdRng,
     put: Uri,
     range: Uri,
@@ -59,7 +59,7 @@ impl Worker {
         options: &LoadOptions,
         client: usize,
         connection: Connection,
-        shared: &Arc<Shared>,
+        shared: &Arc<RunState>,
     ) -> Self {
         let keys = options.keys.clone();
         let serializable = options.operation == Operation::GetSerializable;

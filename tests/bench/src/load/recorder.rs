@@ -16,14 +16,14 @@ const LATENCY_MAX_US: u64 = 300_000_000;
 
 /// State shared by all clients of a run. They run on one thread, so relaxed ordering is enough.
 #[derive(Default)]
-pub struct Shared {
+pub struct RunState {
     measuring: AtomicBool,
     stopped: watch::Sender<bool>,
     /// The index of the next key, for workloads that use keys sequentially.
     pub next: AtomicU64,
 }
 
-impl Shared {
+impl RunState {
     /// Starts counting completed calls.
     pub fn start_measuring(&self) {
         self.measuring.store(true, Relaxed);
@@ -49,7 +49,7 @@ impl Shared {
 
 /// The counters of one client, or the total of all.
 pub struct Recorder {
-    shared: Arc<Shared>,
+    shared: Arc<RunState>,
     histogram: Histogram<u64>,
     /// Operations completed during the measurement.
     pub operations: u64,
@@ -63,7 +63,7 @@ pub struct Recorder {
 
 impl Recorder {
     /// Creates a recorder that counts while `shared` is measuring.
-    pub fn new(shared: &Arc<Shared>) -> Self {
+    pub fn new(shared: &Arc<RunState>) -> Self {
         Self {
             shared: Arc::clone(shared),
             histogram: Histogram::new_with_max(LATENCY_MAX_US, SIGNIFICANT_DIGITS)
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn only_calls_completed_during_the_measurement_count() {
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(RunState::default());
         let mut recorder = Recorder::new(&shared);
         let started = Instant::now() - Duration::from_millis(20);
         recorder.done(1, started);

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
 use super::body::{KeySpace, Template};
-use super::recorder::{Recorder, Shared};
+use super::recorder::{Recorder, RunState};
 use super::wire::{self, Value, fields};
 use super::{LoadOptions, connect};
 use crate::client::{BidiStream, CallError, Connection, frame};
@@ -26,7 +26,7 @@ const LATENCY_SAMPLE_INTERVAL: u64 = 64;
 
 /// State that the writers and the watchers of a run share.
 struct FanOut {
-    shared: Arc<Shared>,
+    shared: Arc<RunState>,
     epoch: Instant,
     watchers: u64,
     /// Watchers that the server has confirmed.
@@ -41,7 +41,7 @@ struct FanOut {
 /// Opens the streams, waits until all watchers are created, and starts the writers.
 pub async fn spawn(
     options: &LoadOptions,
-    shared: &Arc<Shared>,
+    shared: &Arc<RunState>,
     tasks: &mut JoinSet<Recorder>,
 ) -> Result<(), CallError> {
     let fan_out = Arc::new(FanOut {

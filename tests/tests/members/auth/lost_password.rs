@@ -2,7 +2,7 @@
 
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::etcdserverpb::auth_client::AuthClient;
-use metastore_tests::within;
+use metastore_tests::with_test_timeout;
 
 use super::*;
 
@@ -28,7 +28,7 @@ async fn auth_revision(member: &Member) -> u64 {
 /// Restarting one member with `--root-password-file` changes root's password for the whole cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_root_password_can_be_reset_with_a_flag() {
-    within(Duration::from_secs(120), async {
+    with_test_timeout(Duration::from_secs(120), async {
         let mut cluster = Cluster::start_with(Binary::MetaStore, 3, &[FAST_BCRYPT]).await;
         let first = &cluster.members[0];
         first.client().put("key", "value").await.unwrap();

@@ -9,7 +9,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts an etcd cluster and a cluster under test, each with `voters` voters and optionally one learner.
 async fn clusters(voters: usize, with_learner: bool) -> Vec<Cluster> {
-    let started = [Binary::Etcd, subject()].map(|binary| async move {
+    let started = [Binary::Etcd, server_under_test()].map(|binary| async move {
         let mut cluster = Cluster::start_with(binary, voters, &[FAST_BCRYPT]).await;
         cluster.leader().await;
         cluster.members[0].client().put("r1", "v").await.unwrap();

@@ -139,8 +139,8 @@ impl Session {
     }
 
     /// TLS clients for one member.
-    pub fn secure(address: &str, config: Arc<ClientConfig>) -> Self {
-        Self::with_client(Client::secure(address, config))
+    pub fn tls(address: &str, config: Arc<ClientConfig>) -> Self {
+        Self::with_client(Client::tls(address, config))
     }
 
     fn with_client(client: Client) -> Self {
@@ -455,7 +455,8 @@ impl Session {
         let request = self.request(caller, requests);
         let mut responses = self.client.watch.watch(request).await?.into_inner();
         let first =
-            tokio::time::timeout(metastore_tests::deadline(STREAM_TIMEOUT), responses.next()).await;
+            tokio::time::timeout(metastore_tests::scaled_timeout(STREAM_TIMEOUT), responses.next())
+                .await;
         let Ok(Some(first)) = first else {
             return Ok("no response".to_owned());
         };
@@ -523,8 +524,11 @@ impl Session {
         request: Request<impl futures::Stream<Item = LeaseKeepAliveRequest> + Send + 'static>,
     ) -> Outcome {
         let mut responses = self.client.lease.lease_keep_alive(request).await?.into_inner();
-        match tokio::time::timeout(metastore_tests::deadline(STREAM_TIMEOUT), responses.next())
-            .await
+        match tokio::time::timeout(
+            metastore_tests::scaled_timeout(STREAM_TIMEOUT),
+            responses.next(),
+        )
+        .await
         {
             Ok(Some(response)) => Ok(format!("ok {}", response?.ttl)),
             _ => Ok("no response".to_owned()),
@@ -599,7 +603,9 @@ impl Session {
             ($client:ident . $method:ident, $message:expr) => {{
                 let request = self.request(caller, $message);
                 let call = self.$client.$method(request);
-                match tokio::time::timeout(metastore_tests::deadline(STREAM_TIMEOUT), call).await {
+                match tokio::time::timeout(metastore_tests::scaled_timeout(STREAM_TIMEOUT), call)
+                    .await
+                {
                     Ok(Ok(response)) => response.into_inner(),
                     Ok(Err(status)) => return Some(Err(status)),
                     Err(_) => return Some(Ok("no response".to_owned())),
@@ -652,7 +658,7 @@ impl Session {
             "observe" => {
                 let mut responses = call!(election.observe, LeaderRequest { name: first });
                 match tokio::time::timeout(
-                    metastore_tests::deadline(STREAM_TIMEOUT),
+                    metastore_tests::scaled_timeout(STREAM_TIMEOUT),
                     responses.next(),
                 )
                 .await

@@ -10,7 +10,7 @@ use metastore_tests::client::decode;
 use tokio::sync::mpsc;
 
 use super::session::Session;
-use super::{Stores, TIMEOUT, USERS, deadline, write_key};
+use super::{Stores, TIMEOUT, USERS, scaled_timeout, write_key};
 
 struct Stream {
     requests: mpsc::Sender<WatchRequest>,
@@ -41,7 +41,7 @@ impl Stream {
 
     /// Describes the next response in one line.
     async fn next(&mut self) -> String {
-        match tokio::time::timeout(deadline(TIMEOUT), self.responses.next()).await {
+        match tokio::time::timeout(scaled_timeout(TIMEOUT), self.responses.next()).await {
             Err(_) => "no response".to_owned(),
             Ok(None) => "end of stream".to_owned(),
             Ok(Some(Err(status))) => format!("{:?}: {}", status.code(), status.message()),

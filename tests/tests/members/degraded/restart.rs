@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::binaries::subject;
-use metastore_tests::{Binary, Client, Cluster, deadline};
+use metastore_tests::binaries::server_under_test;
+use metastore_tests::{Binary, Client, Cluster, scaled_timeout};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
-use super::{RETRY_DELAY, milliseconds, options, report, within};
+use super::{RETRY_DELAY, milliseconds, options, report, with_test_timeout};
 
 /// Returns whether the member definitely did not accept a request: it was not connected, or had sent GOAWAY.
 fn was_not_accepted(status: &Status) -> bool {
@@ -57,7 +57,7 @@ async fn a_rolling_restart_drops_no_requests() {
     const CLIENTS: usize = 8;
     const RESTART_INTERVAL: Duration = Duration::from_secs(1);
     const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(3);
-    within(async {
+    with_test_timeout(async {
         let mut cluster = Cluster::start_with_options(options(), 3).await;
         let stop = Arc::new(AtomicBool::new(false));
         let mut clients = Vec::new();
@@ -86,9 +86,9 @@ async fn a_rolling_restart_drops_no_requests() {
         report("rolling restart, puts with an unknown outcome", ratio);
         report("rolling restart, longest stop", milliseconds(slowest_shutdown));
         // With etcd, some puts time out on a leader change, and shutdown waits 7 s for open watches.
-        if subject() == Binary::MetaStore {
+        if server_under_test() == Binary::MetaStore {
             assert!(unknown.is_empty(), "{unknown:?}");
-            assert!(slowest_shutdown < deadline(SHUTDOWN_TIME_MAX), "{slowest_shutdown:?}");
+            assert!(slowest_shutdown < scaled_timeout(SHUTDOWN_TIME_MAX), "{slowest_shutdown:?}");
         }
     })
     .await;

@@ -4,16 +4,16 @@ use std::time::{Duration, Instant};
 
 use metastore_tests::cluster::ClusterOptions;
 use metastore_tests::relay::Link;
-use metastore_tests::{Cluster, deadline};
+use metastore_tests::{Cluster, scaled_timeout};
 
-use super::{RETRY_DELAY, milliseconds, options, report, threshold, within};
+use super::{RETRY_DELAY, milliseconds, options, report, threshold, with_test_timeout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_put_completes_over_slow_links() {
     const BYTES_PER_SECOND: u32 = 2_000_000;
     const VALUE_BYTES: usize = 1_400_000;
     const TIMEOUT: Duration = Duration::from_secs(20);
-    within(async {
+    with_test_timeout(async {
         let cluster = Cluster::start_with_options(
             ClusterOptions { link: Some(Link::with_bandwidth(BYTES_PER_SECOND)), ..options() },
             3,
@@ -22,7 +22,8 @@ async fn large_put_completes_over_slow_links() {
         let client = cluster.members[cluster.leader().await].client();
         let started = Instant::now();
         let put =
-            tokio::time::timeout(deadline(TIMEOUT), client.put("key", vec![7; VALUE_BYTES])).await;
+            tokio::time::timeout(scaled_timeout(TIMEOUT), client.put("key", vec![7; VALUE_BYTES]))
+                .await;
         let duration = started.elapsed();
         let row = "put of 1.4 MB over links of 2 MB/s";
         match &put {
@@ -32,7 +33,7 @@ async fn large_put_completes_over_slow_links() {
         }
         put.expect("the put completes in time").unwrap();
         let ideal = Duration::from_secs_f64(VALUE_BYTES as f64 / f64::from(BYTES_PER_SECOND));
-        assert!(duration < threshold(ideal * 6 / 5, deadline(3 * ideal)), "{duration:?}");
+        assert!(duration < threshold(ideal * 6 / 5, scaled_timeout(3 * ideal)), "{duration:?}");
     })
     .await;
 }
@@ -41,7 +42,7 @@ async fn large_put_completes_over_slow_links() {
 async fn a_new_member_needs_one_snapshot_while_clients_write() {
     const BYTES_PER_SECOND: u32 = 1_000_000;
     const TIMEOUT: Duration = Duration::from_secs(20);
-    within(async {
+    with_test_timeout(async {
         let flags = ["--snapshot-count=100", "--snapshot-catchup-entries=20"];
         let options = ClusterOptions {
             flags: flags.map(str::to_owned).to_vec(),
@@ -72,7 +73,7 @@ async fn a_new_member_needs_one_snapshot_while_clients_write() {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         };
-        let caught_up = tokio::time::timeout(deadline(TIMEOUT), has_caught_up).await;
+        let caught_up = tokio::time::timeout(scaled_timeout(TIMEOUT), has_caught_up).await;
         let row = "new member over 1 MB/s while clients write";
         match caught_up {
             Ok(()) => report(row, milliseconds(started.elapsed())),

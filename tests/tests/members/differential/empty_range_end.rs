@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use metastore_tests::client::{Client, decode};
 use metastore_tests::script_runner::BytesCodec;
-use metastore_tests::within;
+use metastore_tests::with_test_timeout;
 use prost::Message;
 use prost::encoding::bytes::encode as encode_bytes;
 
@@ -86,7 +86,7 @@ async fn assert_only_the_key_is_affected(client: Client) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn an_explicitly_empty_range_end_means_one_key() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         for member in &Stores::start(&[]).await.members {
             eprintln!("{:?}", member.builder().command_line());
             assert_only_the_key_is_affected(member.client()).await;

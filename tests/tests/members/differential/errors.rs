@@ -299,7 +299,7 @@ async fn raise_follower_errors(binary: Binary, raised: &mut RaisedErrors) {
 #[ignore = "needs external tools"]
 async fn every_error_code_and_text_matches_etcd() {
     let mut raised_texts = Vec::new();
-    for binary in [Binary::Etcd, binaries::subject()] {
+    for binary in [Binary::Etcd, binaries::server_under_test()] {
         let mut raised = RaisedErrors { binary, texts: BTreeSet::new() };
         let start = || MemberBuilder::new(binary).flag("--bcrypt-cost=4").start();
         let member = start().await;

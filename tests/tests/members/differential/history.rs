@@ -3,7 +3,7 @@
 use futures::StreamExt;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::client::Client;
-use metastore_tests::{Cluster, deadline};
+use metastore_tests::{Cluster, scaled_timeout};
 use pb::watch_request::RequestUnion;
 
 use super::*;
@@ -38,7 +38,7 @@ async fn batch_sizes(client: &Client, prefix: &str, from: i64, expected: usize) 
     let mut responses = client.watch.clone().watch(requests).await.unwrap().into_inner();
     let mut counts = Vec::new();
     while counts.iter().sum::<usize>() < expected {
-        let response = tokio::time::timeout(deadline(RESPONSE_TIMEOUT), responses.message())
+        let response = tokio::time::timeout(scaled_timeout(RESPONSE_TIMEOUT), responses.message())
             .await
             .unwrap_or_else(|_| panic!("no more events after {counts:?}"))
             .unwrap()
@@ -53,9 +53,9 @@ async fn batch_sizes(client: &Client, prefix: &str, from: i64, expected: usize) 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn watch_catch_up_batch_sizes_match_etcd() {
-    metastore_tests::within(TEST_TIMEOUT, async {
+    metastore_tests::with_test_timeout(TEST_TIMEOUT, async {
         let mut transcripts = Vec::new();
-        for binary in [Binary::Etcd, binaries::subject()] {
+        for binary in [Binary::Etcd, binaries::server_under_test()] {
             let member = Member::start(binary).await;
             let client = member.client();
             // Write more than a megabyte, then more than 1000 revisions of one prefix interleaved with another.
@@ -83,7 +83,7 @@ async fn watch_catch_up_batch_sizes_match_etcd() {
 /// gRPC clients reject responses over 4 MiB by default. Only etcd's own client library raises that limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_catch_up_batches_fit_the_default_grpc_limit() {
-    metastore_tests::within(TEST_TIMEOUT, async {
+    metastore_tests::with_test_timeout(TEST_TIMEOUT, async {
         let member = Member::start(Binary::MetaStore).await;
         let mut client = member.client();
         put_all(&client, (0..60).map(|key| format!("a{key}")), 200_000).await;
@@ -99,14 +99,14 @@ async fn watch_catch_up_batches_fit_the_default_grpc_limit() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn the_initial_term_matches_etcd() {
-    metastore_tests::within(TEST_TIMEOUT, async {
-        for binary in [Binary::Etcd, binaries::subject()] {
+    metastore_tests::with_test_timeout(TEST_TIMEOUT, async {
+        for binary in [Binary::Etcd, binaries::server_under_test()] {
             let member = Member::start(binary).await;
             let status = member.client().status().await.unwrap();
             let header = status.header.unwrap();
             assert_eq!((header.raft_term, status.raft_term), (2, 2), "{binary:?}");
         }
-        let cluster = Cluster::start(binaries::subject(), 3).await;
+        let cluster = Cluster::start(binaries::server_under_test(), 3).await;
         let (_, term) = cluster.leader_except(None).await;
         assert!(term >= 2, "a three-member cluster started at term {term}");
     })

@@ -14,7 +14,7 @@ use metastore_proto::v3lockpb::lock_client::LockClient;
 use metastore_proto::v3lockpb::{LockRequest, UnlockRequest};
 use metastore_tests::client::Client;
 use metastore_tests::raw_http::HttpRequest;
-use metastore_tests::{Cluster, deadline, eventually, within};
+use metastore_tests::{Cluster, eventually, scaled_timeout, with_test_timeout};
 use pb::auth_client::AuthClient;
 use tonic::Status;
 
@@ -42,7 +42,7 @@ async fn cluster_without_quorum(binary: Binary) -> Cluster {
         member.kill();
     }
     let client = cluster.members[0].client();
-    eventually("the member has no leader", deadline(RESPONSE_TIMEOUT), || async {
+    eventually("the member has no leader", scaled_timeout(RESPONSE_TIMEOUT), || async {
         let status = client.status().await.map_err(|error| error.to_string())?;
         match status.leader {
             0 => Ok(()),
@@ -273,7 +273,7 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
     ];
     let pending = calls.into_iter().map(|(name, call)| async move {
         let started = Instant::now();
-        let result = tokio::time::timeout(deadline(RESPONSE_TIMEOUT), call).await;
+        let result = tokio::time::timeout(scaled_timeout(RESPONSE_TIMEOUT), call).await;
         let result = result.unwrap_or_else(|_| Err(Status::unknown("no response")));
         let waited = started.elapsed() > ETCD_REQUEST_TIMEOUT / 2;
         let description = match result {
@@ -333,8 +333,8 @@ async fn counter(address: &str, name: &str) -> f64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn errors_without_a_leader_match_etcd() {
-    within(TEST_TIMEOUT, async {
-        let binaries = [Binary::Etcd, binaries::subject()];
+    with_test_timeout(TEST_TIMEOUT, async {
+        let binaries = [Binary::Etcd, binaries::server_under_test()];
         let results = join_all(binaries.map(|binary| async move {
             let cluster = cluster_without_quorum(binary).await;
             let address = cluster.members[0].address();

@@ -2,7 +2,7 @@
 
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::client::Client;
-use metastore_tests::within;
+use metastore_tests::with_test_timeout;
 use tonic::{Code, Status};
 
 use super::*;
@@ -93,7 +93,7 @@ async fn max_accepted_size(client: &Client, build: BuildRequest) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn the_maximum_request_size_matches_etcd() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let flag = format!("--max-request-bytes={REQUEST_BYTES_MAX}");
         let stores = Stores::start(&[&flag]).await;
         let mut limits = Vec::new();

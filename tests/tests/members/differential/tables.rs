@@ -4,7 +4,7 @@
 //! history of the earlier cases. `@N` is the revision at the start of the case, plus N.
 
 /// Cases that need a store without history.
-pub const FRESH: &[(&str, &str)] = &[
+pub const EMPTY_STORE: &[(&str, &str)] = &[
     ("revision begins at 1", "get a; put a 1; get a; get a rev=1; get a rev=2; get a rev=3"),
     ("compaction at 0 succeeds once", "compact 0; compact 0; compact 1; compact 1; put a 1; compact 2"),
     ("hash of an empty store", "hashkv 0; hashkv 1; hashkv 2"),

@@ -15,7 +15,7 @@ const AGE_KEY: &str = "AGE-SECRET-KEY-1ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3Z
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn new_fixtures_can_be_written() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let fixtures = Fixtures(tempfile::tempdir().unwrap());
         fs::create_dir(fixtures.path("expected")).unwrap();
         fs::write(fixtures.path("age.key"), AGE_KEY).unwrap();

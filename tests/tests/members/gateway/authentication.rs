@@ -138,7 +138,7 @@ async fn identity_headers(member: &Member) -> Vec<(String, Option<(&'static str,
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn gateway_authorization_matches_etcd() {
-    within(async {
+    with_test_timeout(async {
         let members = start_both(&["--bcrypt-cost=4"]).await;
         let mut stores = Vec::new();
         for member in &members {
@@ -182,7 +182,7 @@ async fn gateway_authorization_matches_etcd() {
 /// etcd has no counterpart to this API, so the expected statuses are listed here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_http_api_authorizes_requests() {
-    within(async {
+    with_test_timeout(async {
         let member = MemberBuilder::new(Binary::MetaStore).flag("--bcrypt-cost=4").start().await;
         set_up_auth(&member).await;
         let address = member.address();

@@ -187,7 +187,7 @@ async fn lock_transcript(member: &Member) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn locks_match_etcd() {
-    within(async {
+    with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
         assert_equal_transcripts(&lock_transcript(&etcd).await, &lock_transcript(&ours).await);
     })
@@ -197,7 +197,7 @@ async fn locks_match_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_lock_without_a_lease_gets_one() {
-    within(async {
+    with_test_timeout(async {
         for member in start_both(&[]).await {
             let clients = Clients::new(&member);
             let (key, _) = clients.lock(b"name", 0).await.unwrap();
@@ -217,7 +217,7 @@ async fn a_lock_without_a_lease_gets_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_cancelled_waiter_leaves_the_queue() {
-    within(async {
+    with_test_timeout(async {
         for member in start_both(&[]).await {
             let clients = Clients::new(&member);
             clients.lock(b"name", 0).await.unwrap();
@@ -253,7 +253,7 @@ async fn election_transcript(member: &Member) -> Vec<String> {
     let mut observed = observed.await.unwrap().unwrap().into_inner();
     let mut next = async || {
         let observation =
-            tokio::time::timeout(metastore_tests::deadline(TIMEOUT), observed.next()).await;
+            tokio::time::timeout(metastore_tests::scaled_timeout(TIMEOUT), observed.next()).await;
         let observation = observation.expect("an observation in time").unwrap().unwrap();
         let pair = observation.kv.expect("a leader").decode().unwrap();
         format!("observed {pair:?} at {}", revision(observation.header))
@@ -300,7 +300,7 @@ async fn election_transcript(member: &Member) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn elections_match_etcd() {
-    within(async {
+    with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
         assert_equal_transcripts(
             &election_transcript(&etcd).await,
@@ -314,8 +314,8 @@ async fn elections_match_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn the_lock_service_interoperates_with_etcdctl_lock() {
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         let clients = Clients::new(&member);
         let (key, _) = clients.lock(b"name", 0).await.unwrap();
         let mut etcdctl = Command::new(tool("etcdctl"))

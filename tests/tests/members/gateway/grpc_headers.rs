@@ -62,7 +62,7 @@ fn grpc_fields(headers: &HeaderMap) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn grpc_method_and_timeout_validation_matches_etcd() {
-    within(async {
+    with_test_timeout(async {
         let members = start_both(&[]).await;
         let mut transcripts = Vec::new();
         for member in &members {

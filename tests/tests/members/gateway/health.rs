@@ -9,7 +9,7 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn health_endpoints_match_etcd() {
-    within(async {
+    with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
         let mut requests = Vec::new();
         for path in [
@@ -62,8 +62,8 @@ async fn health_endpoints_match_etcd() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_a_leader_is_live_but_not_ready() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         let address = cluster.members[0].address();
         for member in &mut cluster.members[1..] {
             member.kill();

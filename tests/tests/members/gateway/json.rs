@@ -299,7 +299,7 @@ const UNARY: &[(&str, &str)] = &[
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn every_route_matches_etcd() {
-    within(async {
+    with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
         let requests: Vec<_> =
             UNARY.iter().map(|(path, body)| post(&format!("/v3/{path}"), body)).collect();
@@ -311,7 +311,7 @@ async fn every_route_matches_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn methods_headers_and_legacy_paths_match_etcd() {
-    within(async {
+    with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
         wait_for_versions([&etcd, &ours]).await;
         let get = |path| HttpRequest::new("GET", path);
@@ -420,7 +420,7 @@ async fn stream_transcript(member: &Member) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn streams_match_etcd() {
-    within(async {
+    with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
         assert_equal_transcripts(&stream_transcript(&etcd).await, &stream_transcript(&ours).await);
     })
@@ -430,7 +430,7 @@ async fn streams_match_etcd() {
 /// etcd never responds to a streaming request whose body is not JSON.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_malformed_watch_is_rejected() {
-    within(async {
+    with_test_timeout(async {
         let ours = Member::start(Binary::MetaStore).await;
         for body in ["{", "nonsense", r#"{"create_request":1}"#] {
             let response = post("/v3/watch", body).send(&ours.address()).await;
@@ -443,7 +443,7 @@ async fn a_malformed_watch_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_bodies_are_rejected_safely() {
-    within(async {
+    with_test_timeout(async {
         let ours = Member::start(Binary::MetaStore).await;
         let huge = post("/v3/kv/put", &"x".repeat(100 << 20)).send(&ours.address()).await;
         assert_eq!(huge.status, 429, "{}", huge.text());
@@ -469,7 +469,7 @@ async fn oversized_bodies_are_rejected_safely() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn origins_and_hosts_are_checked_as_in_etcd() {
-    within(async {
+    with_test_timeout(async {
         let flags = [
             "--cors=http://a.example:80,http://b.example:8080",
             "--host-whitelist=good.example,127.0.0.1",
@@ -506,7 +506,7 @@ async fn origins_and_hosts_are_checked_as_in_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_disabled_gateway_has_no_routes() {
-    within(async {
+    with_test_timeout(async {
         let [etcd, ours] = start_both(&["--enable-grpc-gateway=false"]).await;
         let requests = [post("/v3/kv/range", "{}"), post("/v3/watch", "{}")];
         compare(&etcd, &ours, &requests).await;
@@ -534,7 +534,7 @@ pub async fn wait_for_versions(members: [&Member; 2]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn patroni_requests_match_etcd() {
-    within(async {
+    with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
         wait_for_versions([&etcd, &ours]).await;
         let leader = "L3NlcnZpY2UvZGIvbGVhZGVy";
@@ -567,7 +567,7 @@ async fn patroni_requests_match_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn apisix_requests_match_etcd() {
-    within(async {
+    with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
         let steps: Vec<_> = [
             ("/v3/kv/put", r#"{"value":"eyJpZCI6MX0=","lease":0,"key":"L2FwaXNpeC9yb3V0ZXMvMQ=="}"#),
@@ -595,7 +595,7 @@ fn decoded_length(base64: &str) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_snapshot_stream_ends_with_its_digest() {
-    within(async {
+    with_test_timeout(async {
         for member in start_both(&[]).await {
             member.client().put("a", "1").await.unwrap();
             let request = post("/v3/maintenance/snapshot", "{}");
@@ -621,7 +621,7 @@ async fn a_snapshot_stream_ends_with_its_digest() {
 /// Responding before the body arrives requires a stream reset, which makes curl 7.88 drop the response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_http2_error_waits_for_the_request_body() {
-    within(async {
+    with_test_timeout(async {
         let member = Member::start(Binary::MetaStore).await;
         for (path, status) in [("/nope", 404), ("/v3/nope", 404), ("/version", 405)] {
             let stream = tokio::net::TcpStream::connect(member.address());
@@ -646,7 +646,7 @@ async fn an_http2_error_waits_for_the_request_body() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn gateway_requests_share_one_stream_limit() {
-    within(async {
+    with_test_timeout(async {
         for member in start_both(&["--max-concurrent-streams=2"]).await {
             let address = member.address();
             let create = || post("/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#);
@@ -663,7 +663,7 @@ async fn gateway_requests_share_one_stream_limit() {
             let request = get();
             let response = request.send(&address);
             tokio::pin!(response);
-            let timeout = deadline(Duration::from_secs(1));
+            let timeout = scaled_timeout(Duration::from_secs(1));
             let early = tokio::time::timeout(timeout, &mut response).await;
             assert!(early.is_err(), "{:?}", early.map(|response| response.text()));
             watches.pop();
@@ -677,7 +677,7 @@ async fn gateway_requests_share_one_stream_limit() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_stream_limit_of_zero_means_unlimited() {
-    within(async {
+    with_test_timeout(async {
         for member in start_both(&["--max-concurrent-streams=0"]).await {
             member.client().put("a", "1").await.unwrap();
             let get = post("/v3/kv/range", r#"{"key":"YQ=="}"#);

@@ -3,7 +3,7 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use metastore_tests::binaries::{nginx, subject};
+use metastore_tests::binaries::{nginx, server_under_test};
 use metastore_tests::member::free_port;
 use metastore_tests::raw_http::HttpRequest;
 use metastore_tests::{Binary, Member, eventually};
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use super::json::post;
 use super::rest::next_event;
-use super::{TEST_TIMEOUT, within};
+use super::{TEST_TIMEOUT, with_test_timeout};
 
 /// From about 3 KB, an event no longer fits into nginx's first buffer.
 const VALUE_SIZES: [usize; 6] = [100, 2_500, 3_000, 5_000, 20_000, 300_000];
@@ -71,8 +71,8 @@ impl Drop for Proxy {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn nginx_does_not_buffer_large_watch_events() {
-    within(async {
-        for binary in [Binary::Etcd, subject()] {
+    with_test_timeout(async {
+        for binary in [Binary::Etcd, server_under_test()] {
             let member = Member::start(binary).await;
             let proxy = Proxy::start(&member).await;
             let create = post("/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#);
@@ -93,7 +93,7 @@ async fn nginx_does_not_buffer_large_watch_events() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn nginx_does_not_buffer_large_server_sent_events() {
-    within(async {
+    with_test_timeout(async {
         let member = Member::start(Binary::MetaStore).await;
         let proxy = Proxy::start(&member).await;
         let subscribe = HttpRequest::new("GET", "/kv/a").header("Accept", "text/event-stream");
@@ -102,7 +102,7 @@ async fn nginx_does_not_buffer_large_server_sent_events() {
         for size in VALUE_SIZES {
             member.client().put("a", vec![b'x'; size]).await.unwrap();
             let event = tokio::time::timeout(
-                metastore_tests::deadline(EVENT_TIMEOUT),
+                metastore_tests::scaled_timeout(EVENT_TIMEOUT),
                 next_event(&mut events),
             );
             let event = event.await.expect("the complete event, without waiting for the next one");

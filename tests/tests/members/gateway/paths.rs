@@ -47,7 +47,7 @@ async fn get_following_redirects(member: &Member, path: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn non_canonical_paths_match_etcd_after_redirects() {
-    within(async {
+    with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
         super::json::wait_for_versions([&etcd, &ours]).await;
         for path in PATHS {
@@ -62,7 +62,7 @@ async fn non_canonical_paths_match_etcd_after_redirects() {
 /// Keys in the HTTP API can contain anything, so their paths must not be normalized.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn http_api_keys_are_not_normalized() {
-    within(async {
+    with_test_timeout(async {
         let ours = Member::start(Binary::MetaStore).await;
         for key in ["//registry//pods", "a/../b", "./c/", "d%2F..%2Fe"] {
             let target = format!("/kv/{key}");

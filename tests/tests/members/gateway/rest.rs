@@ -55,7 +55,7 @@ fn assert_error(response: &HttpResponse, status: u16) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn binary_keys_and_values_round_trip() {
-    within(async {
+    with_test_timeout(async {
         let api = Api::start().await;
         assert_error(&api.get("/kv/a/b").await, 404);
         let value = b"\0\xff raw\n";
@@ -87,7 +87,7 @@ async fn binary_keys_and_values_round_trip() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn conditional_requests_compare_revisions() {
-    within(async {
+    with_test_timeout(async {
         let api = Api::start().await;
         let rejected = api.put("/kv/k", b"x", &[("If-Match", "*")]).await;
         assert_error(&rejected, 412);
@@ -124,7 +124,7 @@ async fn conditional_requests_compare_revisions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_come_from_one_revision() {
-    within(async {
+    with_test_timeout(async {
         let api = Api::start().await;
         for number in 0..5 {
             api.put(&format!("/kv/p/{number}"), b"v", &[]).await;
@@ -163,7 +163,7 @@ async fn pages_come_from_one_revision() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_poll_returns_on_a_change() {
-    within(async {
+    with_test_timeout(async {
         let api = Api::start().await;
         let address = api.member.address();
         let created = api.put("/kv/k", b"1", &[]).await;
@@ -212,7 +212,7 @@ pub async fn next_event(stream: &mut metastore_tests::raw_http::HttpStream) -> V
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_resume_from_the_last_event_id() {
-    within(async {
+    with_test_timeout(async {
         let api = Api::start().await;
         let address = api.member.address();
         let subscribe =
@@ -257,7 +257,7 @@ async fn events_resume_from_the_last_event_id() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_with_a_ttl_expires() {
-    within(async {
+    with_test_timeout(async {
         let api = Api::start().await;
         let created = api.put("/kv/k?ttl=5", b"1", &[]).await;
         assert_eq!(created.status, 201, "{}", created.text());
@@ -303,7 +303,7 @@ async fn a_key_with_a_ttl_expires() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_requests_get_problem_details() {
-    within(async {
+    with_test_timeout(async {
         let api = Api::start().await;
         assert_error(&api.get("/kv/").await, 400);
         assert_error(&api.get("/kv/%zz").await, 400);
@@ -337,7 +337,7 @@ async fn bad_requests_get_problem_details() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn the_examples_run_as_written() {
-    within(async {
+    with_test_timeout(async {
         let member = Member::start(Binary::MetaStore).await;
         let tools = metastorectl().parent().unwrap().to_owned();
         let path = format!("{}:{}", tools.display(), std::env::var("PATH").unwrap());

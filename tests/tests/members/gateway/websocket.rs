@@ -45,7 +45,9 @@ async fn receive(stream: &mut HttpStream) -> Option<String> {
         stream.reader.read_exact(&mut text).await.ok()?;
         Some(String::from_utf8(text).unwrap())
     };
-    tokio::time::timeout(deadline(Duration::from_secs(20)), reading).await.expect("a frame in time")
+    tokio::time::timeout(scaled_timeout(Duration::from_secs(20)), reading)
+        .await
+        .expect("a frame in time")
 }
 
 async fn transcript(member: &Member) -> Vec<String> {
@@ -83,7 +85,7 @@ async fn transcript(member: &Member) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn websockets_match_etcd() {
-    within(async {
+    with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
         assert_equal_transcripts(&transcript(&etcd).await, &transcript(&ours).await);
     })
@@ -92,7 +94,7 @@ async fn websockets_match_etcd() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disallowed_origins_cannot_write_or_open_a_websocket() {
-    within(async {
+    with_test_timeout(async {
         let member = MemberBuilder::new(Binary::MetaStore)
             .flag("--cors=https://good.example:443")
             .start()

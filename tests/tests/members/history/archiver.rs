@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::*;
 
-impl Setup {
+impl ArchiveFixture {
     /// Returns the archived changes of a prefix.
     fn log(&self, prefix: &str) -> Vec<Value> {
         let log = self.run(&["log", &format!("prefix={prefix}"), &self.from(), "-w", "json"]);
@@ -71,8 +71,8 @@ fn spawn_writer(client: Client) -> (tokio::task::JoinHandle<()>, Arc<AtomicI64>)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compacted_keys_are_restored_from_an_encrypted_archive() {
-    within(async {
-        let mut setup = Setup::new().await;
+    with_test_timeout(async {
+        let mut setup = ArchiveFixture::new().await;
         setup.encrypt(0);
         setup.put("a/untouched", "top secret").await;
         setup.put("a/changed", "first").await;
@@ -153,10 +153,10 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
-    within(async {
+    with_test_timeout(async {
         let seed = metastore_tests::seed();
         let mut random = StdRng::seed_from_u64(seed);
-        let mut setup = Setup::new().await;
+        let mut setup = ArchiveFixture::new().await;
         let flags = ["--merge-interval=1s"];
         // Simulates an archiver that has created the directory but not its first file.
         fs::create_dir_all(setup.path("buckets/bucket/history/000001")).unwrap();
@@ -164,7 +164,7 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
             vec![setup.start_archiver("0", &flags), setup.start_archiver("1", &flags)];
         setup.wait_archived(1).await;
         let (writer, _) = spawn_writer(setup.client.clone());
-        for _ in 0..10 * metastore_tests::effort() {
+        for _ in 0..10 * metastore_tests::iteration_multiplier() {
             let pause = Duration::from_millis(random.random_range(100..1000));
             let number = random.random_range(0..2);
             match random.random_range(0..4) {
@@ -202,8 +202,8 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_archive_does_not_hide_earlier_deletions_in_the_cluster() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let restore_point = format!("--at={}", setup.put("a", "old").await);
         setup.delete_prefix("a").await;
         setup.put("clock", "").await;
@@ -221,8 +221,8 @@ async fn a_new_archive_does_not_hide_earlier_deletions_in_the_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incident_can_span_the_end_of_the_archive() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         setup.put("a/1", "").await;
         let intact = setup.put("a/2", "").await;
         let archiver = setup.start_synced_archiver(&[]).await;
@@ -251,8 +251,8 @@ async fn an_incident_can_span_the_end_of_the_archive() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incident_can_span_several_files() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         setup.put("a/1", "").await;
         let intact = setup.put("a/2", "").await;
         let _archiver = setup.start_synced_archiver(&[]).await;
@@ -269,8 +269,8 @@ async fn an_incident_can_span_several_files() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_time_that_an_archiver_reports_can_be_restored() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let archiver = setup.start_synced_archiver(&[]).await;
         let revision = setup.put_archived("a", "").await;
         // Without changes, the archive's end time advances only with heartbeats.
@@ -287,8 +287,8 @@ async fn the_time_that_an_archiver_reports_can_be_restored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_archivers_do_not_flap() {
     const FILES: usize = 30;
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let archivers =
             [setup.start_synced_archiver(&[]).await, setup.start_archiver("second", &[])];
         let (writer, _) = spawn_writer(setup.client.clone());
@@ -307,8 +307,8 @@ async fn two_archivers_do_not_flap() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_are_spooled_while_the_bucket_is_unreachable() {
-    within(async {
-        let mut setup = Setup::new().await;
+    with_test_timeout(async {
+        let mut setup = ArchiveFixture::new().await;
         let archiver = setup.start_synced_archiver(&[]).await;
         setup.disconnect_bucket();
         for _ in 0..20 {
@@ -341,8 +341,8 @@ async fn changes_are_spooled_while_the_bucket_is_unreachable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_spool_loses_no_changes() {
-    within(async {
-        let mut setup = Setup::new().await;
+    with_test_timeout(async {
+        let mut setup = ArchiveFixture::new().await;
         let archiver = setup.start_synced_archiver(&["--spool-bytes=1"]).await;
         setup.disconnect_bucket();
         let (writer, _) = spawn_writer(setup.client.clone());
@@ -368,8 +368,8 @@ async fn a_full_spool_loses_no_changes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let archiver = setup.start_synced_archiver(&[]).await;
         let archived = setup.put("a/1", "old").await;
         let expected = setup.keys("a/").await;
@@ -400,8 +400,8 @@ async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_time_during_archiver_downtime_is_rejected() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         setup.start_synced_archiver(&[]).await.stop();
         let revision = setup.put("a", "").await;
         // Exceed the timestamp uncertainty that a restore by time tolerates.
@@ -432,14 +432,14 @@ async fn a_restored_cluster_starts_a_timeline_even_with_the_same_last_change() {
 }
 
 async fn restore_while_archiver_is_paused(same_last_change: bool) {
-    within(async {
-        let mut setup = Setup::new().await;
+    with_test_timeout(async {
+        let mut setup = ArchiveFixture::new().await;
         let file = setup.path("backup.db");
         setup.put("a", "common").await;
         setup.ctl(&["snapshot", "save", &file]);
         let archiver = setup.start_synced_archiver(&[]).await;
         let last_key = if same_last_change { "lock" } else { "a" };
-        let write_history = async |setup: &Setup, value| {
+        let write_history = async |setup: &ArchiveFixture, value| {
             setup.put("a", value).await;
             setup.put(last_key, if same_last_change { "" } else { value }).await
         };
@@ -447,7 +447,7 @@ async fn restore_while_archiver_is_paused(same_last_change: bool) {
         setup.wait_archived(revision).await;
         archiver.signal(Signal::STOP);
         setup.member.kill();
-        let utility = match subject() {
+        let utility = match server_under_test() {
             Binary::Etcd => tool("etcdutl"),
             Binary::MetaStore => metastorectl().with_file_name("metastoreutl"),
         };
@@ -478,10 +478,10 @@ async fn restore_while_archiver_is_paused(same_last_change: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_clusters_archiver_waits_until_the_first_has_stopped() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let first = setup.start_synced_archiver(&[]).await;
-        let other = Member::start(subject()).await;
+        let other = Member::start(server_under_test()).await;
         // A longer interval, so that the second archiver does not become active if the first is merely slow.
         let second =
             setup.start_archiver("other", &["--endpoints", &other.endpoint(), "--interval=500ms"]);
@@ -496,8 +496,8 @@ async fn another_clusters_archiver_waits_until_the_first_has_stopped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_gap() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         for value in ["2", "3", "4", "5"] {
             setup.put_archived("a", value).await;
@@ -550,8 +550,8 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
 
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         setup.put("first", "").await;
         setup.start_synced_archiver(&[]).await.stop();
         setup.put("lost", "").await;
@@ -587,10 +587,10 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_archive_survives_the_loss_of_one_and_of_all_members() {
-    within(async {
-        let mut cluster = metastore_tests::Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let mut cluster = metastore_tests::Cluster::start(server_under_test(), 3).await;
         let endpoints = cluster.endpoints().join(",");
-        let setup = Setup::of(cluster.members.pop().unwrap());
+        let setup = ArchiveFixture::of(cluster.members.pop().unwrap());
         let archiver = setup.start_archiver("archiver", &["--endpoints", &endpoints]);
         setup.wait_archived(1).await;
         setup.put_archived("a", "").await;
@@ -627,9 +627,9 @@ async fn the_archive_survives_the_loss_of_one_and_of_all_members() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_member_serves_the_archive_lag_and_key_history_to_the_web_ui() {
-    within(async {
+    with_test_timeout(async {
         let mut cluster = metastore_tests::Cluster::start(Binary::MetaStore, 3).await;
-        let setup = Setup::of(cluster.members.pop().unwrap());
+        let setup = ArchiveFixture::of(cluster.members.pop().unwrap());
         // This member is not among the archiver's endpoints.
         let other = cluster.members[0].address();
         let get = |path: &str| {
@@ -664,13 +664,13 @@ async fn each_member_serves_the_archive_lag_and_key_history_to_the_web_ui() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_undo_from_another_clusters_archive_can_be_reverted() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         for value in ["1", "2", "3"] {
             setup.put_archived("a/theirs", value).await;
         }
-        let other = Setup::new().await;
+        let other = ArchiveFixture::new().await;
         other.put("a/mine", "").await;
         let (before, endpoints) =
             (other.keys("a/").await, format!("--endpoints={}", other.member.endpoint()));
@@ -686,8 +686,8 @@ async fn an_undo_from_another_clusters_archive_can_be_reverted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_last_file_is_reported_and_a_deleted_archive_is_recreated() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let archiver = setup.start_synced_archiver(&[]).await;
         for value in ["2", "3"] {
             setup.put_archived("a", value).await;
@@ -721,8 +721,8 @@ async fn a_corrupt_last_file_is_reported_and_a_deleted_archive_is_recreated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_key_loses_no_spooled_file_and_a_new_key_triggers_a_snapshot() {
-    within(async {
-        let mut setup = Setup::new().await;
+    with_test_timeout(async {
+        let mut setup = ArchiveFixture::new().await;
         setup.encrypt(0);
         let archiver = setup.start_synced_archiver(&[]).await;
         setup.disconnect_bucket();
@@ -753,9 +753,9 @@ async fn a_wrong_key_loses_no_spooled_file_and_a_new_key_triggers_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn archive_files_are_owner_only_and_retention_is_not_shortened_implicitly() {
-    within(async {
+    with_test_timeout(async {
         use std::os::unix::fs::PermissionsExt;
-        let setup = Setup::new().await;
+        let setup = ArchiveFixture::new().await;
         fs::create_dir_all(setup.path("buckets/bucket/history")).unwrap();
         let archiver = setup.start_synced_archiver(&["--retention=90d"]).await;
         archiver.wait_logged("retention=\"90d\"").await;
@@ -784,8 +784,8 @@ async fn archive_files_are_owner_only_and_retention_is_not_shortened_implicitly(
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "writes 200 MB"]
 async fn a_large_deletion_takes_little_memory_and_can_be_undone() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         for number in 0..200 {
             setup.put(&format!("a/{number}"), &"x".repeat(1 << 20)).await;
         }
@@ -813,8 +813,8 @@ async fn a_large_deletion_takes_little_memory_and_can_be_undone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_archiver_that_starts_with_its_clock_years_ahead_does_not_expire_the_archive() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         setup.start_synced_archiver(&[]).await.stop();
         // To the archiver, old snapshots are indistinguishable from a clock that is ahead.
         let snapshot = setup.files("000001/snapshots").remove(0);
@@ -841,8 +841,8 @@ async fn an_archiver_that_starts_with_its_clock_years_ahead_does_not_expire_the_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_from_a_clock_that_was_behind_does_not_expire_the_archive() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let flags = ["--retention=1h"];
         let archiver = setup.start_synced_archiver(&flags).await;
         let newest = setup.put_archived("a", "").await;

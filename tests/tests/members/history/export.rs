@@ -13,7 +13,7 @@ pub fn put(key: &str, lease: i64) -> pb::RequestOp {
     pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(request)) }
 }
 
-async fn random_change(setup: &Setup, random: &mut StdRng, leases: &mut Vec<i64>) {
+async fn random_change(setup: &ArchiveFixture, random: &mut StdRng, leases: &mut Vec<i64>) {
     let key = random.random_range(0..30);
     match random.random_range(0..10) {
         0 => leases.push(setup.grant(random.random_range(500..600)).await),
@@ -39,7 +39,7 @@ async fn random_change(setup: &Setup, random: &mut StdRng, leases: &mut Vec<i64>
 async fn exports_match_the_history(binary: Binary, utility: &Path, target: Binary) {
     let seed = metastore_tests::seed();
     let mut random = StdRng::seed_from_u64(seed);
-    let setup = Setup::of(MemberBuilder::new(binary).start().await);
+    let setup = ArchiveFixture::of(MemberBuilder::new(binary).start().await);
     let mut leases = Vec::new();
     for _ in 0..20 {
         random_change(&setup, &mut random, &mut leases).await;
@@ -113,8 +113,8 @@ async fn exports_match_the_history(binary: Binary, utility: &Path, target: Binar
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exports_match_the_cluster_hashes() {
-    within(exports_match_the_history(
-        subject(),
+    with_test_timeout(exports_match_the_history(
+        server_under_test(),
         &metastorectl().with_file_name("metastoreutl"),
         Binary::MetaStore,
     ))
@@ -124,5 +124,6 @@ async fn exports_match_the_cluster_hashes() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn etcdutl_restores_the_exports_of_an_etcd() {
-    within(exports_match_the_history(Binary::Etcd, &tool("etcdutl"), Binary::Etcd)).await;
+    with_test_timeout(exports_match_the_history(Binary::Etcd, &tool("etcdutl"), Binary::Etcd))
+        .await;
 }

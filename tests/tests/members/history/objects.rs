@@ -6,7 +6,7 @@ use super::*;
 
 const DELETION_TIMESTAMP: &str = "2026-12-20T12:03:17Z";
 
-impl Setup {
+impl ArchiveFixture {
     /// Writes an object whose UID is its name.
     async fn put_object(&self, path: &str, kind: &str, owners: &[&str]) -> i64 {
         self.put_object_with(path, kind, owners, json!({})).await
@@ -53,8 +53,8 @@ const CRD: &str = "apiextensions.k8s.io/customresourcedefinitions/parcels.exampl
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_namespace_is_restored_with_owners_first_and_without_orphans() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let objects: [(&str, &str, &[&str]); 14] = [
             ("namespaces/shop", "Namespace", &[]),
             ("example.com/parcels/shop/top", "Parcel", &[]),
@@ -112,8 +112,8 @@ async fn a_namespace_is_restored_with_owners_first_and_without_orphans() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recreated_objects_are_kept_and_objects_deleted_again_are_repaired() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         setup.put_object("namespaces/shop", "Namespace", &[]).await;
         for name in ["recreated", "kept"] {
             setup.put_object(&format!("deployments/shop/{name}"), "Deployment", &[]).await;
@@ -148,8 +148,8 @@ async fn recreated_objects_are_kept_and_objects_deleted_again_are_repaired() {
 /// The ReplicaSet controller keeps expecting a Pod that the API server rejected. Deleting the ReplicaSet resets that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stalled_replica_set_is_rewritten() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         setup.put_object("namespaces/shop", "Namespace", &[]).await;
         for name in ["stalled", "working"] {
             setup.put_object(&format!("replicasets/shop/{name}"), "ReplicaSet", &[]).await;
@@ -172,8 +172,8 @@ async fn a_stalled_replica_set_is_rewritten() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crd_is_restored_with_its_objects_in_existing_namespaces() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         setup.put_object(CRD, "CustomResourceDefinition", &[]).await;
         setup.put_object("namespaces/shop", "Namespace", &[]).await;
         for namespace in ["shop", "gone"] {
@@ -208,8 +208,8 @@ async fn a_crd_is_restored_with_its_objects_in_existing_namespaces() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_encrypted_value_is_restored_only_if_the_cluster_still_uses_its_key() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         setup.put_object("namespaces/shop", "Namespace", &[]).await;
         setup.put("/registry/secrets/shop/password", "k8s:enc:aescbc:v1:old:cipher:text").await;
         setup.put("/registry/secrets/other/token", "k8s:enc:aescbc:v1:older:text").await;

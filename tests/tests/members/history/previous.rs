@@ -24,7 +24,7 @@ struct Changes {
     events: Vec<Event>,
 }
 
-impl Setup {
+impl ArchiveFixture {
     async fn txn(&self, success: impl IntoIterator<Item = pb::RequestOp>) {
         let request =
             pb::TxnRequest { success: success.into_iter().collect(), ..Default::default() };
@@ -85,10 +85,10 @@ impl Setup {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn archived_prev_kv_matches_a_watch_in_every_cache_state() {
-    within(async {
+    with_test_timeout(async {
         let seed = metastore_tests::seed();
         let mut random = StdRng::seed_from_u64(seed);
-        let setup = Setup::new().await;
+        let setup = ArchiveFixture::new().await;
         for first in (0..KEYS).step_by(100) {
             setup.txn((first..first + 100).map(|key| export::put(&format!("k/{key:04}"), 0))).await;
         }

@@ -27,7 +27,7 @@ fn owned_by(path: &str) -> Value {
     json!({"metadata": {"ownerReferences": [{"name": path.rsplit('/').next(), "uid": path}]}})
 }
 
-impl Setup {
+impl ArchiveFixture {
     async fn with_shop() -> Self {
         let setup = Self::new().await;
         setup.store("namespaces/shop", json!({})).await;
@@ -79,16 +79,16 @@ impl Setup {
 
 /// An undo that has made its plan, and is blocked on its prompt or on its output.
 struct PausedUndo {
-    process: Process,
+    process: KillOnDrop,
     output: BufReader<std::process::ChildStdout>,
 }
 
 impl PausedUndo {
     /// Starts an undo, and reads its output up to a line with `text`.
-    fn start(setup: &Setup, arguments: &str, text: &str) -> Self {
+    fn start(setup: &ArchiveFixture, arguments: &str, text: &str) -> Self {
         let mut command = setup.command(&["undo"]);
         command.args(arguments.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = Process(command.stderr(Stdio::null()).spawn().unwrap());
+        let mut process = KillOnDrop(command.stderr(Stdio::null()).spawn().unwrap());
         let mut output = BufReader::new(process.0.stdout.take().unwrap());
         let mut lines = output.by_ref().lines();
         assert!(tokio::task::block_in_place(|| lines.any(|line| line.unwrap().contains(text))));
@@ -113,9 +113,9 @@ fn revert_target(output: &str) -> &str {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_omitted_object_that_a_later_plan_restores_is_not_reported_as_missing() {
-    within(async {
+    with_test_timeout(async {
         let (owner, dependent) = ("deployments/shop/front", "replicasets/shop/front-1");
-        let setup = Setup::with_shop().await;
+        let setup = ArchiveFixture::with_shop().await;
         setup.store(dependent, owned_by(owner)).await;
         setup.store("namespaces/shop", terminating(json!({}))).await;
         setup.remove(dependent).await;
@@ -130,8 +130,8 @@ async fn an_omitted_object_that_a_later_plan_restores_is_not_reported_as_missing
 
 #[tokio::test(flavor = "multi_thread")]
 async fn edits_are_reverted_without_deleting_newer_objects() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         let paths = ["configmaps/shop/a", "configmaps/shop/b", "secrets/shop/c"];
         let mut last = 0;
         for stage in ["good", "bad"] {
@@ -193,8 +193,8 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn custom_prefixes_secret_annotations_and_recreated_claims_are_handled_safely() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         let key = "/kubernetes.io/namespaces/shop";
         setup.client.put(key, COMPRESSED_NAMESPACE).await.unwrap();
         setup.delete_prefix(key).await;
@@ -217,8 +217,8 @@ async fn custom_prefixes_secret_annotations_and_recreated_claims_are_handled_saf
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         setup.store_claim("Delete").await;
         setup.remove("").await;
         assert_contains(
@@ -264,8 +264,8 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stateful_set_is_not_scaled_down_if_that_deletes_claims() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         let set = |replicas: u32| {
             let (policy, templates) = (json!({"whenScaled": "Delete"}), json!([{"metadata": {"name": "data"}}]));
             json!({"spec": {"replicas": replicas, "persistentVolumeClaimRetentionPolicy": policy, "volumeClaimTemplates": templates}})
@@ -281,8 +281,8 @@ async fn a_stateful_set_is_not_scaled_down_if_that_deletes_claims() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn values_that_would_break_the_api_server_are_omitted() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         let service =
             |ip: &str, port: u32| json!({"spec": {"clusterIP": ip, "ports": [{"nodePort": port}]}});
         setup.store(WIDGETS, json!({"spec": {"versions": [{"name": "v1alpha1"}]}})).await;
@@ -339,8 +339,8 @@ async fn values_that_would_break_the_api_server_are_omitted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_encrypted_secret_is_omitted_after_an_api_server_restart() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         let start = async |identity: &str| {
             setup
                 .store(
@@ -365,8 +365,8 @@ async fn the_only_encrypted_secret_is_omitted_after_an_api_server_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         let release = "secrets/default/sh.helm.release.v1.shop.v1";
         let status = |status: &str| json!({"metadata": {"labels": {"status": status}}});
         let helm_object = || json!({"metadata": {"labels": {"app": "a"}, "annotations": {"meta.helm.sh/release-name": "shop"}}});
@@ -417,7 +417,7 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
 
         setup.compact(id + 1).await;
         assert_contains(&setup.undo(&format!("incident/{id}"), 1), "use --from");
-        let other = Setup::with_shop().await;
+        let other = ArchiveFixture::with_shop().await;
         assert_contains(&other.undo(&format!("incident/{id} --dry-run --from={file}"), 3), "does not continue the history");
         assert!(!setup.undo(&format!("incident/{id} --from={file}"), 0).contains("does not continue"));
     })
@@ -426,8 +426,8 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_lock_is_not_an_incident() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         setup.put("/app/config/a", "1").await;
         setup.put("/app/config/b", "2").await;
         let expected = setup.keys("/app/").await;
@@ -451,8 +451,8 @@ async fn a_released_lock_is_not_an_incident() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_command_in_many_namespaces_is_one_incident() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let paths = ["configmaps/a/x", "configmaps/b/x", "configmaps/c/x"];
         for second in 0..2 {
             let managers =
@@ -479,8 +479,8 @@ async fn one_command_in_many_namespaces_is_one_incident() {
 /// The garbage collector would delete the claim, and the PersistentVolume controller would then delete the data.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_and_its_volume_are_omitted_if_the_owner_is_deleted_during_the_undo() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         setup.store("deployments/shop/operator", json!({})).await;
         setup.store("replicasets/shop/db", owned_by("deployments/shop/operator")).await;
         setup.store_claim("Delete").await;
@@ -488,7 +488,8 @@ async fn a_claim_and_its_volume_are_omitted_if_the_owner_is_deleted_during_the_u
         let id = setup.remove("").await;
         let mut undo =
             setup.command(&["undo", &format!("incident/{id}"), "--yes", "--recheck-after=0s"]);
-        let mut undo = Process(undo.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+        let mut undo =
+            KillOnDrop(undo.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
         eventually("the owner is restored", TIMEOUT, || async {
             setup.mod_revision("replicasets/shop/db").await.ok_or(String::new())
         })
@@ -516,8 +517,8 @@ async fn a_claim_and_its_volume_are_omitted_if_the_owner_is_deleted_during_the_u
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_volume_is_reported() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         let before = setup.store_claim("Delete").await;
         setup.remove(CLAIM).await;
         let arguments = format!("namespace/shop --at={before} --recheck-after=0s");
@@ -534,8 +535,8 @@ async fn a_released_volume_is_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_volume_that_is_reclaimed_during_the_prompt_is_not_restored_without_its_data() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         let before = setup.store_claim("Delete").await;
         setup.store(VOLUME, terminating(volume("Delete", "Bound"))).await;
         setup.remove(CLAIM).await;
@@ -550,9 +551,9 @@ async fn a_volume_that_is_reclaimed_during_the_prompt_is_not_restored_without_it
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_recheck_reports_a_lost_volume_and_does_not_rewrite_a_claim() {
-    within(async {
+    with_test_timeout(async {
         for (path, status) in [(VOLUME, 3), (CLAIM, 1)] {
-            let setup = Setup::with_shop().await;
+            let setup = ArchiveFixture::with_shop().await;
             let before = setup.store_claim("Delete").await;
             setup.remove(CLAIM).await;
             let arguments = format!("namespace/shop --at={before} --yes --recheck-after=2s");
@@ -572,8 +573,8 @@ async fn the_recheck_reports_a_lost_volume_and_does_not_rewrite_a_claim() {
 /// If written later, the claim would lose the race against an empty one from the StatefulSet controller.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_claims_of_an_owned_stateful_set_are_not_written_after_it() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         let set = "statefulsets/shop/db";
         setup.store("deployments/shop/operator", json!({})).await;
         setup.store(set, owned_by("deployments/shop/operator")).await;
@@ -592,8 +593,8 @@ async fn the_claims_of_an_owned_stateful_set_are_not_written_after_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dependents_are_not_written_if_the_write_of_their_owner_or_namespace_fails() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         setup.store_claim("Delete").await;
         setup.store("namespaces/other", json!({})).await;
         let chain = ["deployments/other/a", "replicasets/other/b", "configmaps/other/c"];
@@ -619,12 +620,12 @@ async fn dependents_are_not_written_if_the_write_of_their_owner_or_namespace_fai
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_matching_kms_provider_name_does_not_imply_a_matching_key() {
-    within(async {
+    with_test_timeout(async {
         // In KMS v2, a protobuf with the ciphertext (field 1) and the key ID (field 2) follows the provider name.
         let v2 = |key: &str| format!("k8s:enc:kms:v2:vault:\n\x03a:b\x12\x03{key}");
         let v1 = "k8s:enc:kms:v1:vault:text".to_owned();
         for (old, new) in [(v2("old"), v2("new")), (v1.clone(), v1)] {
-            let setup = Setup::with_shop().await;
+            let setup = ArchiveFixture::with_shop().await;
             setup.put("/registry/secrets/other/stays", &old).await;
             setup.put("/registry/secrets/shop/deleted", &old).await;
             setup.remove("secrets/shop").await;
@@ -638,8 +639,8 @@ async fn a_matching_kms_provider_name_does_not_imply_a_matching_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_post_incident_snapshot_is_not_mistaken_for_the_good_state() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         for key in ["a/config/1", "a/config/2", "a/other", "b", "c"] {
             setup.put(key, "good").await;
         }
@@ -664,11 +665,11 @@ async fn a_post_incident_snapshot_is_not_mistaken_for_the_good_state() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_command_shows_progress() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         setup.member.signal(rustix::process::Signal::STOP);
         let mut search =
-            Process(setup.command(&["incidents"]).stderr(Stdio::piped()).spawn().unwrap());
+            KillOnDrop(setup.command(&["incidents"]).stderr(Stdio::piped()).spawn().unwrap());
         let mut lines = BufReader::new(search.0.stderr.take().unwrap()).lines();
         let first = tokio::task::block_in_place(|| lines.next()).unwrap().unwrap();
         setup.member.signal(rustix::process::Signal::CONT);
@@ -679,8 +680,8 @@ async fn a_slow_command_shows_progress() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retained_volume_that_was_reclaimed_under_a_later_policy_is_omitted() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         let before = setup.store_claim("Retain").await;
         setup.remove(CLAIM).await;
         setup.store(VOLUME, volume("Retain", "Released")).await;
@@ -695,8 +696,8 @@ async fn a_retained_volume_that_was_reclaimed_under_a_later_policy_is_omitted() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_volume_whose_deletion_is_not_in_the_history_needs_a_flag() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         let before = setup.store_claim("Delete").await;
         let [early, late] = ["early.db", "late.db"].map(|name| setup.path(name));
         setup.ctl(&["snapshot", "save", &early]);
@@ -716,8 +717,8 @@ async fn a_volume_whose_deletion_is_not_in_the_history_needs_a_flag() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_omitted_pod_owned_claim_fails_the_undo_unless_it_is_ephemeral() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         let pod = json!({"kind": "Pod", "name": "db-1", "uid": "pod"});
         for (name, status) in [("data-db-1", 3), ("db-1-scratch", 0)] {
             let path = format!("persistentvolumeclaims/shop/{name}");
@@ -732,8 +733,8 @@ async fn an_omitted_pod_owned_claim_fails_the_undo_unless_it_is_ephemeral() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_custom_resource_that_may_own_an_encrypted_object_is_not_deleted() {
-    within(async {
-        let setup = Setup::with_shop().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop().await;
         let (widget, encrypted) = ("example.com/widgets/shop/new", "k8s:enc:aescbc:v1:key1:x");
         let before = setup.put("/registry/secrets/shop/older", encrypted).await;
         setup.store(widget, json!({})).await;
@@ -752,8 +753,8 @@ async fn a_custom_resource_that_may_own_an_encrypted_object_is_not_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_plan_warns_if_the_undo_saves_no_file() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         setup.put("a", "").await;
         setup.delete_prefix("a").await;
         assert!(!setup.undo("key=a --dry-run", 0).contains("not saved"));

@@ -8,8 +8,8 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let (active, revoked) = (setup.grant(600).await, setup.grant(600).await);
         for (key, lease) in
             [("a/1", 0), ("a/2", 0), ("a/held", active), ("a/lost", revoked), ("b", 0)]
@@ -62,8 +62,8 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_undo_of_a_binary_key_can_be_reverted() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let key = b"a'\\ \n\xff";
         setup.client.put(&key[..], "old").await.unwrap();
         setup.delete_prefix("a").await;
@@ -78,8 +78,8 @@ async fn the_undo_of_a_binary_key_can_be_reverted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_written_after_the_plan_is_not_overwritten() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let lease = setup.grant(600).await;
         for (key, lease) in [("a/1", 0), ("a/2", 0), ("a/3", lease), ("a/4", 0)] {
             setup.put_leased(key, "old", lease).await;
@@ -129,11 +129,11 @@ async fn a_key_written_after_the_plan_is_not_overwritten() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_large_keys_are_restored_within_the_request_limits() {
-    within(async {
-        let builder = MemberBuilder::new(subject())
+    with_test_timeout(async {
+        let builder = MemberBuilder::new(server_under_test())
             .flag("--max-txn-ops=40")
             .flag("--max-request-bytes=700000");
-        let setup = Setup::of(builder.start().await);
+        let setup = ArchiveFixture::of(builder.start().await);
         for number in 0..10 {
             setup.put(&format!("a/large/{number}"), &"x".repeat(600_000)).await;
         }
@@ -157,8 +157,10 @@ async fn many_large_keys_are_restored_within_the_request_limits() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_are_restored_one_by_one_without_nested_transactions() {
-    within(async {
-        let setup = Setup::of(MemberBuilder::new(subject()).flag("--max-txn-ops=1").start().await);
+    with_test_timeout(async {
+        let setup = ArchiveFixture::of(
+            MemberBuilder::new(server_under_test()).flag("--max-txn-ops=1").start().await,
+        );
         setup.put("a/1", "first").await;
         setup.put("a/2", "second").await;
         let original = setup.keys("a/").await;
@@ -177,8 +179,8 @@ async fn keys_are_restored_one_by_one_without_nested_transactions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sequential_deletions_are_one_incident_and_compacted_ones_need_a_snapshot() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         setup.put("a/1", "first").await;
         setup.put("a/1", "second").await;
         let intact = setup.put("a/2", "second").await;
@@ -231,8 +233,8 @@ async fn sequential_deletions_are_one_incident_and_compacted_ones_need_a_snapsho
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_undo_has_the_permissions_of_its_user() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         for key in ["a/mine/1", "a/theirs/1"] {
             setup.put(key, "old").await;
         }
@@ -263,8 +265,8 @@ async fn an_undo_has_the_permissions_of_its_user() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_works() {
-    within(async {
-        let setup = Setup::new().await;
+    with_test_timeout(async {
+        let setup = ArchiveFixture::new().await;
         let path = format!(
             "{}:{}",
             metastorectl().parent().unwrap().display(),

@@ -51,7 +51,7 @@ fn assert_not_ready(member: &Member, reason: &str) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_mirror_that_missed_compacted_revisions_forwards_no_write() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let etcd = source.client();
         let mut cluster = mirror_of(&source).await;
@@ -86,7 +86,7 @@ fn copy_dir(from: &Path, to: &Path) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_restored_source_is_detected() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         source.client().put("old", "value").await.unwrap();
         source.terminate().await;
@@ -138,7 +138,7 @@ async fn a_restored_source_is_detected() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_leader_that_cannot_reach_etcd_transfers_leadership() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let mut cluster = mirror_of(&source).await;
         for _ in 1..3 {
@@ -185,7 +185,7 @@ async fn black_hole() -> (SocketAddr, TcpListener, Vec<TcpStream>) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn writes_succeed_with_an_unreachable_or_slow_source_endpoint() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         let lost = black_hole().await;
         let endpoints = format!("--mirror-endpoints={},http://{}", source.endpoint(), lost.0);
@@ -213,7 +213,7 @@ async fn writes_succeed_with_an_unreachable_or_slow_source_endpoint() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_paused_etcd_member_delays_writes_only_briefly() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Cluster::start(Binary::Etcd, 3).await;
         let endpoints = format!("--mirror-endpoints={}", source.endpoints().join(","));
         let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&endpoints]).await;
@@ -238,7 +238,7 @@ async fn a_paused_etcd_member_delays_writes_only_briefly() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn listen_url_is_bound_despite_unreachable_source_endpoint() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let etcd_builder = MemberBuilder::new(Binary::Etcd);
         let etcd_url = format!("http://{}", etcd_builder.client_address());
         let [served, second] =
@@ -309,7 +309,8 @@ async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> Strin
         async move {
             if request.uri().path().ends_with("/HashKV") {
                 // Give the mirror's members time to switch endpoints before hashing starts.
-                tokio::time::sleep(metastore_tests::deadline(Duration::from_millis(500))).await;
+                tokio::time::sleep(metastore_tests::scaled_timeout(Duration::from_millis(500)))
+                    .await;
                 let _busy = busy.write().await;
                 tokio::time::sleep(HASH_TIME).await;
             }
@@ -368,7 +369,7 @@ async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> Strin
 /// A cutover first compares the hashes of both histories.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_continue_while_an_etcd_member_is_hashing() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::MetaStore).await;
         let delayed_frames = Arc::default();
         let endpoints = [
@@ -399,7 +400,7 @@ async fn writes_continue_while_an_etcd_member_is_hashing() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_rollback_waits_for_a_slow_etcd() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 1).await;
         let client = cluster.members[0].client();
         for number in 0..10 {
@@ -422,7 +423,7 @@ async fn a_rollback_waits_for_a_slow_etcd() {
 /// Password hashes are only available from a snapshot, which is as large as the whole database.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_user_sync_leaves_no_file_behind() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::MetaStore).await;
         for number in 0..3 {
             let value = vec![b'x'; 1_000_000];
@@ -457,7 +458,7 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
             if user == "bob:bean" {
                 member.kill();
             }
-            relay.set(Link { refuses: true, ..Link::default() });
+            relay.set(Link { refuses_connections: true, ..Link::default() });
             if user == "bob:bean" {
                 member.restart().await;
             }
@@ -469,7 +470,7 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cutover_from_three_members_to_one_is_rejected() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Cluster::start(Binary::MetaStore, 3).await;
         let mirror_flag = format!("--mirror-endpoints={}", source.endpoints().join(","));
         let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
@@ -492,7 +493,7 @@ async fn cutover_from_three_members_to_one_is_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_mirror_over_its_quota_cannot_cut_over() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let mirror_flag = format!("--mirror-endpoints={}", source.endpoint());
         let flags = [mirror_flag.as_str(), "--quota-backend-bytes=1000000"];
@@ -511,7 +512,7 @@ async fn a_mirror_over_its_quota_cannot_cut_over() {
 /// A member over its quota would raise a cluster-wide alarm right after the cutover.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_member_over_its_quota_blocks_a_cutover() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::MetaStore).await;
         let mut cluster = mirror_of(&source).await;
         for _ in 1..3 {
@@ -542,7 +543,7 @@ async fn one_member_over_its_quota_blocks_a_cutover() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn only_one_of_several_concurrent_cutovers_succeeds() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let cluster = mirror_of(&source).await;
         let client = cluster.members[0].client();
@@ -575,7 +576,7 @@ async fn only_one_of_several_concurrent_cutovers_succeeds() {
 /// The mirror forwards a UserAdd as two RPCs. The source fails after the first, which has already created the user.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_user_add_reports_an_unknown_outcome() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::MetaStore).await;
         let mirror_flag =
             format!("--mirror-endpoints={}", slow_proxy(&source, &Arc::default()).await);
@@ -595,7 +596,7 @@ async fn an_interrupted_user_add_reports_an_unknown_outcome() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_large_value_is_mirrored_over_a_slow_link() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let relays =
             [(); 2].map(|()| Relay::start(&source.address(), Link::with_bandwidth(100_000)));
@@ -617,7 +618,7 @@ async fn a_large_value_is_mirrored_over_a_slow_link() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn forwarded_writes_succeed_over_a_slow_link() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let relay = Relay::start(&source.address(), Link::with_bandwidth(100_000));
         let endpoints = format!("--mirror-endpoints=http://{}", relay.address());
@@ -635,7 +636,7 @@ async fn forwarded_writes_succeed_over_a_slow_link() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn an_etcd_restore_that_only_undoes_a_deletion_is_detected() {
-    within(TEST_TIMEOUT, async {
+    with_test_timeout(TEST_TIMEOUT, async {
         for (compacts, reason) in [(false, "was restored"), (true, "has compacted")] {
             let mut source = Member::start(Binary::Etcd).await;
             source.client().put("old", "value").await.unwrap();

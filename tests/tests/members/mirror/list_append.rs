@@ -3,15 +3,15 @@
 use std::process::Stdio;
 
 use metastore_tests::list_append::{Fault, Workload};
-use metastore_tests::{deadline, effort};
+use metastore_tests::{iteration_multiplier, scaled_timeout};
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_live_migration_applies_each_write_once_while_leaders_fail() {
-    for _ in 0..effort() {
-        within(3 * TEST_TIMEOUT, migrate_and_roll_back()).await;
+    for _ in 0..iteration_multiplier() {
+        with_test_timeout(3 * TEST_TIMEOUT, migrate_and_roll_back()).await;
     }
 }
 
@@ -32,15 +32,17 @@ async fn migrate_and_roll_back() {
         kill_leader_before_commit(&mut etcd, &workload).await;
     }
     let leader = etcd.leader().await;
-    workload.progress().await;
+    workload.wait_for_progress().await;
     etcd.members[leader].pause();
     etcd.leader_except(Some(leader)).await;
     etcd.members[leader].resume();
-    workload.progress().await;
+    workload.wait_for_progress().await;
 
     // A killed member has not reported its last forwarded writes, so they count as direct writes.
     let cutover = ["cutover", "--accept-direct-writers", "--pause-max=30s"];
-    workload.at_full_load(switch(&mut cluster, &cutover, "has already cut over")).await;
+    workload
+        .at_full_load(switch_with_leader_kill(&mut cluster, &cutover, "has already cut over"))
+        .await;
     drop(etcd);
     workload.fail_leader(&mut cluster, Fault::Kill).await;
 
@@ -52,7 +54,12 @@ async fn migrate_and_roll_back() {
         member.terminate().await;
         member.restart().await;
     }
-    switch(&mut cluster, &["rollback", "--pause-max=30s"], "is mirroring another one").await;
+    switch_with_leader_kill(
+        &mut cluster,
+        &["rollback", "--pause-max=30s"],
+        "is mirroring another one",
+    )
+    .await;
     workload.fail_leader(&mut cluster, Fault::Kill).await;
 
     workload.stop_and_check().await;
@@ -66,7 +73,7 @@ async fn migrate_and_roll_back() {
 async fn kill_leader_before_commit(etcd: &mut Cluster, workload: &Workload) {
     let leader = etcd.leader().await;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
-    workload.progress().await;
+    workload.wait_for_progress().await;
     for follower in followers {
         etcd.members[follower].pause();
     }
@@ -81,7 +88,7 @@ async fn kill_leader_before_commit(etcd: &mut Cluster, workload: &Workload) {
 
 /// Runs a cutover or rollback, and kills the leader once it has paused writes. Then retries the command until it
 /// succeeds, or fails with the text `already_done`.
-async fn switch(cluster: &mut Cluster, arguments: &[&str], already_done: &str) {
+async fn switch_with_leader_kill(cluster: &mut Cluster, arguments: &[&str], already_done: &str) {
     let leader = cluster.leader().await;
     let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
     let spawn =
@@ -97,7 +104,7 @@ async fn switch(cluster: &mut Cluster, arguments: &[&str], already_done: &str) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    tokio::time::timeout(deadline(MIRROR_TIMEOUT), paused)
+    tokio::time::timeout(scaled_timeout(MIRROR_TIMEOUT), paused)
         .await
         .expect("the command pauses writes");
     cluster.members[leader].kill();

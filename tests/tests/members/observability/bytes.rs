@@ -8,7 +8,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use metastore_tests::binaries::metastorectl;
-use metastore_tests::{Binary, Member, deadline};
+use metastore_tests::{Binary, Member, scaled_timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -75,7 +75,7 @@ fn first_lines(mut child: Child, count: usize) -> Vec<Vec<u8>> {
         let mut lines = out.take(count).map_while(Result::ok);
         lines.try_for_each(|line| sender.send(line))
     });
-    let lines = std::iter::from_fn(|| lines.recv_timeout(deadline(TIMEOUT)).ok()).collect();
+    let lines = std::iter::from_fn(|| lines.recv_timeout(scaled_timeout(TIMEOUT)).ok()).collect();
     child.kill().unwrap();
     child.wait().unwrap();
     lines

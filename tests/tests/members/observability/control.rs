@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::{metastorectl, tool};
-use metastore_tests::{Binary, Member, deadline, eventually};
+use metastore_tests::{Binary, Member, eventually, scaled_timeout};
 use prost::Message;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -516,7 +516,7 @@ fn wait(mut child: std::process::Child) -> std::process::Output {
         if child.try_wait().unwrap().is_some() {
             return child.wait_with_output().unwrap();
         }
-        if start.elapsed() > deadline(TIMEOUT) {
+        if start.elapsed() > scaled_timeout(TIMEOUT) {
             child.kill().unwrap();
             return child.wait_with_output().unwrap();
         }
@@ -633,7 +633,7 @@ fn first_watch_response(binary: &Path, endpoint: &str, key: &str) -> Vec<u8> {
     });
     let mut message = Vec::new();
     loop {
-        message.extend(chunks.recv_timeout(deadline(TIMEOUT)).expect("the event"));
+        message.extend(chunks.recv_timeout(scaled_timeout(TIMEOUT)).expect("the event"));
         let decoded = pb::WatchResponse::decode(&message[..]);
         if decoded.is_ok_and(|response| !response.events.is_empty()) {
             break;
@@ -684,7 +684,7 @@ impl RunningCommand {
     }
 
     fn line(&self) -> String {
-        self.lines.recv_timeout(deadline(TIMEOUT)).expect("timed out waiting for output")
+        self.lines.recv_timeout(scaled_timeout(TIMEOUT)).expect("timed out waiting for output")
     }
 
     fn interrupt(&self) {

@@ -3,13 +3,13 @@
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use metastore_tests::binaries::{metastorectl, subject};
+use metastore_tests::binaries::{metastorectl, server_under_test};
 use metastore_tests::{Member, MemberBuilder};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::process::Command;
 
-use super::within;
+use super::with_test_timeout;
 
 /// Makes connection attempts to `address` hang, by filling the listener's accept queue.
 fn black_hole(address: SocketAddr) -> (TcpListener, Vec<TcpStream>) {
@@ -29,14 +29,14 @@ async fn put(endpoint: &str, environment: &[(&str, &str)]) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unresponsive_first_address_of_a_host_is_skipped() {
-    within(async {
+    with_test_timeout(async {
         let to_localhost = |address: String| address.replace("127.0.0.1", "localhost");
         let resolve =
             |address: String| to_localhost(address).to_socket_addrs().unwrap().next().unwrap();
         let builders = ["a", "b"].map(|name| {
-            let builder = MemberBuilder::new(subject()).name(name);
+            let builder = MemberBuilder::new(server_under_test()).name(name);
             let address = to_localhost(builder.peer_address());
-            builder.behind(address)
+            builder.behind_relay(address)
         });
         if resolve(builders[0].peer_address()).is_ipv4() {
             eprintln!("SKIPPED: localhost does not resolve to ::1 first");
@@ -55,11 +55,11 @@ async fn an_unresponsive_first_address_of_a_host_is_skipped() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn equivalent_ipv6_notations_are_equal() {
-    within(async {
-        let builder = MemberBuilder::new(subject());
+    with_test_timeout(async {
+        let builder = MemberBuilder::new(server_under_test());
         let mapped = builder.client_address().replace("127.0.0.1", "[::ffff:127.0.0.1]");
         let member = builder
-            .behind("[fd11::1]:2380".to_owned())
+            .behind_relay("[fd11::1]:2380".to_owned())
             .initial_cluster(vec![("default".into(), "http://[FD11:0:0::0001]:2380".into())])
             .flag(format!("--listen-client-urls=http://{mapped}"));
         member.start().await.client().put("a", "b").await.unwrap();
@@ -69,8 +69,8 @@ async fn equivalent_ipv6_notations_are_equal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_honors_the_proxy_environment_variables() {
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy = format!("http://user:secret@{}", listener.local_addr().unwrap());
         let target = member.address();

@@ -5,14 +5,14 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use metastore_proto::etcdserverpb::DefragmentRequest;
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::member::free_port;
 use metastore_tests::raw_http::HttpRequest;
-use metastore_tests::{Binary, Client, Member, MemberBuilder, deadline, eventually, http};
+use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually, http, scaled_timeout};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use super::bad_input::{PREFACE, connect, frame, header};
-use super::{resident_bytes, within};
+use super::{resident_bytes, with_test_timeout};
 
 type Frames = Box<dyn Iterator<Item = Vec<u8>>>;
 
@@ -27,7 +27,7 @@ async fn assert_serves(client: &Client, what: &str) {
     let (pair, _) = client.get("a").await.unwrap();
     assert_eq!(pair.unwrap().value, "1", "{what}");
     let duration = start.elapsed();
-    assert!(duration < deadline(READ_LATENCY_MAX), "{what}: a read took {duration:?}");
+    assert!(duration < scaled_timeout(READ_LATENCY_MAX), "{what}: a read took {duration:?}");
 }
 
 /// The HEADERS frame of a Range request on this stream.
@@ -70,8 +70,8 @@ fn attack(member: &Member, chunks: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frame_floods_do_not_affect_other_clients() {
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
         let before = resident_bytes(&member);
@@ -130,7 +130,7 @@ async fn frame_floods_do_not_affect_other_clients() {
             }
             attacking.join().unwrap();
             assert_serves(&member.client(), name).await;
-            if subject() == Binary::MetaStore {
+            if server_under_test() == Binary::MetaStore {
                 let growth = resident_bytes(&member).saturating_sub(before);
                 assert!(growth < RSS_GROWTH_MAX, "{name}: RSS grew by {} MiB", growth >> 20);
             }
@@ -142,8 +142,8 @@ async fn frame_floods_do_not_affect_other_clients() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_http1_headers_are_rejected() {
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
         let before = resident_bytes(&member);
@@ -172,7 +172,7 @@ async fn oversized_http1_headers_are_rejected() {
             );
             assert_serves(&client, name).await;
         }
-        if subject() == Binary::MetaStore {
+        if server_under_test() == Binary::MetaStore {
             let growth = resident_bytes(&member).saturating_sub(before);
             assert!(growth < RSS_GROWTH_MAX, "RSS grew by {} MiB", growth >> 20);
         }
@@ -184,9 +184,9 @@ async fn oversized_http1_headers_are_rejected() {
 /// Slowloris: hundreds of requests that arrive byte by byte, and responses that are never read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_clients_do_not_affect_other_clients() {
-    within(async {
+    with_test_timeout(async {
         const SLOW_CLIENTS: usize = 500;
-        let member = Member::start(subject()).await;
+        let member = Member::start(server_under_test()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
         let partial_requests: [Vec<u8>; 4] = [
@@ -220,7 +220,7 @@ async fn slow_clients_do_not_affect_other_clients() {
 /// Unread responses stay in the server's memory. The per-client limit bounds them, and other clients are still served.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_list_responses_are_bounded() {
-    within(async {
+    with_test_timeout(async {
         const VALUE_BYTES: usize = 1 << 20;
         const KEYS: usize = 16;
         const LISTS: u32 = 200;
@@ -292,7 +292,7 @@ fn open_files(member: &Member) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_do_not_exhaust_file_descriptors() {
     const FILES_MAX: u32 = 400;
-    within(async {
+    with_test_timeout(async {
         let metrics = format!("127.0.0.1:{}", free_port());
         let mut member = MemberBuilder::new(Binary::MetaStore)
             .flag(format!("--listen-metrics-urls=http://{metrics}"))

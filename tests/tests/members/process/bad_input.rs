@@ -6,11 +6,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
-use metastore_tests::binaries::subject;
-use metastore_tests::{Binary, Member, MemberBuilder, deadline, eventually};
+use metastore_tests::binaries::server_under_test;
+use metastore_tests::{Binary, Member, MemberBuilder, eventually, scaled_timeout};
 use prost::Message as _;
 
-use super::within;
+use super::with_test_timeout;
 
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Timeout for a response on a raw connection.
@@ -23,7 +23,7 @@ const OTHER_FILES: u64 = 500;
 #[test]
 fn unknown_flags_exit_with_status_2() {
     for arguments in [&["--no-such-flag"][..], &["--no-such-flag=1"], &["-no-such-flag", "x"]] {
-        let output = Command::new(subject().path()).args(arguments).output().unwrap();
+        let output = Command::new(server_under_test().path()).args(arguments).output().unwrap();
         assert_eq!(output.status.code(), Some(2), "{arguments:?}");
         let text = String::from_utf8_lossy(&output.stderr);
         assert!(text.contains("no-such-flag"), "{text}");
@@ -44,7 +44,8 @@ fn invalid_values_and_arguments_are_rejected() {
         &["--initial-cluster-state=sometimes"],
         &["--config-file=/does/not/exist"],
     ] {
-        let output = Command::new(subject().path()).arg(&data).args(arguments).output().unwrap();
+        let output =
+            Command::new(server_under_test().path()).arg(&data).args(arguments).output().unwrap();
         assert!(!output.status.success(), "{arguments:?} was accepted");
         let text = String::from_utf8_lossy(&output.stderr).into_owned()
             + &String::from_utf8_lossy(&output.stdout);
@@ -57,8 +58,8 @@ fn invalid_values_and_arguments_are_rejected() {
 fn the_version_output_matches_etcd_under_both_names() {
     let dir = tempfile::tempdir().unwrap();
     let alias = dir.path().join("etcd");
-    std::os::unix::fs::symlink(subject().path(), &alias).unwrap();
-    for binary in [subject().path(), alias] {
+    std::os::unix::fs::symlink(server_under_test().path(), &alias).unwrap();
+    for binary in [server_under_test().path(), alias] {
         let output = Command::new(&binary).arg("--version").output().unwrap();
         assert!(output.status.success());
         let text = String::from_utf8_lossy(&output.stdout);
@@ -68,8 +69,8 @@ fn the_version_output_matches_etcd_under_both_names() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn conflicting_environment_variable_and_flag_are_rejected() {
-    within(async {
-        let builder = MemberBuilder::new(subject()).env("ETCD_NAME", "other");
+    with_test_timeout(async {
+        let builder = MemberBuilder::new(server_under_test()).env("ETCD_NAME", "other");
         let (status, log) = builder.run_until_exit().await;
         assert!(!status.success());
         assert!(log.contains("conflicting environment variable"), "{log}");
@@ -79,7 +80,7 @@ async fn conflicting_environment_variable_and_flag_are_rejected() {
 
 pub fn connect(member: &Member) -> TcpStream {
     let stream = TcpStream::connect(member.address()).unwrap();
-    stream.set_read_timeout(Some(metastore_tests::deadline(READ_TIMEOUT))).unwrap();
+    stream.set_read_timeout(Some(metastore_tests::scaled_timeout(READ_TIMEOUT))).unwrap();
     stream
 }
 
@@ -93,8 +94,8 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_http2_does_not_affect_other_clients() {
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
         let settings = frame(4, 0, 0, &[]);
@@ -200,8 +201,8 @@ fn range_with_authority(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_malformed_authority_is_accepted() {
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         member.client().put("a", "1").await.unwrap();
         for authority in [
             "127.0.0.1:2379",
@@ -226,15 +227,15 @@ async fn a_malformed_authority_is_accepted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_malformed_authority_is_accepted_from_the_hpack_table() {
     /// `#initially=[127.0.0.1:2379]`.
-    const INITIALLY: &[u8] = &[
+    const CLIENTV3_AUTHORITY: &[u8] = &[
         0xff, 0xa3, 0x54, 0x64, 0x98, 0x74, 0x51, 0xea, 0x0f, 0xfd, 0x84, 0x4e, 0xae, 0x05, 0xc0,
         0xb8, 0x6e, 0x09, 0x97, 0x5f, 0xff, 0xe7,
     ];
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         member.client().put("a", "1").await.unwrap();
         let mut stream = connect_http2(&member);
-        let first = [&[0x41, 0x80 + 22], INITIALLY].concat();
+        let first = [&[0x41, 0x80 + 22], CLIENTV3_AUTHORITY].concat();
         for (number, authority) in [(1, &first[..]), (3, &[0xbe]), (5, &[0xbe]), (7, &first)] {
             let response = range_with_authority(&mut stream, number, authority);
             assert_eq!(response.unwrap().count, 1, "stream {number}");
@@ -245,14 +246,14 @@ async fn a_malformed_authority_is_accepted_from_the_hpack_table() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_idle_connections_are_cheap() {
-    within(async {
+    with_test_timeout(async {
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
         let files = limit.current.unwrap_or(u64::MAX);
         let count = IDLE_CONNECTIONS.min(files.saturating_sub(OTHER_FILES));
         if count < IDLE_CONNECTIONS {
             eprintln!("SCALED DOWN: {count} idle connections, because the limit is {files} files");
         }
-        let member = Member::start(subject()).await;
+        let member = Member::start(server_under_test()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
         let before = super::resident_bytes(&member);
@@ -271,10 +272,14 @@ async fn ten_thousand_idle_connections_are_cheap() {
         let start = Instant::now();
         let (pair, _) = client.get("a").await.unwrap();
         assert_eq!(pair.unwrap().value, "2");
-        assert!(start.elapsed() < deadline(Duration::from_secs(2)), "took {:?}", start.elapsed());
+        assert!(
+            start.elapsed() < scaled_timeout(Duration::from_secs(2)),
+            "took {:?}",
+            start.elapsed()
+        );
         let growth = super::resident_bytes(&member).saturating_sub(before);
         eprintln!("{count} idle connections: {} KiB each", growth / 1024 / count.max(1));
-        if subject() == Binary::MetaStore {
+        if server_under_test() == Binary::MetaStore {
             assert!(growth / count < 64 * 1024, "{} bytes per connection", growth / count);
         }
         drop(idle);
@@ -287,7 +292,7 @@ async fn ten_thousand_idle_connections_are_cheap() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_low_soft_limit_of_open_files_is_raised() {
-    within(async {
+    with_test_timeout(async {
         for binary in [Binary::Etcd, Binary::MetaStore] {
             let member = MemberBuilder::new(binary);
             let mut process = Command::new("bash")
@@ -322,7 +327,7 @@ fn locked_kilobytes(process: u32) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn memory_mlock_locks_memory_or_fails_startup() {
-    within(async {
+    with_test_timeout(async {
         let binary = Binary::MetaStore.path();
         let dir = tempfile::tempdir().unwrap();
         // Run without CAP_IPC_LOCK and with a tiny memlock limit.

@@ -7,10 +7,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::binaries::{self, subject};
+use metastore_tests::binaries::{self, server_under_test};
 use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually};
 
-use super::within;
+use super::with_test_timeout;
 
 /// Asserts that the process failed with a message that names the problem, and did not panic.
 fn assert_start_failed(status: std::process::ExitStatus, log: &str, words: &[&str]) {
@@ -25,13 +25,13 @@ fn assert_start_failed(status: std::process::ExitStatus, log: &str, words: &[&st
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_data_directory_in_use_is_rejected() {
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         member.client().put("a", "1").await.unwrap();
-        if subject() == Binary::Etcd {
+        if server_under_test() == Binary::Etcd {
             return; // etcd waits for the lock instead.
         }
-        let second = MemberBuilder::new(subject()).data_dir(member.data_dir());
+        let second = MemberBuilder::new(server_under_test()).data_dir(member.data_dir());
         let (status, log) = second.run_until_exit().await;
         assert_start_failed(status, &log, &["lock", "in use", "another process"]);
         member.client().put("a", "2").await.unwrap();
@@ -57,10 +57,10 @@ fn non_private_paths(dir: &Path) -> Vec<(PathBuf, u32)> {
 /// The WAL contains client data and token prefixes, so it must be private even outside the data directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_wal_directory_is_private() {
-    within(async {
+    with_test_timeout(async {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("logs/member");
-        let member = MemberBuilder::new(subject())
+        let member = MemberBuilder::new(server_under_test())
             .flag(format!("--wal-dir={}", log.display()))
             .start()
             .await;
@@ -73,15 +73,16 @@ async fn the_wal_directory_is_private() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_data_directory_from_another_cluster_stays_isolated() {
-    within(async {
-        let mut outsider = Member::start(subject()).await;
+    with_test_timeout(async {
+        let mut outsider = Member::start(server_under_test()).await;
         outsider.client().put("foreign", "1").await.unwrap();
         outsider.terminate().await;
 
         // Three members are configured; the first one's data directory belongs to another cluster.
-        let first = MemberBuilder::new(subject()).name("m0").data_dir(outsider.data_dir());
-        let second = MemberBuilder::new(subject()).name("m1");
-        let third = MemberBuilder::new(subject()).name("m2");
+        let first =
+            MemberBuilder::new(server_under_test()).name("m0").data_dir(outsider.data_dir());
+        let second = MemberBuilder::new(server_under_test()).name("m1");
+        let third = MemberBuilder::new(server_under_test()).name("m2");
         let all: Vec<_> = [&first, &second, &third]
             .map(|builder| (builder.member_name().to_owned(), builder.peer_url()))
             .to_vec();
@@ -127,10 +128,10 @@ fn wal_files(data: &Path) -> Vec<PathBuf> {
 /// Corrupts every WAL file of a stopped member. The member must then either refuse to start or have all its data.
 async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
     const WRITES: usize = 200;
-    if subject() == Binary::Etcd {
+    if server_under_test() == Binary::Etcd {
         return; // etcd continues with what is left, or hangs.
     }
-    let mut member = Member::start(subject()).await;
+    let mut member = Member::start(server_under_test()).await;
     let client = member.client();
     for number in 0..WRITES {
         client.put(format!("k{number}"), "v".repeat(100)).await.unwrap();
@@ -141,7 +142,8 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
     }
     member.respawn();
     let client = Client::new(&member.endpoint());
-    let deadline = std::time::Instant::now() + metastore_tests::deadline(Duration::from_secs(20));
+    let deadline =
+        std::time::Instant::now() + metastore_tests::scaled_timeout(Duration::from_secs(20));
     loop {
         if let Some(status) = member.try_exit() {
             assert!(!status.success(), "{status}");
@@ -165,7 +167,7 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_truncated_log_is_rejected_or_harmless() {
-    within(assert_log_damage_is_rejected_or_harmless(|file| {
+    with_test_timeout(assert_log_damage_is_rejected_or_harmless(|file| {
         // Cut the used part in half. Segments are preallocated with zeros.
         let bytes = std::fs::read(file).unwrap();
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |index| index + 1);
@@ -181,13 +183,15 @@ async fn a_truncated_log_is_rejected_or_harmless() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_emptied_log_is_rejected_or_harmless() {
-    within(assert_log_damage_is_rejected_or_harmless(|file| std::fs::write(file, b"").unwrap()))
-        .await;
+    with_test_timeout(assert_log_damage_is_rejected_or_harmless(|file| {
+        std::fs::write(file, b"").unwrap()
+    }))
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_garbage_log_is_rejected_or_harmless() {
-    within(assert_log_damage_is_rejected_or_harmless(|file| {
+    with_test_timeout(assert_log_damage_is_rejected_or_harmless(|file| {
         let text = "this is not a log\n".repeat(10_000);
         std::fs::write(file, text).unwrap();
     }))
@@ -196,7 +200,7 @@ async fn a_garbage_log_is_rejected_or_harmless() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flipped_bit_in_the_log_is_rejected_or_harmless() {
-    within(assert_log_damage_is_rejected_or_harmless(|file| {
+    with_test_timeout(assert_log_damage_is_rejected_or_harmless(|file| {
         let mut bytes = std::fs::read(file).unwrap();
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |index| index + 1);
         if used > 0 {
@@ -209,21 +213,23 @@ async fn a_flipped_bit_in_the_log_is_rejected_or_harmless() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_log_files_are_detected() {
-    within(assert_log_damage_is_rejected_or_harmless(|file| std::fs::remove_file(file).unwrap()))
-        .await;
+    with_test_timeout(assert_log_damage_is_rejected_or_harmless(|file| {
+        std::fs::remove_file(file).unwrap()
+    }))
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unwritable_data_directory_is_rejected() {
-    within(async {
-        let blocked = MemberBuilder::new(subject()).data_dir(Path::new("/dev/null/data"));
+    with_test_timeout(async {
+        let blocked = MemberBuilder::new(server_under_test()).data_dir(Path::new("/dev/null/data"));
         let (status, log) = blocked.run_until_exit().await;
         assert_start_failed(status, &log, &["not a directory"]);
 
         let Some(mount) = SmallDisk::mount("ro,size=16m") else {
             return;
         };
-        let read_only = MemberBuilder::new(subject()).data_dir(&mount.dir().join("data"));
+        let read_only = MemberBuilder::new(server_under_test()).data_dir(&mount.dir().join("data"));
         let (status, log) = read_only.run_until_exit().await;
         assert_start_failed(status, &log, &["read-only file system"]);
     })
@@ -271,11 +277,11 @@ impl Drop for SmallDisk {
 async fn acknowledged_writes_survive_a_full_disk() {
     const VALUE_BYTES: usize = 200_000;
     const WRITES_MAX: usize = 4000;
-    within(async {
+    with_test_timeout(async {
         let Some(disk) = SmallDisk::mount("size=200m") else {
             return;
         };
-        let builder = MemberBuilder::new(subject()).data_dir(&disk.dir().join("data"));
+        let builder = MemberBuilder::new(server_under_test()).data_dir(&disk.dir().join("data"));
         let mut member = builder.start().await;
         let client = Client::with_timeout(&member.endpoint(), Duration::from_secs(10));
         let mut acknowledged = 0;
@@ -313,7 +319,7 @@ async fn acknowledged_writes_survive_a_full_disk() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_on_a_full_disk_restarts_deletes_and_compacts() {
-    within(async {
+    with_test_timeout(async {
         let Some(disk) = SmallDisk::mount("size=300m") else {
             return;
         };
@@ -365,7 +371,7 @@ async fn a_member_on_a_full_disk_restarts_deletes_and_compacts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirroring_users_does_not_fill_the_disk() {
     const SOURCE_BYTES: usize = 15_000_000;
-    within(async {
+    with_test_timeout(async {
         let Some(disk) = SmallDisk::mount("size=400m") else {
             return;
         };
@@ -418,8 +424,8 @@ async fn mirroring_users_does_not_fill_the_disk() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_survives_a_member_restarting_without_its_data() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         cluster.members[0].client().put("a", "1").await.unwrap();
         let victim = (cluster.leader().await + 1) % 3;
         cluster.members[victim].kill();

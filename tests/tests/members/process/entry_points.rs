@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::{Cluster, Member, MemberBuilder, eventually, http};
 
-use super::within;
+use super::with_test_timeout;
 
 async fn wait_for_log(member: &Member, text: &str) {
     eventually(text, Duration::from_secs(10), || async {
@@ -17,8 +17,8 @@ async fn wait_for_log(member: &Member, text: &str) {
 /// The entrypoint of Bitnami's image waits indefinitely for one of these log messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_reports_the_outcome_of_a_restart() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 2).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 2).await;
         cluster.members[0].kill();
         cluster.members[0].respawn();
         let restarted = &cluster.members[0];
@@ -37,8 +37,8 @@ async fn the_log_reports_the_outcome_of_a_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_peer_port_responds_to_probes() {
-    within(async {
-        let member = MemberBuilder::new(subject()).start().await;
+    with_test_timeout(async {
+        let member = MemberBuilder::new(server_under_test()).start().await;
         let probe = http::get(&member.builder().peer_address(), "/raft/probing").text();
         assert!(probe.starts_with(r#"{"OK":true,"Now":"2"#), "{probe}");
     })

@@ -1,13 +1,13 @@
 //! Extreme option values that etcd accepts. They are common in real manifests.
 
 use metastore_options::{Group, Kind, OPTIONS, OptionSpec};
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::{Binary, MemberBuilder};
 
-use super::within;
+use super::with_test_timeout;
 
 /// Values with which etcd 3.7.5 fails to start, exits, or accepts no writes.
-const UNUSABLE: &[(&str, &[&str])] = &[
+const UNUSABLE_IN_ETCD: &[(&str, &[&str])] = &[
     ("heartbeat-interval", &["0", MAX]),
     ("election-timeout", &["0", "1", MAX]),
     ("quota-backend-bytes", &["1"]),
@@ -53,7 +53,7 @@ impl Extreme {
         };
         let is_unusable =
             |(name, values): &(&str, &[&str])| *name == option.name && values.contains(&value);
-        (!UNUSABLE.iter().any(is_unusable)).then_some(value)
+        (!UNUSABLE_IN_ETCD.iter().any(is_unusable)).then_some(value)
     }
 }
 
@@ -61,9 +61,9 @@ impl Extreme {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn extreme_values_that_etcd_accepts_are_accepted() {
-    within(async {
+    with_test_timeout(async {
         for extreme in EXTREMES {
-            for binary in [Binary::Etcd, subject()] {
+            for binary in [Binary::Etcd, server_under_test()] {
                 let mut member = MemberBuilder::new(binary);
                 for option in OPTIONS {
                     let is_etcd_flag = option.group != Group::MetaStore;

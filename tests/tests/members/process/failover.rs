@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::cluster::ClusterOptions;
 use metastore_tests::relay::{Link, Relay};
-use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, deadline, eventually, http};
+use metastore_tests::{
+    Binary, Client, Cluster, Member, MemberBuilder, eventually, http, scaled_timeout,
+};
 
-use super::within;
+use super::with_test_timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Members open their standby connections within this time.
@@ -25,7 +27,7 @@ async fn behind_relays(binary: Binary, flags: &[&str]) -> Cluster {
 
 /// Blocks all new connections, as when DNS is down.
 async fn block_new_connections(relays: &[Relay]) {
-    tokio::time::sleep(deadline(SETTLING_TIME)).await;
+    tokio::time::sleep(scaled_timeout(SETTLING_TIME)).await;
     for relay in relays {
         relay.set(Link { established_only: true, ..Link::default() });
     }
@@ -51,8 +53,8 @@ async fn move_leader(cluster: &Cluster, to: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_needs_no_new_connection() {
-    within(async {
-        let mut cluster = behind_relays(subject(), &[]).await;
+    with_test_timeout(async {
+        let mut cluster = behind_relays(server_under_test(), &[]).await;
         block_new_connections(&cluster.relays).await;
         // Transfer leadership more often than there are standby connections.
         for round in 0..9 {
@@ -72,7 +74,7 @@ async fn a_failover_needs_no_new_connection() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_leader_mirrors_without_a_new_connection() {
-    within(async {
+    with_test_timeout(async {
         let source = Member::start(Binary::MetaStore).await;
         let relays = [(); 2].map(|()| Relay::start(&source.address(), Link::default()));
         let endpoints = relays.each_ref().map(|relay| format!("http://{}", relay.address()));
@@ -80,12 +82,12 @@ async fn a_new_leader_mirrors_without_a_new_connection() {
         let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&flag]).await;
         let (second, _) = cluster.add_member(false).await;
         // Lost connections must be replaced before they are needed.
-        for refuses in [true, false] {
-            relays[1].set(Link { refuses, ..Link::default() });
+        for refuses_connections in [true, false] {
+            relays[1].set(Link { refuses_connections, ..Link::default() });
             tokio::time::sleep(SETTLING_TIME).await;
         }
         block_new_connections(&relays).await;
-        relays[0].set(Link { refuses: true, ..Link::default() });
+        relays[0].set(Link { refuses_connections: true, ..Link::default() });
         move_leader(&cluster, second).await;
         let revision = source.client().put("mirrored", "1").await.unwrap();
         // Check with a hash, because a read could be forwarded to the source.
@@ -107,7 +109,7 @@ async fn a_new_leader_mirrors_without_a_new_connection() {
 /// Heartbeats get through, but entries do not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_entries_reach_no_follower_steps_down() {
-    within(async {
+    with_test_timeout(async {
         let cluster = behind_relays(Binary::MetaStore, &[]).await;
         let (leader, term) = cluster.leader_except(None).await;
         for relay in &cluster.relays {
@@ -127,8 +129,8 @@ async fn a_leader_whose_entries_reach_no_follower_steps_down() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_member_serves_only_when_it_has_caught_up() {
-    within(async {
-        let mut cluster = behind_relays(subject(), &[]).await;
+    with_test_timeout(async {
+        let mut cluster = behind_relays(server_under_test(), &[]).await;
         let leader = cluster.leader().await;
         let lagging = (leader + 1) % 3;
         cluster.members[lagging].terminate().await;
@@ -147,8 +149,9 @@ async fn a_restarted_member_serves_only_when_it_has_caught_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_version_is_set_while_an_initial_member_is_down() {
-    within(async {
-        let builders = ["a", "b", "c"].map(|name| MemberBuilder::new(subject()).name(name));
+    with_test_timeout(async {
+        let builders =
+            ["a", "b", "c"].map(|name| MemberBuilder::new(server_under_test()).name(name));
         let all = builders.each_ref().map(|one| (one.member_name().to_owned(), one.peer_url()));
         let [first, second, _] = builders.map(|builder| builder.initial_cluster(all.to_vec()));
         let (_first, second) = (first.spawn(), second.start().await);
@@ -161,7 +164,7 @@ async fn cluster_version_is_set_while_an_initial_member_is_down() {
 /// The history that the member replays exceeds its quota, but the current data does not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_catching_up_raises_no_alarm() {
-    within(async {
+    with_test_timeout(async {
         let mut cluster = behind_relays(Binary::MetaStore, &[]).await;
         let leader = cluster.leader().await;
         let lagging = (leader + 1) % 3;

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::{Binary, Cluster, Member, eventually};
 
-use super::within;
+use super::with_test_timeout;
 
 /// etcd rejects membership changes until its members have been connected for five seconds.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -78,10 +78,10 @@ async fn make_leader(cluster: &Cluster, index: usize) {
 async fn scale_up_to_five(engine: &str) {
     let engine = format!("--engine={engine}");
     let mut flags = FLAGS.to_vec();
-    if subject() == Binary::MetaStore {
+    if server_under_test() == Binary::MetaStore {
         flags.push(&engine);
     }
-    let mut cluster = Cluster::start_with(subject(), 1, &flags).await;
+    let mut cluster = Cluster::start_with(server_under_test(), 1, &flags).await;
     write_until_log_is_purged(&cluster).await;
     for size in 2..=5 {
         let (newest, _) = cluster.add_member(false).await;
@@ -107,20 +107,20 @@ async fn scale_up_to_five(engine: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scale_up_with_leadership_transfers_on_rocksdb() {
-    within(scale_up_to_five("rocksdb")).await;
+    with_test_timeout(scale_up_to_five("rocksdb")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scale_up_with_leadership_transfers_in_memory() {
-    within(scale_up_to_five("memory")).await;
+    with_test_timeout(scale_up_to_five("memory")).await;
 }
 
 /// Operators replace a member by adding one, waiting until it responds, and transferring leadership to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_new_member_can_lead_as_soon_as_it_responds() {
-    within(async {
-        for binary in [Binary::Etcd, subject()] {
+    with_test_timeout(async {
+        for binary in [Binary::Etcd, server_under_test()] {
             let mut cluster = Cluster::start_with(binary, 1, &[]).await;
             let (newest, _) = cluster.add_member(false).await;
             let newest = cluster.members[newest].client();

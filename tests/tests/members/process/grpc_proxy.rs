@@ -8,7 +8,7 @@ use metastore_proto::etcdserverpb as pb;
 use metastore_proto::etcdserverpb::auth_client::AuthClient;
 use metastore_proto::v3lockpb::lock_client::LockClient;
 use metastore_proto::v3lockpb::{LockRequest, UnlockRequest};
-use metastore_tests::binaries::{subject, tool};
+use metastore_tests::binaries::{server_under_test, tool};
 use metastore_tests::certificates::{CertPair, TestCa, client_config, request};
 use metastore_tests::client::decode;
 use metastore_tests::member::free_port;
@@ -21,7 +21,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Request, Streaming};
 
-use super::within;
+use super::with_test_timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The TTL of a proxy's registration.
@@ -103,8 +103,8 @@ impl Proxy {
 /// Starts etcd's proxy and ours, each in front of its own member.
 async fn start_both(flags: &[&str]) -> [(Proxy, Member); 2] {
     let mut started = Vec::new();
-    for binary in [Binary::Etcd, subject()] {
-        let member = Member::start(subject()).await;
+    for binary in [Binary::Etcd, server_under_test()] {
+        let member = Member::start(server_under_test()).await;
         let proxy = Proxy::start(binary, &member.address(), flags).await;
         started.push((proxy, member));
     }
@@ -158,7 +158,7 @@ const COMMANDS: &[&str] = &[
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn proxy_responses_match_etcd() {
-    within(async {
+    with_test_timeout(async {
         let [(etcd, _etcd), (ours, _ours)] = start_both(&[]).await;
         for line in COMMANDS {
             assert_eq!(ours.etcdctl(line), etcd.etcdctl(line), "{line}");
@@ -170,7 +170,7 @@ async fn proxy_responses_match_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_namespace_isolates_its_keys() {
-    within(async {
+    with_test_timeout(async {
         for (proxy, member) in start_both(&["--namespace=ns/"]).await {
             let (inside, outside) = (proxy.client(), member.client());
             outside.put("a", "outside").await.unwrap();
@@ -297,7 +297,7 @@ async fn send(client: &Client, first: Vec<RequestUnion>) -> WatchStream {
 }
 
 async fn next(responses: &mut Streaming<pb::WatchResponse>) -> pb::WatchResponse {
-    let response = tokio::time::timeout(metastore_tests::deadline(TIMEOUT), responses.next());
+    let response = tokio::time::timeout(metastore_tests::scaled_timeout(TIMEOUT), responses.next());
     response.await.expect("response timed out").unwrap().unwrap()
 }
 
@@ -323,15 +323,15 @@ fn metric(address: &str, path: &str, name: &str) -> f64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watches_are_coalesced_and_survive_a_member_restart() {
-    if subject() == Binary::Etcd {
+    if server_under_test() == Binary::Etcd {
         // etcd's proxy keeps internal watches open.
         return;
     }
     const WATCHES: usize = 20;
     const WRITES: i64 = 30;
-    within(async {
-        let mut member = Member::start(subject()).await;
-        let proxy = Proxy::start(subject(), &member.address(), &[]).await;
+    with_test_timeout(async {
+        let mut member = Member::start(server_under_test()).await;
+        let proxy = Proxy::start(server_under_test(), &member.address(), &[]).await;
         let client = proxy.client();
         let first = client.put("k", "first").await.unwrap();
         let mut watches = Vec::new();
@@ -412,7 +412,7 @@ fn summarize(response: &pb::WatchResponse) -> (i64, bool, bool, i64, String, Vec
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn proxy_watch_responses_match_etcd() {
-    within(async {
+    with_test_timeout(async {
         let mut observed = Vec::new();
         for (proxy, _member) in start_both(&[]).await {
             let client = proxy.client();
@@ -494,12 +494,12 @@ async fn proxy_watch_responses_match_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn proxies_with_the_same_resolver_prefix_discover_each_other() {
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         let resolver_ttl = format!("--resolver-ttl={TTL_SECONDS}");
         let flags = ["--resolver-prefix=proxies", &resolver_ttl];
         let etcd = Proxy::start(Binary::Etcd, &member.address(), &flags).await;
-        let ours = Proxy::start(subject(), &member.address(), &flags).await;
+        let ours = Proxy::start(server_under_test(), &member.address(), &flags).await;
         let listed = |client: Client| async move {
             let members = client.members().await.map_err(|error| error.to_string())?;
             let addresses = members.iter().map(|member| member.client_ur_ls[0].clone());
@@ -553,7 +553,7 @@ async fn proxies_with_the_same_resolver_prefix_discover_each_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn serializable_reads_are_cached_until_a_write() {
-    within(async {
+    with_test_timeout(async {
         for (proxy, member) in start_both(&[]).await {
             let client = proxy.client();
             client.put("a", "1").await.unwrap();
@@ -589,13 +589,13 @@ pub fn with_token<T>(message: T, token: &str) -> Request<T> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn the_cache_and_watches_are_not_shared_between_users() {
-    if subject() == Binary::Etcd {
+    if server_under_test() == Binary::Etcd {
         // etcd's proxy serves one user's cached values to all clients.
         return;
     }
-    within(async {
-        let member = Member::start(subject()).await;
-        let proxy = Proxy::start(subject(), &member.address(), &[]).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
+        let proxy = Proxy::start(server_under_test(), &member.address(), &[]).await;
         for line in [
             "user add root:secret",
             "user grant-role root root",
@@ -649,13 +649,13 @@ async fn the_cache_and_watches_are_not_shared_between_users() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_service_is_proxied() {
-    if subject() == Binary::Etcd {
+    if server_under_test() == Binary::Etcd {
         // etcd's proxy rejects some calls, and returns a TTL of -1 for an expired lease.
         return;
     }
-    within(async {
-        let member = Member::start(subject()).await;
-        let proxy = Proxy::start(subject(), &member.address(), &[]).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
+        let proxy = Proxy::start(server_under_test(), &member.address(), &[]).await;
         let client = proxy.client();
         let grant = pb::LeaseGrantRequest { ttl: 100, id: 5 };
         client.lease.clone().lease_grant(grant).await.unwrap();
@@ -704,10 +704,10 @@ async fn every_service_is_proxied() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_may_outlast_the_keepalive_interval() {
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         let flags = ["--dial-keepalive-time=1s"];
-        let proxy = Proxy::start(subject(), &member.address(), &flags).await;
+        let proxy = Proxy::start(server_under_test(), &member.address(), &flags).await;
         let lock = LockRequest { name: "l".into(), lease: 0 };
         let mut direct = LockClient::new(member.client().channel);
         let held = direct.lock(lock.clone()).await.unwrap().into_inner();
@@ -724,10 +724,10 @@ async fn a_call_may_outlast_the_keepalive_interval() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_proxy_fails_over_between_members() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         let endpoints: Vec<_> = cluster.members.iter().map(Member::address).collect();
-        let proxy = Proxy::start(subject(), &endpoints.join(","), &[]).await;
+        let proxy = Proxy::start(server_under_test(), &endpoints.join(","), &[]).await;
         let client = proxy.client();
         client.put("a", "1").await.unwrap();
         let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
@@ -757,16 +757,16 @@ async fn the_proxy_fails_over_between_members() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unresponsive_member_blocks_no_call() {
-    within(async {
-        let healthy = Member::start(subject()).await;
-        let mut paused = Member::start(subject()).await;
+    with_test_timeout(async {
+        let healthy = Member::start(server_under_test()).await;
+        let mut paused = Member::start(server_under_test()).await;
         paused.pause();
         let endpoints = format!("{},{}", paused.address(), healthy.address());
-        let proxy = Proxy::start(subject(), &endpoints, &[]).await;
+        let proxy = Proxy::start(server_under_test(), &endpoints, &[]).await;
         let client = proxy.client();
         for _ in 0..20 {
             let put = tokio::time::timeout(
-                metastore_tests::deadline(Duration::from_secs(2)),
+                metastore_tests::scaled_timeout(Duration::from_secs(2)),
                 client.put("a", "1"),
             );
             put.await.expect("response timed out").unwrap();
@@ -778,7 +778,7 @@ async fn an_unresponsive_member_blocks_no_call() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn proxy_health_and_metrics_match_etcd() {
-    within(async {
+    with_test_timeout(async {
         let mut metric_families = Vec::new();
         for (proxy, mut member) in start_both(&["--enable-pprof"]).await {
             let address = &proxy.address;
@@ -800,7 +800,7 @@ async fn proxy_health_and_metrics_match_etcd() {
                 .collect();
             assert_eq!(http::get(address, "/debug/pprof/cmdline").status, 200);
             // etcd's proxy keeps internal watches open.
-            let is_etcd = metric_families.is_empty() || subject() == Binary::Etcd;
+            let is_etcd = metric_families.is_empty() || server_under_test() == Binary::Etcd;
             let internal_watchers = if is_etcd { 2.0 } else { 0.0 };
             eventually("the health check's watch is closed", TIMEOUT, || async {
                 let name = "etcd_debugging_mvcc_watcher_total";
@@ -829,7 +829,7 @@ async fn proxy_health_and_metrics_match_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn proxy_uses_tls_to_clients_and_members() {
-    within(async {
+    with_test_timeout(async {
         let dir = tempfile::tempdir().unwrap();
         let issuer = TestCa::new("test CA");
         let ca = issuer.write(&dir.path().join("ca.pem"));
@@ -839,8 +839,8 @@ async fn proxy_uses_tls_to_clients_and_members() {
         let (server, client, without_cn) =
             (issue("server", "server"), issue("client", "client"), issue("nameless", ""));
         let flag = |name: &str, path: &std::path::Path| format!("--{name}={}", path.display());
-        let member = MemberBuilder::new(subject())
-            .secure_clients()
+        let member = MemberBuilder::new(server_under_test())
+            .client_tls()
             .flag(flag("cert-file", &server.cert))
             .flag(flag("key-file", &server.key))
             .flag("--client-cert-auth")
@@ -860,7 +860,7 @@ async fn proxy_uses_tls_to_clients_and_members() {
         // With a common name in the proxy's certificate, the cluster would treat all clients as that user.
         let rejected = [&flags[..], &with_cn[..]].concat();
         let rejected: Vec<&str> = rejected.iter().map(String::as_str).collect();
-        for binary in [Binary::Etcd, subject()] {
+        for binary in [Binary::Etcd, server_under_test()] {
             let mut proxy = Proxy::spawn(binary, &endpoint, &rejected);
             let status = eventually("the proxy exits", TIMEOUT, || {
                 let status = proxy.child.try_wait().unwrap();
@@ -871,12 +871,12 @@ async fn proxy_uses_tls_to_clients_and_members() {
         }
         flags.extend([flag("cert", &without_cn.cert), flag("key", &without_cn.key)]);
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        let proxy = Proxy::spawn(subject(), &endpoint, &flags);
+        let proxy = Proxy::spawn(server_under_test(), &endpoint, &flags);
         let config = client_config(&[issuer.pem()], Some(&client));
-        let secure = Client::secure(&proxy.address, config);
+        let secure = Client::tls(&proxy.address, config);
         proxy.wait_until_serving(&secure).await;
         secure.put("a", "1").await.unwrap();
-        let without_cert = Client::secure(&proxy.address, client_config(&[issuer.pem()], None));
+        let without_cert = Client::tls(&proxy.address, client_config(&[issuer.pem()], None));
         without_cert.put("a", "2").await.unwrap_err();
         let response = http::get(&metrics, "/health");
         assert_eq!(response.text(), r#"{"health":"true","reason":""}"#);
@@ -888,16 +888,17 @@ async fn proxy_uses_tls_to_clients_and_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn auto_tls_generates_a_proxy_certificate() {
-    if subject() == Binary::Etcd {
+    if server_under_test() == Binary::Etcd {
         // The certificate of etcd's proxy is not valid for any address.
         return;
     }
-    within(async {
-        let member = Member::start(subject()).await;
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("proxy");
         let data_flag = format!("--data-dir={}", data.display());
-        let proxy = Proxy::spawn(subject(), &member.address(), &["--auto-tls", &data_flag]);
+        let proxy =
+            Proxy::spawn(server_under_test(), &member.address(), &["--auto-tls", &data_flag]);
         let certificate = data.join("fixtures/proxy/cert.pem");
         let ca = certificate.to_str().unwrap();
         eventually("the proxy responds", TIMEOUT, || async {
@@ -955,7 +956,7 @@ fn logged_calls(log: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn synced_endpoints_are_logged() {
-    let member = Member::start(subject()).await;
+    let member = Member::start(server_under_test()).await;
     let log = tempfile::NamedTempFile::new().unwrap();
     let flags = ["--endpoints-auto-sync-interval=50ms"];
     let _proxy = Proxy::spawn_with_log(
@@ -976,10 +977,10 @@ async fn synced_endpoints_are_logged() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn call_logging_matches_etcd_but_omits_secrets() {
-    within(async {
+    with_test_timeout(async {
         let mut logs = Vec::new();
-        for binary in [Binary::Etcd, subject()] {
-            let member = Member::start(subject()).await;
+        for binary in [Binary::Etcd, server_under_test()] {
+            let member = Member::start(server_under_test()).await;
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("log");
             let proxy = Proxy::spawn_with_log(
@@ -1017,7 +1018,7 @@ async fn call_logging_matches_etcd_but_omits_secrets() {
         assert!(theirs.len() >= 24, "{theirs:#?}");
         assert_eq!(ours, theirs, "ours (left), etcd's (right)");
         assert!(logs[0].contains("secret-word"), "{}", logs[0]);
-        if subject() == Binary::MetaStore {
+        if server_under_test() == Binary::MetaStore {
             for secret in ["secret-value", "c2VjcmV0LXZhbHVl", "secret-word"] {
                 assert!(!logs[1].contains(secret), "{}", logs[1]);
             }
@@ -1029,7 +1030,7 @@ async fn call_logging_matches_etcd_but_omits_secrets() {
 #[test]
 #[ignore = "needs external tools"]
 fn invalid_proxy_flags_are_rejected() {
-    for binary in [Binary::Etcd, subject()] {
+    for binary in [Binary::Etcd, server_under_test()] {
         for (arguments, status) in [
             (&["grpc-proxy"][..], 0),
             (&["grpc-proxy", "start", "--help"], 0),
@@ -1072,7 +1073,7 @@ fn every_flag_of_etcds_proxy_is_known() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn metastorectl_keeps_a_lock_through_both_proxies() {
-    within(async {
+    with_test_timeout(async {
         for (proxy, _member) in start_both(&[]).await {
             let output = tokio::process::Command::new(metastore_tests::binaries::metastorectl())
                 .args(["--endpoints", &proxy.address])

@@ -5,7 +5,7 @@ use metastore_tests::client::revision;
 use metastore_tests::{Binary, Client, Cluster};
 
 use super::watch_progress::watch;
-use super::within;
+use super::with_test_timeout;
 
 const KEYS: usize = 1000;
 
@@ -25,7 +25,7 @@ async fn put_long_keys(client: &Client, prefix: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_deletion_is_watchable_and_durable() {
-    within(async {
+    with_test_timeout(async {
         let mut cluster =
             Cluster::start_with(Binary::MetaStore, 3, &["--memory-budget-bytes=67108864"]).await;
         let client = cluster.clients().remove(cluster.leader().await);

@@ -4,14 +4,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use metastore_tests::{Binary, Cluster};
 
-use super::within;
+use super::with_test_timeout;
 
 const WRITERS: usize = 32;
 
 /// Requests in flight to the leader are resent, and applied exactly once. With etcd they time out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_through_followers_survive_killing_the_leader() {
-    within(async {
+    with_test_timeout(async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         for _ in 0..3 {
             let leader = cluster.leader().await;

@@ -7,11 +7,11 @@ use futures::future::join_all;
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::v3lockpb::LockRequest;
 use metastore_proto::v3lockpb::lock_client::LockClient;
-use metastore_tests::binaries::subject;
-use metastore_tests::{Client, Cluster, deadline, eventually};
+use metastore_tests::binaries::server_under_test;
+use metastore_tests::{Client, Cluster, eventually, scaled_timeout};
 use tonic::Status;
 
-use super::within;
+use super::with_test_timeout;
 
 /// clientv3's delay before it retries a failed renewal.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,7 +41,7 @@ async fn keep_alive(client: Client, id: i64, ttl: i64) -> String {
     let mut failure = "no response".to_owned();
     loop {
         let sent = Instant::now();
-        let timeout = deadline(period).saturating_sub(renewed.elapsed());
+        let timeout = scaled_timeout(period).saturating_sub(renewed.elapsed());
         match tokio::time::timeout(timeout, renew(&client, id)).await {
             Ok(Ok(remaining)) if remaining == ttl => {
                 renewed = sent;
@@ -82,10 +82,10 @@ async fn move_leader_away(cluster: &Cluster, except: usize) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn renewed_leases_survive_and_others_expire() {
-    within(async {
+    with_test_timeout(async {
         const TTL: i64 = 6;
         let ttl = Duration::from_secs(TTL.unsigned_abs());
-        let mut cluster = Cluster::start(subject(), 3).await;
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         let leader = cluster.leader().await;
         let client = cluster.members[(leader + 1) % 3].client();
         let grant_with_key = async |id| {
@@ -121,9 +121,9 @@ async fn renewed_leases_survive_and_others_expire() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_held_through_a_follower_survives_leader_faults() {
-    within(async {
+    with_test_timeout(async {
         const TTL: i64 = 4;
-        let mut cluster = Cluster::start(subject(), 3).await;
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         let holder = cluster.members[0].client();
         grant(&holder, 1, TTL).await;
         let lock = |lease| LockRequest { name: "lock".into(), lease };
@@ -172,7 +172,7 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
             }
         }
         held.abort();
-        let locked = tokio::time::timeout(deadline(CHANGE_TIMEOUT), contender).await;
+        let locked = tokio::time::timeout(scaled_timeout(CHANGE_TIMEOUT), contender).await;
         locked.expect("the lease expires").unwrap();
     })
     .await;
@@ -181,9 +181,9 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
 /// A new leader does not know the remaining TTLs right away. It must not report "no such lease", which clients trust.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn time_to_live_never_reports_a_missing_lease_after_an_election() {
-    within(async {
+    with_test_timeout(async {
         const TTL: i64 = 600;
-        let cluster = Cluster::start(subject(), 3).await;
+        let cluster = Cluster::start(server_under_test(), 3).await;
         grant(&cluster.members[0].client(), 1, TTL).await;
         let put = pb::PutRequest { key: "a".into(), lease: 1, ..Default::default() };
         let mut kv = cluster.members[0].client().kv;
@@ -248,14 +248,14 @@ async fn put_many(client: &Client, keys: usize, lease: i64) {
 /// A leader with a long apply backlog rejects a renewal. That must not be reported as an expired lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_busy_leader_is_not_mistaken_for_an_expired_lease() {
-    within(async {
+    with_test_timeout(async {
         const TTL: i64 = 600;
         let flags = [
             "--max-txn-ops=5000",
             // Renewals wait until everything committed is applied.
             "--feature-gates=FastLeaseKeepAlive=false",
         ];
-        let cluster = Cluster::start_with(subject(), 3, &flags).await;
+        let cluster = Cluster::start_with(server_under_test(), 3, &flags).await;
         let leader = cluster.leader().await;
         let follower = cluster.members[(leader + 1) % 3].client();
         grant(&follower, 1, TTL).await;
@@ -281,10 +281,10 @@ async fn a_busy_leader_is_not_mistaken_for_an_expired_lease() {
 /// Listing a huge number of attached keys must not stall the leader's heartbeats.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn listing_many_lease_keys_causes_no_election() {
-    within(async {
+    with_test_timeout(async {
         // Sized for a debug build, which is about five times slower than a release build.
         const KEYS: usize = 60_000;
-        let cluster = Cluster::start_with(subject(), 3, &["--max-txn-ops=5000"]).await;
+        let cluster = Cluster::start_with(server_under_test(), 3, &["--max-txn-ops=5000"]).await;
         let client = cluster.members[0].client();
         grant(&client, 1, 600).await;
         put_many(&client, KEYS, 1).await;

@@ -5,12 +5,12 @@ use std::time::Duration;
 use futures::StreamExt;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::raw_http::HttpRequest;
-use metastore_tests::{Binary, Client, Member, MemberBuilder, deadline, eventually};
+use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually, scaled_timeout};
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::within;
+use super::with_test_timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -30,7 +30,7 @@ impl WatchStream {
     async fn request(&mut self, union: RequestUnion) -> pb::WatchResponse {
         let request = pb::WatchRequest { request_union: Some(union) };
         self.requests.send(request).await.unwrap();
-        let response = tokio::time::timeout(deadline(TIMEOUT), self.responses.next()).await;
+        let response = tokio::time::timeout(scaled_timeout(TIMEOUT), self.responses.next()).await;
         response.expect("response timed out").unwrap().unwrap()
     }
 
@@ -53,7 +53,7 @@ const REJECTED: &str = "rpc error: code = ResourceExhausted desc = etcdserver: t
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_watch_limit_spans_all_streams_of_a_client() {
-    within(async {
+    with_test_timeout(async {
         let member =
             MemberBuilder::new(Binary::MetaStore).flag("--client-max-watches=3").start().await;
         let mut one = WatchStream::open(&member.client()).await.unwrap();
@@ -82,7 +82,7 @@ async fn the_watch_limit_spans_all_streams_of_a_client() {
                 }
             }
         };
-        tokio::time::timeout(deadline(TIMEOUT), freed).await.expect("watches are released");
+        tokio::time::timeout(scaled_timeout(TIMEOUT), freed).await.expect("watches are released");
         assert_eq!(other.create(0).await, Err(REJECTED.to_owned()));
         let metrics = metastore_tests::http::get(&member.address(), "/metrics").text();
         assert!(
@@ -98,7 +98,7 @@ async fn the_watch_limit_spans_all_streams_of_a_client() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_stream_limit_does_not_affect_unary_calls() {
-    within(async {
+    with_test_timeout(async {
         let member =
             MemberBuilder::new(Binary::MetaStore).flag("--client-max-streams=2").start().await;
         let client = member.client();
@@ -138,7 +138,7 @@ async fn the_stream_limit_does_not_affect_unary_calls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropped_oversized_response_reports_the_write_as_executed() {
-    within(async {
+    with_test_timeout(async {
         let member = MemberBuilder::new(Binary::MetaStore).flag("--client-max-inflight-bytes=1000");
         let member = member.start().await;
         let client = member.client();
@@ -183,7 +183,7 @@ async fn post(member: &Member, path: &str, body: &str) -> serde_json::Value {
 /// With auth enabled, limits apply per user, whether requests arrive over gRPC or through the gateway.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn limits_apply_per_user_when_auth_is_enabled() {
-    within(async {
+    with_test_timeout(async {
         let member = MemberBuilder::new(Binary::MetaStore)
             .flag("--bcrypt-cost=4")
             .flag("--client-max-watches=1")
@@ -218,7 +218,7 @@ async fn limits_apply_per_user_when_auth_is_enabled() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_lists_are_queued_and_complete() {
-    within(async {
+    with_test_timeout(async {
         let member =
             MemberBuilder::new(Binary::MetaStore).flag("--max-list-bytes=1048576").start().await;
         let client = member.client();

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::binaries::subject;
-use metastore_tests::cluster::{ClusterOptions, STABLE_LEADER};
+use metastore_tests::binaries::server_under_test;
+use metastore_tests::cluster::{ClusterOptions, STABLE_LEADER_FLAGS};
 use metastore_tests::load::{Load, LoadOptions};
 use metastore_tests::member::ids;
 use metastore_tests::relay::Link;
-use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, deadline, eventually};
+use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually, scaled_timeout};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Status;
 
-use super::{PROGRESS_WRITES, within};
+use super::{PROGRESS_WRITES, with_test_timeout};
 
 /// etcd rejects membership changes until its members have been connected for five seconds.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,10 +38,10 @@ async fn promote(cluster: &Cluster, id: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 1).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 1).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
-        load.progress(PROGRESS_WRITES, "one member works").await;
+        load.wait_for_progress(PROGRESS_WRITES, "one member works").await;
         let mut added = Vec::new();
         for learner in [true, false] {
             let (index, id) = cluster.add_member(learner).await;
@@ -50,7 +50,7 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
                 assert!(status.is_learner);
                 promote(&cluster, id).await;
             }
-            load.progress(PROGRESS_WRITES, "the larger cluster works").await;
+            load.wait_for_progress(PROGRESS_WRITES, "the larger cluster works").await;
             added.push((index, id));
         }
 
@@ -64,7 +64,7 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
                 .wait_for_exit("it was removed from the cluster", CHANGE_TIMEOUT)
                 .await;
             eprintln!("the removed member exited with {status}");
-            load.progress(PROGRESS_WRITES, "the smaller cluster works").await;
+            load.wait_for_progress(PROGRESS_WRITES, "the smaller cluster works").await;
             let remaining = ids(&cluster.members[0].client().members().await.unwrap());
             assert!(!remaining.contains(&id));
         }
@@ -75,8 +75,8 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_member_cannot_rejoin() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         cluster.members[0].client().put("a", "1").await.unwrap();
         let victim = (cluster.leader().await + 1) % 3;
         let id = cluster.members[victim].client().status().await.unwrap().header.unwrap().member_id;
@@ -110,8 +110,8 @@ async fn a_removed_member_cannot_rejoin() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_serves_only_serializable_reads() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 1).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 1).await;
         cluster.members[0].client().put("a", "1").await.unwrap();
         let (index, _) = cluster.add_member(true).await;
         let client = cluster.members[index].client();
@@ -132,7 +132,7 @@ async fn a_learner_serves_only_serializable_reads() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn member_and_cluster_ids_match_etcd() {
-    within(async {
+    with_test_timeout(async {
         // IDs are a hash of the peer URLs and the cluster token, so equal flags give equal IDs.
         let reference = MemberBuilder::new(metastore_tests::Binary::Etcd);
         let subject_builder = reference.clone();
@@ -141,7 +141,7 @@ async fn member_and_cluster_ids_match_etcd() {
         let members = etcd.client().members().await.unwrap();
         etcd.kill();
 
-        let subject_builder = subject_builder.binary(subject()).data_dir_name("own-data");
+        let subject_builder = subject_builder.binary(server_under_test()).data_dir_name("own-data");
         let member: Member = subject_builder.start().await;
         let got = member.client().status().await.unwrap().header.unwrap();
         assert_eq!((got.cluster_id, got.member_id), (expected.cluster_id, expected.member_id));
@@ -153,7 +153,7 @@ async fn member_and_cluster_ids_match_etcd() {
 /// Members that start together ask each other whether the cluster already exists, so they must not block each other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bootstrapping_member_does_not_block_its_peers() {
-    within(async {
+    with_test_timeout(async {
         // This peer accepts connections but never responds, which keeps the member bootstrapping.
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let silent_url = format!("http://{}", silent.local_addr().unwrap());
@@ -167,7 +167,7 @@ async fn a_bootstrapping_member_does_not_block_its_peers() {
         let (_probe, _) = silent.accept().await.unwrap();
 
         let mut connection = tokio::net::TcpStream::connect(peer_address).await.unwrap();
-        let response = tokio::time::timeout(deadline(Duration::from_secs(2)), async {
+        let response = tokio::time::timeout(scaled_timeout(Duration::from_secs(2)), async {
             connection.write_all(b"GET /members HTTP/1.1\r\n\r\n").await?;
             connection.read(&mut [0; 100]).await
         });
@@ -217,7 +217,7 @@ async fn fake_peer(joining_url: String, version: &'static str, downgrade: &'stat
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_cluster_of_another_version_is_not_joined() {
-    within(async {
+    with_test_timeout(async {
         for (version, downgrade) in [
             ("3.8.0", "false"),
             ("4.0.0", "false"),
@@ -227,7 +227,7 @@ async fn a_cluster_of_another_version_is_not_joined() {
             ("3.7.0", "true"),
             ("3.6.0", "true"),
         ] {
-            for binary in [Binary::Etcd, subject()] {
+            for binary in [Binary::Etcd, server_under_test()] {
                 let builder = MemberBuilder::new(binary).name("joining");
                 let url = builder.peer_url();
                 let peer = fake_peer(url.clone(), version, downgrade).await;
@@ -241,12 +241,12 @@ async fn a_cluster_of_another_version_is_not_joined() {
             }
         }
         // A supported version passes the check, and the member initializes its data directory.
-        let builder = MemberBuilder::new(subject()).name("joining");
+        let builder = MemberBuilder::new(server_under_test()).name("joining");
         let url = builder.peer_url();
         let peer = fake_peer(url.clone(), "3.7.0", "false").await;
         let members = vec![("old".to_owned(), peer), ("joining".to_owned(), url)];
         let mut member = builder.joining(members).spawn();
-        let first_file = match subject() {
+        let first_file = match server_under_test() {
             Binary::Etcd => "member/wal",
             Binary::MetaStore => "member/identity.json",
         };
@@ -268,8 +268,8 @@ async fn a_cluster_of_another_version_is_not_joined() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_second_voter_is_added_before_it_runs() {
-    within(async {
-        for binary in [Binary::Etcd, subject()] {
+    with_test_timeout(async {
+        for binary in [Binary::Etcd, server_under_test()] {
             let mut cluster = Cluster::start(binary, 1).await;
             let client = cluster.members[0].client();
             client.put("before", "1").await.unwrap();
@@ -279,12 +279,14 @@ async fn a_second_voter_is_added_before_it_runs() {
                 let mut members = client.cluster.clone();
                 async move { members.member_add(request).await }
             };
-            let added =
-                tokio::time::timeout(deadline(Duration::from_secs(5)), add(builder.peer_url()))
-                    .await
-                    .expect("MemberAdd returns immediately")
-                    .unwrap()
-                    .into_inner();
+            let added = tokio::time::timeout(
+                scaled_timeout(Duration::from_secs(5)),
+                add(builder.peer_url()),
+            )
+            .await
+            .expect("MemberAdd returns immediately")
+            .unwrap()
+            .into_inner();
             assert_eq!(added.members.len(), 2, "{binary:?}");
             assert!(added.members.iter().all(|member| !member.is_learner));
             // A third member cannot be added until the second has started.
@@ -315,7 +317,8 @@ async fn a_second_voter_is_added_before_it_runs() {
             // The new member is a voter, so there is no quorum without it.
             cluster.members[1].kill();
             let put = client.put("alone", "1");
-            let without_quorum = tokio::time::timeout(deadline(Duration::from_secs(3)), put).await;
+            let without_quorum =
+                tokio::time::timeout(scaled_timeout(Duration::from_secs(3)), put).await;
             assert!(!matches!(without_quorum, Ok(Ok(_))), "{binary:?} wrote without quorum");
             cluster.members[1].restart().await;
             eventually("quorum is restored", CHANGE_TIMEOUT, || async {
@@ -331,8 +334,8 @@ async fn a_second_voter_is_added_before_it_runs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_voter_is_added_while_another_is_down() {
-    within(async {
-        for binary in [Binary::Etcd, subject()] {
+    with_test_timeout(async {
+        for binary in [Binary::Etcd, server_under_test()] {
             let mut cluster =
                 Cluster::start_with(binary, 3, &["--strict-reconfig-check=false"]).await;
             let down = (cluster.leader().await + 1) % 3;
@@ -355,8 +358,8 @@ async fn a_voter_is_added_while_another_is_down() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_joining_member_is_identified_by_the_initial_cluster() {
-    within(async {
-        for binary in [Binary::Etcd, subject()] {
+    with_test_timeout(async {
+        for binary in [Binary::Etcd, server_under_test()] {
             let cluster = Cluster::start(binary, 2).await;
             let builder = MemberBuilder::new(binary)
                 .name("joining")
@@ -397,8 +400,8 @@ async fn a_joining_member_is_identified_by_the_initial_cluster() {
 /// etcd runbooks use these log lines to find a partitioned member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_and_recovered_peers_are_logged() {
-    within(async {
-        let mut cluster = Cluster::start(subject(), 3).await;
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(server_under_test(), 3).await;
         let status = cluster.members[2].client().status().await.unwrap();
         let lost = format!("{:x}", status.header.unwrap().member_id);
         wait_for_log(&cluster.members[0], 1, &["peer became active", &lost]).await;
@@ -446,10 +449,10 @@ async fn add(client: &Client, peer_url: String) -> Result<pb::MemberAddResponse,
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn membership_changes_are_allowed_after_five_healthy_seconds() {
-    within(async {
-        for binary in [Binary::Etcd, subject()] {
+    with_test_timeout(async {
+        for binary in [Binary::Etcd, server_under_test()] {
             let changes = (0..3).map(|through| async move {
-                let cluster = Cluster::start_with(binary, 3, &STABLE_LEADER).await;
+                let cluster = Cluster::start_with(binary, 3, &STABLE_LEADER_FLAGS).await;
                 join_all(cluster.members.iter().map(|member| wait_until_healthy(member, 2))).await;
                 let client = cluster.members[through].client();
                 let added = add(&client, "http://127.0.0.1:1".to_owned()).await;
@@ -479,8 +482,8 @@ async fn membership_changes_are_allowed_after_five_healthy_seconds() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_cluster_grows_by_one_member_every_five_seconds() {
-    within(async {
-        for binary in [Binary::Etcd, subject()] {
+    with_test_timeout(async {
+        for binary in [Binary::Etcd, server_under_test()] {
             let mut members = vec![MemberBuilder::new(binary).name("m0").start().await];
             for number in 1..5 {
                 join_all(members.iter().map(|member| wait_until_healthy(member, number - 1))).await;
@@ -503,9 +506,11 @@ async fn a_cluster_grows_by_one_member_every_five_seconds() {
 /// A follower forwards an add and a remove to the leader, and both responses are lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_membership_change_succeeds_despite_a_lost_response() {
-    within(async {
-        let options =
-            ClusterOptions { link: Some(Link::default()), ..ClusterOptions::new(subject()) };
+    with_test_timeout(async {
+        let options = ClusterOptions {
+            link: Some(Link::default()),
+            ..ClusterOptions::new(server_under_test())
+        };
         let cluster = Cluster::start_with_options(options, 3).await;
         let leader = cluster.leader().await;
         let members = &cluster.members;
@@ -528,7 +533,7 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
         };
         let relay = &cluster.relays[leader];
         let mut silent = Link::default();
-        silent.responses.is_silent = true;
+        silent.responses.is_blackholed = true;
         join_all(members.iter().map(|member| wait_until_healthy(member, 2))).await;
         relay.set(silent);
         let change = async {

@@ -11,11 +11,11 @@ use metastore_proto::etcdserverpb as pb;
 use metastore_proto::internal::{Command, command::Request};
 use metastore_proto::peer::call_response::Result as CallResult;
 use metastore_proto::peer::{CallRequest, CallResponse, Channel, Hello, Rejection, Welcome};
-use metastore_tests::{Binary, Client, Member, deadline};
+use metastore_tests::{Binary, Client, Member, scaled_timeout};
 use prost::Message;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
 
-use super::within;
+use super::with_test_timeout;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A member's timeout for dialing a peer.
@@ -40,7 +40,7 @@ impl RoguePeer {
     async fn handshake_via(client: &Client, member: &Member, channel: Channel) -> Self {
         let header = client.status().await.unwrap().header.unwrap();
         let stream = TcpStream::connect(member.builder().peer_address()).unwrap();
-        let limit = Some(deadline(RESPONSE_TIMEOUT));
+        let limit = Some(scaled_timeout(RESPONSE_TIMEOUT));
         stream.set_read_timeout(limit).unwrap();
         let mut rogue = Self(stream);
         rogue.0.write_all(PEER_MAGIC).unwrap();
@@ -77,7 +77,7 @@ impl RoguePeer {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_invalid_proposal_does_not_reach_the_log() {
-    within(async {
+    with_test_timeout(async {
         let member = Member::start(Binary::MetaStore).await;
         let client = member.client();
         let term = client.status().await.unwrap().raft_term;
@@ -108,7 +108,7 @@ async fn an_invalid_proposal_does_not_reach_the_log() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_do_not_lock_out_peers() {
-    within(async {
+    with_test_timeout(async {
         let files = getrlimit(Resource::Nofile);
         let current = files.maximum;
         setrlimit(Resource::Nofile, Rlimit { current, ..files }).unwrap();
@@ -125,7 +125,7 @@ async fn idle_connections_do_not_lock_out_peers() {
             let started = Instant::now();
             RoguePeer::handshake_via(&client, &member, Channel::Control).await;
             let duration = started.elapsed();
-            assert!(duration < deadline(HANDSHAKE_TIMEOUT), "handshake took {duration:?}");
+            assert!(duration < scaled_timeout(HANDSHAKE_TIMEOUT), "handshake took {duration:?}");
             drop(idle);
         }
     })
@@ -134,7 +134,7 @@ async fn idle_connections_do_not_lock_out_peers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_frames_are_rejected_before_the_handshake() {
-    within(async {
+    with_test_timeout(async {
         let member = Member::start(Binary::MetaStore).await;
         let mut stream = TcpStream::connect(member.builder().peer_address()).unwrap();
         stream.write_all(PEER_MAGIC).unwrap();
@@ -150,7 +150,7 @@ async fn large_frames_are_rejected_before_the_handshake() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unfinished_http_requests_do_not_lock_out_peers() {
-    within(async {
+    with_test_timeout(async {
         let metrics = format!("127.0.0.1:{}", metastore_tests::member::free_port());
         let builder = metastore_tests::MemberBuilder::new(Binary::MetaStore);
         let member = builder.flag(format!("--listen-metrics-urls=http://{metrics}")).start().await;
@@ -172,7 +172,7 @@ async fn unfinished_http_requests_do_not_lock_out_peers() {
             RoguePeer::handshake_via(&client, &member, Channel::Control).await;
             let duration = started.elapsed();
             assert!(
-                duration < deadline(HANDSHAKE_TIMEOUT),
+                duration < scaled_timeout(HANDSHAKE_TIMEOUT),
                 "{address} flooded: handshake took {duration:?}"
             );
         }

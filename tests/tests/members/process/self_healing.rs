@@ -16,12 +16,12 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tonic::Code;
 
-use super::within;
+use super::with_test_timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Purges the log early, so that a rebuilt member needs a snapshot. [`fill`] triggers exactly one snapshot: a second
 /// would replace the files that a test is corrupting.
-const SHORT_LOG: &[&str] = &["--snapshot-count=40", "--snapshot-catchup-entries=5"];
+const EARLY_PURGE_FLAGS: &[&str] = &["--snapshot-count=40", "--snapshot-catchup-entries=5"];
 /// Effectively disables the periodic hash check, which reads every key.
 const NO_HASHING: &str = "--corrupt-check-time=1h";
 /// A key that the background load never reads.
@@ -35,7 +35,7 @@ fn cold_value() -> Vec<u8> {
     value
 }
 
-/// Writes the cold key, and enough other keys to trigger a snapshot with [`SHORT_LOG`].
+/// Writes the cold key, and enough other keys to trigger a snapshot with [`EARLY_PURGE_FLAGS`].
 async fn fill(member: &Member) {
     let client = member.client();
     client.put(COLD_KEY, cold_value()).await.unwrap();
@@ -102,7 +102,7 @@ fn remove(path: &Path) {
 
 /// The files under `directory` that contain the cold value, each with an offset into that value. There are several if
 /// a compaction was interrupted, or a replaced store has not been removed yet.
-fn find_cold(directory: &Path) -> Vec<(PathBuf, usize)> {
+fn find_cold_value(directory: &Path) -> Vec<(PathBuf, usize)> {
     let needle = &cold_value()[BLOCK_BYTES..BLOCK_BYTES + 32];
     let found = files(directory, "").into_iter().filter_map(|path| {
         let offset = fs::read(&path).ok()?.windows(needle.len()).position(|item| item == needle)?;
@@ -116,15 +116,15 @@ fn find_cold(directory: &Path) -> Vec<(PathBuf, usize)> {
 }
 
 fn damage_tables(member: &Path, damage: fn(&Path)) {
-    find_cold(&member.join("store")).iter().for_each(|(table, _)| damage(table));
+    find_cold_value(&member.join("store")).iter().for_each(|(table, _)| damage(table));
 }
 
-fn flip_cold(directory: &Path) {
-    find_cold(directory).iter().for_each(|(path, offset)| flip(path, *offset));
+fn corrupt_cold_value(directory: &Path) {
+    find_cold_value(directory).iter().for_each(|(path, offset)| flip(path, *offset));
 }
 
-fn zero_cold(directory: &Path) {
-    for (path, offset) in find_cold(directory) {
+fn zero_cold_value(directory: &Path) {
+    for (path, offset) in find_cold_value(directory) {
         edit(&path, |bytes| bytes[offset..offset + BLOCK_BYTES].fill(0));
     }
 }
@@ -213,7 +213,7 @@ async fn assert_cases_heal(mut cluster: Cluster, cases: &[Case]) {
         member.terminate().await;
         damage(&member.data_dir().join("member"));
         member.respawn();
-        load.progress(5, what).await;
+        load.wait_for_progress(5, what).await;
         assert_heals(member, what).await;
         let repaired = member.metric("metastore_storage_repairs_total") - repairs;
         // After a slow restart, a snapshot can replace the store before its corrupt block is read.
@@ -240,7 +240,7 @@ async fn assert_cases_heal(mut cluster: Cluster, cases: &[Case]) {
 async fn filled_cluster(flags: &[&str]) -> Cluster {
     let cluster = Cluster::start_with(Binary::MetaStore, 3, flags).await;
     fill(&cluster.members[0]).await;
-    if flags.starts_with(SHORT_LOG) {
+    if flags.starts_with(EARLY_PURGE_FLAGS) {
         for member in &cluster.members {
             wait_for_snapshot(member).await;
         }
@@ -250,7 +250,7 @@ async fn filled_cluster(flags: &[&str]) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_log_heals() {
-    within(async {
+    with_test_timeout(async {
         let cluster = filled_cluster(&[]).await;
         // The first segment is 4 MiB.
         for _ in 0..5 {
@@ -263,8 +263,8 @@ async fn a_damaged_log_heals() {
                 remove(&newest_segment(member));
             }),
             ("oldest segment deleted", true, |member| remove(&segments(member)[0])),
-            ("zeroed block in an old segment", true, |member| zero_cold(&member.join("log"))),
-            ("flipped bit in an old entry", true, |member| flip_cold(&member.join("log"))),
+            ("zeroed block in an old segment", true, |member| zero_cold_value(&member.join("log"))),
+            ("flipped bit in an old entry", true, |member| corrupt_cold_value(&member.join("log"))),
             ("flipped bit in the last entry", true, |member| {
                 flip(&newest_segment(member), log_end(member) - 1);
             }),
@@ -280,10 +280,10 @@ async fn a_damaged_log_heals() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_store_heals() {
-    within(async {
+    with_test_timeout(async {
         let cases: &[Case] = &[
-            ("flipped bit in a value", true, |member| flip_cold(&member.join("store"))),
-            ("zeroed block", true, |member| zero_cold(&member.join("store"))),
+            ("flipped bit in a value", true, |member| corrupt_cold_value(&member.join("store"))),
+            ("zeroed block", true, |member| zero_cold_value(&member.join("store"))),
             ("table file truncated", true, |member| damage_tables(member, truncate)),
             ("table file deleted", true, |member| damage_tables(member, remove)),
             ("flipped bit in MANIFEST", true, |member| {
@@ -299,19 +299,19 @@ async fn a_damaged_store_heals() {
                 fs::remove_dir_all(member.join("snapshot")).unwrap();
             }),
         ];
-        assert_cases_heal(filled_cluster(SHORT_LOG).await, cases).await;
+        assert_cases_heal(filled_cluster(EARLY_PURGE_FLAGS).await, cases).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_replaces_undetected_corruption_on_a_lagging_member() {
-    within(async {
-        let mut cluster = filled_cluster(&[SHORT_LOG, &[NO_HASHING]].concat()).await;
+    with_test_timeout(async {
+        let mut cluster = filled_cluster(&[EARLY_PURGE_FLAGS, &[NO_HASHING]].concat()).await;
         cluster.members[0].terminate().await;
-        flip_cold(&cluster.members[0].data_dir().join("member/store"));
+        corrupt_cold_value(&cluster.members[0].data_dir().join("member/store"));
         let load = Load::start(cluster.endpoints()[1..].to_vec(), LoadOptions::default());
-        load.progress(300, "the log is purged").await;
+        load.wait_for_progress(300, "the log is purged").await;
         load.stop_and_check().await;
         let member = &mut cluster.members[0];
         member.respawn();
@@ -325,7 +325,7 @@ async fn a_snapshot_replaces_undetected_corruption_on_a_lagging_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_metadata_heals_without_a_repair() {
-    within(async {
+    with_test_timeout(async {
         let cases: &[Case] = &[
             // Every third case runs on the same member. This case creates store/CURRENT, which later cases corrupt.
             ("store deleted", false, |member| fs::remove_dir_all(member.join("store")).unwrap()),
@@ -351,15 +351,15 @@ async fn damaged_metadata_heals_without_a_repair() {
                 fs::remove_dir_all(member.join("snapshot")).unwrap()
             }),
         ];
-        assert_cases_heal(filled_cluster(SHORT_LOG).await, cases).await;
+        assert_cases_heal(filled_cluster(EARLY_PURGE_FLAGS).await, cases).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_the_memory_engine_heals() {
-    within(async {
-        let flags = [SHORT_LOG, &["--engine=memory"]].concat();
+    with_test_timeout(async {
+        let flags = [EARLY_PURGE_FLAGS, &["--engine=memory"]].concat();
         let cases: &[Case] = &[
             ("flipped bit in the snapshot", true, |member| {
                 files(&member.join("snapshot"), "memory").iter().for_each(|file| flip_middle(file));
@@ -378,11 +378,11 @@ async fn a_member_with_the_memory_engine_heals() {
 /// Regression test: a flipped bit on the leader used to spread to every member that needed a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_corruption_does_not_spread_through_snapshots() {
-    within(async {
-        let mut cluster = filled_cluster(&[SHORT_LOG, &[NO_HASHING]].concat()).await;
+    with_test_timeout(async {
+        let mut cluster = filled_cluster(&[EARLY_PURGE_FLAGS, &[NO_HASHING]].concat()).await;
         let leader = cluster.leader().await;
         let data = cluster.members[leader].data_dir().to_owned();
-        flip_cold(&data.join("member/snapshot"));
+        corrupt_cold_value(&data.join("member/snapshot"));
         let (added, _) = cluster.add_member(false).await;
         assert!(cluster.members[added].metric("metastore_snapshots_rejected_total") >= 1.0);
         wait_for_log(&cluster.members[leader], "finished storage repair").await;
@@ -400,7 +400,7 @@ async fn leader_corruption_does_not_spread_through_snapshots() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scrub_detects_corruption_in_cold_data() {
-    within(async {
+    with_test_timeout(async {
         let cluster = filled_cluster(&["--scrub-interval=1s"]).await;
         for (member, part) in cluster.members.iter().zip(["log", "store"]) {
             let filled_at = metastore_telemetry::recent::now();
@@ -410,7 +410,7 @@ async fn a_scrub_detects_corruption_in_cold_data() {
                 (at > filled_at + 1.0).then_some(()).ok_or_else(String::new)
             })
             .await;
-            flip_cold(&member.data_dir().join("member").join(part));
+            corrupt_cold_value(&member.data_dir().join("member").join(part));
             wait_for_log(member, "finished storage repair").await;
             assert_heals(member, part).await;
         }
@@ -421,7 +421,7 @@ async fn a_scrub_detects_corruption_in_cold_data() {
 /// A write is stored on two members. The follower loses it, and must not elect the third while the leader is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_truncated_log_does_not_vote() {
-    within(async {
+    with_test_timeout(async {
         let mut cluster =
             filled_cluster(&["--election-timeout=500", "--heartbeat-interval=50"]).await;
         let leader = cluster.leader().await;
@@ -447,7 +447,7 @@ async fn a_member_with_a_truncated_log_does_not_vote() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stale_data_directory_catches_up() {
-    within(async {
+    with_test_timeout(async {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
         let (victim, third) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -473,7 +473,7 @@ async fn a_stale_data_directory_catches_up() {
 /// A member restored from a stale data directory helps elect a leader that lacks a write. The old leader reports it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_exits_if_the_leader_lacks_a_committed_entry() {
-    within(async {
+    with_test_timeout(async {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
         let (victim, lagging) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -507,7 +507,7 @@ async fn a_member_exits_if_the_leader_lacks_a_committed_entry() {
 /// A member with an empty data directory cannot know that it has run before, but the leader does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_directory_is_refused_or_catches_up() {
-    within(async {
+    with_test_timeout(async {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
         let (victim, third) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -537,7 +537,7 @@ async fn an_empty_directory_is_refused_or_catches_up() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_failed_sync_stops_a_member_and_needs_no_repair() {
-    within(async {
+    with_test_timeout(async {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
         let client = cluster.members[leader].client();
@@ -561,7 +561,7 @@ async fn a_failed_sync_stops_a_member_and_needs_no_repair() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_hash_differs_is_rebuilt() {
-    within(async {
+    with_test_timeout(async {
         let (mut cluster, index, _) = crate::maintenance::cluster_with_damaged_member(&[]).await;
         cluster.members[index].restart().await;
         let member = &cluster.members[index];
@@ -577,10 +577,10 @@ async fn a_member_whose_hash_differs_is_rebuilt() {
 
 /// A single member that has found a flipped bit in its store.
 pub(crate) async fn corrupt_member() -> Member {
-    let mut member = single_member(SHORT_LOG).await;
+    let mut member = single_member(EARLY_PURGE_FLAGS).await;
     wait_for_snapshot(&member).await;
     member.terminate().await;
-    flip_cold(&member.data_dir().join("member/store"));
+    corrupt_cold_value(&member.data_dir().join("member/store"));
     member.restart().await;
     member.client().get(COLD_KEY).await.unwrap_err();
     member
@@ -597,11 +597,11 @@ async fn single_member(flags: &[&str]) -> Member {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_corrupt_single_member_keeps_its_store_and_serves_intact_keys() {
-    within(async {
-        let mut member = single_member(SHORT_LOG).await;
+    with_test_timeout(async {
+        let mut member = single_member(EARLY_PURGE_FLAGS).await;
         wait_for_snapshot(&member).await;
         member.terminate().await;
-        let tables = find_cold(&member.data_dir().join("member/store"));
+        let tables = find_cold_value(&member.data_dir().join("member/store"));
         let toggle = || {
             tables
                 .iter()
@@ -635,7 +635,7 @@ async fn a_corrupt_single_member_keeps_its_store_and_serves_intact_keys() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_member_rebuilds_its_store_but_exits_on_log_corruption() {
-    within(async {
+    with_test_timeout(async {
         let mut member = single_member(&[]).await;
         let directory = member.data_dir().join("member");
         member.terminate().await;
@@ -644,7 +644,7 @@ async fn a_single_member_rebuilds_its_store_but_exits_on_log_corruption() {
         assert_heals(&member, "from its log").await;
 
         member.terminate().await;
-        flip_cold(&directory.join("log"));
+        corrupt_cold_value(&directory.join("log"));
         let before = files(&directory.join("log"), "");
         member.respawn();
         assert!(!member.wait_for_exit("its log is corrupt", TIMEOUT).await.success());
@@ -663,11 +663,11 @@ async fn a_single_member_rebuilds_its_store_but_exits_on_log_corruption() {
 /// If all members are corrupt, none may discard its store.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_that_are_all_damaged_keep_serving() {
-    within(async {
-        let mut cluster = filled_cluster(SHORT_LOG).await;
+    with_test_timeout(async {
+        let mut cluster = filled_cluster(EARLY_PURGE_FLAGS).await;
         for member in &mut cluster.members {
             member.terminate().await;
-            flip_cold(&member.data_dir().join("member/store"));
+            corrupt_cold_value(&member.data_dir().join("member/store"));
         }
         cluster.restart_all().await;
         let follower = &cluster.members[(cluster.leader().await + 1) % 3];
@@ -692,8 +692,8 @@ async fn members_that_are_all_damaged_keep_serving() {
 /// Simulates a bug that affects all members, or an outage of their shared storage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_that_all_fail_to_start_keep_their_files() {
-    within(async {
-        let mut cluster = filled_cluster(SHORT_LOG).await;
+    with_test_timeout(async {
+        let mut cluster = filled_cluster(EARLY_PURGE_FLAGS).await;
         let mut manifests = Vec::new();
         for member in &mut cluster.members {
             member.terminate().await;
@@ -721,12 +721,12 @@ async fn members_that_all_fail_to_start_keep_their_files() {
 /// The member still has its vote and last log position in memory, so it does not need a quorum of the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_member_repairs_its_log_while_another_is_down() {
-    within(async {
+    with_test_timeout(async {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
         cluster.members[(leader + 1) % 3].kill();
         let member = &cluster.members[(leader + 2) % 3];
-        flip_cold(&member.data_dir().join("member/log"));
+        corrupt_cold_value(&member.data_dir().join("member/log"));
         assert!(!scrub(member).status.success());
         wait_for_log(member, "finished storage repair").await;
         assert_heals(member, "one member is down").await;
@@ -736,10 +736,10 @@ async fn a_running_member_repairs_its_log_while_another_is_down() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_options_are_not_mistaken_for_corruption() {
-    within(async {
+    with_test_timeout(async {
         let log = tempfile::tempdir().unwrap();
         let wal_directory = format!("--wal-dir={}", log.path().display());
-        let mut member = single_member(&[SHORT_LOG, &[&wal_directory]].concat()).await;
+        let mut member = single_member(&[EARLY_PURGE_FLAGS, &[&wal_directory]].concat()).await;
         wait_for_snapshot(&member).await;
         member.terminate().await;
         for (flags, advice) in [
@@ -763,7 +763,7 @@ async fn wrong_options_are_not_mistaken_for_corruption() {
 /// Regression test: both commands used to leave a new, empty log behind, and the member then voted with it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inspect_and_failed_force_new_cluster_do_not_mask_log_loss() {
-    within(async {
+    with_test_timeout(async {
         let mut cluster = filled_cluster(&[]).await;
         cluster.members.iter_mut().for_each(Member::kill);
         let member = &mut cluster.members[0];
@@ -789,8 +789,8 @@ async fn inspect_and_failed_force_new_cluster_do_not_mask_log_loss() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_persistently_failing_disk_is_reported() {
-    within(async {
-        let mut cluster = filled_cluster(SHORT_LOG).await;
+    with_test_timeout(async {
+        let mut cluster = filled_cluster(EARLY_PURGE_FLAGS).await;
         let victim = (cluster.leader().await + 1) % 3;
         let member = &mut cluster.members[victim];
         for round in 1..=4 {
@@ -810,8 +810,8 @@ async fn a_persistently_failing_disk_is_reported() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_leader_whose_reads_fail_with_eio_heals() {
-    within(async {
-        let cluster = filled_cluster(&[SHORT_LOG, &[NO_HASHING]].concat()).await;
+    with_test_timeout(async {
+        let cluster = filled_cluster(&[EARLY_PURGE_FLAGS, &[NO_HASHING]].concat()).await;
         let member = &cluster.members[cluster.leader().await];
         let tables = files(&member.data_dir().join("member/store"), ".sst");
         let mut strace = inject_eio(member, "pread64", &tables);

@@ -8,12 +8,12 @@ use h2::RecvStream;
 use h2::client::SendRequest;
 use metastore_proto::etcdserverpb::watch_request::RequestUnion;
 use metastore_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::{Binary, Member};
 use prost::Message;
 use tokio::sync::Barrier;
 
-use super::within;
+use super::with_test_timeout;
 
 const READERS: usize = 20;
 /// One list is 8 MB.
@@ -55,8 +55,8 @@ async fn read_chunk(body: &mut RecvStream) -> Option<usize> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn an_event_is_not_blocked_by_lists_on_its_connection() {
-    within(async {
-        for binary in [Binary::Etcd, subject()] {
+    with_test_timeout(async {
+        for binary in [Binary::Etcd, server_under_test()] {
             let member = Member::start(binary).await;
             let address = member.address();
             let writer = member.client();

@@ -3,11 +3,11 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::member::free_port;
 use metastore_tests::{Binary, Client, Member, eventually};
 
-use super::within;
+use super::with_test_timeout;
 
 struct Gateway(Child);
 
@@ -21,9 +21,9 @@ impl Drop for Gateway {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn the_gateway_routes_clients_to_live_members() {
-    within(async {
-        let member = Member::start(subject()).await;
-        for binary in [Binary::Etcd, subject()] {
+    with_test_timeout(async {
+        let member = Member::start(server_under_test()).await;
+        for binary in [Binary::Etcd, server_under_test()] {
             // Every other connection is first routed to this dead address.
             let dead = format!("127.0.0.1:{}", free_port());
             let listen = format!("127.0.0.1:{}", free_port());
@@ -54,7 +54,7 @@ async fn the_gateway_routes_clients_to_live_members() {
 #[test]
 #[ignore = "needs external tools"]
 fn invalid_gateway_flags_are_rejected() {
-    for binary in [Binary::Etcd, subject()] {
+    for binary in [Binary::Etcd, server_under_test()] {
         for (arguments, status) in [
             (&["gateway"][..], 0),
             (&["gateway", "start", "--no-such-flag"], 1),

@@ -5,7 +5,7 @@ use metastore_tests::{Binary, Client, Member, MemberBuilder};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use super::within;
+use super::with_test_timeout;
 
 /// Opens a watch on `/pods/`, like kube-apiserver.
 pub(super) async fn watch(
@@ -31,7 +31,7 @@ pub(super) async fn watch(
 /// After a client reads the prefix that it watches, it gets a progress notification at least as new as the response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reading_a_watched_prefix_triggers_progress() {
-    within(async {
+    with_test_timeout(async {
         let member = Member::start(Binary::MetaStore).await;
         let (client, other) = (member.client(), member.client());
         let (_requests, mut watch) = watch(&client).await;
@@ -50,7 +50,7 @@ async fn reading_a_watched_prefix_triggers_progress() {
 /// Kubernetes 1.38 waits until its watch has reached the revision of a failed transaction.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_failed_transaction_on_a_watched_key_triggers_progress() {
-    within(async {
+    with_test_timeout(async {
         let member = Member::start(Binary::MetaStore).await;
         let client = member.client();
         let (_requests, mut watch) = watch(&client).await;
@@ -84,7 +84,7 @@ async fn only_a_failed_transaction_on_a_watched_key_triggers_progress() {
 /// disabled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_reads_trigger_no_progress() {
-    within(async {
+    with_test_timeout(async {
         for is_enabled in [true, false] {
             let flag = format!("--enable-early-watch-progress={is_enabled}");
             let member = MemberBuilder::new(Binary::MetaStore).flag(flag).start().await;

@@ -7,7 +7,7 @@ use std::path::Path;
 use metastore_tests::binaries::{metastorectl, tool};
 use metastore_tests::{Binary, Member, MemberBuilder};
 
-use super::{TestDir, metastoreutl, restore, run, text, try_run, within};
+use super::{TestDir, metastoreutl, restore, run, text, try_run, with_test_timeout};
 
 /// Writes `key=old`, saves a snapshot to `file`, writes `key=new`, and returns the stopped member.
 async fn member_and_snapshot(builder: MemberBuilder, file: &Path) -> Member {
@@ -53,7 +53,7 @@ fn assert_placeholders(data: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_is_private_and_has_placeholders_that_cannot_be_copied() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let file = dir.path("s.db");
         let mut member = member_and_snapshot(MemberBuilder::new(Binary::MetaStore), &file).await;
@@ -76,7 +76,7 @@ async fn a_directory_is_private_and_has_placeholders_that_cannot_be_copied() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn etcd_rejects_the_directory_and_leaves_it_usable() {
-    within(async {
+    with_test_timeout(async {
         for has_wal_directory in [false, true] {
             let dir = TestDir::new();
             let (file, log) = (dir.path("s.db"), dir.path("log"));
@@ -113,7 +113,7 @@ async fn etcd_rejects_the_directory_and_leaves_it_usable() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn an_etcd_restore_over_the_old_directory_is_rejected() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let (file, restored) = (dir.path("s.db"), dir.path("restored"));
         let member = member_and_snapshot(MemberBuilder::new(Binary::MetaStore), &file).await;
@@ -143,7 +143,7 @@ async fn an_etcd_restore_over_the_old_directory_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_data_directory_copied_over_another_is_rejected() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let (file, restored, copy) = (dir.path("s.db"), dir.path("restored"), dir.path(""));
         let member = member_and_snapshot(MemberBuilder::new(Binary::MetaStore), &file).await;

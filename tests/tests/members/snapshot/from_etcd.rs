@@ -7,7 +7,8 @@ use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually};
 
 use super::{
-    Digest, ENGINES, TestDir, contents, metastoreutl, restore, run, save, text, try_run, within,
+    ENGINES, StoreSummary, TestDir, contents, metastoreutl, restore, run, save, text, try_run,
+    with_test_timeout,
 };
 
 async fn filled_etcd() -> Member {
@@ -23,10 +24,10 @@ fn metastore_on(builder: MemberBuilder, data: &Path, engine: &str) -> MemberBuil
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn our_member_starts_from_a_directory_that_etcdutl_restored() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let etcd = filled_etcd().await;
-        let expected = Digest::of(&etcd.client()).await;
+        let expected = StoreSummary::of(&etcd.client()).await;
         let file = dir.path("etcd.db");
         save(&etcd, &file);
         for engine in ENGINES {
@@ -34,16 +35,16 @@ async fn our_member_starts_from_a_directory_that_etcdutl_restored() {
             let data = dir.path(engine);
             restore(&tool("etcdutl"), &file, &builder, &data, &[]);
             let mut ours = metastore_on(builder, &data, engine).start().await;
-            assert_eq!(Digest::of(&ours.client()).await, expected, "{engine}");
+            assert_eq!(StoreSummary::of(&ours.client()).await, expected, "{engine}");
             assert!(data.join("member/etcd-snap/db").is_file(), "{engine}");
             assert!(!data.join("member/snap/db").is_file(), "{engine}");
 
             let revision = ours.client().put("after", "restore").await.unwrap();
             assert_eq!(revision, expected.revision + 1);
-            let after = Digest::of(&ours.client()).await;
+            let after = StoreSummary::of(&ours.client()).await;
             ours.kill();
             ours.restart().await;
-            assert_eq!(Digest::of(&ours.client()).await, after, "{engine}");
+            assert_eq!(StoreSummary::of(&ours.client()).await, after, "{engine}");
             ours.assert_log_is_clean();
         }
     })
@@ -53,10 +54,10 @@ async fn our_member_starts_from_a_directory_that_etcdutl_restored() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_separate_wal_directory_is_imported_too() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let etcd = filled_etcd().await;
-        let expected = Digest::of(&etcd.client()).await;
+        let expected = StoreSummary::of(&etcd.client()).await;
         let file = dir.path("etcd.db");
         save(&etcd, &file);
         let builder = MemberBuilder::new(Binary::MetaStore);
@@ -64,10 +65,10 @@ async fn a_separate_wal_directory_is_imported_too() {
         let wal_dir = format!("--wal-dir={}", text(&log));
         restore(&tool("etcdutl"), &file, &builder, &data, &[&wal_dir]);
         let mut ours = metastore_on(builder, &data, "rocksdb").flag(wal_dir).start().await;
-        assert_eq!(Digest::of(&ours.client()).await, expected);
+        assert_eq!(StoreSummary::of(&ours.client()).await, expected);
         ours.kill();
         ours.restart().await;
-        assert_eq!(Digest::of(&ours.client()).await, expected);
+        assert_eq!(StoreSummary::of(&ours.client()).await, expected);
     })
     .await;
 }
@@ -75,10 +76,10 @@ async fn a_separate_wal_directory_is_imported_too() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn three_members_start_from_one_snapshot() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let etcd = filled_etcd().await;
-        let expected = Digest::of(&etcd.client()).await;
+        let expected = StoreSummary::of(&etcd.client()).await;
         let file = dir.path("etcd.db");
         save(&etcd, &file);
 
@@ -106,19 +107,19 @@ async fn three_members_start_from_one_snapshot() {
             member.ready().await;
         }
         for member in &members {
-            assert_eq!(Digest::of(&member.client()).await, expected);
+            assert_eq!(StoreSummary::of(&member.client()).await, expected);
         }
         let revision = members[0].client().put("after", "restore").await.unwrap();
         assert_eq!(revision, expected.revision + 1);
         members[1].kill();
         members[0].client().put("after", "two members").await.unwrap();
         members[1].restart().await;
-        let after = Digest::of(&members[0].client()).await;
+        let after = StoreSummary::of(&members[0].client()).await;
         for member in &members {
             let client = member.client();
             let after = &after;
             eventually("the digests match", Duration::from_secs(30), || async {
-                let digest = Digest::of(&client).await;
+                let digest = StoreSummary::of(&client).await;
                 if digest == *after { Ok(()) } else { Err(format!("{digest:?}")) }
             })
             .await;
@@ -130,20 +131,20 @@ async fn three_members_start_from_one_snapshot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_killed_etcd_member_restarts_as_metastore() {
-    within(async {
+    with_test_timeout(async {
         for engine in ENGINES {
             let mut etcd = filled_etcd().await;
             // These writes are in etcd's WAL, and most likely not yet in its database.
             for number in 0..20 {
                 etcd.client().put(format!("late/{number}"), "value").await.unwrap();
             }
-            let expected = Digest::of(&etcd.client()).await;
+            let expected = StoreSummary::of(&etcd.client()).await;
             let etcd_header = etcd.client().status().await.unwrap().header.unwrap();
             etcd.kill();
             let builder = etcd.builder().clone();
             let data = etcd.data_dir().to_owned();
             let ours = metastore_on(builder, &data, engine).start().await;
-            assert_eq!(Digest::of(&ours.client()).await, expected, "{engine}");
+            assert_eq!(StoreSummary::of(&ours.client()).await, expected, "{engine}");
             let header = ours.client().status().await.unwrap().header.unwrap();
             assert_eq!(header.member_id, etcd_header.member_id);
             assert_eq!(header.cluster_id, etcd_header.cluster_id);
@@ -157,10 +158,10 @@ async fn a_killed_etcd_member_restarts_as_metastore() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn an_interrupted_import_is_retried() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let etcd = filled_etcd().await;
-        let expected = Digest::of(&etcd.client()).await;
+        let expected = StoreSummary::of(&etcd.client()).await;
         let file = dir.path("etcd.db");
         save(&etcd, &file);
         let builder = MemberBuilder::new(Binary::MetaStore);
@@ -172,14 +173,14 @@ async fn an_interrupted_import_is_retried() {
         }
         std::fs::write(data.join("member/store/0/CURRENT"), "half").unwrap();
         let mut ours = metastore_on(builder, &data, "rocksdb").start().await;
-        assert_eq!(Digest::of(&ours.client()).await, expected);
+        assert_eq!(StoreSummary::of(&ours.client()).await, expected);
         // A crash right after writing identity.json leaves etcd's files in their old place.
         ours.kill();
         std::fs::create_dir(data.join("member/importing")).unwrap();
         std::fs::remove_dir_all(data.join("member/snap")).unwrap();
         std::fs::rename(data.join("member/etcd-snap"), data.join("member/snap")).unwrap();
         ours.restart().await;
-        assert_eq!(Digest::of(&ours.client()).await, expected);
+        assert_eq!(StoreSummary::of(&ours.client()).await, expected);
         assert!(data.join("member/etcd-snap/db").is_file());
     })
     .await;
@@ -188,10 +189,10 @@ async fn an_interrupted_import_is_retried() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn migrate_copies_a_stopped_etcd_member() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let mut etcd = filled_etcd().await;
-        let expected = Digest::of(&etcd.client()).await;
+        let expected = StoreSummary::of(&etcd.client()).await;
         etcd.terminate().await;
         let inspected = run(&metastoreutl(), &["inspect", text(etcd.data_dir())]);
         let inspected: serde_json::Value = serde_json::from_str(&inspected).unwrap();
@@ -204,11 +205,11 @@ async fn migrate_copies_a_stopped_etcd_member() {
             &["migrate", "--from-etcd", text(etcd.data_dir()), "--data-dir", text(&data)],
         );
         let ours = metastore_on(etcd.builder().clone(), &data, "rocksdb").start().await;
-        assert_eq!(Digest::of(&ours.client()).await, expected);
+        assert_eq!(StoreSummary::of(&ours.client()).await, expected);
         drop(ours);
         // The source is unchanged.
         etcd.restart().await;
-        assert_eq!(Digest::of(&etcd.client()).await, expected);
+        assert_eq!(StoreSummary::of(&etcd.client()).await, expected);
         let again = try_run(
             &metastoreutl(),
             &["migrate", "--from-etcd", text(etcd.data_dir()), "--data-dir", text(&data)],
@@ -222,7 +223,7 @@ async fn migrate_copies_a_stopped_etcd_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_killed_etcd_cluster_restarts_as_metastore() {
-    within(async {
+    with_test_timeout(async {
         let mut etcd = Cluster::start(Binary::Etcd, 3).await;
         contents::fill(&etcd.members[0].client()).await;
         for number in 0..50 {
@@ -230,7 +231,7 @@ async fn a_killed_etcd_cluster_restarts_as_metastore() {
             let key = format!("late/{number}");
             member.client().put(key, "acknowledged").await.unwrap();
         }
-        let expected = Digest::of(&etcd.members[0].client()).await;
+        let expected = StoreSummary::of(&etcd.members[0].client()).await;
         for member in &mut etcd.members {
             member.kill();
         }
@@ -249,7 +250,7 @@ async fn a_killed_etcd_cluster_restarts_as_metastore() {
             let client = member.client();
             let expected = &expected;
             eventually("the member has caught up", Duration::from_secs(30), || async {
-                let digest = Digest::of(&client).await;
+                let digest = StoreSummary::of(&client).await;
                 if digest == *expected {
                     Ok(())
                 } else {

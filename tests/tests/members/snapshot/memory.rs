@@ -11,7 +11,9 @@ use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 
-use super::{Digest, TestDir, metastoreutl, restore, save, start_metastore, text, within};
+use super::{
+    StoreSummary, TestDir, metastoreutl, restore, save, start_metastore, text, with_test_timeout,
+};
 
 const SNAPSHOT_BYTES_DEFAULT: usize = 64 << 20;
 const VALUE_BYTES: usize = 256 << 10;
@@ -87,7 +89,7 @@ async fn fill(client: &Client, bytes: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_uses_little_memory_and_does_not_block_writes() {
-    within(async {
+    with_test_timeout(async {
         let bytes = snapshot_bytes();
         let member = start_metastore("rocksdb").await;
         let client = member.client();
@@ -127,7 +129,7 @@ async fn a_snapshot_uses_little_memory_and_does_not_block_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn importing_an_etcd_snapshot_uses_little_memory() {
-    within(async {
+    with_test_timeout(async {
         let bytes = snapshot_bytes();
         let dir = TestDir::new();
         let file = dir.path("etcd.db");
@@ -138,7 +140,7 @@ async fn importing_an_etcd_snapshot_uses_little_memory() {
                 .await;
             fill(&etcd.client(), bytes).await;
             save(&etcd, &file);
-            Digest::of(&etcd.client()).await
+            StoreSummary::of(&etcd.client()).await
         };
         assert!(file.metadata().unwrap().len() > bytes as u64);
 
@@ -150,7 +152,7 @@ async fn importing_an_etcd_snapshot_uses_little_memory() {
         let memory = MemorySampler::start(ours.process_id().expect("the member is running"));
         ours.ready().await;
         let duration = started.elapsed();
-        let digest = Digest::of(&ours.client()).await;
+        let digest = StoreSummary::of(&ours.client()).await;
         let peak = memory.finish();
         println!(
             "a member imported {bytes} bytes in {duration:?}, with a peak of {peak} bytes of memory"
@@ -183,14 +185,14 @@ async fn importing_an_etcd_snapshot_uses_little_memory() {
         assert!(status.success());
         assert!(peak < IMPORT_BYTES_MAX, "metastoreutl took {peak} bytes of memory");
         let ours = builder.data_dir(&data).start().await;
-        assert_eq!(Digest::of(&ours.client()).await, expected);
+        assert_eq!(StoreSummary::of(&ours.client()).await, expected);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_export_stops_when_its_client_disconnects() {
-    within(async {
+    with_test_timeout(async {
         let member = start_metastore("rocksdb").await;
         let client = member.client();
         fill(&client, 16 << 20).await;

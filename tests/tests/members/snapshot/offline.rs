@@ -6,18 +6,18 @@ use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, MemberBuilder};
 
 use super::{
-    Digest, ENGINES, TestDir, contents, metastoreutl, restore, run, save, start_metastore, text,
-    try_run, within,
+    ENGINES, StoreSummary, TestDir, contents, metastoreutl, restore, run, save, start_metastore,
+    text, try_run, with_test_timeout,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn status_and_hash_output_matches_etcdutl() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let ours = start_metastore("rocksdb").await;
         contents::fill(&ours.client()).await;
-        let expected = Digest::of(&ours.client()).await;
+        let expected = StoreSummary::of(&ours.client()).await;
         let file = dir.path("ours.db");
         save(&ours, &file);
         for format in ["simple", "json", "table", "fields"] {
@@ -57,11 +57,11 @@ async fn status_and_hash_output_matches_etcdutl() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn bump_revision_matches_etcdutl() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let ours = start_metastore("rocksdb").await;
         contents::fill(&ours.client()).await;
-        let before = Digest::of(&ours.client()).await;
+        let before = StoreSummary::of(&ours.client()).await;
         let file = dir.path("ours.db");
         save(&ours, &file);
         let bump = ["--bump-revision=1000", "--mark-compacted"];
@@ -70,7 +70,7 @@ async fn bump_revision_matches_etcdutl() {
         let data = dir.path("etcd");
         restore(&tool("etcdutl"), &file, &builder, &data, &bump);
         let etcd = builder.data_dir(&data).start().await;
-        let expected = Digest::of(&etcd.client()).await;
+        let expected = StoreSummary::of(&etcd.client()).await;
         assert_eq!(expected.revision, before.revision + 1000);
         for engine in ENGINES {
             let builder = MemberBuilder::new(Binary::MetaStore).flag(format!("--engine={engine}"));
@@ -79,10 +79,10 @@ async fn bump_revision_matches_etcdutl() {
             let flags = [bump[0], bump[1], &engine_flag];
             restore(&metastoreutl(), &file, &builder, &data, &flags);
             let mut restored = builder.data_dir(&data).start().await;
-            assert_eq!(Digest::of(&restored.client()).await, expected, "{engine}");
+            assert_eq!(StoreSummary::of(&restored.client()).await, expected, "{engine}");
             restored.kill();
             restored.restart().await;
-            assert_eq!(Digest::of(&restored.client()).await, expected, "{engine}");
+            assert_eq!(StoreSummary::of(&restored.client()).await, expected, "{engine}");
         }
         let bump_only =
             try_run(&metastoreutl(), &["snapshot", "restore", text(&file), "--bump-revision=1"]);
@@ -95,11 +95,11 @@ async fn bump_revision_matches_etcdutl() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn etcd_starts_from_a_directory_created_by_metastoreutl() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let ours = start_metastore("memory").await;
         contents::fill(&ours.client()).await;
-        let expected = Digest::of(&ours.client()).await;
+        let expected = StoreSummary::of(&ours.client()).await;
         let file = dir.path("ours.db");
         save(&ours, &file);
         let builder = MemberBuilder::new(Binary::Etcd);
@@ -118,12 +118,12 @@ async fn etcd_starts_from_a_directory_created_by_metastoreutl() {
             ],
         );
         let mut etcd = builder.data_dir(&data).start().await;
-        assert_eq!(Digest::of(&etcd.client()).await, expected);
+        assert_eq!(StoreSummary::of(&etcd.client()).await, expected);
         etcd.client().put("after", "migration").await.unwrap();
-        let after = Digest::of(&etcd.client()).await;
+        let after = StoreSummary::of(&etcd.client()).await;
         etcd.kill();
         etcd.restart().await;
-        assert_eq!(Digest::of(&etcd.client()).await, after);
+        assert_eq!(StoreSummary::of(&etcd.client()).await, after);
     })
     .await;
 }
@@ -131,7 +131,7 @@ async fn etcd_starts_from_a_directory_created_by_metastoreutl() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn inspect_and_verify_work_on_stopped_members() {
-    within(async {
+    with_test_timeout(async {
         for engine in ENGINES {
             let dir = TestDir::new();
             let mut ours = start_metastore(engine).await;
@@ -165,7 +165,7 @@ async fn inspect_and_verify_work_on_stopped_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let ours = start_metastore("rocksdb").await;
         contents::fill(&ours.client()).await;
@@ -226,7 +226,7 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_database_with_flipped_bits_is_imported_or_rejected() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let ours = start_metastore("memory").await;
         contents::fill(&ours.client()).await;
@@ -314,7 +314,7 @@ fn data_size(dir: &std::path::Path) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_is_defragmented_offline() {
     const ROUNDS: u8 = 8;
-    within(async {
+    with_test_timeout(async {
         for engine in ENGINES {
             let mut member = start_metastore(engine).await;
             let client = member.client();
@@ -337,7 +337,7 @@ async fn a_directory_is_defragmented_offline() {
                 physical: true,
             };
             client.kv.clone().compact(compact).await.unwrap();
-            let expected = Digest::of(&client).await;
+            let expected = StoreSummary::of(&client).await;
             let data = member.data_dir().to_owned();
             let arguments = ["defrag", "--data-dir", text(&data)];
             assert!(
@@ -355,7 +355,7 @@ async fn a_directory_is_defragmented_offline() {
                 assert!(after < 500_000, "{engine}: {before} bytes, then {after}");
             }
             member.restart().await;
-            assert_eq!(Digest::of(&member.client()).await, expected, "{engine}");
+            assert_eq!(StoreSummary::of(&member.client()).await, expected, "{engine}");
         }
         let nowhere = ["defrag", "--data-dir", "/nowhere"];
         assert!(!try_run(&metastoreutl(), &nowhere).success);

@@ -13,7 +13,7 @@ use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 use serde_json::Value;
 
-use super::{ENGINES, TestDir, metastoreutl, restore, run, text, try_run, within};
+use super::{ENGINES, TestDir, metastoreutl, restore, run, text, try_run, with_test_timeout};
 
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for another test that uses the same ports.
@@ -188,7 +188,7 @@ async fn list_members(client: &Client) -> Result<BTreeSet<ListedMember>, String>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn clusters_killed_soon_after_bootstrap_are_imported() {
-    within(async {
+    with_test_timeout(async {
         for (version, engine) in ["3.4", "3.5", "3.6"].into_iter().zip(ENGINES.into_iter().cycle())
         {
             let fixture = Fixture::open(&format!("first-start-{version}"), engine).await;
@@ -201,7 +201,7 @@ async fn clusters_killed_soon_after_bootstrap_are_imported() {
 /// If etcd is killed during bootstrap, its WAL is missing or has no entries. MetaStore then bootstraps a new member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_killed_before_their_first_entry_start_as_new() {
-    within(async {
+    with_test_timeout(async {
         let fixture = Fixture::open("first-start-3.5", "rocksdb").await;
         std::fs::remove_dir_all(fixture.dir.path("m0/member/wal")).unwrap();
         let log = fixture.dir.path("m1/member/wal/0000000000000000-0000000000000000.wal");
@@ -233,7 +233,7 @@ async fn members_killed_before_their_first_entry_start_as_new() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn membership_changes_survive_the_import() {
-    within(async {
+    with_test_timeout(async {
         for (version, engine) in ["3.4", "3.5", "3.6"].into_iter().zip(ENGINES.into_iter().cycle())
         {
             let fixture = Fixture::open(&format!("lifecycle-{version}"), engine).await;
@@ -263,7 +263,7 @@ async fn membership_changes_survive_the_import() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn members_restored_from_a_snapshot_are_imported() {
-    within(async {
+    with_test_timeout(async {
         for (version, engine) in ["3.4", "3.5", "3.6"].into_iter().zip(ENGINES.into_iter().cycle())
         {
             let fixture = Fixture::open(&format!("restored-{version}"), engine).await;
@@ -276,7 +276,7 @@ async fn members_restored_from_a_snapshot_are_imported() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_cluster_upgraded_through_several_versions_is_imported() {
-    within(async {
+    with_test_timeout(async {
         let fixture = Fixture::open("upgraded", "rocksdb").await;
         fixture.import().await;
     })
@@ -288,7 +288,7 @@ async fn a_cluster_upgraded_through_several_versions_is_imported() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_torn_wal_and_a_pending_snapshot_database_are_imported() {
-    within(async {
+    with_test_timeout(async {
         let fixture = Fixture::open("lifecycle-3.5", "rocksdb").await;
         let log = fixture.dir.path("m2/member/wal/0000000000000000-0000000000000000.wal");
         let mut bytes = std::fs::read(&log).unwrap();
@@ -314,7 +314,7 @@ async fn a_torn_wal_and_a_pending_snapshot_database_are_imported() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_with_unrecorded_promotions_lists_its_voters() {
-    within(async {
+    with_test_timeout(async {
         let fixture = Fixture::open("lifecycle-3.5", "rocksdb").await;
         let file = fixture.dir.path("snapshot.db");
         let inspected = run(&metastoreutl(), &["inspect", text(&file)]);

@@ -5,7 +5,7 @@ use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, Cluster, Member, eventually};
 use std::time::Duration;
 
-use super::{TestDir, contents, run, save, start_metastore, text, within};
+use super::{TestDir, contents, run, save, start_metastore, text, with_test_timeout};
 
 const CHUNK_BYTES: usize = 32 * 1024;
 const DIGEST_BYTES: usize = 32;
@@ -29,7 +29,7 @@ async fn messages(member: &Member) -> Vec<pb::SnapshotResponse> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn snapshot_chunking_matches_etcd() {
-    within(async {
+    with_test_timeout(async {
         for member in [Member::start(Binary::Etcd).await, start_metastore("rocksdb").await] {
             contents::fill(&member.client()).await;
             let messages = messages(&member).await;
@@ -56,7 +56,7 @@ async fn snapshot_chunking_matches_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_member_serves_a_snapshot_without_a_quorum() {
-    within(async {
+    with_test_timeout(async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         let revision = cluster.members[0].client().put("a", "b").await.unwrap();
         let dir = TestDir::new();

@@ -5,7 +5,7 @@ use std::path::Path;
 use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, Member, MemberBuilder};
 
-use super::{ENGINES, TestDir, metastoreutl, restore, try_run, within};
+use super::{ENGINES, TestDir, metastoreutl, restore, try_run, with_test_timeout};
 
 struct Etcdctl<'a> {
     member: &'a Member,
@@ -86,7 +86,7 @@ fn save(member: &Member, file: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn users_and_roles_survive_migration_from_and_to_etcd() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let etcd = Member::start(Binary::Etcd).await;
         make_users(&etcd);
@@ -115,7 +115,7 @@ async fn users_and_roles_survive_migration_from_and_to_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_restore_can_disable_auth() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let before = Member::start(Binary::MetaStore).await;
         make_users(&before);
@@ -136,7 +136,7 @@ async fn a_restore_can_disable_auth() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_restore_can_reset_the_root_password() {
-    within(async {
+    with_test_timeout(async {
         let dir = TestDir::new();
         let password = dir.path("password");
         std::fs::write(&password, "another\n").unwrap();
@@ -168,7 +168,7 @@ async fn a_restore_can_reset_the_root_password() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn users_are_imported_from_the_wal_of_a_killed_etcd() {
-    within(async {
+    with_test_timeout(async {
         let mut etcd = Member::start(Binary::Etcd).await;
         make_users(&etcd);
         let expected = describe_auth(&etcd);

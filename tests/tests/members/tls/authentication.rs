@@ -31,7 +31,7 @@ async fn post(
         let _ = stream.read_to_end(&mut response).await;
         Ok::<_, std::io::Error>(String::from_utf8_lossy(&response).into_owned())
     };
-    let response = match tokio::time::timeout(deadline(TIMEOUT), exchange).await {
+    let response = match tokio::time::timeout(scaled_timeout(TIMEOUT), exchange).await {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => return format!("error: {error}"),
         Err(_) => return "error: no response".to_owned(),
@@ -210,7 +210,7 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
 #[tokio::test]
 #[ignore = "needs external tools"]
 async fn the_http_api_authenticates_by_certificate() {
-    if subject() == metastore_tests::Binary::Etcd {
+    if server_under_test() == metastore_tests::Binary::Etcd {
         return;
     }
     let certificates = Certificates::new();

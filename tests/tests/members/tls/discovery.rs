@@ -5,14 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use metastore_proto::etcdserverpb::RangeRequest;
-use metastore_tests::binaries::{metastorectl, subject, tool};
+use metastore_tests::binaries::{metastorectl, server_under_test, tool};
 use metastore_tests::member::free_port;
 use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 
 fn member(registry: &Member, name: &str, token: &str) -> MemberBuilder {
-    MemberBuilder::new(subject())
+    MemberBuilder::new(server_under_test())
         .name(name)
         .without_initial_cluster()
         .flag(format!("--discovery-token={token}"))
@@ -164,7 +164,7 @@ async fn cluster_bootstraps_with_dns_discovery() {
     let dir = tempfile::tempdir().unwrap();
     let resolver = dir.path().join("resolv.conf");
     std::fs::write(&resolver, "nameserver 127.0.0.77\n").unwrap();
-    let builders = ["a", "b"].map(|name| MemberBuilder::new(subject()).name(name));
+    let builders = ["a", "b"].map(|name| MemberBuilder::new(server_under_test()).name(name));
     let port_of = |address: String| address.rsplit_once(':').unwrap().1.to_owned();
     let port = |builder: &MemberBuilder| port_of(builder.peer_address());
     let host = |builder: &MemberBuilder| format!("{}.{DOMAIN}", builder.member_name());
@@ -200,7 +200,7 @@ async fn cluster_bootstraps_with_dns_discovery() {
                 host(builder),
                 port(builder)
             ));
-        let child = with_resolver(&subject().path())
+        let child = with_resolver(&server_under_test().path())
             .args(builder.command_line())
             .stdout(std::process::Stdio::null())
             .stderr(std::process::Stdio::null())
@@ -259,7 +259,7 @@ async fn assert_client_dns_discovery(with_resolver: &dyn Fn(&Path) -> std::proce
         assert!(stderr.contains("dns lookup errors: "), "{binary:?}: {stderr}");
     }
     for command in ["gateway", "grpc-proxy"] {
-        for binary in [Binary::Etcd, subject()] {
+        for binary in [Binary::Etcd, server_under_test()] {
             let listen = format!("127.0.0.1:{}", free_port());
             let child = with_resolver(&binary.path())
                 .args([command, "start", "--insecure-discovery"])

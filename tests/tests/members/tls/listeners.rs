@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::certificates::{client_config, request};
 use metastore_tests::member::free_port;
-use metastore_tests::{Binary, Member, MemberBuilder, deadline, eventually};
+use metastore_tests::{Binary, Member, MemberBuilder, eventually, scaled_timeout};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -46,7 +46,7 @@ async fn http_can_use_a_separate_port() {
         let (builder, scheme) = if secure {
             (certificates.member(), "https")
         } else {
-            (MemberBuilder::new(subject()), "http")
+            (MemberBuilder::new(server_under_test()), "http")
         };
         let http = format!("127.0.0.1:{}", free_port());
         let member =
@@ -148,8 +148,10 @@ async fn peers_connect_over_unix_sockets() {
 
 #[tokio::test]
 async fn port_0_picks_and_logs_a_port() {
-    let member =
-        MemberBuilder::new(subject()).flag("--listen-client-urls=http://127.0.0.1:0").start().await;
+    let member = MemberBuilder::new(server_under_test())
+        .flag("--listen-client-urls=http://127.0.0.1:0")
+        .start()
+        .await;
     let line = wait_for_log(&member, &["serving client traffic insecurely"]).await;
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();
     let address = line["address"].as_str().unwrap().to_owned();
@@ -160,16 +162,19 @@ async fn port_0_picks_and_logs_a_port() {
 
 #[tokio::test]
 async fn socket_reuse_port_lets_two_members_share_a_port() {
-    let builder = MemberBuilder::new(subject()).flag("--socket-reuse-port=true");
+    let builder = MemberBuilder::new(server_under_test()).flag("--socket-reuse-port=true");
     let shared = format!("--listen-client-urls=http://{}", builder.client_address());
     let first = builder.start().await;
-    let second =
-        MemberBuilder::new(subject()).flag("--socket-reuse-port=true").flag(&shared).start().await;
+    let second = MemberBuilder::new(server_under_test())
+        .flag("--socket-reuse-port=true")
+        .flag(&shared)
+        .start()
+        .await;
     drop((first, second));
-    let first = MemberBuilder::new(subject());
+    let first = MemberBuilder::new(server_under_test());
     let taken = format!("--listen-client-urls=http://{}", first.client_address());
     let _first = first.start().await;
-    let (status, log) = MemberBuilder::new(subject()).flag(taken).run_until_exit().await;
+    let (status, log) = MemberBuilder::new(server_under_test()).flag(taken).run_until_exit().await;
     assert!(!status.success());
     assert!(log.contains("bind: address already in use"), "{log}");
 }
@@ -190,7 +195,7 @@ async fn http2(address: &str) -> TcpStream {
 async fn read_to_end(mut stream: TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     let reading = stream.read_to_end(&mut bytes);
-    let ended = tokio::time::timeout(deadline(TIMEOUT), reading).await;
+    let ended = tokio::time::timeout(scaled_timeout(TIMEOUT), reading).await;
     assert!(ended.is_ok(), "the server did not close the connection");
     bytes
 }
@@ -201,7 +206,7 @@ fn contains(bytes: &[u8], needle: &[u8]) -> bool {
 
 #[tokio::test]
 async fn clients_that_ping_too_often_are_disconnected() {
-    let member = Member::start(subject()).await;
+    let member = Member::start(server_under_test()).await;
     let mut stream = http2(&member.address()).await;
     for _ in 0..6 {
         // The connection may be closed already.
@@ -227,7 +232,7 @@ async fn clients_that_ping_too_often_are_disconnected() {
 
 #[tokio::test]
 async fn clients_that_ignore_pings_are_disconnected() {
-    let member = MemberBuilder::new(subject())
+    let member = MemberBuilder::new(server_under_test())
         .flag("--grpc-keepalive-interval=1s")
         .flag("--grpc-keepalive-timeout=1s")
         .start()
@@ -260,7 +265,7 @@ async fn a_header_bomb_is_harmless() {
     frame.extend(block);
     // The server may hang up before it has read everything.
     let _ = stream.write_all(&frame).await;
-    let response = tokio::time::timeout(deadline(TIMEOUT), async {
+    let response = tokio::time::timeout(scaled_timeout(TIMEOUT), async {
         // Skip frames until the connection closes, or HEADERS, RST_STREAM or GOAWAY arrives.
         let mut header = [0; 9];
         while stream.read_exact(&mut header).await.is_ok() && !matches!(header[3], 1 | 3 | 7) {
@@ -280,7 +285,7 @@ async fn reset_connections_are_logged_with_the_client_address() {
     let flag = |name: &str, path: &std::path::Path| format!("--peer-{name}={}", path.display());
     let member = certificates
         .member()
-        .secure_peers()
+        .peer_tls()
         .flag(flag("cert-file", &certificates.server.cert))
         .flag(flag("key-file", &certificates.server.key))
         .start()

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::{Binary, Member, MemberBuilder};
 use tempfile::TempDir;
 
@@ -11,7 +11,7 @@ use super::peers::{assert_replicates, start_three};
 use super::{assert_ok, combined_output, etcdctl, wait_for_log};
 
 /// Shell functions for the commands below. Certificates use the key `key.pem` unless they specify another.
-const FUNCTIONS: &str = r#"
+const SHELL_FUNCTIONS: &str = r#"
 set -euo pipefail
 exec 2>errors
 key=key issuer_key=key
@@ -51,7 +51,7 @@ sign intermediate-pathlen-0 ca-pathlen-0 'basicConstraints=CA:TRUE'
 ";
 
 /// Client certificates: name, whether it is accepted, and the commands that create it.
-const CLIENTS: &[(&str, bool, &str)] = &[
+const CLIENT_CERTS: &[(&str, bool, &str)] = &[
     ("version-1", true, "sign $name ca"),
     ("is-ca", true, "sign $name ca basicConstraints=critical,CA:TRUE"),
     ("any-usage", true, "sign $name ca extendedKeyUsage=anyExtendedKeyUsage"),
@@ -130,7 +130,7 @@ const CLIENTS: &[(&str, bool, &str)] = &[
 
 fn shell(dir: &Path, commands: &str) {
     let output = Command::new("bash")
-        .args(["-c", &format!("{FUNCTIONS}{commands}")])
+        .args(["-c", &format!("{SHELL_FUNCTIONS}{commands}")])
         .current_dir(dir)
         .stdin(Stdio::null())
         .output()
@@ -175,7 +175,7 @@ fn is_served(dir: &Path, name: &str, address: &str, version: &str) -> bool {
 fn mtls_member(binary: Binary, dir: &Path) -> MemberBuilder {
     let path = |name: &str| dir.join(name).display().to_string();
     MemberBuilder::new(binary)
-        .secure_clients()
+        .client_tls()
         .flag(format!("--cert-file={}", path("server.pem")))
         .flag(format!("--key-file={}", path("key.pem")))
         .flag(format!("--trusted-ca-file={}", path("trusted")))
@@ -187,13 +187,13 @@ fn mtls_member(binary: Binary, dir: &Path) -> MemberBuilder {
 async fn client_certificate_validation_matches_etcd() {
     let dir = create_cas();
     let dir = dir.path();
-    for (name, _, commands) in CLIENTS {
+    for (name, _, commands) in CLIENT_CERTS {
         shell(dir, &format!("name={name}; {commands}"));
     }
     let mut problems = Vec::new();
-    for binary in [Binary::Etcd, subject()] {
+    for binary in [Binary::Etcd, server_under_test()] {
         let member = mtls_member(binary, dir).start().await;
-        for (name, expected, _) in CLIENTS {
+        for (name, expected, _) in CLIENT_CERTS {
             for version in ["-tls1_2", "-tls1_3"] {
                 let served = is_served(dir, name, &member.address(), version);
                 if served != *expected {
@@ -216,7 +216,7 @@ async fn client_certificate_validation_matches_etcd() {
 }
 
 /// Server certificates that etcd's clients accept: name, and the commands that create it.
-const SERVERS: &[(&str, &str)] = &[
+const SERVER_CERTS: &[(&str, &str)] = &[
     ("is-ca", "sign $name ca \"$names\\nbasicConstraints=critical,CA:TRUE\""),
     ("any-usage", "sign $name ca \"$names\\nextendedKeyUsage=anyExtendedKeyUsage\""),
     ("policies", "sign $name ca \"$names\\ncertificatePolicies=critical,1.2.3.4\""),
@@ -225,10 +225,10 @@ const SERVERS: &[(&str, &str)] = &[
     ("p-521", "make_key $name-key EC ec_paramgen_curve:P-521; key=$name-key sign $name ca $names"),
 ];
 
-/// Creates the certificates of [`SERVERS`], and returns each with its key.
+/// Creates the certificates of [`SERVER_CERTS`], and returns each with its key.
 fn create_server_certs(dir: &Path) -> Vec<(PathBuf, PathBuf)> {
     let names = "subjectAltName=IP:127.0.0.1,DNS:localhost";
-    SERVERS
+    SERVER_CERTS
         .iter()
         .map(|(name, commands)| {
             shell(dir, &format!("name={name} names={names}; {commands}"));
@@ -245,9 +245,9 @@ async fn server_certificates_that_work_with_etcd_are_accepted() {
     let dir = dir.path();
     let ca = dir.join("ca.pem");
     for (cert, key) in create_server_certs(dir) {
-        for binary in [Binary::Etcd, subject()] {
+        for binary in [Binary::Etcd, server_under_test()] {
             let member = MemberBuilder::new(binary)
-                .secure_clients()
+                .client_tls()
                 .flag(format!("--cert-file={}", cert.display()))
                 .flag(format!("--key-file={}", key.display()))
                 .start()

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::certificates::{CertPair, TestCa, client_config, request};
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually};
 
@@ -17,7 +17,8 @@ const CLUSTER_TIMEOUT: Duration = Duration::from_secs(40);
 pub async fn start_three(setup: impl Fn(MemberBuilder, usize) -> MemberBuilder) -> Vec<Member> {
     let builders: Vec<_> = (0..3)
         .map(|index| {
-            let builder = MemberBuilder::new(subject()).name(&format!("m{index}")).secure_peers();
+            let builder =
+                MemberBuilder::new(server_under_test()).name(&format!("m{index}")).peer_tls();
             setup(builder, index)
         })
         .collect();
@@ -127,7 +128,7 @@ fn cpu_time(member: &Member) -> (u64, u64) {
 async fn handshakes_run_on_their_own_threads() {
     const HANDSHAKES: usize = 1000;
     let certificates = Certificates::new();
-    let member = certificates.mtls_member().secure_peers();
+    let member = certificates.mtls_member().peer_tls();
     let member = member.binary(Binary::MetaStore);
     let flag = |name: &str, path: &std::path::Path| format!("--peer-{name}={}", path.display());
     let member = member
@@ -171,7 +172,7 @@ async fn a_member_dials_from_its_advertised_address_with_the_feature_gate() {
     }
     let address = route.local_addr().unwrap().ip();
     let peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let builder = MemberBuilder::new(subject()).behind(format!("{address}:1"));
+    let builder = MemberBuilder::new(server_under_test()).behind_relay(format!("{address}:1"));
     let members = vec![
         (builder.member_name().to_owned(), builder.peer_url()),
         ("peer".to_owned(), format!("http://{}", peer.local_addr().unwrap())),
@@ -186,8 +187,8 @@ async fn a_member_dials_from_its_advertised_address_with_the_feature_gate() {
 async fn a_peer_certificate_for_another_address_is_rejected() {
     let certificates = Certificates::new();
     let flag = |name: &str, path: &std::path::Path| format!("--peer-{name}={}", path.display());
-    let member = MemberBuilder::new(subject())
-        .secure_peers()
+    let member = MemberBuilder::new(server_under_test())
+        .peer_tls()
         .flag(flag("cert-file", &certificates.server.cert))
         .flag(flag("key-file", &certificates.server.key))
         .flag(flag("trusted-ca-file", &certificates.ca))
@@ -249,9 +250,9 @@ async fn a_rejected_peer_certificate_is_logged() {
         .into_iter()
         .enumerate()
         .map(|(index, pair)| {
-            MemberBuilder::new(subject())
+            MemberBuilder::new(server_under_test())
                 .name(&format!("m{index}"))
-                .secure_peers()
+                .peer_tls()
                 .flag(flag("cert-file", &pair.cert))
                 .flag(flag("key-file", &pair.key))
                 .flag(flag("trusted-ca-file", &certificates.ca))

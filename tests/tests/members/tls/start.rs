@@ -1,7 +1,7 @@
 //! Startup with TLS settings. Invalid ones must fail with etcd's error text.
 
 use metastore_tests::MemberBuilder;
-use metastore_tests::binaries::subject;
+use metastore_tests::binaries::server_under_test;
 use metastore_tests::certificates::{TestCa, request};
 
 use super::Certificates;
@@ -23,13 +23,13 @@ async fn invalid_tls_files_fail_the_start_with_the_reason() {
     let empty = empty.display().to_string();
     let directory = dir.display().to_string();
     let read_directory = format!("read {directory}: is a directory");
-    let secure = || MemberBuilder::new(subject()).secure_clients();
+    let secure = || MemberBuilder::new(server_under_test()).client_tls();
     let pair = |cert: &str, key: &str| {
         secure().flag(format!("--cert-file={cert}")).flag(format!("--key-file={key}"))
     };
     let peer_pair = |cert: &str, key: &str| {
-        MemberBuilder::new(subject())
-            .secure_peers()
+        MemberBuilder::new(server_under_test())
+            .peer_tls()
             .flag(format!("--peer-cert-file={cert}"))
             .flag(format!("--peer-key-file={key}"))
     };
@@ -38,9 +38,13 @@ async fn invalid_tls_files_fail_the_start_with_the_reason() {
             secure(),
             "TLS key/cert (--cert-file, --key-file) must be provided for client url https://",
         ),
-        (MemberBuilder::new(subject()).secure_peers(), "KeyFile and CertFile are not presented"),
         (
-            MemberBuilder::new(subject()).flag("--listen-metrics-urls=https://127.0.0.1:0"),
+            MemberBuilder::new(server_under_test()).peer_tls(),
+            "KeyFile and CertFile are not presented",
+        ),
+        (
+            MemberBuilder::new(server_under_test())
+                .flag("--listen-metrics-urls=https://127.0.0.1:0"),
             "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
         ),
         (peer_pair(&missing, &key), open_missing.as_str()),
@@ -70,7 +74,7 @@ async fn invalid_tls_files_fail_the_start_with_the_reason() {
             "unexpected TLS cipher suite \\\"TLS_NONE\\\"",
         ),
         (
-            MemberBuilder::new(subject())
+            MemberBuilder::new(server_under_test())
                 .flag("--peer-auto-tls")
                 .flag("--self-signed-cert-validity=0"),
             "selfSignedCertValidity is invalid,it should be greater than 0",
@@ -99,7 +103,7 @@ async fn system_cas_are_not_required() {
         let file = empty_dir.path().join("none.pem").display().to_string();
         builder.env("SSL_CERT_DIR", &dir).env("SSL_CERT_FILE", &file)
     };
-    let member = without_system_cas(MemberBuilder::new(subject())).start().await;
+    let member = without_system_cas(MemberBuilder::new(server_under_test())).start().await;
     member.client().put("a", "b").await.unwrap();
     // Client certificates are required, but no CA is configured.
     let certificates = Certificates::new();
@@ -117,7 +121,7 @@ async fn system_cas_are_not_required() {
 #[ignore = "needs external tools"]
 async fn auto_tls_certificates_survive_a_restart() {
     let mut member =
-        MemberBuilder::new(subject()).secure_clients().flag("--auto-tls").start().await;
+        MemberBuilder::new(server_under_test()).client_tls().flag("--auto-tls").start().await;
     let cert = member.data_dir().join("fixtures/client/cert.pem");
     let before = std::fs::read_to_string(&cert).unwrap();
     let ca = Some(cert.as_path());
@@ -159,7 +163,7 @@ async fn suites_and_versions_can_be_restricted() {
         (suites::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, false),
         (suites::TLS13_AES_128_GCM_SHA256, false),
     ] {
-        let client = metastore_tests::Client::secure(&member.address(), config_with(suite));
+        let client = metastore_tests::Client::tls(&member.address(), config_with(suite));
         assert_eq!(client.put("a", "b").await.is_ok(), is_served, "{suite:?}");
     }
 }

@@ -6,7 +6,7 @@ use metastore_operator_api::{JobPhase, UndoStatus, UndoTask};
 
 use crate::action::{Action, TaskStep};
 use crate::classify::ClusterHealth;
-use crate::history::{is_current, is_test_restore_due};
+use crate::history::{is_archive_current, is_test_restore_due};
 use crate::job::{JobReport, JobState};
 use crate::observation::TaskObservation;
 use crate::step::{Context, Step};
@@ -88,6 +88,6 @@ fn finish_step(undo: &UndoTask, report: &UndoStatus) -> TaskStep {
 pub(crate) fn verify_history(context: &Context<'_>) -> Option<Step> {
     let is_due =
         context.observed.history.test_restore == JobState::Missing && is_test_restore_due(context);
-    (is_due && context.health == ClusterHealth::Healthy && is_current(context))
+    (is_due && context.health == ClusterHealth::Healthy && is_archive_current(context))
         .then(|| Step::act(Action::VerifyHistory, "test-restoring the history"))
 }

@@ -5,10 +5,10 @@ use metastore_operator_api::conditions::reasons;
 
 use crate::action::{Action, PASSWORD_HASH_PREFIX};
 use crate::classify::ClusterHealth;
-use crate::observation::{Login, MemberObservation};
+use crate::observation::{LoginState, MemberObservation};
 use crate::queries::{is_claim_terminating, is_repairing, leader_last};
 use crate::rules::rollout::RESTART_TIMEOUT;
-use crate::step::{Context, Part, Step, UNREACHABLE_TEXT};
+use crate::step::{Context, Scope, Step, UNREACHABLE_TEXT};
 
 /// Deletes the data of a deleted cluster if the policy says so. Only that case gets a finalizer, because an
 /// unnecessary one would block namespace deletion.
@@ -22,7 +22,7 @@ pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
         }
         (true, true) => Step::act(finalizer(false), "the policy is to keep the data"),
         (true, false) => Step::idle(
-            Part::Cluster,
+            Scope::Cluster,
             "the object is being deleted; Kubernetes removes the objects that belong to it",
         ),
         (false, present) if present != deletes => {
@@ -49,21 +49,21 @@ pub(crate) fn pause(context: &Context<'_>) -> Option<Step> {
             format!("{why}, but these certificates need renewal: {due}"),
         ));
     }
-    Some(Step::idle(Part::Cluster, why))
+    Some(Step::idle(Scope::Cluster, why))
 }
 
 /// Blocks all changes while members belong to different clusters, since a change could hit the wrong data.
 pub(crate) fn freeze_split_brain(context: &Context<'_>) -> Option<Step> {
     let why = "members report a foreign cluster id";
     (context.health == ClusterHealth::SplitBrain)
-        .then(|| Step::idle(Part::Cluster, why).degraded(reasons::SPLIT_BRAIN_SUSPECTED))
+        .then(|| Step::idle(Scope::Cluster, why).degraded(reasons::SPLIT_BRAIN_SUSPECTED))
 }
 
 /// Blocks changes to members while they are ready but unreachable. `apply_objects` runs first, because the cause may be
 /// that the operator's client certificate is missing.
 pub(crate) fn wait_while_unreachable(context: &Context<'_>) -> Option<Step> {
     (context.health == ClusterHealth::Unreachable)
-        .then(|| Step::hold(Part::Cluster, UNREACHABLE_TEXT))
+        .then(|| Step::hold(Scope::Cluster, UNREACHABLE_TEXT))
 }
 
 /// Resets the root password from its Secret when the members reject both root and the operator. The valid passwords
@@ -80,9 +80,9 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
         started_at.is_some_and(|at| !context.has_elapsed(at, RESTART_TIMEOUT))
     };
     // The operator's certificate may still let it list members. A mirror uses the source cluster's passwords.
-    let is_locked_out =
-        observed.login == Login::Rejected && (observed.list.is_none() || !observed.is_mirroring());
-    if !(is_locked_out || observed.list.is_none() && restarted.is_some_and(is_starting)) {
+    let is_locked_out = observed.login == LoginState::Rejected
+        && (observed.member_list.is_none() || !observed.is_mirroring());
+    if !(is_locked_out || observed.member_list.is_none() && restarted.is_some_and(is_starting)) {
         return None;
     }
     let step = if let Some(restarted) = restarted {
@@ -90,11 +90,11 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
             "the members reject all logins: {} is restarting to reset the root password from its Secret",
             restarted.name
         );
-        Step::hold(Part::Cluster, why)
+        Step::hold(Scope::Cluster, why)
     } else if observed.members.iter().any(|member| is_repairing(context, member)) {
         let why =
             "the members reject all logins: one will restart once the storage repair has finished";
-        Step::hold(Part::Cluster, why)
+        Step::hold(Scope::Cluster, why)
     } else {
         let is_ready = |m: &&MemberObservation| m.pod.as_ref().is_some_and(|pod| pod.is_ready);
         let name = leader_last(observed, observed.members.iter().filter(is_ready))?.name.clone();
@@ -114,7 +114,7 @@ pub(crate) fn hibernate(context: &Context<'_>) -> Option<Step> {
     }
     Some(match leader_last(observed, running()) {
         Some(member) => Step::act(Action::scale(&member.name, 0), "hibernating the cluster"),
-        None => Step::idle(Part::Cluster, "the cluster is hibernated"),
+        None => Step::idle(Scope::Cluster, "the cluster is hibernated"),
     })
 }
 

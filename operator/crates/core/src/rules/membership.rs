@@ -7,19 +7,19 @@ use metastore_operator_api::MemberState;
 use metastore_operator_api::conditions::{MEMBERS_SPREAD, reasons};
 
 use crate::action::{Action, IdentityChange, StartMode};
-use crate::classify::{ClusterHealth, is_healthy, list_entry_of, listed_name, member_of};
+use crate::classify::{ClusterHealth, is_healthy, list_entry_of, listed_name, observation_of};
 use crate::damage::damage;
 use crate::observation::{ListedMember, MemberObservation, MemberPhase, Observation};
 use crate::queries::{
-    damage_forbids_removal, deletes_claims, desired_voters, failure_reason, has_lost_volume,
-    is_being_replaced, is_catching_up, is_claim_terminating, is_on_lost_node,
-    is_pending_on_old_storage_class, is_stuck, join_list, leader_last, list_entry_named,
-    may_remove, may_replace_now, member_add_reason, peer_url, since_in_state, slow_reason,
-    transfer_leadership, voters, with_cause,
+    damage_forbids_removal, deletes_claims, desired_voters, entered_state_at, failure_reason,
+    has_lost_volume, is_being_replaced, is_catching_up, is_claim_terminating, is_learner_stuck,
+    is_on_lost_node, is_pending_on_old_storage_class, is_under_replacement_limit, join_list,
+    leader_last, list_entry_named, may_remove, member_add_reason, peer_url, slow_reason,
+    transfer_leadership, voters, with_down_reason,
 };
 use crate::schedule::window_is_open;
-use crate::step::{Context, Part, Step};
-use crate::topology::{can_rebalance, domains_with_quorum, has_spare_node, is_stranded};
+use crate::step::{Context, Scope, Step};
+use crate::topology::{can_rebalance, domains_with_quorum, has_spare_node, is_volume_stranded};
 
 /// With the default delay, this caps the backoff between rebalancing attempts at a week.
 const MAX_REBALANCE_DOUBLINGS: u32 = 10;
@@ -29,14 +29,17 @@ const SLOW_AFTER: Duration = Duration::from_secs(1800);
 /// Reserves a name for a new member if the cluster has too few. `start_new_member` then adds and starts it.
 pub(crate) fn add_voter(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let (members, desired) = (observed.list.as_ref()?.len(), desired_voters(context));
+    let (members, desired) = (observed.member_list.as_ref()?.len(), desired_voters(context));
     if members >= desired || context.health != ClusterHealth::Healthy {
         return None;
     }
-    let change = IdentityChange::Pending(Some(observed.next_member_name.clone()));
+    let change = IdentityChange::SetPendingMember(Some(observed.next_member_name.clone()));
     let why = format!("there are {members} members, and the spec requires {desired}");
     // Omit the name: it changes on every pass until it is recorded, which would churn the status.
-    Some(Step::act(Action::UpdateIdentity(change), why).cluster_wide(member_add_reason(context)))
+    Some(
+        Step::act(Action::UpdateIdentity(change), why)
+            .cluster_operation(member_add_reason(context)),
+    )
 }
 
 /// Adds the pending member to the cluster and starts it.
@@ -46,9 +49,9 @@ pub(crate) fn add_voter(context: &Context<'_>) -> Option<Step> {
 pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let name = context.identity.pending.as_ref()?;
-    let is_needed = observed.list.as_ref()?.len() < desired_voters(context);
+    let is_needed = observed.member_list.as_ref()?.len() < desired_voters(context);
     let clear_pending = |why| {
-        let change = IdentityChange::Pending(None);
+        let change = IdentityChange::SetPendingMember(None);
         Step::act(Action::UpdateIdentity(change), why)
     };
     let step = match (list_entry_named(observed, name), observed.member(name)) {
@@ -85,7 +88,7 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
         // If its StatefulSet is gone, `recreate_stateful_set` and `replace_failed_voter` handle that.
         (Some(_), _) => clear_pending("the new member has started"),
     };
-    Some(step.during(member_add_reason(context), name))
+    Some(step.member_operation(member_add_reason(context), name))
 }
 
 /// Waits for a member that has never started, or abandons it. Returns `None` if a voter is down, because replacing the
@@ -113,7 +116,7 @@ fn await_first_start(
     } else if is_on_lost_node(context, member) {
         remove("the node of the new member is unresponsive: replacing it")
             .degraded(reasons::NODE_LOST)
-    } else if is_stuck(context, member) {
+    } else if is_learner_stuck(context, member) {
         remove("the new member is failing to start").degraded(reasons::LEARNER_STUCK)
     } else if member.template_hash != observed.desired_template_hash {
         Step::act(
@@ -123,7 +126,7 @@ fn await_first_start(
     } else if context.health == ClusterHealth::Degraded {
         return None;
     } else {
-        Step::hold(Part::Members, with_cause(context, "the new member is starting", member))
+        Step::hold(Scope::Members, with_down_reason(context, "the new member is starting", member))
     })
 }
 
@@ -133,18 +136,18 @@ fn await_first_start(
 /// not a member.
 pub(crate) fn delete_orphans(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let list = observed.list.as_ref()?;
+    let list = observed.member_list.as_ref()?;
     let mut members = observed.members.iter();
     if let Some(member) = members.find(|m| !m.is_deleting && list_entry_of(observed, m).is_none()) {
         let name = &member.name;
         let action =
             Action::DeleteMember { name: name.clone(), deletes_claim: deletes_claims(context) };
         let why = format!("{name} is no longer a member");
-        return Some(Step::act(action, why).during(reasons::SCALING_IN, name));
+        return Some(Step::act(action, why).member_operation(reasons::SCALING_IN, name));
     }
     let unstarted = list
         .iter()
-        .find(|listed| listed.name.is_empty() && member_of(observed, listed).is_none())?;
+        .find(|listed| listed.name.is_empty() && observation_of(observed, listed).is_none())?;
     Some(Step::act(
         Action::remove_member(unstarted.id, name_or_unknown(observed, unstarted)),
         "a member was added that has no StatefulSet",
@@ -160,14 +163,14 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     // `start_new_member` handles learners that have never started.
     let has_started = |listed: &ListedMember| {
-        let member = member_of(observed, listed);
+        let member = observation_of(observed, listed);
         !listed.name.is_empty() || member.is_some_and(|m| m.phase == MemberPhase::Running)
     };
-    let mut list = observed.list.as_ref()?.iter();
+    let mut list = observed.member_list.as_ref()?.iter();
     let learner = list.find(|listed| listed.is_learner && has_started(listed))?;
     let name = listed_name(observed, learner)?;
     let remove = |why| Step::act(Action::remove_member(learner.id, name), why);
-    let step = match member_of(observed, learner) {
+    let step = match observation_of(observed, learner) {
         _ if voters(observed).len() >= desired_voters(context) => {
             // The learner may have the only intact copy of the data.
             if damage_forbids_removal(context, learner) {
@@ -182,7 +185,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
             remove("the node of the learner is unresponsive: replacing it")
                 .degraded(reasons::NODE_LOST)
         }
-        Some(member) if is_stuck(context, member) => {
+        Some(member) if is_learner_stuck(context, member) => {
             remove("the learner is not catching up").degraded(reasons::LEARNER_STUCK)
         }
         Some(member) => match member
@@ -191,7 +194,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
             .filter(|_| !member.is_fenced && damage(observed, member).is_none())
         {
             Some(response) if is_catching_up(observed, response) => {
-                Step::hold(Part::Members, "the learner is catching up")
+                Step::hold(Scope::Members, "the learner is catching up")
             }
             Some(_) => {
                 let name = name.to_owned();
@@ -201,12 +204,12 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
             // Repairing a voter must not wait for a learner that may never respond.
             None if context.health == ClusterHealth::Degraded => return None,
             None => {
-                let why = with_cause(context, "the learner is not ready", member);
-                Step::hold(Part::Members, why)
+                let why = with_down_reason(context, "the learner is not ready", member);
+                Step::hold(Scope::Members, why)
             }
         },
     };
-    Some(step.during(member_add_reason(context), name))
+    Some(step.member_operation(member_add_reason(context), name))
 }
 
 /// Removes a permanently failed voter; `add_voter` then adds a new one.
@@ -225,10 +228,11 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
     let name = name_or_unknown(observed, voter);
     // Drains bypass the rate limit: a node upgrade is not a failure, and cannot continue until this replacement.
     let is_drained = policy.max_per_hour > 0
-        && member_of(observed, voter).is_some_and(|member| is_stranded(observed, member));
+        && observation_of(observed, voter)
+            .is_some_and(|member| is_volume_stranded(observed, member));
     let step = if is_drained || is_being_replaced(context, name) {
         Step::act(Action::remove_member(voter.id, name), why)
-    } else if may_replace_now(context) {
+    } else if is_under_replacement_limit(context) {
         let change = IdentityChange::ReplacementStarted(name.to_owned());
         Step::act(Action::UpdateIdentity(change), why)
     } else {
@@ -236,14 +240,14 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
         let why = format!(
             "{name} should be replaced ({why}), but the limit of {limit} per hour is reached"
         );
-        let step = Step::idle(Part::Members, why);
+        let step = Step::idle(Scope::Members, why);
         return Some(step.degraded(reasons::REPLACEMENT_RATE_LIMITED));
     };
-    Some(step.during(reasons::REPLACING_MEMBER, name))
+    Some(step.member_operation(reasons::REPLACING_MEMBER, name))
 }
 
 /// Whether all members are serving and no membership change is in progress.
-fn is_stable(context: &Context<'_>) -> bool {
+fn is_membership_stable(context: &Context<'_>) -> bool {
     context.health == ClusterHealth::Healthy
         && voters(context.observed).len() == desired_voters(context)
         && context.identity.replacing.is_none()
@@ -255,24 +259,33 @@ fn is_stable(context: &Context<'_>) -> bool {
 pub(crate) fn replace_for_deleted_claim(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let leaving = observed.members.iter().filter(|m| is_claim_terminating(m));
-    let name = &leader_last(observed, leaving.filter(|_| is_stable(context)))?.name;
-    let change = IdentityChange::Replacing(Some(name.clone()));
+    let name = &leader_last(observed, leaving.filter(|_| is_membership_stable(context)))?.name;
+    let change = IdentityChange::SetReplacedMember(Some(name.clone()));
     let why =
         format!("the volume of {name} will be deleted with its Pod: adding a new member first");
-    Some(Step::act(Action::UpdateIdentity(change), why).during(reasons::REPLACING_MEMBER, name))
+    Some(
+        Step::act(Action::UpdateIdentity(change), why)
+            .member_operation(reasons::REPLACING_MEMBER, name),
+    )
 }
 
 /// Replaces a member whose volume is pinned to a cordoned node before the drain evicts it, adding the new one first.
 pub(crate) fn replace_for_cordoned_node(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    if !may_relocate(context) || !is_stable(context) || !has_spare_node(context) {
+    if !may_relocate(context) || !is_membership_stable(context) || !has_spare_node(context) {
         return None;
     }
-    let name =
-        &leader_last(observed, observed.members.iter().filter(|m| is_stranded(observed, m)))?.name;
+    let name = &leader_last(
+        observed,
+        observed.members.iter().filter(|m| is_volume_stranded(observed, m)),
+    )?
+    .name;
     let change = IdentityChange::Relocate(name.clone());
     let why = format!("the volume of {name} cannot leave its cordoned node: adding a new member");
-    Some(Step::act(Action::UpdateIdentity(change), why).during(reasons::REPLACING_MEMBER, name))
+    Some(
+        Step::act(Action::UpdateIdentity(change), why)
+            .member_operation(reasons::REPLACING_MEMBER, name),
+    )
 }
 
 /// Whether members may be moved to other nodes. The pause after a failed attempt lets tasks and restarts run.
@@ -294,8 +307,8 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     if voters(observed).len() >= desired_voters(context) {
         return None;
     }
-    let learners = observed.list.iter().flatten().filter(|listed| listed.is_learner);
-    if learners.filter_map(|m| member_of(observed, m)).any(|m| is_stuck(context, m)) {
+    let learners = observed.member_list.iter().flatten().filter(|listed| listed.is_learner);
+    if learners.filter_map(|m| observation_of(observed, m)).any(|m| is_learner_stuck(context, m)) {
         let why = format!("the replacement of {name} is stuck: keeping {name} for now");
         let step = Step::act(Action::UpdateIdentity(IdentityChange::RelocationAbandoned), why);
         return Some(step.degraded(reasons::LEARNER_STUCK));
@@ -305,9 +318,9 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     let shares_domain_with_quorum = domains_with_quorum(context).iter().any(|domain| {
         domain.members.iter().any(|m| m.name == *name) && can_rebalance(context, domain)
     });
-    let is_needed =
-        shares_domain_with_quorum || (is_stranded(observed, member) && has_spare_node(context));
-    let cancel = Action::UpdateIdentity(IdentityChange::Replacing(None));
+    let is_needed = shares_domain_with_quorum
+        || (is_volume_stranded(observed, member) && has_spare_node(context));
+    let cancel = Action::UpdateIdentity(IdentityChange::SetReplacedMember(None));
     (!is_needed || !may_relocate(context)).then(|| {
         Step::act(cancel, format!("{name} no longer needs to move, or no node is available"))
     })
@@ -317,7 +330,7 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
 /// never reduces redundancy. The scheduler may pick the same domain again, so attempts back off exponentially.
 pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    if !is_stable(context) {
+    if !is_membership_stable(context) {
         return None;
     }
     let domains = domains_with_quorum(context);
@@ -327,7 +340,7 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
         return attempts.map(|_| Step::act(reset, "the members are spread again"));
     }
     let delay = context.spec.scheduling.rebalance_after.parse().filter(|delay| !delay.is_zero())?;
-    let mut previous = observed.previous.conditions.iter();
+    let mut previous = observed.previous_status.conditions.iter();
     let unbalanced = previous.find(|c| c.type_ == MEMBERS_SPREAD && c.status == "False")?;
     let is_due = context.has_elapsed(unbalanced.last_transition_time.0, delay)
         && attempts.is_none_or(|(count, at)| {
@@ -341,7 +354,10 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
     let name = &leader_last(observed, domain.members.iter().copied())?.name;
     let change = IdentityChange::Rebalance(Some(name.clone()));
     let why = format!("{} holds a quorum: replacing {name} with a member elsewhere", domain.value);
-    Some(Step::act(Action::UpdateIdentity(change), why).during(reasons::REPLACING_MEMBER, name))
+    Some(
+        Step::act(Action::UpdateIdentity(change), why)
+            .member_operation(reasons::REPLACING_MEMBER, name),
+    )
 }
 
 /// Replaces a voter that has been slow for a long time, adding the new one first. Only acts on an otherwise stable
@@ -350,7 +366,11 @@ pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let policy = &context.spec.recovery.member_replacement;
     let limit = policy.slow_after.or(SLOW_AFTER);
-    if !policy.enabled || limit.is_zero() || voters(observed).len() < 3 || !is_stable(context) {
+    if !policy.enabled
+        || limit.is_zero()
+        || voters(observed).len() < 3
+        || !is_membership_stable(context)
+    {
         return None;
     }
     let mut slow = observed.members.iter().filter(|m| slow_reason(observed, m).is_some());
@@ -358,19 +378,22 @@ pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
         return None;
     };
     let name = &member.name;
-    let since = since_in_state(observed, name, &[MemberState::Slow])?;
+    let since = entered_state_at(observed, name, &[MemberState::Slow])?;
     if !context.has_elapsed(since, limit) {
         return None;
     }
     let change = if is_being_replaced(context, name) {
-        IdentityChange::Replacing(Some(name.clone()))
-    } else if may_replace_now(context) {
+        IdentityChange::SetReplacedMember(Some(name.clone()))
+    } else if is_under_replacement_limit(context) {
         IdentityChange::ReplacementStarted(name.clone())
     } else {
         return None;
     };
     let why = format!("{name} has been slow since {since}: adding a new member first");
-    Some(Step::act(Action::UpdateIdentity(change), why).during(reasons::REPLACING_MEMBER, name))
+    Some(
+        Step::act(Action::UpdateIdentity(change), why)
+            .member_operation(reasons::REPLACING_MEMBER, name),
+    )
 }
 
 /// Replaces members whose storage class differs from the spec, one at a time, since a volume's class is immutable. The
@@ -378,8 +401,8 @@ pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
 pub(crate) fn replace_for_storage_class(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let desired = context.spec.storage.storage_class_name.as_ref()?;
-    let may_start =
-        is_stable(context) && window_is_open(&context.spec.maintenance.window, context.now);
+    let may_start = is_membership_stable(context)
+        && window_is_open(&context.spec.maintenance.window, context.now);
     let has_other_class = |member: &&MemberObservation| {
         let claim = member.claim.as_ref();
         let class = claim.and_then(|claim| claim.storage_class.as_ref());
@@ -387,18 +410,21 @@ pub(crate) fn replace_for_storage_class(context: &Context<'_>) -> Option<Step> {
     };
     let others = observed.members.iter().filter(has_other_class);
     let name = &leader_last(observed, others.filter(|_| may_start))?.name;
-    let change = IdentityChange::Replacing(Some(name.clone()));
+    let change = IdentityChange::SetReplacedMember(Some(name.clone()));
     let why =
         format!("the volume of {name} has a different storage class: adding a new member first");
-    Some(Step::act(Action::UpdateIdentity(change), why).during(reasons::REPLACING_MEMBER, name))
+    Some(
+        Step::act(Action::UpdateIdentity(change), why)
+            .member_operation(reasons::REPLACING_MEMBER, name),
+    )
 }
 
 /// Marks a replacement as finished once the old member has left the cluster.
 pub(crate) fn end_replacement(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let name = context.identity.replacing.as_ref()?;
-    let has_left = observed.list.is_some() && list_entry_named(observed, name).is_none();
-    let change = IdentityChange::Replacing(None);
+    let has_left = observed.member_list.is_some() && list_entry_named(observed, name).is_none();
+    let change = IdentityChange::SetReplacedMember(None);
     has_left.then(|| Step::act(Action::UpdateIdentity(change), format!("{name} was replaced")))
 }
 
@@ -409,10 +435,10 @@ pub(crate) fn update_peer_url(context: &Context<'_>) -> Option<Step> {
     if context.health != ClusterHealth::Healthy {
         return None;
     }
-    let (listed, peer_url) = observed.list.as_ref()?.iter().find_map(|listed| {
+    let (listed, peer_url) = observed.member_list.as_ref()?.iter().find_map(|listed| {
         let desired = peer_url(context, &listed.name);
         let is_stale = !listed.name.is_empty() && listed.peer_urls != [desired.as_str()];
-        (is_stale && member_of(observed, listed).is_some()).then_some((listed, desired))
+        (is_stale && observation_of(observed, listed).is_some()).then_some((listed, desired))
     })?;
     let name = listed.name.clone();
     let why = format!("the peer URL of {name} is outdated");
@@ -433,14 +459,14 @@ pub(crate) fn remove_surplus_voter(context: &Context<'_>) -> Option<Step> {
     let step = if !may_remove(context, voter) {
         let why =
             "a voter must be removed, but too few of the others are healthy, or one is damaged";
-        Step::hold(Part::Members, why)
+        Step::hold(Scope::Members, why)
     } else if let Some(action) = transfer_leadership(context, voter.id) {
         Step::act(action, "transferring leadership before removing the leader")
     } else {
         let why = format!("there are {voters} voters, and the spec requires {desired}");
         Step::act(Action::remove_member(voter.id, name), why)
     };
-    Some(step.during(reasons::SCALING_IN, name))
+    Some(step.member_operation(reasons::SCALING_IN, name))
 }
 
 /// Picks the voter to remove. In order of preference: the one being replaced, an unhealthy one, one on the most
@@ -451,7 +477,7 @@ fn surplus_voter<'a>(context: &Context<'a>) -> Option<&'a ListedMember> {
     let replacing = context.identity.replacing.as_deref();
     let node = |member: &MemberObservation| member.pod.as_ref()?.node.clone();
     voters(observed).into_iter().min_by_key(|voter| {
-        let member = member_of(observed, voter);
+        let member = observation_of(observed, voter);
         let name = listed_name(observed, voter);
         let colocated = member.and_then(node).map_or(0, |node_name| {
             let others = observed.members.iter().filter_map(node);

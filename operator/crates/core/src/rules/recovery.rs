@@ -3,15 +3,15 @@
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{CorruptPolicy, JobPhase, RecoverQuorumTask};
 
-use crate::action::{Action, FORCED_TEMPLATE_HASH, IdentityChange, StartMode, TaskStep};
-use crate::classify::{ClusterHealth, member_of};
+use crate::action::{Action, FORCE_NEW_CLUSTER_HASH, IdentityChange, StartMode, TaskStep};
+use crate::classify::{ClusterHealth, observation_of};
 use crate::damage::damage;
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation, TaskObservation};
 use crate::queries::{
-    deletes_claims, is_pod_current, list_entry_named, may_remove, may_replace_now,
+    deletes_claims, is_pod_current, is_under_replacement_limit, list_entry_named, may_remove,
 };
 use crate::rules::rollout::restart_failed_member;
-use crate::step::{Context, Part, Step};
+use crate::step::{Context, Scope, Step};
 
 /// Recovers from permanent quorum loss, using the survivor that a user named. All other members are stopped first, so
 /// that none can contact the new cluster. They are only retired once the survivor is serving: its disk may turn out to
@@ -22,7 +22,7 @@ pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
     let finish = || {
         // Finish the task first: an unfinished task would force another recovery when the only member restarts.
         let result = format!("{survivor} is serving; scaling back up");
-        let finish = || Action::UpdateIdentity(IdentityChange::Recovering(None));
+        let finish = || Action::UpdateIdentity(IdentityChange::SetSurvivor(None));
         let action = finish_recovery(observed, survivor, JobPhase::Succeeded, result);
         Step::act(action.unwrap_or_else(finish), "the survivor is serving as the only member")
     };
@@ -33,7 +33,7 @@ pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
             .or_else(|| stop_members(observed, Some(survivor)))
             .unwrap_or_else(|| force_survivor(observed, survivor))
     };
-    Some(step.during(reasons::QUORUM_LOST, survivor))
+    Some(step.member_operation(reasons::QUORUM_LOST, survivor))
 }
 
 /// Stops and retires all members, keeping their volumes. Returns `None` when done.
@@ -41,7 +41,7 @@ pub(crate) fn retire_all_members(observed: &Observation) -> Option<Step> {
     stop_members(observed, None).or_else(|| retire_members(observed, None))
 }
 
-fn others<'a>(
+fn non_survivors<'a>(
     observed: &'a Observation,
     survivor: Option<&str>,
 ) -> impl Iterator<Item = &'a MemberObservation> {
@@ -51,19 +51,19 @@ fn others<'a>(
 
 /// Stops all members except the survivor. Returns `None` once their Pods are gone.
 fn stop_members(observed: &Observation, survivor: Option<&str>) -> Option<Step> {
-    if let Some(other) = others(observed, survivor).find(|m| m.desired_replicas != 0) {
+    if let Some(other) = non_survivors(observed, survivor).find(|m| m.desired_replicas != 0) {
         let why = format!("stopping {} to retire it", other.name);
         return Some(Step::act(Action::scale(&other.name, 0), why));
     }
-    let other = others(observed, survivor).find(|m| m.pod.is_some())?;
+    let other = non_survivors(observed, survivor).find(|m| m.pod.is_some())?;
     let why =
         format!("{} is still running; if its node is lost, delete the Node or the Pod", other.name);
-    Some(Step::hold(Part::Cluster, why))
+    Some(Step::hold(Scope::Cluster, why))
 }
 
 /// Retires all members except the survivor. Returns `None` when done.
 fn retire_members(observed: &Observation, survivor: Option<&str>) -> Option<Step> {
-    if let Some(other) = others(observed, survivor).find(|m| !m.is_deleting) {
+    if let Some(other) = non_survivors(observed, survivor).find(|m| !m.is_deleting) {
         let action = Action::DeleteMember {
             name: other.name.clone(),
             // Ignore the retain policy: their data may be the only copy left.
@@ -80,7 +80,7 @@ fn retire_members(observed: &Observation, survivor: Option<&str>) -> Option<Step
 }
 
 fn is_single_member(observed: &Observation) -> bool {
-    matches!(observed.list.as_deref(), Some([only]) if !only.is_learner)
+    matches!(observed.member_list.as_deref(), Some([only]) if !only.is_learner)
 }
 
 fn is_serving_as_only_member(observed: &Observation, survivor: &str) -> bool {
@@ -120,14 +120,14 @@ fn force_survivor(observed: &Observation, survivor: &str) -> Step {
     }
     // The phase is written before the template, and the operator may crash in between, so check both.
     let is_forced =
-        member.phase == MemberPhase::Recovering && member.template_hash == FORCED_TEMPLATE_HASH;
+        member.phase == MemberPhase::Recovering && member.template_hash == FORCE_NEW_CLUSTER_HASH;
     if !is_single_member && !is_forced {
         let name = survivor.to_owned();
         Step::act(Action::ForceNewCluster { name }, "restarting the survivor as the only member")
     } else if member.desired_replicas == 0 {
         Step::act(Action::scale(survivor, 1), "starting the survivor")
     } else {
-        Step::hold(Part::Cluster, "the survivor is starting")
+        Step::hold(Scope::Cluster, "the survivor is starting")
     }
 }
 
@@ -151,7 +151,7 @@ pub(crate) fn recreate_stateful_set(context: &Context<'_>) -> Option<Step> {
     let pending = context.identity.pending.as_ref();
     let mut claims = observed.orphan_claims.iter();
     let name = claims.find(|name| Some(*name) != pending)?;
-    if observed.list.is_none() || list_entry_named(observed, name).is_some() {
+    if observed.member_list.is_none() || list_entry_named(observed, name).is_some() {
         return Some(Step::act(
             Action::create_member(name, StartMode::Run),
             format!("{name} has a volume and no StatefulSet"),
@@ -172,7 +172,7 @@ pub(crate) fn recover_quorum(context: &Context<'_>) -> Option<Step> {
     }
     Some(restart_failed_member(context).unwrap_or_else(|| {
         Step::hold(
-            Part::Cluster,
+            Scope::Cluster,
             "the cluster has no quorum: waiting for its members. If their data is permanently lost, recover from one of \
              them: `kubectl metastore recover`",
         )
@@ -201,8 +201,9 @@ fn begin_recovery(
     if task.status.phase == JobPhase::Pending {
         return Step::act(Action::task(&task.name, TaskStep::Begin), why);
     }
-    let change = IdentityChange::Recovering(Some(request.survivor.clone()));
-    Step::act(Action::UpdateIdentity(change), why).during(reasons::QUORUM_LOST, &request.survivor)
+    let change = IdentityChange::SetSurvivor(Some(request.survivor.clone()));
+    Step::act(Action::UpdateIdentity(change), why)
+        .member_operation(reasons::QUORUM_LOST, &request.survivor)
 }
 
 /// Returns why the recovery request is invalid, or `None` if it is valid.
@@ -253,17 +254,20 @@ pub(crate) fn fence_corrupt_member(context: &Context<'_>) -> Option<Step> {
     let alarms = observed.alarms.iter();
     let mut alarms = alarms.filter(|alarm| alarm.kind == AlarmKind::Corrupt);
     let (alarm, listed) = alarms.find_map(|alarm| {
-        let mut list = observed.list.iter().flatten();
+        let mut list = observed.member_list.iter().flatten();
         Some((alarm, list.find(|listed| listed.id == alarm.member_id)?))
     })?;
-    let member = member_of(observed, listed)?;
+    let member = observation_of(observed, listed)?;
     if member.is_fenced && member.pod.is_none() {
         return Some(Step::act(Action::Disarm(*alarm), "the corrupt member is stopped"));
     }
-    if member.is_fenced || !may_remove(context, listed) || !may_replace_now(context) {
+    if member.is_fenced || !may_remove(context, listed) || !is_under_replacement_limit(context) {
         return None;
     }
     let name = member.name.clone();
     let why = format!("the data of {name} differs from the others'");
-    Some(Step::act(Action::Fence { name }, why).during(reasons::REPLACING_MEMBER, &member.name))
+    Some(
+        Step::act(Action::Fence { name }, why)
+            .member_operation(reasons::REPLACING_MEMBER, &member.name),
+    )
 }

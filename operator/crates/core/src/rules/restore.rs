@@ -8,10 +8,10 @@ use metastore_operator_api::{DEFAULT_BUMP_REVISION, JobPhase, names};
 use crate::action::{Action, IdentityChange, TaskStep};
 use crate::classify::{ClusterHealth, is_healthy, list_entry_of};
 use crate::job::JobState;
-use crate::observation::{Login, MemberObservation, MemberPhase, Observation, RestoreRecord};
+use crate::observation::{LoginState, MemberObservation, MemberPhase, Observation, RestoreRecord};
 use crate::queries::is_pod_current;
 use crate::rules::recovery::retire_all_members;
-use crate::step::{Context, Part, Step};
+use crate::step::{Context, Scope, Step};
 
 /// After this long, a quorum loss is no longer treated as transient.
 const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
                 let why = "bootstrapping the cluster from the backup";
                 Step::act(Action::UpdateIdentity(change), why)
             } else {
-                Step::hold(Part::Cluster, "the old members are being deleted")
+                Step::hold(Scope::Cluster, "the old members are being deleted")
             }
         }),
         // The seed must restart with the regular template before the restore is complete.
@@ -40,9 +40,9 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
         Some(record) if context.identity.cluster_id.is_some() && has_restarted(observed) => {
             finish(observed, record)
         }
-        _ => prepare(context)?,
+        _ => run_preflight_checks(context)?,
     };
-    Some(step.cluster_wide(reasons::RESTORING))
+    Some(step.cluster_operation(reasons::RESTORING))
 }
 
 /// Whether a member is serving from a Pod that no longer restores the backup.
@@ -58,7 +58,7 @@ fn is_restoring(member: &MemberObservation) -> bool {
 }
 
 /// Runs the preflight checks. Nothing is discarded until the backup is known to be restorable.
-fn prepare(context: &Context<'_>) -> Option<Step> {
+fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let restore = observed.restore.as_ref()?;
     let task = observed.tasks.iter().find(|task| task.name == restore.task)?;
@@ -83,7 +83,7 @@ fn prepare(context: &Context<'_>) -> Option<Step> {
         return act(TaskStep::Begin, "a task requests an in-place restore");
     }
     // Keep managing the cluster in the meantime.
-    let hold = |why: &str| Some(Step::hold(Part::Nothing, why));
+    let hold = |why: &str| Some(Step::hold(Scope::Nothing, why));
     match &restore.test_restore {
         JobState::Missing => return act(TaskStep::TestRestore, "test-restoring the backup"),
         JobState::Running => return hold("test-restoring the backup"),
@@ -124,7 +124,7 @@ fn prepare(context: &Context<'_>) -> Option<Step> {
         return Some(Step::act(action, "restoring another backup instead"));
     }
     let reported = observed.responses().map(|response| response.revision);
-    let recorded = observed.previous.members.iter().filter_map(|m| m.revision);
+    let recorded = observed.previous_status.members.iter().filter_map(|m| m.revision);
     let backed_up = observed.backups.last_complete.iter().map(|(_, revision, _)| *revision);
     let newest = reported.chain(recorded).chain(backed_up).max().unwrap_or(0);
     let change = IdentityChange::RestoreStarted(Box::new(RestoreRecord {
@@ -142,10 +142,12 @@ fn prepare(context: &Context<'_>) -> Option<Step> {
 
 /// Whether the status has reported a lost quorum for at least `QUORUM_LOSS_TIMEOUT`.
 fn is_quorum_lost(context: &Context<'_>) -> bool {
-    if context.health == ClusterHealth::Unreachable || context.observed.login == Login::Rejected {
+    if context.health == ClusterHealth::Unreachable
+        || context.observed.login == LoginState::Rejected
+    {
         return false;
     }
-    let mut conditions = context.observed.previous.conditions.iter();
+    let mut conditions = context.observed.previous_status.conditions.iter();
     conditions.any(|condition| {
         let since = condition.last_transition_time.0;
         condition.type_ == conditions::AVAILABLE

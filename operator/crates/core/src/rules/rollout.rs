@@ -5,18 +5,18 @@ use std::time::Duration;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::names;
 
-use crate::action::{Action, FORCED_TEMPLATE_HASH, IdentityChange, PASSWORD_HASH_PREFIX};
+use crate::action::{Action, FORCE_NEW_CLUSTER_HASH, IdentityChange, PASSWORD_HASH_PREFIX};
 use crate::classify::ClusterHealth;
 use crate::observation::{
     AlarmKind, BadTemplate, MemberObservation, MemberPhase, Observation, PodObservation,
 };
 use crate::queries::{
     desired_voters, failing_since, is_canary, is_down_and_outdated, is_lagging, is_outdated,
-    is_pod_current, leader_last, transfer_leadership, voters, with_cause,
+    is_pod_current, leader_last, transfer_leadership, voters, with_down_reason,
 };
 use crate::quorum::stop_keeps_quorum;
 use crate::schedule::window_is_open;
-use crate::step::{Context, Part, Step};
+use crate::step::{Context, Scope, Step};
 
 /// A member restarted for a new spec must be serving within this time.
 pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
@@ -41,8 +41,10 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     }
     if let Some(member) = restarting_member(context) {
         let name = &member.name;
-        let why = with_cause(context, format!("{name} is restarting"), member);
-        return Some(Step::hold(Part::Members, why).during(reasons::ROLLING_UPDATE, name));
+        let why = with_down_reason(context, format!("{name} is restarting"), member);
+        return Some(
+            Step::hold(Scope::Members, why).member_operation(reasons::ROLLING_UPDATE, name),
+        );
     }
     let outdated = || observed.members.iter().filter(|m| is_outdated(observed, m));
     // Temporary templates are replaced right away, before other members are added.
@@ -56,7 +58,7 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
         return None;
     }
     if is_rollout_deferred(observed) && !is_temporary {
-        return Some(Step::idle(Part::Nothing, ROLLOUT_DEFERRED_TEXT));
+        return Some(Step::idle(Scope::Nothing, ROLLOUT_DEFERRED_TEXT));
     }
     let member = leader_last(observed, outdated())?;
     let name = &member.name;
@@ -64,7 +66,7 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
         Some(action) => Step::act(action, "transferring leadership before restarting the leader"),
         None => Step::act(Action::roll(name), format!("{name} has an older template")),
     };
-    Some(step.during(reasons::ROLLING_UPDATE, name))
+    Some(step.member_operation(reasons::ROLLING_UPDATE, name))
 }
 
 /// Returns the member that was just updated to the desired template and is not ready yet.
@@ -82,7 +84,7 @@ fn restarting_member<'a>(context: &Context<'a>) -> Option<&'a MemberObservation>
             && pod.is_none_or(|pod| pod.node_unresponsive_since.is_none())
     };
     let is_rollout = observed
-        .previous
+        .previous_status
         .operation
         .as_ref()
         .is_some_and(|o| o.operation == reasons::ROLLING_UPDATE);
@@ -94,7 +96,7 @@ fn restarting_member<'a>(context: &Context<'a>) -> Option<&'a MemberObservation>
 fn has_temporary_template(member: &MemberObservation) -> bool {
     let hash = &member.template_hash;
     let prefixes = [names::RESTORING_HASH_PREFIX, PASSWORD_HASH_PREFIX];
-    hash == FORCED_TEMPLATE_HASH || prefixes.iter().any(|prefix| hash.starts_with(prefix))
+    hash == FORCE_NEW_CLUSTER_HASH || prefixes.iter().any(|prefix| hash.starts_with(prefix))
 }
 
 /// Whether the pending restarts are caused by an operator upgrade rather than by a spec change.
@@ -105,8 +107,8 @@ pub fn is_operator_upgrade_rollout(observed: &Observation) -> bool {
     let good = identity.good_template.as_ref();
     let is_outdated =
         |m: &MemberObservation| is_outdated(observed, m) && !has_temporary_template(m);
-    identity.good_spec.as_ref() == Some(&observed.spec_text)
-        && good.is_none_or(|good| *good != observed.template_text)
+    identity.good_spec.as_ref() == Some(&observed.serialized_spec)
+        && good.is_none_or(|good| *good != observed.serialized_template)
         && observed.members.iter().any(is_outdated)
 }
 
@@ -126,14 +128,14 @@ pub(crate) fn record_good_spec(context: &Context<'_>) -> Option<Step> {
         && voters(observed).len() == desired_voters(context)
         && observed.members.iter().all(is_updated);
     let identity = context.identity;
-    let is_recorded = identity.good_spec.as_ref() == Some(&observed.spec_text)
-        && identity.good_template.as_ref() == Some(&observed.template_text)
+    let is_recorded = identity.good_spec.as_ref() == Some(&observed.serialized_spec)
+        && identity.good_template.as_ref() == Some(&observed.serialized_template)
         && identity.bad_template.is_none();
     if !is_good || is_recorded {
         return None;
     }
     Some(Step::act(
-        Action::UpdateIdentity(IdentityChange::GoodSpec),
+        Action::UpdateIdentity(IdentityChange::RecordGoodSpec),
         "all members are serving with this spec",
     ))
 }
@@ -163,10 +165,17 @@ pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
         template_hash: observed.desired_template_hash.clone(),
         first_failure: before.map_or(context.now, |bad| bad.first_failure),
         last_failure: context.now,
-        message: with_cause(context, format!("{name} did not serve with the new template"), member),
+        message: with_down_reason(
+            context,
+            format!("{name} did not serve with the new template"),
+            member,
+        ),
     });
     let why = format!("{name} is not serving with the new template: rolling back");
-    Some(Step::act(Action::UpdateIdentity(change), why).during(reasons::ROLLING_UPDATE, name))
+    Some(
+        Step::act(Action::UpdateIdentity(change), why)
+            .member_operation(reasons::ROLLING_UPDATE, name),
+    )
 }
 
 fn is_in_setup(pod: &PodObservation) -> bool {
@@ -191,5 +200,5 @@ pub(crate) fn restart_failed_member(context: &Context<'_>) -> Option<Step> {
     let member = observed.members.iter().find(|m| is_down_and_outdated(context, m))?;
     let name = &member.name;
     let why = format!("{name} is not serving and has an older template");
-    Some(Step::act(Action::roll(name), why).during(reasons::ROLLING_UPDATE, name))
+    Some(Step::act(Action::roll(name), why).member_operation(reasons::ROLLING_UPDATE, name))
 }

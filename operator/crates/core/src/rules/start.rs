@@ -6,9 +6,9 @@ use metastore_operator_api::{JobPhase, names};
 use crate::action::{Action, IdentityChange, StartMode};
 use crate::classify::list_entry_of;
 use crate::observation::{MemberObservation, MemberPhase, Observation, TaskObservation};
-use crate::queries::{is_pending_on_old_storage_class, with_cause};
+use crate::queries::{is_pending_on_old_storage_class, with_down_reason};
 use crate::rules::rollout::restart_failed_member;
-use crate::step::{Context, Part, Step};
+use crate::step::{Context, Scope, Step};
 
 /// Applies Services, disruption budgets, certificates and so on. Only the first member has to wait for them.
 pub(crate) fn apply_objects(context: &Context<'_>) -> Option<Step> {
@@ -20,7 +20,7 @@ pub(crate) fn apply_objects(context: &Context<'_>) -> Option<Step> {
     // A member that starts without its certificate exits immediately; a running one keeps what it has loaded.
     let lacks_certificates = observed.certificates.is_enabled && !observed.certificates.is_ready;
     (lacks_certificates && observed.members.is_empty())
-        .then(|| Step::hold(Part::Cluster, "the certificates have not been issued yet"))
+        .then(|| Step::hold(Scope::Cluster, "the certificates have not been issued yet"))
 }
 
 /// Bootstraps a new cluster only if no identity, StatefulSet or volume exists. Also recovers a lost identity.
@@ -46,7 +46,7 @@ pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
             "bootstrapping the cluster with its first member",
         ),
     };
-    Some(step.during(reasons::BOOTSTRAPPING, &identity.seed))
+    Some(step.member_operation(reasons::BOOTSTRAPPING, &identity.seed))
 }
 
 /// Starts members that only have a volume left, until one reports its cluster id. This cannot bootstrap a second
@@ -77,17 +77,16 @@ fn create_identity(observed: &Observation) -> Step {
             names::identity(&observed.cluster),
             task.name
         );
-        return Step::idle(Part::Cluster, why);
+        return Step::idle(Scope::Cluster, why);
     }
-    if let Some(advice) = label_advice(observed) {
-        return Step::idle(Part::Cluster, advice);
+    if let Some(advice) = unlabelled_claims_hint(observed) {
+        return Step::idle(Scope::Cluster, advice);
     }
     let seed = observed.next_member_name.clone();
     Step::act(Action::CreateIdentity { seed }, "there is no cluster yet")
 }
 
-/// Returns instructions for fixing unlabelled volume claims, if there are any.
-fn label_advice(observed: &Observation) -> Option<String> {
+fn unlabelled_claims_hint(observed: &Observation) -> Option<String> {
     let commands = observed.unlabelled_members.iter().map(|name| {
         format!(
             "kubectl label pvc {claim} {managed_by}={manager} {cluster_label}={cluster} {member_label}={name}",
@@ -110,7 +109,7 @@ fn adopt_identity(context: &Context<'_>) -> Step {
     let observed = context.observed;
     if observed.members.iter().any(|member| member.is_deleting) {
         let why = "members of an earlier cluster of this name are being deleted";
-        return Step::hold(Part::Cluster, why);
+        return Step::hold(Scope::Cluster, why);
     }
     let mut ids: Vec<_> = observed.responses().map(|response| response.cluster_id).collect();
     ids.dedup();
@@ -129,8 +128,8 @@ fn adopt_identity(context: &Context<'_>) -> Step {
                 return Step::act(Action::scale(&member.name, 1), why);
             }
             // The running members cannot reach a quorum without the members on the unlabelled volumes.
-            if let Some(advice) = label_advice(observed) {
-                return Step::idle(Part::Cluster, advice);
+            if let Some(advice) = unlabelled_claims_hint(observed) {
+                return Step::idle(Scope::Cluster, advice);
             }
             // The user may have fixed a spec that kept all members from starting.
             if let Some(step) = restart_failed_member(context) {
@@ -140,12 +139,12 @@ fn adopt_identity(context: &Context<'_>) -> Step {
             observed
                 .members
                 .first()
-                .map_or_else(|| why.to_owned(), |first| with_cause(context, why, first))
+                .map_or_else(|| why.to_owned(), |first| with_down_reason(context, why, first))
         }
         _ => "the identity ConfigMap is missing, and the members report different cluster ids"
             .to_owned(),
     };
-    Step::hold(Part::Cluster, why)
+    Step::hold(Scope::Cluster, why)
 }
 
 /// Starts the seed, and records the cluster id once it is serving.
@@ -154,7 +153,7 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
     let name = &seed.name;
     let response = seed.probe.response().filter(|response| response.leader_id != 0);
     let is_bootstrapping = seed.phase == MemberPhase::Bootstrapping;
-    if let (Some(response), Some(_)) = (response, &observed.list) {
+    if let (Some(response), Some(_)) = (response, &observed.member_list) {
         // Recording the id marks the cluster as bootstrapped, so first make sure the seed cannot bootstrap again.
         return if is_bootstrapping {
             Step::act(
@@ -187,8 +186,8 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
             "the first member is not serving yet and has an older template",
         )
     } else {
-        let why = with_cause(context, "the first member is not serving yet", seed);
-        Step::hold(Part::Cluster, why)
+        let why = with_down_reason(context, "the first member is not serving yet", seed);
+        Step::hold(Scope::Cluster, why)
     }
 }
 
@@ -221,7 +220,7 @@ pub(crate) fn prevent_rejoin(context: &Context<'_>) -> Option<Step> {
 fn started_id(observed: &Observation, member: &MemberObservation) -> Option<u64> {
     let reported = member.probe.response().map(|response| response.member_id);
     let reported = reported.filter(|id| *id != 0);
-    if observed.list.is_none() {
+    if observed.member_list.is_none() {
         return reported;
     }
     let listed = list_entry_of(observed, member)?;
@@ -233,10 +232,10 @@ fn started_id(observed: &Observation, member: &MemberObservation) -> Option<u64>
 ///
 /// Skips joining members, which `start_new_member` handles, and removed members, whose configuration
 /// `delete_orphans` may have deleted just before a crash.
-pub(crate) fn restore_config(context: &Context<'_>) -> Option<Step> {
+pub(crate) fn fix_config_drift(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let has_left = |member: &MemberObservation| {
-        observed.list.is_some() && list_entry_of(observed, member).is_none()
+        observed.member_list.is_some() && list_entry_of(observed, member).is_none()
     };
     let member = observed.members.iter().find(|member| {
         member.has_config_drift

@@ -10,7 +10,7 @@ use crate::classify::ClusterHealth;
 use crate::observation::{AlarmKind, MemberObservation, Observation, ProbeResponse};
 use crate::queries::{is_pod_current, leader_last, voting_members};
 use crate::schedule::window_is_open;
-use crate::step::{Context, Part, Step};
+use crate::step::{Context, Scope, Step};
 
 /// Minimum time between automatic defragmentations of a member, in case the last one did not help.
 const DEFRAGMENT_INTERVAL: Duration = Duration::from_secs(3600);
@@ -64,7 +64,7 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
         revision = revision.min(archived.max().unwrap_or(0));
     }
     let used_percent = quota_used_percent(observed);
-    let threshold = compaction_threshold(identity.compacted_percent);
+    let threshold = compaction_threshold(identity.live_data_percent);
     let should_compact = context.spec.config.compaction.retention != "0"
         && used_percent >= threshold
         && observed.alarm(AlarmKind::Nospace).is_none()
@@ -90,9 +90,9 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
 
 /// Returns the quota usage at which to compact early. If the last compaction left the store nearly full, the next one
 /// waits until half of the headroom is used: live data cannot be freed, and an undo needs the history.
-fn compaction_threshold(compacted_percent: u64) -> u64 {
-    let headroom = 100_u64.saturating_sub(compacted_percent);
-    COMPACT_AT_PERCENT.max(compacted_percent.saturating_add((headroom / 2).max(1)))
+fn compaction_threshold(live_data_percent: u64) -> u64 {
+    let headroom = 100_u64.saturating_sub(live_data_percent);
+    COMPACT_AT_PERCENT.max(live_data_percent.saturating_add((headroom / 2).max(1)))
 }
 
 /// Handles a NOSPACE alarm: compacts, then disarms the alarm if there is room, and otherwise expands the volumes. The
@@ -104,15 +104,16 @@ pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
         return identity.reclaim_started.map(|_| Step::act(end, "all alarms are cleared"));
     };
     let revision = compactable_revision(context)?;
-    let act = |action, why| Some(Step::act(action, why).cluster_wide(reasons::RECLAIMING_SPACE));
+    let act =
+        |action, why| Some(Step::act(action, why).cluster_operation(reasons::RECLAIMING_SPACE));
     let in_flight = identity.planned_compaction.map(|(revision, _)| revision);
     let compact = Action::CompactForSpace { revision: in_flight.unwrap_or(revision) };
     let Some(compacted_at) = identity.reclaim_started else {
         return act(compact, "the store is full: compacting its history");
     };
     // Members report up to twice the size that the quota counts, so treat the usage at the alarm as 100%.
-    let full_percent = identity.full_percent.clamp(100, 200);
-    if quota_used_percent(observed) < full_percent * DISARM_BELOW_PERCENT / 100 {
+    let peak_usage_percent = identity.peak_usage_percent.clamp(100, 200);
+    if quota_used_percent(observed) < peak_usage_percent * DISARM_BELOW_PERCENT / 100 {
         return act(Action::Disarm(*alarm), "the store is below its quota again");
     }
     // Only deletions advance the revision of a full store.
@@ -127,7 +128,7 @@ pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
 /// Tells the user how to free a full store when no other rule can.
 pub(crate) fn report_full_store(context: &Context<'_>) -> Option<Step> {
     let why = "the store is full: delete keys, or raise storage.size or config.quota";
-    context.observed.alarm(AlarmKind::Nospace).map(|_| Step::idle(Part::Nothing, why))
+    context.observed.alarm(AlarmKind::Nospace).map(|_| Step::idle(Scope::Nothing, why))
 }
 
 /// Expands one volume of a store that is full of live data.
@@ -157,7 +158,10 @@ fn expand_full_store(context: &Context<'_>) -> Option<Step> {
     }
     let name = &voting_members(observed).next()?.name;
     let why = "the store is full, and reclaiming space did not help: expanding its volumes";
-    Some(Step::act(Action::expand_volume(name, next), why).during(reasons::EXPANDING_STORAGE, name))
+    Some(
+        Step::act(Action::expand_volume(name, next), why)
+            .member_operation(reasons::EXPANDING_STORAGE, name),
+    )
 }
 
 /// Expands a volume that is smaller than desired.
@@ -170,7 +174,10 @@ pub(crate) fn expand_undersized_volume(context: &Context<'_>) -> Option<Step> {
     })?;
     let name = &member.name;
     let why = format!("expanding the volume of {name}");
-    Some(Step::act(Action::expand_volume(name, size), why).during(reasons::EXPANDING_STORAGE, name))
+    Some(
+        Step::act(Action::expand_volume(name, size), why)
+            .member_operation(reasons::EXPANDING_STORAGE, name),
+    )
 }
 
 /// Defragments members to return free space to their volumes, one at a time and the leader last.
@@ -199,5 +206,5 @@ pub(crate) fn defragment(context: &Context<'_>) -> Option<Step> {
     let member = leader_last(observed, observed.members.iter().filter(is_due))?;
     let name = &member.name;
     let why = format!("{name} has free space to reclaim");
-    Some(Step::act(Action::defragment(name), why).during(reasons::RECLAIMING_SPACE, name))
+    Some(Step::act(Action::defragment(name), why).member_operation(reasons::RECLAIMING_SPACE, name))
 }

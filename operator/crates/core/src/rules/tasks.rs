@@ -6,11 +6,11 @@ use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{ClusterStatus, JobPhase, MirrorPhase, TaskSpec};
 
 use crate::action::{Action, IdentityChange, TaskStep};
-use crate::classify::{ClusterHealth, is_healthy, member_of};
+use crate::classify::{ClusterHealth, is_healthy, observation_of};
 use crate::damage::damage;
-use crate::observation::{Login, TaskObservation};
+use crate::observation::{LoginState, TaskObservation};
 use crate::queries::{
-    failing_since, failure_reason, leader_last, list_entry_named, may_remove, next_leader,
+    failing_since, failure_reason, leader_last, list_entry_named, may_remove, pick_transferee,
 };
 use crate::step::{Context, Step};
 
@@ -25,21 +25,21 @@ pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
     match (context.spec.auth.enabled, context.observed.is_auth_enabled?) {
         (true, false) => Some(
             Step::act(Action::EnableAuth, "enabling authentication")
-                .cluster_wide(reasons::ENABLING_AUTH),
+                .cluster_operation(reasons::ENABLING_AUTH),
         ),
         (true, true) => match context.observed.login {
-            Login::OnlyRoot => Some(Step::act(
+            LoginState::OnlyRoot => Some(Step::act(
                 Action::EnableAuth,
                 "the operator's user is missing, or has a different password",
             )),
-            Login::RootPasswordChanged => {
+            LoginState::RootPasswordChanged => {
                 Some(Step::act(Action::SetRootPassword, "the root Secret has a new password"))
             }
-            Login::Unknown | Login::Operator | Login::Rejected => None,
+            LoginState::Unknown | LoginState::Operator | LoginState::Rejected => None,
         },
         (false, true) => Some(
             Step::act(Action::DisableAuth, "disabling authentication")
-                .cluster_wide(reasons::DISABLING_AUTH),
+                .cluster_operation(reasons::DISABLING_AUTH),
         ),
         (false, false) => None,
     }
@@ -47,9 +47,9 @@ pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
 
 /// Replaces a failed member named by a task, bypassing the limits on automatic replacement. It is removed first,
 /// because the servers reject a new member while one is down. `run_task` replaces healthy members.
-pub(crate) fn replace_broken_member(context: &Context<'_>) -> Option<Step> {
+pub(crate) fn replace_failed_on_request(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let list = observed.list.as_ref()?;
+    let list = observed.member_list.as_ref()?;
     let mut tasks = observed.tasks.iter();
     let (task, name) =
         tasks.find_map(|task| Some((task, &task.spec.replace_member.as_ref()?.member)))?;
@@ -60,7 +60,7 @@ pub(crate) fn replace_broken_member(context: &Context<'_>) -> Option<Step> {
         return (!has_started).then(|| finish(task, JobPhase::Failed, result));
     };
     let has_failed = || {
-        let member = member_of(observed, voter);
+        let member = observation_of(observed, voter);
         let since = member.and_then(|member| failing_since(context, member));
         // An explicit request replaces a corrupt member without waiting for it to repair itself.
         member.is_some_and(|member| damage(observed, member).is_some())
@@ -75,7 +75,7 @@ pub(crate) fn replace_broken_member(context: &Context<'_>) -> Option<Step> {
     }
     let why = format!("task {}: {name} is not serving", task.name);
     let remove = Action::remove_member(voter.id, name);
-    Some(Step::act(remove, why).during(reasons::REPLACING_MEMBER, name))
+    Some(Step::act(remove, why).member_operation(reasons::REPLACING_MEMBER, name))
 }
 
 /// Returns why a task is still Pending, based on its cluster's status. `None` if it will start on the next pass.
@@ -238,7 +238,7 @@ fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Optio
             return Some(finish(task, JobPhase::Succeeded, format!("{leader} is the leader")));
         }
         let failure = "there is no other member".to_owned();
-        (next_leader(context, from), failure)
+        (pick_transferee(context, from), failure)
     } else {
         let id = observed.member(to).and_then(|member| member.recorded_id);
         (id, format!("there is no member {to}"))
@@ -261,7 +261,10 @@ fn replace_member(context: &Context<'_>, task: &TaskObservation, member: &str) -
     if context.identity.replacing.as_deref() == Some(member) {
         return None;
     }
-    let change = IdentityChange::Replacing(Some(member.to_owned()));
+    let change = IdentityChange::SetReplacedMember(Some(member.to_owned()));
     let why = format!("task {}: adding a new member first", task.name);
-    Some(Step::act(Action::UpdateIdentity(change), why).during(reasons::REPLACING_MEMBER, member))
+    Some(
+        Step::act(Action::UpdateIdentity(change), why)
+            .member_operation(reasons::REPLACING_MEMBER, member),
+    )
 }

@@ -30,7 +30,7 @@ impl Reconciler {
         let decision = decide(&self.spec, &self.observed, self.now);
         let events = storage_events(&self.observed, &decision.status);
         self.events.extend(events.iter().map(|event| event.reason));
-        self.observed.previous = decision.status.clone();
+        self.observed.previous_status = decision.status.clone();
         decision
     }
 
@@ -110,10 +110,10 @@ fn stalled_repair_leads_to_replacement() {
 fn repair_timeout_excludes_time_without_a_quorum() {
     let mut reconciler = Reconciler::new(3);
     reconciler.repair(3);
-    let list = reconciler.observed.list.take();
+    let list = reconciler.observed.member_list.take();
     reconciler.waits_after(0);
     reconciler.waits_after(7200);
-    reconciler.observed.list = list;
+    reconciler.observed.member_list = list;
     reconciler.waits_after(1);
     reconciler.waits_after(3599);
     reconciler.replaces_after(1, "m3");
@@ -181,7 +181,7 @@ fn scale_in_removes_the_corrupt_member_first() {
 fn corrupt_learner_is_not_promoted_and_intact_learner_is_kept() {
     let mut reconciler = Reconciler::new(2);
     reconciler.spec.replicas = 3;
-    reconciler.observed.list.as_mut().unwrap()[1].is_learner = true;
+    reconciler.observed.member_list.as_mut().unwrap()[1].is_learner = true;
     assert!(matches!(reconciler.reconcile_after(0).action, Action::Promote { id: 2, .. }));
     reconciler.corrupt(2, AWAITING_REPAIR);
     reconciler.waits_after(1);
@@ -213,7 +213,7 @@ fn corrupt_member_can_be_the_survivor_only_if_no_intact_member_responds() {
         }
     };
     let mut reconciler = Reconciler::new(3);
-    reconciler.observed.list = None;
+    reconciler.observed.member_list = None;
     fail(&mut reconciler.observed, 3);
     reconciler.corrupt(1, AWAITING_REPAIR);
     if let Probe::Responded(response) = &mut reconciler.observed.members[0].probe {
@@ -230,7 +230,7 @@ fn corrupt_member_can_be_the_survivor_only_if_no_intact_member_responds() {
 fn password_reset_waits_for_a_repair() {
     let mut reconciler = Reconciler::new(3);
     reconciler.spec.auth.enabled = true;
-    reconciler.observed.login = Login::Rejected;
+    reconciler.observed.login = LoginState::Rejected;
     reconciler.repair(3);
     reconciler.waits_after(0);
     reconciler.observed.members[2] = member(3);

@@ -29,8 +29,8 @@ fn with_history() -> (ClusterSpec, Observation) {
 
 /// Reconciles at `now() + seconds` and stores the status. Returns the BackupHealthy condition as one line.
 fn backup_health(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> String {
-    observed.previous = decide(spec, observed, now() + Duration::from_secs(seconds)).status;
-    let mut all = observed.previous.conditions.iter();
+    observed.previous_status = decide(spec, observed, now() + Duration::from_secs(seconds)).status;
+    let mut all = observed.previous_status.conditions.iter();
     let found = all.find(|found| found.type_ == conditions::BACKUP_HEALTHY).unwrap();
     format!("{} {}: {}", found.status, found.reason, found.message)
 }
@@ -44,7 +44,7 @@ fn assert_contains(text: &str, parts: &[&str]) {
 fn history_is_behind_when_every_archiver_lags_by_over_a_minute() {
     let (mut spec, mut observed) = with_history();
     assert_contains(&backup_health(&spec, &mut observed, 0), &["True"]);
-    assert_eq!(observed.previous.history.as_ref().unwrap().revision, Some(100));
+    assert_eq!(observed.previous_status.history.as_ref().unwrap().revision, Some(100));
     observed.history.reports = vec![HistoryReport { error: "403 Forbidden".into(), ..report(66) }];
     assert_contains(
         &backup_health(&spec, &mut observed, 0),
@@ -54,7 +54,7 @@ fn history_is_behind_when_every_archiver_lags_by_over_a_minute() {
     assert_contains(&backup_health(&spec, &mut observed, 0), &["True"]);
     spec.history = None;
     assert_contains(&backup_health(&spec, &mut observed, 0), &["NoSchedule"]);
-    assert_eq!(observed.previous.history, None);
+    assert_eq!(observed.previous_status.history, None);
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn gap_is_reported_for_a_day() {
     observed.history.reports = vec![HistoryReport { gaps: 1, last_gap: Some(now()), ..report(3) }];
     assert_contains(&backup_health(&spec, &mut observed, DAY - 1), &["False HistoryGap"]);
     assert_contains(&backup_health(&spec, &mut observed, DAY), &["True"]);
-    assert_eq!(observed.previous.history.unwrap().gaps, 1);
+    assert_eq!(observed.previous_status.history.unwrap().gaps, 1);
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn test_restore_runs_daily_and_failure_is_reported_until_the_next_success() {
     observed.history.test_restore = JobState::Succeeded(JobReport::Verify(VerifyReport::default()));
     assert_contains(&backup_health(&spec, &mut observed, 0), &["True"]);
     backup_health(&spec, &mut observed, 100);
-    assert_eq!(observed.previous.history.clone().unwrap().last_verified.unwrap().0, now());
+    assert_eq!(observed.previous_status.history.clone().unwrap().last_verified.unwrap().0, now());
     observed.history.test_restore = JobState::Missing;
     assert!(!is_due(&observed, DAY - 1) && is_due(&observed, DAY));
     observed.history.reports = vec![report(100)];
@@ -156,7 +156,7 @@ fn undo_needs_only_a_quorum() {
     assert_eq!(step_of(&spec, &observed), Some(TaskStep::StartUndo));
     assert_eq!(task_wait_reason(&undo().spec, &decide(&spec, &observed, now()).status), None);
     fail(&mut observed, 2);
-    observed.list = None;
+    observed.member_list = None;
     assert_eq!(step_of(&spec, &observed), None);
     assert!(task_wait_reason(&undo().spec, &decide(&spec, &observed, now()).status).is_some());
 }

@@ -85,7 +85,7 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
         let (spec, mut observed) = cluster_on_nodes(zones, nodes);
         let first = decide(&spec, &observed, ago(600));
         assert_eq!(condition_of(&first, "MembersSpread").1, reason, "{zones:?} {nodes:?}");
-        observed.previous = first.status;
+        observed.previous_status = first.status;
         assert!(is_wait(&decide(&spec, &observed, ago(1))));
         let found = match decide(&spec, &observed, now()).action {
             Action::UpdateIdentity(IdentityChange::Rebalance(name)) => name,
@@ -98,7 +98,7 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
 #[test]
 fn rebalancing_needs_an_eligible_node_and_backs_off() {
     let (mut spec, mut observed) = cluster_on_nodes(&["a", "b", "c"], [0, 0, 1]);
-    observed.previous = decide(&spec, &observed, ago(9000)).status;
+    observed.previous_status = decide(&spec, &observed, ago(9000)).status;
     observed.nodes[2].taints = from_value(json!([{"key": "gpu", "effect": "NoSchedule"}])).unwrap();
     assert!(is_wait(&decide(&spec, &observed, now())));
     spec.scheduling.tolerations =
@@ -133,7 +133,7 @@ fn apply_next_change(spec: &ClusterSpec, observed: &mut Observation) -> Identity
 fn add_pending_learner(observed: &mut Observation) {
     observed.members.push(member(4));
     fail(observed, 4);
-    observed.list.as_mut().unwrap().push(ListedMember { is_learner: true, ..listed(4) });
+    observed.member_list.as_mut().unwrap().push(ListedMember { is_learner: true, ..listed(4) });
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn relocation_is_cancelled_on_uncordon_or_a_stuck_learner() {
         let action = decide(&spec, &observed, now()).action;
         assert_eq!(action, Action::RemoveMember { id: 4, name: "m4".into() });
         observed.members.pop();
-        observed.list.as_mut().unwrap().pop();
+        observed.member_list.as_mut().unwrap().pop();
         assert!(is_wait(&decide(&spec, &observed, now())), "no other learner is added");
         let later = decide(&spec, &observed, now() + Duration::from_secs(3600)).action;
         assert_eq!(later == Action::UpdateIdentity(start), is_stuck);
@@ -164,10 +164,10 @@ fn relocation_is_cancelled_on_uncordon_or_a_stuck_learner() {
 #[test]
 fn rebalance_is_cancelled_when_the_target_node_is_deleted() {
     let (spec, mut observed) = cluster_on_nodes(&["a", "b", "c"], [0, 0, 1]);
-    observed.previous = decide(&spec, &observed, ago(9000)).status;
+    observed.previous_status = decide(&spec, &observed, ago(9000)).status;
     apply_next_change(&spec, &mut observed);
     add_pending_learner(&mut observed);
     assert!(is_wait(&decide(&spec, &observed, now())));
     observed.nodes.pop();
-    assert_eq!(apply_next_change(&spec, &mut observed), IdentityChange::Replacing(None));
+    assert_eq!(apply_next_change(&spec, &mut observed), IdentityChange::SetReplacedMember(None));
 }

@@ -2,7 +2,7 @@
 
 use metastore_operator_api::{ClusterStatus, MetaStoreTask, UndoTask};
 use metastore_operator_core::{
-    Failure, status_after, status_after_failed_observation, task_start_record,
+    ReconcileFailure, status_after_action, status_after_failed_observation, task_start_record,
 };
 
 use super::*;
@@ -22,7 +22,7 @@ fn set_closed_window(spec: &mut ClusterSpec) {
 
 fn change_template(observed: &mut Observation) {
     observed.desired_template_hash = "new".into();
-    observed.spec_text = "new".into();
+    observed.serialized_spec = "new".into();
 }
 
 #[test]
@@ -93,11 +93,14 @@ fn an_operation_stalls_at_its_deadline_or_when_it_is_forbidden() {
     spec.replicas = 5;
     let decision = decide(&spec, &observed, now());
     let forbidden = Some("exceeded quota".to_owned());
-    let failure = Failure { message: "403".into(), forbidden };
-    let status = status_after(&decision, &observed.previous, Some(&failure), now());
+    let failure = ReconcileFailure { message: "403".into(), forbidden };
+    let status = status_after_action(&decision, &observed.previous_status, Some(&failure), now());
     assert_eq!(kstatus(&status), "Stalled InvalidSpec");
-    assert_eq!(kstatus(&status_after(&decision, &status, None, now())), "Reconciling ScalingOut");
-    observed.previous = decision.status;
+    assert_eq!(
+        kstatus(&status_after_action(&decision, &status, None, now())),
+        "Reconciling ScalingOut"
+    );
+    observed.previous_status = decision.status;
     let late = decide(&spec, &observed, now() + Duration::from_secs(601));
     assert_eq!(kstatus(&late.status), "Stalled ProgressDeadlineExceeded");
 }
@@ -143,7 +146,7 @@ fn latest_or_empty_accepts_the_data_of_an_earlier_cluster() {
 #[test]
 fn a_cluster_that_cannot_be_observed_is_not_reported_as_ready() {
     let (spec, observed) = healthy(3);
-    let failure = Failure { message: "503".into(), forbidden: None };
+    let failure = ReconcileFailure { message: "503".into(), forbidden: None };
     let ready = decide(&spec, &observed, now()).status;
     let status = status_after_failed_observation(&ready, &failure, now());
     assert_eq!(kstatus(&status), "Reconciling ObservationFailed");
@@ -158,7 +161,7 @@ fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
     observed.members[0].phase = MemberPhase::Bootstrapping;
     assert_eq!(condition_of(&decide(&spec, &observed, now()), "Accepted").0, "True");
     fail(&mut observed, 1);
-    observed.list = None;
+    observed.member_list = None;
     observed.desired_template_hash = "new".into();
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision), "{:?}", decision.action);

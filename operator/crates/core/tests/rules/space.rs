@@ -56,7 +56,7 @@ fn larger_quota_disarms_the_alarm_once_members_apply_it() {
     let (mut spec, mut observed) = healthy(3);
     observed.alarms = vec![ALARM];
     set_usage(&mut observed, 100, 100);
-    compacted(&mut observed);
+    set_recently_compacted(&mut observed);
     observed.quota_bytes = 90 << 30;
     for (quota, is_disarmed) in [(9 << 30, false), (90 << 30, true)] {
         for member in &mut observed.members {

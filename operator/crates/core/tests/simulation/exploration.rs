@@ -9,7 +9,7 @@
 use metastore_operator_api::TlsMode;
 
 use crate::model::{CONVERGENCE_STEPS, World};
-use crate::traced;
+use crate::trace_on_panic;
 
 /// Longer than the model's `unhealthyAfter`.
 const LONG_DOWN_STEPS: u32 = 12;
@@ -77,7 +77,7 @@ impl Fault {
 fn explore(label: &str, start: &World, faults: u32, window: usize) -> u64 {
     let mut paths = 1;
     let mut world = start.clone();
-    traced(label, &mut world, World::converge);
+    trace_on_panic(label, &mut world, World::converge);
     if faults == 0 {
         return paths;
     }
@@ -103,7 +103,7 @@ fn second_fault_window() -> usize {
 
 fn converged(replicas: i32) -> World {
     let mut world = World::new(replicas);
-    traced("bootstrap", &mut world, World::converge);
+    trace_on_panic("bootstrap", &mut world, World::converge);
     world
 }
 
@@ -145,7 +145,7 @@ fn restarts_and_replacements_survive_every_fault_at_every_step() {
     assert_survives_faults("a lost node", &world);
     let mut world = World::new(3);
     world.tls = TlsMode::Disabled;
-    traced("bootstrap", &mut world, World::converge);
+    trace_on_panic("bootstrap", &mut world, World::converge);
     world.tls = TlsMode::Required;
     assert_survives_faults("enabling peer TLS", &world);
 }
@@ -164,7 +164,7 @@ fn quorum_recovery_survives_crashes_at_every_step() {
             }
             let mut branch = world.clone();
             if fault.inject(&mut branch) {
-                traced("recovery", &mut branch, World::converge);
+                trace_on_panic("recovery", &mut branch, World::converge);
                 paths += 1;
             }
         }

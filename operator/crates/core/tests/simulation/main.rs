@@ -23,8 +23,7 @@ const FAULT_STEPS: usize = 150;
 /// The number of random runs per test, before scaling by `metastore_mutations::seeds`.
 const RUNS: u64 = 300;
 
-/// Runs `run` and prints the trace if it panics.
-fn traced(label: &str, world: &mut World, run: impl FnOnce(&mut World)) {
+fn trace_on_panic(label: &str, world: &mut World, run: impl FnOnce(&mut World)) {
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(world)));
     if let Err(panic) = outcome {
         let from = world.trace.len().saturating_sub(60);
@@ -109,7 +108,7 @@ fn random_faults_preserve_the_quorum_and_converge() {
         if random.random_bool(0.5) {
             world.tls = TlsMode::Disabled;
         }
-        traced(&format!("SEED={seed}"), &mut world, |world| {
+        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| {
             run_with_faults(world, &mut random, 0.2);
             world.fix_template();
             world.converge();
@@ -123,7 +122,7 @@ fn only_stalled_repairs_are_interrupted() {
     for_each_seed(RUNS / 2, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([3, 5][(seed % 2) as usize]);
-        traced(&format!("SEED={seed}"), &mut world, |world| {
+        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| {
             world.converge();
             for _ in 0..FAULT_STEPS {
                 let name = world.sets.keys().choose(&mut random).cloned();
@@ -147,7 +146,7 @@ fn members_leave_cordoned_nodes_despite_faults() {
     for_each_seed(RUNS / 4, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([1, 3, 5][(seed % 3) as usize]);
-        traced(&format!("SEED={seed}"), &mut world, |world| {
+        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| {
             world.converge();
             world.stranded = world.sets.keys().cloned().collect();
             run_with_faults(world, &mut random, 0.1);
@@ -164,7 +163,7 @@ fn lost_quorum_is_recovered_from_the_survivor() {
     for_each_seed(RUNS / 4, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([3, 5][(seed % 2) as usize]);
-        traced(&format!("SEED={seed}"), &mut world, |world| {
+        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| {
             run_with_faults(world, &mut random, 0.1);
             if !world.lose_quorum() {
                 return;
@@ -191,7 +190,7 @@ fn in_place_restore_succeeds_from_any_state() {
     for_each_seed(RUNS / 4, |seed| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = World::new([1, 3, 5][(seed % 3) as usize]);
-        traced(&format!("SEED={seed}"), &mut world, |world| {
+        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| {
             run_with_faults(world, &mut random, 0.1);
             world.fix_template();
             if !world.restore_in_place(random.random_bool(0.5)) {
@@ -216,7 +215,7 @@ fn cluster_recovers_from_volumes_alone() {
         if random.random_bool(0.5) {
             world.tls = TlsMode::Disabled;
         }
-        traced(&format!("SEED={seed}"), &mut world, |world| {
+        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| {
             run_with_faults(world, &mut random, 0.1);
             world.fix_template();
             world.converge();
@@ -290,7 +289,7 @@ fn bad_template_is_rolled_back_without_losing_volumes() {
     for (replicas, is_operator_change) in [(1, false), (3, false), (5, false), (1, true), (3, true)]
     {
         let mut world = World::new(replicas);
-        traced("a bad template", &mut world, |world| {
+        trace_on_panic("a bad template", &mut world, |world| {
             world.converge();
             let volumes: Vec<_> = world.volumes.keys().cloned().collect();
             if is_operator_change {
@@ -316,7 +315,7 @@ fn bad_template_is_rolled_back_without_losing_volumes() {
 #[test]
 fn bad_operator_template_is_retried_with_backoff() {
     let mut world = World::new(3);
-    traced("a registry outage", &mut world, |world| {
+    trace_on_panic("a registry outage", &mut world, |world| {
         world.converge();
         let old = world.hash();
         world.upgrade_operator();
@@ -362,7 +361,7 @@ fn peer_tls_is_enabled_without_an_outage() {
     for replicas in [1, 3, 5] {
         let mut world = World::new(replicas);
         world.tls = TlsMode::Disabled;
-        traced("enabling peer TLS", &mut world, |world| {
+        trace_on_panic("enabling peer TLS", &mut world, |world| {
             world.converge();
             world.tls = TlsMode::Required;
             let mut restarts = 0;

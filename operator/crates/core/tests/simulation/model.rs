@@ -10,7 +10,7 @@ use metastore_operator_api::{
     RestoreInPlaceTask, RestoreSource, TaskSpec, TaskStatus, TlsMode, names,
 };
 use metastore_operator_core::{
-    Action, ClaimObservation, ClusterHealth, FORCED_TEMPLATE_HASH, Identity, IdentityChange,
+    Action, ClaimObservation, ClusterHealth, FORCE_NEW_CLUSTER_HASH, Identity, IdentityChange,
     JobReport, JobState, ListedMember, MemberObservation, MemberPhase, NodeObservation,
     Observation, PodObservation, Probe, ProbeResponse, RestoreObservation, StartMode, StorageState,
     TaskObservation, TaskStep, VerifyReport, change_identity, classify, decide, next_tls_mode,
@@ -167,7 +167,7 @@ impl World {
         self.generation - self.operator_upgrades
     }
 
-    fn spec_text(&self) -> String {
+    fn serialized_spec(&self) -> String {
         serde_json::to_string(&self.effective()).unwrap()
     }
 
@@ -205,7 +205,7 @@ impl World {
     /// Corrupts a voter's storage, unless that could lose the quorum permanently.
     pub fn corrupt(&mut self, name: &str, steps: u32) -> bool {
         let is_voter = self.serving_id(name).is_some_and(|id| self.voters().contains(&id));
-        let is_injected = is_voter && self.may_lose(name);
+        let is_injected = is_voter && self.has_quorum_without(name);
         if is_injected {
             self.volumes.get_mut(name).unwrap().repair = steps;
             self.log(&format!("{name} needs {steps} steps for a repair"));
@@ -238,7 +238,7 @@ impl World {
         let is_tls = |listed: &ListedMember| listed.peer_urls[0].starts_with("https");
         let schemes = set.pod_hash.rsplit('-').next().unwrap();
         let accepts = |scheme| schemes.split('+').any(|accepted| accepted == scheme);
-        let is_single_member = self.list.len() == 1 || set.pod_hash == FORCED_TEMPLATE_HASH;
+        let is_single_member = self.list.len() == 1 || set.pod_hash == FORCE_NEW_CLUSTER_HASH;
         let mut entries = self.list.iter().filter(|listed| listed.id == id);
         let is_reachable =
             entries.all(|entry| accepts(if is_tls(entry) { "https" } else { "http" }));
@@ -418,16 +418,16 @@ impl World {
                 .filter(|(name, volume)| !volume.retired && !self.sets.contains_key(*name))
                 .map(|(name, _)| name.clone())
                 .collect(),
-            list: has_quorum.then(|| self.list.clone()),
+            member_list: has_quorum.then(|| self.list.clone()),
             desired_template_hash: self.hash(),
-            template_text: self.hash(),
-            spec_text: self.spec_text(),
+            serialized_template: self.hash(),
+            serialized_spec: self.serialized_spec(),
             generation: i64::try_from(self.spec_generation()).unwrap(),
             rollback: self.is_rolled_back().then(|| ("RolledBack".to_owned(), String::new())),
             desired_storage_bytes: 10 << 30,
             quota_bytes: 9 << 30,
             next_member_name: format!("c-{:05}", self.next_name),
-            previous: self.status.clone(),
+            previous_status: self.status.clone(),
             restore: self.task.as_ref().and_then(|task| {
                 let desired = task.spec.restore_in_place.as_ref()?;
                 let record = self.identity.as_ref().and_then(|i| i.restore.as_ref());
@@ -541,7 +541,7 @@ impl World {
                     return;
                 }
                 let set = self.sets.get_mut(name).unwrap();
-                set.hash = FORCED_TEMPLATE_HASH.into();
+                set.hash = FORCE_NEW_CLUSTER_HASH.into();
                 set.replicas = 1;
                 set.down_steps = 2;
             }
@@ -700,7 +700,7 @@ impl World {
 
     /// Deletes or wipes a member's volume, unless that could lose the quorum permanently.
     pub fn lose_volume(&mut self, name: &str, wipe_only: bool) -> bool {
-        if !self.may_lose(name) {
+        if !self.has_quorum_without(name) {
             return false;
         }
         if wipe_only {
@@ -739,7 +739,7 @@ impl World {
     pub fn lose_node(&mut self, name: &str) -> bool {
         let is_bootstrapped = self.identity.as_ref().is_some_and(|i| i.cluster_id.is_some());
         let has_data = self.volumes.get(name).is_some_and(|v| v.member_id.is_some());
-        let is_lost = is_bootstrapped && (!has_data || self.may_lose(name));
+        let is_lost = is_bootstrapped && (!has_data || self.has_quorum_without(name));
         if is_lost {
             self.sets.get_mut(name).unwrap().lost_at = Some(self.now);
             self.log(&format!("node of {name} lost"));
@@ -756,7 +756,7 @@ impl World {
     }
 
     /// Whether the other voters with intact data still form a quorum.
-    pub fn may_lose(&self, name: &str) -> bool {
+    pub fn has_quorum_without(&self, name: &str) -> bool {
         let Some(id) = self.volumes.get(name).and_then(|volume| volume.member_id) else {
             return false;
         };

@@ -21,11 +21,11 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::dialer::{Connection, DialError};
 use super::frame::{FrameWriter, next_with_keepalive};
-use super::peers::Link;
+use super::peers::PeerLink;
 use crate::apply::RaftNode;
 use crate::error::MessageError::{self, NoVote};
 use crate::invariants::Invariants;
-use crate::leadership::Contact;
+use crate::leadership::ContactTracker;
 use crate::raft_types::{
     Entry, Payload, TypeConfig, log_id, log_id_from_message, log_id_to_message, position,
     vote_from_message, vote_to_message,
@@ -35,8 +35,8 @@ use crate::recovery::RecoveryGate;
 /// Pipeline depth. openraft's receiver accepts 64 requests, so more would only queue there.
 const REQUESTS_IN_FLIGHT_MAX: usize = 64;
 
-/// Why replication to a member was aborted. See [`Link::abort_replication`].
-const TOO_SLOW: &str = "the follower is too far behind for the log's size limit";
+/// Why replication to a member was aborted. See [`PeerLink::abort_replication`].
+const FOLLOWER_TOO_FAR_BEHIND: &str = "the follower is too far behind for the log's size limit";
 
 type Result<T> = std::result::Result<T, RPCError<TypeConfig>>;
 type Request = AppendEntriesRequest<TypeConfig>;
@@ -49,7 +49,7 @@ pub(crate) fn unreachable(reason: impl ToString) -> RPCError<TypeConfig> {
 
 /// The sending side: one lazily opened connection to one member.
 pub(crate) struct AppendClient {
-    link: Arc<Link>,
+    link: Arc<PeerLink>,
     /// Never locked. The mutex only makes this type `Sync`, as openraft requires.
     connection: Mutex<Option<AppendConnection>>,
     /// The dial in progress. Kept across calls, because openraft cancels slow heartbeats.
@@ -87,7 +87,7 @@ enum Event {
     Response(std::io::Result<Option<peer::AppendResponse>>),
     Request(Option<Request>),
     Deadline,
-    /// See [`Link::abort_replication`].
+    /// See [`PeerLink::abort_replication`].
     Aborted,
 }
 
@@ -105,7 +105,7 @@ impl Drop for AppendClient {
 }
 
 impl AppendClient {
-    pub(crate) fn new(link: Arc<Link>) -> Self {
+    pub(crate) fn new(link: Arc<PeerLink>) -> Self {
         Self { link, connection: Mutex::new(None), connecting: None }
     }
 
@@ -128,7 +128,7 @@ impl AppendClient {
         let link = self.link.clone();
         let connected = tokio::select! {
             connected = self.connect() => connected.map_err(|error| error.to_string()),
-            () = link.abort_replication.notified() => Err(TOO_SLOW.to_owned()),
+            () = link.abort_replication.notified() => Err(FOLLOWER_TOO_FAR_BEHIND.to_owned()),
         };
         if let Err(error) = connected {
             counters.append_failures.fetch_add(1, Ordering::Relaxed);
@@ -204,7 +204,7 @@ impl AppendClient {
                     writer.put(&request_to_message(request, session, link.matched_index(term)));
                     let flushed = tokio::select! {
                         flushed = writer.flush_within(timeout) => flushed,
-                        () = link.abort_replication.notified() => break TOO_SLOW.to_owned(),
+                        () = link.abort_replication.notified() => break FOLLOWER_TOO_FAR_BEHIND.to_owned(),
                     };
                     if let Err(error) = flushed {
                         break error.to_string();
@@ -253,7 +253,7 @@ impl AppendClient {
                         link.counters.raise_round_trip(timeout);
                         break format!("no progress within {timeout:?}");
                     }
-                    Event::Aborted => break TOO_SLOW.to_owned(),
+                    Event::Aborted => break FOLLOWER_TOO_FAR_BEHIND.to_owned(),
                 };
                 if let Some((at, bytes)) = sent.pop_front() {
                     sent_bytes -= bytes;
@@ -276,7 +276,7 @@ impl AppendClient {
     }
 }
 
-impl Link {
+impl PeerLink {
     /// Interprets a follower's response, and records its progress.
     fn handle_response(
         &self,
@@ -386,7 +386,7 @@ fn response_to_message(session: u64, response: Response) -> peer::AppendResponse
 pub(crate) async fn serve_appends(
     connection: Connection,
     raft: RaftNode,
-    contact: Arc<Contact>,
+    contact: Arc<ContactTracker>,
     invariants: &Invariants,
     recovery: &Arc<RecoveryGate>,
 ) {
@@ -460,7 +460,7 @@ async fn serve_session(
     session: u64,
     mut requests: mpsc::Receiver<Request>,
     raft: RaftNode,
-    contact: Arc<Contact>,
+    contact: Arc<ContactTracker>,
     (recovery, acknowledged): (Arc<RecoveryGate>, Option<u64>),
     responses: mpsc::Sender<peer::AppendResponse>,
 ) {

@@ -13,7 +13,7 @@ use prost::Message;
 use crate::apply::RaftNode;
 use crate::error::MessageError::{self, Core, Missing, NoVote, Recovering};
 use crate::error::ReadIndexError;
-use crate::leadership::{Contact, Leadership};
+use crate::leadership::{ContactTracker, Leadership};
 use crate::raft_types::{
     TypeConfig, log_id_from_message, log_id_to_message, position, vote_from_message,
     vote_to_message,
@@ -41,7 +41,7 @@ pub(crate) mod method {
 pub(crate) struct ControlService {
     pub(crate) raft: RaftNode,
     pub(crate) leadership: Arc<Leadership>,
-    pub(crate) contact: Arc<Contact>,
+    pub(crate) contact: Arc<ContactTracker>,
     pub(crate) rounds: ReadIndexRounds,
     pub(crate) recovery: Arc<RecoveryGate>,
 }

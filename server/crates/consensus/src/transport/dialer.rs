@@ -262,7 +262,7 @@ impl Dialer {
                     reason = welcome.reason,
                     "another member reports that this member was removed from the cluster"
                 );
-                self.handler.removed();
+                self.handler.on_removed();
                 Err(DialError::Removed)
             }
             peer::Rejection::Stopping => {

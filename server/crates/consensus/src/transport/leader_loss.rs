@@ -29,9 +29,9 @@ use crate::recovery::RecoveryGate;
 const PROBES_MAX: usize = 3;
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 /// Members campaign in turns to avoid split votes. Each turn lasts this long, plus the time to poll the others.
-const TURN: Duration = Duration::from_millis(15);
+const CAMPAIGN_STAGGER: Duration = Duration::from_millis(15);
 /// Attempts to campaign before falling back to the election timeout.
-const TURNS_MAX: usize = 3;
+const CAMPAIGN_ATTEMPTS_MAX: usize = 3;
 
 /// Detects that the leader's process has exited.
 pub(crate) struct LeaderLossDetector {
@@ -77,7 +77,7 @@ impl LeaderLossDetector {
     }
 
     /// Whether this member has also detected the exit of the leader named in `request`.
-    pub(crate) fn has_lost(&self, request: &peer::LeaderLossRequest) -> bool {
+    pub(crate) fn confirms_leader_loss(&self, request: &peer::LeaderLossRequest) -> bool {
         self.lost.lock().as_ref() == Some(request) && !self.is_connected(request.leader)
     }
 
@@ -89,17 +89,18 @@ impl LeaderLossDetector {
             return;
         };
         let is_resolved = || self.leadership.role().term != term || self.is_connected(lost);
-        for _ in 0..TURNS_MAX {
-            tokio::time::sleep(TURN).await;
+        for _ in 0..CAMPAIGN_ATTEMPTS_MAX {
+            tokio::time::sleep(CAMPAIGN_STAGGER).await;
             let started = Instant::now();
-            let quorum_has_lost = self.quorum_has_lost(&voters, lost, term).await;
+            let quorum_confirms_leader_loss =
+                self.quorum_confirms_leader_loss(&voters, lost, term).await;
             // Doubled, because the previous member may have had to reconnect for its request.
-            let turn = TURN + 2 * started.elapsed();
+            let turn = CAMPAIGN_STAGGER + 2 * started.elapsed();
             tokio::time::sleep(turn * rank as u32).await;
             if is_resolved() {
                 return;
             }
-            if quorum_has_lost && self.recovery.can_campaign() {
+            if quorum_confirms_leader_loss && self.recovery.can_campaign() {
                 // Campaign as in a leadership transfer, so that voters do not wait for the leader lease to expire.
                 let vote = RaftVote::new_committed(term, lost);
                 let transfer = TransferLeaderRequest::new(vote, self.member, None);
@@ -114,17 +115,22 @@ impl LeaderLossDetector {
     }
 
     /// Polls the other voters. Returns whether a quorum, including this member, has lost the leader.
-    async fn quorum_has_lost(&self, voters: &BTreeSet<u64>, leader: u64, term: u64) -> bool {
+    async fn quorum_confirms_leader_loss(
+        &self,
+        voters: &BTreeSet<u64>,
+        leader: u64,
+        term: u64,
+    ) -> bool {
         let request = peer::LeaderLossRequest { leader, term };
         let others = voters.iter().filter(|id| **id != self.member);
         let mut responses: FuturesUnordered<_> =
-            others.map(|id| self.peers.has_lost(*id, &request)).collect();
+            others.map(|id| self.peers.confirms_leader_loss(*id, &request)).collect();
         let voters_with_leader = voters.len() + 1;
         let quorum = voters_with_leader / 2 + 1;
         let mut agreed = 1;
         while agreed < quorum {
             match responses.next().await {
-                Some(has_lost) => agreed += usize::from(has_lost),
+                Some(confirms_leader_loss) => agreed += usize::from(confirms_leader_loss),
                 None => return false,
             }
         }

@@ -23,7 +23,7 @@ pub async fn negotiate(
         length += read;
         if prefix[..length] != MAGIC[..length] {
             let prefix = Bytes::copy_from_slice(&prefix[..length]);
-            handler.foreign_connection(prefix, stream);
+            handler.handle_non_peer_connection(prefix, stream);
             return Ok(None);
         }
         if read == 0 {

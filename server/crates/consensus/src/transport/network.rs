@@ -20,7 +20,7 @@ use openraft::{EmptyNode, OptionalSend};
 use super::Peers;
 use super::append::{AppendClient, unreachable};
 use super::control::{self, method};
-use super::peers::Link;
+use super::peers::PeerLink;
 use super::snapshot;
 use crate::raft_types::{RaftVote, TypeConfig};
 use crate::state_machine::SnapshotFiles;
@@ -50,7 +50,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 /// openraft's client for one member, with its own append connection.
 pub(crate) struct PeerNetwork {
     append: AppendClient,
-    link: Arc<Link>,
+    link: Arc<PeerLink>,
     /// True for the replication client, false for the heartbeat client.
     replicates: bool,
 }

@@ -25,7 +25,7 @@ use crate::status::ReadIndex;
 const SMALL_CALL_BYTES_MAX: usize = 64 << 10;
 
 /// State shared by all connections to one peer.
-pub(crate) struct Link {
+pub(crate) struct PeerLink {
     pub(crate) member: u64,
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) counters: Arc<PeerCounters>,
@@ -51,7 +51,7 @@ struct MatchedEntry {
     index: Option<u64>,
 }
 
-impl Link {
+impl PeerLink {
     /// Makes a control call. A timeout resets the connection, since it is probably dead.
     pub(crate) async fn control(
         &self,
@@ -94,7 +94,7 @@ impl Link {
 pub(crate) struct Peers {
     dialer: Arc<Dialer>,
     runtime: Handle,
-    links: Mutex<BTreeMap<u64, Arc<Link>>>,
+    links: Mutex<BTreeMap<u64, Arc<PeerLink>>>,
 }
 
 impl Peers {
@@ -103,14 +103,14 @@ impl Peers {
         Self { dialer, runtime, links: Mutex::new(BTreeMap::new()) }
     }
 
-    pub(crate) fn link(&self, member: u64) -> Arc<Link> {
+    pub(crate) fn link(&self, member: u64) -> Arc<PeerLink> {
         let mut links = self.links.lock();
         if let Some(link) = links.get(&member) {
             return link.clone();
         }
         let _runtime_guard = self.runtime.enter();
         let start = |channel| RpcClient::start(self.dialer.clone(), member, channel);
-        let link = Arc::new(Link {
+        let link = Arc::new(PeerLink {
             member,
             dialer: self.dialer.clone(),
             counters: self.dialer.counters.peer(member),
@@ -178,7 +178,11 @@ impl Peers {
     }
 
     /// Whether `voter` has also detected the exit of the leader named in `request`.
-    pub(crate) async fn has_lost(&self, voter: u64, request: &peer::LeaderLossRequest) -> bool {
+    pub(crate) async fn confirms_leader_loss(
+        &self,
+        voter: u64,
+        request: &peer::LeaderLossRequest,
+    ) -> bool {
         let link = self.link(voter);
         let (body, timeout) = (control::encode(request), link.progress_timeout());
         let response = link.control(method::LEADER_LOSS, body, timeout).await;
@@ -198,7 +202,7 @@ impl Peers {
         let member = vote.leader_id.voted_for;
         let confirm = async |voter| {
             let link = self.link(voter);
-            // Bypass `Link::control`: a voter with a slow disk should not lose its connection.
+            // Bypass `PeerLink::control`: a voter with a slow disk should not lose its connection.
             let response = link.control.call(method, body.clone(), timeout).await;
             let response: peer::ConfirmLeaderResponse = control::decode(response.ok()?).ok()?;
             response.is_confirmed.then_some(voter)
@@ -228,7 +232,7 @@ impl Peers {
         timeout: Duration,
     ) -> Result<ReadIndex, ReadIndexError> {
         let link = self.link(leader);
-        // Bypass `Link::control`: a distant or busy leader may be late, and reconnecting would only add delay.
+        // Bypass `PeerLink::control`: a distant or busy leader may be late, and reconnecting would only add delay.
         let response = link.control.call(method::READ_INDEX, Bytes::new(), timeout);
         match response.await {
             Ok(body) => control::decode(body)

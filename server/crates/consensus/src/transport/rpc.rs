@@ -258,7 +258,7 @@ async fn read_responses(
             None => Ok(Bytes::new()),
             Some(Outcome::Error(text)) => Err(PeerError::Remote(text)),
             Some(Outcome::Removed(_)) => {
-                handler.removed();
+                handler.on_removed();
                 Err(PeerError::Removed)
             }
         };

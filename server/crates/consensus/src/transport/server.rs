@@ -20,7 +20,7 @@ use super::snapshot::SnapshotService;
 use super::{Listener, Negotiation};
 use crate::apply::RaftNode;
 use crate::invariants::Invariants;
-use crate::leadership::Contact;
+use crate::leadership::ContactTracker;
 use crate::peers::BoxedStream;
 use crate::recovery::RecoveryGate;
 
@@ -36,7 +36,7 @@ pub(crate) struct PeerServer {
     pub(crate) invariants: Arc<Invariants>,
     pub(crate) recovery: Arc<RecoveryGate>,
     pub(crate) raft: RaftNode,
-    pub(crate) contact: Arc<Contact>,
+    pub(crate) contact: Arc<ContactTracker>,
     pub(crate) control: Arc<ControlService>,
     pub(crate) snapshots: SnapshotService,
     pub(crate) leader_loss: LeaderLossDetector,
@@ -185,7 +185,7 @@ impl PeerServer {
                 }
                 to_call_result(match method {
                     method::LEADER_LOSS => control::decode(body).map(|request| {
-                        let is_lost = server.leader_loss.has_lost(&request);
+                        let is_lost = server.leader_loss.confirms_leader_loss(&request);
                         control::encode(&peer::LeaderLossResponse { is_lost })
                     }),
                     _ => server.control.call(method, body).await,

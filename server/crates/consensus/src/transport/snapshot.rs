@@ -18,7 +18,7 @@ use openraft::type_config::alias::SnapshotOf;
 use tokio::sync::{Mutex, Notify};
 
 use super::dialer::Connection;
-use super::peers::Link;
+use super::peers::PeerLink;
 use crate::apply::RaftNode;
 use crate::counters::Counters;
 use crate::raft_types::{
@@ -50,7 +50,7 @@ fn unreachable(reason: impl ToString) -> SendError {
 
 /// Sends a snapshot and waits until it is installed or rejected.
 pub(crate) async fn send(
-    link: &Link,
+    link: &PeerLink,
     vote: RaftVote,
     snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
 ) -> Result<SnapshotResponse<TypeConfig>, SendError> {
@@ -82,7 +82,7 @@ pub(crate) async fn send(
 }
 
 async fn transfer(
-    link: &Link,
+    link: &PeerLink,
     connection: Connection,
     vote: RaftVote,
     snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,

@@ -23,7 +23,7 @@ use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
 
 use super::network::{Network, PartitionableConnector};
-use super::toy::Toy;
+use super::state_machine::TestStateMachine;
 
 pub const CLUSTER: u64 = 0xc1;
 /// The timeout for any wait. Generous, because many tests share few cores.
@@ -103,7 +103,7 @@ impl PeerHandler for HandlerCalls {
         .boxed()
     }
 
-    fn foreign_connection(&self, first: Bytes, mut stream: BoxedStream) {
+    fn handle_non_peer_connection(&self, first: Bytes, mut stream: BoxedStream) {
         let foreign = self.foreign.clone();
         tokio::spawn(async move {
             let mut bytes = first.to_vec();
@@ -116,18 +116,18 @@ impl PeerHandler for HandlerCalls {
         });
     }
 
-    fn removed(&self) {
+    fn on_removed(&self) {
         *self.removed.lock() = true;
     }
 
-    fn fatal(&self, message: String) {
+    fn on_fatal_error(&self, message: String) {
         *self.fatal.lock() = Some(message);
     }
 }
 
 pub struct Resolver {
     pub network: Arc<Network>,
-    pub toy: Arc<Toy>,
+    pub state_machine: Arc<TestStateMachine>,
 }
 
 impl PeerResolver for Resolver {
@@ -136,13 +136,13 @@ impl PeerResolver for Resolver {
     }
 
     fn is_removed(&self, member: MemberId) -> bool {
-        self.toy.is_removed(member.0)
+        self.state_machine.is_removed(member.0)
     }
 }
 
 pub struct Member {
     pub consensus: Consensus,
-    pub toy: Arc<Toy>,
+    pub state_machine: Arc<TestStateMachine>,
     pub handler_calls: Arc<HandlerCalls>,
 }
 
@@ -205,7 +205,7 @@ impl Cluster {
     pub async fn stop(&mut self, member: u64) {
         let stopped = self.members.remove(&member).expect("the member is running");
         with_timeout("a member stops", stopped.consensus.shutdown()).await;
-        stopped.toy.stop();
+        stopped.state_machine.stop();
         assert_eq!(*stopped.handler_calls.fatal.lock(), None);
     }
 
@@ -283,7 +283,7 @@ impl Cluster {
     /// Waits until all members have applied the same commands.
     pub async fn converge(&self) {
         eventually("the members have applied the same commands", || {
-            let mut all = self.members.values().map(|member| member.toy.commands());
+            let mut all = self.members.values().map(|member| member.state_machine.commands());
             let first = all.next()?;
             let applied: BTreeSet<u64> =
                 self.members.values().map(|member| member.consensus.applied_index().0).collect();
@@ -323,7 +323,7 @@ impl Cluster {
             match with_timeout("a read index", consensus.read_index()).await {
                 Ok(read) => {
                     with_timeout("a read is applied", consensus.wait_applied(read.index)).await;
-                    return self.member(member).toy.commands();
+                    return self.member(member).state_machine.commands();
                 }
                 Err(ReadIndexError::Stopped) => panic!("the member has stopped"),
                 Err(_) => assert!(Instant::now() < deadline, "no read index"),
@@ -364,7 +364,7 @@ pub fn start_member_with(
     log: impl EntryLog,
 ) -> Result<Member, StartError> {
     let options = ConsensusOptions { member_id: MemberId(member), ..options.clone() };
-    let toy = Arc::new(Toy::open(&directory.join("toy")));
+    let state_machine = Arc::new(TestStateMachine::open(&directory.join("state_machine")));
     let handler_calls = Arc::new(HandlerCalls::default());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     network.set_address(
@@ -379,8 +379,8 @@ pub fn start_member_with(
     let consensus = Consensus::start_with_transport(
         options,
         log,
-        toy.clone(),
-        Arc::new(Resolver { network: network.clone(), toy: toy.clone() }),
+        state_machine.clone(),
+        Arc::new(Resolver { network: network.clone(), state_machine: state_machine.clone() }),
         Arc::new(PartitionableConnector { network: network.clone(), member }),
         move || {
             listener.set_nonblocking(true)?;
@@ -392,5 +392,5 @@ pub fn start_member_with(
         handler_calls.clone(),
     )?;
     let _ = handler_calls.consensus.set(consensus.clone());
-    Ok(Member { consensus, toy, handler_calls })
+    Ok(Member { consensus, state_machine, handler_calls })
 }

@@ -1,4 +1,4 @@
-//! Runs openraft's storage test suite against our log and a toy state machine.
+//! Runs openraft's storage test suite against our log and a test state machine.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::testing::log::{StoreBuilder, Suite};
 
 use super::cluster::{HandlerCalls, open_log};
-use super::toy::Toy;
+use super::state_machine::TestStateMachine;
 
 /// A log that may start at any index. The suite, unlike openraft itself, starts logs above 0 and then reads from 0.
 struct ArbitraryStartLog(RaftLog);
@@ -72,11 +72,11 @@ impl StoreBuilder<TypeConfig, LogAdapter, StateMachineAdapter, tempfile::TempDir
     {
         let directory = tempfile::tempdir().unwrap();
         let log = Arc::new(ArbitraryStartLog(open_log(&directory.path().join("log"), 1)));
-        let toy = Toy::open(&directory.path().join("toy"));
+        let state_machine = TestStateMachine::open(&directory.path().join("state_machine"));
         // The suite applies entries at arbitrary indexes.
-        toy.gaps_allowed.store(true, Ordering::Relaxed);
+        state_machine.gaps_allowed.store(true, Ordering::Relaxed);
         let (log, state_machine) =
-            adapters(log, Arc::new(toy), Arc::new(HandlerCalls::default())).unwrap();
+            adapters(log, Arc::new(state_machine), Arc::new(HandlerCalls::default())).unwrap();
         Ok((directory, log, state_machine))
     }
 }

@@ -31,7 +31,7 @@ async fn a_restarted_follower_catches_up() {
     cluster.propose_many(500).await;
     cluster.start(follower);
     cluster.converge().await;
-    assert_eq!(cluster.member(follower).toy.commands().len(), 510);
+    assert_eq!(cluster.member(follower).state_machine.commands().len(), 510);
     assert_eq!(cluster.leader().await, leader, "a returning follower does not change the leader");
 }
 
@@ -46,7 +46,7 @@ async fn a_dead_leader_is_replaced_and_returns_as_a_follower() {
     cluster.propose_many(50).await;
     cluster.start(leader);
     cluster.converge().await;
-    assert_eq!(cluster.member(leader).toy.commands().len(), 100);
+    assert_eq!(cluster.member(leader).state_machine.commands().len(), 100);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,7 +116,7 @@ async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
     cluster.network.heal();
     cluster.converge().await;
     assert_eq!(cluster.leader().await, next);
-    assert_eq!(cluster.member(leader).toy.commands(), ["before", "during"]);
+    assert_eq!(cluster.member(leader).state_machine.commands(), ["before", "during"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -226,11 +226,11 @@ async fn recovery_of_a_wiped_follower_requires_a_quorum_of_the_others() {
     cluster.start(follower);
     // Much longer than the member waits before it asks for a confirmation.
     tokio::time::sleep(4 * test_options().election_timeout).await;
-    assert!(cluster.member(follower).toy.commands().is_empty());
+    assert!(cluster.member(follower).state_machine.commands().is_empty());
     cluster.start(third);
     cluster.propose("after").await;
     cluster.converge().await;
-    assert_eq!(cluster.member(follower).toy.commands().len(), 51);
+    assert_eq!(cluster.member(follower).state_machine.commands().len(), 51);
     assert_eq!(*cluster.member(leader).handler_calls.fatal.lock(), None);
 }
 
@@ -251,8 +251,8 @@ impl FailingLog {
 }
 
 impl EntryLog for FailingLog {
-    fn write_hints(&self) {
-        self.maybe_panic("write_hints");
+    fn write_commit_hints(&self) {
+        self.maybe_panic("write_commit_hints");
     }
 
     fn append(&self, entries: Vec<LogEntry>, done: Completion) {
@@ -301,10 +301,10 @@ impl EntryLog for FailingLog {
     }
 }
 
-/// openraft's core calls `append`, the apply task `read`, and the heartbeat timer `write_hints`.
+/// openraft's core calls `append`, the apply task `read`, and the heartbeat timer `write_commit_hints`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_a_consensus_task_is_fatal() {
-    for method in ["append", "read", "write_hints"] {
+    for method in ["append", "read", "write_commit_hints"] {
         let mut cluster = Cluster::new(test_options());
         let directory = cluster.directory.path().join("1");
         let log = FailingLog {
@@ -348,7 +348,7 @@ async fn a_failing_log_is_fatal_and_acknowledges_nothing() {
     })
     .await;
     assert!(message.contains("the disk is gone"), "{message}");
-    assert_eq!(cluster.member(1).toy.commands(), ["before"]);
+    assert_eq!(cluster.member(1).state_machine.commands(), ["before"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,7 +16,7 @@ use metastore_raft_log::{
 use prost::Message;
 
 use super::cluster::{CLUSTER, Cluster, HandlerCalls, eventually, new_log, open_log, test_options};
-use super::toy::Toy;
+use super::state_machine::TestStateMachine;
 
 fn at(term: u64, index: u64) -> LogPosition {
     LogPosition { term, index }
@@ -57,10 +57,10 @@ fn outcome(stored_commit: Option<u64>, act: fn(&Invariants)) -> Option<String> {
     if let Some(index) = stored_commit {
         log.save_committed(at(2, index));
     }
-    let toy = Arc::new(Toy::open(&directory.path().join("toy")));
-    (0..2).for_each(|index| apply(&*toy, at(2, index)));
+    let state_machine = Arc::new(TestStateMachine::open(&directory.path().join("state_machine")));
+    (0..2).for_each(|index| apply(&*state_machine, at(2, index)));
     let calls = Arc::new(HandlerCalls::default());
-    let member = invariants(Arc::new(log), toy, calls.clone()).unwrap();
+    let member = invariants(Arc::new(log), state_machine, calls.clone()).unwrap();
     let before = (member.state(), member.applied());
     let panicked = catch_unwind(AssertUnwindSafe(|| act(&member))).is_err();
     let reason = calls.fatal.lock().clone();
@@ -134,9 +134,10 @@ fn a_former_leader_restarts_between_snapshot_install_and_purge() {
     let log = new_log(&directory.path().join("log"), 1, [1].into());
     vote(&log, 6, 2, true);
     append(&log, 5, 1);
-    let toy = Arc::new(Toy::open(&directory.path().join("toy")));
-    (0..=3).for_each(|index| apply(&*toy, at(4, index)));
-    let member = invariants(Arc::new(log), toy, Arc::new(HandlerCalls::default())).unwrap();
+    let state_machine = Arc::new(TestStateMachine::open(&directory.path().join("state_machine")));
+    (0..=3).for_each(|index| apply(&*state_machine, at(4, index)));
+    let member =
+        invariants(Arc::new(log), state_machine, Arc::new(HandlerCalls::default())).unwrap();
     append(&member, 6, 4);
     assert_eq!(member.state().purged, Some(at(4, 3)));
     member.close();
@@ -164,7 +165,7 @@ async fn a_member_stops_when_its_leader_has_diverged() {
     let mut cluster = Cluster::of(3, test_options()).await;
     cluster.propose_many(20).await;
     cluster.converge().await;
-    let history = cluster.member(3).toy.commands();
+    let history = cluster.member(3).state_machine.commands();
     let term = cluster.consensus(3).term();
     for member in [3, 2, 1] {
         cluster.stop(member).await;
@@ -182,7 +183,7 @@ async fn a_member_stops_when_its_leader_has_diverged() {
     let stopped = || cluster.member(3).handler_calls.fatal.lock().clone();
     let reason = eventually("the member stops", stopped).await;
     assert!(reason.contains("contradicts the committed"), "{reason}");
-    assert_eq!(cluster.member(3).toy.commands(), history);
+    assert_eq!(cluster.member(3).state_machine.commands(), history);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,5 +14,5 @@ mod network;
 mod one_member;
 mod simulated;
 mod snapshots;
+mod state_machine;
 mod three_members;
-mod toy;

@@ -159,14 +159,15 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
     let leader = cluster.leader().await;
     let removed = 3 - leader;
     cluster.propose("first").await;
-    let (consensus, toy) = (cluster.consensus(leader), &cluster.member(leader).toy);
-    toy.is_blocked.store(true, Ordering::Relaxed);
+    let (consensus, state_machine) =
+        (cluster.consensus(leader), &cluster.member(leader).state_machine);
+    state_machine.is_blocked.store(true, Ordering::Relaxed);
     let writing = consensus.clone();
     let writing = tokio::spawn(async move { writing.propose("acknowledged".into()).await });
     let acknowledged = eventually("the other voter has applied the write", || {
         let member = cluster.member(removed);
         let applied = member.consensus.status().applied?;
-        (member.toy.commands().len() == 2).then_some(applied)
+        (member.state_machine.commands().len() == 2).then_some(applied)
     })
     .await;
     let changing = consensus.clone();
@@ -179,7 +180,7 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
     .await;
     let read = with_timeout("a read", consensus.read_index()).await.unwrap();
     assert!(read.index >= Some(acknowledged), "{read:?}");
-    toy.is_blocked.store(false, Ordering::Relaxed);
+    state_machine.is_blocked.store(false, Ordering::Relaxed);
     writing.await.unwrap().unwrap();
     changing.await.unwrap().unwrap();
 }
@@ -194,8 +195,8 @@ async fn a_sole_voter_serves_no_read_older_than_its_learner() {
     cluster.stop(1).await;
     cluster.start(1);
     cluster.propose("second").await;
-    let (consensus, toy) = (cluster.consensus(1), &cluster.member(1).toy);
-    toy.is_blocked.store(true, Ordering::Relaxed);
+    let (consensus, state_machine) = (cluster.consensus(1), &cluster.member(1).state_machine);
+    state_machine.is_blocked.store(true, Ordering::Relaxed);
     let writing = consensus.clone();
     let writing = tokio::spawn(async move { writing.propose("visible".into()).await });
     let visible = eventually("the learner has applied the write", || {
@@ -205,7 +206,7 @@ async fn a_sole_voter_serves_no_read_older_than_its_learner() {
     })
     .await;
     let read = with_timeout("a read", consensus.read_index()).await.unwrap();
-    toy.is_blocked.store(false, Ordering::Relaxed);
+    state_machine.is_blocked.store(false, Ordering::Relaxed);
     assert!(read.index >= Some(visible), "{read:?}");
     writing.await.unwrap().unwrap();
 }

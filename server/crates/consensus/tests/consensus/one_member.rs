@@ -49,8 +49,8 @@ async fn single_member_reads_are_linearizable_without_read_index_rounds() {
 async fn a_restarted_member_replays_its_log() {
     let mut cluster = Cluster::of(1, test_options()).await;
     cluster.propose_many(600).await;
-    assert!(cluster.member(1).toy.largest_batch.load(Ordering::Relaxed) <= 256);
-    let before = cluster.member(1).toy.commands();
+    assert!(cluster.member(1).state_machine.largest_batch.load(Ordering::Relaxed) <= 256);
+    let before = cluster.member(1).state_machine.commands();
     let term = cluster.consensus(1).term();
     cluster.stop(1).await;
     cluster.start(1);

@@ -24,11 +24,11 @@ use tokio::time::Instant;
 
 use super::cluster::{CLUSTER, ECHO, HandlerCalls, Resolver, eventually};
 use super::network::Network;
-use super::toy::Toy;
+use super::state_machine::TestStateMachine;
 
 /// Forwards bytes to a member until either side closes.
 async fn forward(
-    pipes: Arc<Pipes>,
+    pipes: Arc<PipeNetwork>,
     (sender_id, member): (u64, u64),
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
@@ -68,7 +68,9 @@ async fn forward(
             {
                 continue;
             }
-            if !std::mem::take(&mut is_handshake) && *pipes.only_handshakes.lock() == Some(member) {
+            if !std::mem::take(&mut is_handshake)
+                && *pipes.blocked_after_handshake.lock() == Some(member)
+            {
                 continue;
             }
             if to.write_all(&bytes).await.is_err() {
@@ -82,7 +84,7 @@ async fn forward(
 
 /// The simulated network. A member's port is its ID.
 #[derive(Default)]
-struct Pipes {
+struct PipeNetwork {
     /// One-way latency.
     latency: Duration,
     /// Traffic to and from this member is held until the given time.
@@ -90,7 +92,7 @@ struct Pipes {
     /// A member that can send but not receive.
     inbound_blocked: Mutex<Option<u64>>,
     /// A member that can connect, but receives nothing after the handshake.
-    only_handshakes: Mutex<Option<u64>>,
+    blocked_after_handshake: Mutex<Option<u64>>,
     /// A one-way partition from the first member to the second.
     one_way_partition: Mutex<Option<(u64, u64)>>,
     /// A member whose append connections carry nothing after the handshake.
@@ -104,7 +106,7 @@ struct Pipes {
     connections: Mutex<Vec<(u16, AbortHandle)>>,
 }
 
-impl Pipes {
+impl PipeNetwork {
     fn limit_bandwidth(&self, member: u64, bytes_per_second: u64) {
         let link = (bytes_per_second, Instant::now());
         self.bandwidths.lock().insert(member, link);
@@ -126,7 +128,7 @@ impl Pipes {
 }
 
 /// One member's connector.
-struct PipeConnector(Arc<Pipes>, u64);
+struct PipeConnector(Arc<PipeNetwork>, u64);
 
 impl Connector for PipeConnector {
     fn connect(&self, address: PeerAddress) -> BoxFuture<'static, io::Result<BoxedStream>> {
@@ -182,11 +184,11 @@ impl Listener for PipeListener {
 async fn start(
     member: u64,
     directory: &std::path::Path,
-    pipes: &Arc<Pipes>,
+    pipes: &Arc<PipeNetwork>,
     network: &Arc<Network>,
     options: &ConsensusOptions,
     seed: u64,
-) -> (Consensus, Arc<Toy>) {
+) -> (Consensus, Arc<TestStateMachine>) {
     let port = member as u16;
     let (sender, receiver) = mpsc::unbounded_channel();
     pipes.listeners.lock().insert(port, sender);
@@ -199,7 +201,7 @@ async fn start(
         RaftLog::open_inline(Arc::new(RealDisk), &directory.join("log"), identity, log_options)
             .unwrap();
     bootstrap_cluster(&log, MemberId(member), [1, 2, 3].map(MemberId).into()).unwrap();
-    let toy = Arc::new(Toy::open(&directory.join("toy")));
+    let state_machine = Arc::new(TestStateMachine::open(&directory.join("state_machine")));
     let options = ConsensusOptions {
         member_id: MemberId(member),
         random_seed: Some(seed),
@@ -208,34 +210,34 @@ async fn start(
     let consensus = Consensus::start_in_current_runtime(
         options,
         log,
-        toy.clone(),
-        Arc::new(Resolver { network: network.clone(), toy: toy.clone() }),
+        state_machine.clone(),
+        Arc::new(Resolver { network: network.clone(), state_machine: state_machine.clone() }),
         Arc::new(PipeConnector(pipes.clone(), member)),
         vec![Box::new(PipeListener(receiver))],
         Arc::new(HandlerCalls::default()),
     )
     .await
     .unwrap();
-    (consensus, toy)
+    (consensus, state_machine)
 }
 
 async fn start_three(
     directory: &std::path::Path,
-    pipes: &Arc<Pipes>,
+    pipes: &Arc<PipeNetwork>,
     network: &Arc<Network>,
     seed: u64,
-) -> BTreeMap<u64, (Consensus, Arc<Toy>)> {
+) -> BTreeMap<u64, (Consensus, Arc<TestStateMachine>)> {
     let options = ConsensusOptions::new(CLUSTER, MemberId(0));
     start_three_with(directory, pipes, network, &options, seed).await
 }
 
 async fn start_three_with(
     directory: &std::path::Path,
-    pipes: &Arc<Pipes>,
+    pipes: &Arc<PipeNetwork>,
     network: &Arc<Network>,
     options: &ConsensusOptions,
     seed: u64,
-) -> BTreeMap<u64, (Consensus, Arc<Toy>)> {
+) -> BTreeMap<u64, (Consensus, Arc<TestStateMachine>)> {
     let mut members = BTreeMap::new();
     for member in 1..=3 {
         let started = start(member, directory, pipes, network, options, seed).await;
@@ -244,7 +246,7 @@ async fn start_three_with(
     members
 }
 
-async fn agreed_leader(members: &BTreeMap<u64, (Consensus, Arc<Toy>)>) -> u64 {
+async fn agreed_leader(members: &BTreeMap<u64, (Consensus, Arc<TestStateMachine>)>) -> u64 {
     eventually("a leader", || {
         let leader = members[&1].0.leader()?;
         let mut all = members.values();
@@ -258,7 +260,7 @@ async fn agreed_leader(members: &BTreeMap<u64, (Consensus, Arc<Toy>)>) -> u64 {
 async fn assert_stable_leader(latency: Duration, heartbeat: Duration, election: Duration) {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::new(Pipes { latency, ..Pipes::default() });
+    let pipes = Arc::new(PipeNetwork { latency, ..PipeNetwork::default() });
     let options = ConsensusOptions {
         heartbeat_interval: heartbeat,
         election_timeout: election,
@@ -318,7 +320,7 @@ async fn a_distant_leader_accepts_writes_after_being_idle() {
     for round_trip in [450, 600, 800].map(Duration::from_millis) {
         let seed = metastore_mutations::seed();
         let directory = tempfile::tempdir().unwrap();
-        let pipes = Arc::new(Pipes { latency: round_trip / 2, ..Pipes::default() });
+        let pipes = Arc::new(PipeNetwork { latency: round_trip / 2, ..PipeNetwork::default() });
         let members = start_three(directory.path(), &pipes, &Arc::default(), seed).await;
         let leader = agreed_leader(&members).await;
         let (consensus, _) = &members[&leader];
@@ -361,7 +363,8 @@ async fn a_distant_leader_accepts_writes_after_being_idle() {
 async fn distant_members_do_not_keep_splitting_the_vote() {
     for seed in 0..20 {
         let directory = tempfile::tempdir().unwrap();
-        let pipes = Arc::new(Pipes { latency: Duration::from_millis(400), ..Pipes::default() });
+        let pipes =
+            Arc::new(PipeNetwork { latency: Duration::from_millis(400), ..PipeNetwork::default() });
         let members = start_three(directory.path(), &pipes, &Arc::default(), seed).await;
         let term = members[&agreed_leader(&members).await].0.term();
         assert!(term.0 < 8, "term {term}; random_seed = {seed}");
@@ -375,7 +378,7 @@ async fn distant_members_do_not_keep_splitting_the_vote() {
 /// connections, as after a crash.
 async fn outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
     let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::new(Pipes { latency, ..Pipes::default() });
+    let pipes = Arc::new(PipeNetwork { latency, ..PipeNetwork::default() });
     let network = Arc::default();
     let mut members = start_three(directory.path(), &pipes, &network, seed).await;
     let leader = eventually("a leader", || members[&1].0.leader()).await.0;
@@ -396,7 +399,10 @@ async fn outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
     .await;
     let outage = stopped_at.elapsed();
     eventually("the survivors have applied the command", || {
-        members.values().all(|(_, toy)| toy.commands() == ["simulated"]).then_some(())
+        members
+            .values()
+            .all(|(_, state_machine)| state_machine.commands() == ["simulated"])
+            .then_some(())
     })
     .await;
     outage
@@ -444,7 +450,7 @@ async fn a_crashed_leader_is_replaced_immediately() {
 async fn a_leader_with_an_open_connection_is_not_replaced() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
-    let (pipes, network) = (Arc::<Pipes>::default(), Arc::default());
+    let (pipes, network) = (Arc::<PipeNetwork>::default(), Arc::default());
     let members = start_three(directory.path(), &pipes, &network, seed).await;
     let members: BTreeMap<u64, Consensus> =
         members.into_iter().map(|(id, (consensus, _))| (id, consensus)).collect();
@@ -478,7 +484,7 @@ async fn a_leader_with_an_open_connection_is_not_replaced() {
 async fn a_pause_below_the_election_timeout_causes_no_election() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
-    let (pipes, network) = (Arc::<Pipes>::default(), Arc::default());
+    let (pipes, network) = (Arc::<PipeNetwork>::default(), Arc::default());
     let members = start_three(directory.path(), &pipes, &network, seed).await;
     let leader = eventually("a leader", || members[&1].0.leader()).await.0;
     let (consensus, _) = &members[&leader];
@@ -496,7 +502,7 @@ async fn a_pause_below_the_election_timeout_causes_no_election() {
 async fn a_leader_that_cannot_receive_is_replaced() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
-    let (pipes, network) = (Arc::<Pipes>::default(), Arc::default());
+    let (pipes, network) = (Arc::<PipeNetwork>::default(), Arc::default());
     let members = start_three(directory.path(), &pipes, &network, seed).await;
     let leader = eventually("a leader", || members[&1].0.leader()).await.0;
     members[&leader].0.propose("first".into()).await.unwrap();
@@ -517,10 +523,10 @@ async fn a_leader_that_cannot_receive_is_replaced() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<Pipes>::default();
+    let pipes = Arc::<PipeNetwork>::default();
     let options = ConsensusOptions::new(CLUSTER, MemberId(0));
     let (members, leader) = start_with_leader(directory.path(), &pipes, &options, 1).await;
-    *pipes.only_handshakes.lock() = Some(leader);
+    *pipes.blocked_after_handshake.lock() = Some(leader);
     let (follower, _) = &members[&(leader % 3 + 1)];
     eventually("another leader", || follower.leader().filter(|next| next.0 != leader)).await;
 }
@@ -529,7 +535,7 @@ async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_append_connections_steps_down() {
     let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<Pipes>::default();
+    let pipes = Arc::<PipeNetwork>::default();
     let options = ConsensusOptions::new(CLUSTER, MemberId(0));
     let (members, leader) = start_with_leader(directory.path(), &pipes, &options, 1).await;
     *pipes.appends_blocked.lock() = Some(leader);
@@ -542,7 +548,8 @@ async fn a_leader_without_append_connections_steps_down() {
 #[tokio::test(start_paused = true)]
 async fn an_idle_leader_on_a_high_latency_link_never_reports_quorum_loss() {
     let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::new(Pipes { latency: Duration::from_millis(300), ..Pipes::default() });
+    let pipes =
+        Arc::new(PipeNetwork { latency: Duration::from_millis(300), ..PipeNetwork::default() });
     let members = start_three(directory.path(), &pipes, &Arc::default(), 1).await;
     agreed_leader(&members).await;
     // New connections take some round trips.
@@ -557,10 +564,10 @@ async fn an_idle_leader_on_a_high_latency_link_never_reports_quorum_loss() {
 /// Starts three members, and returns them and their leader after one successful write.
 async fn start_with_leader(
     directory: &std::path::Path,
-    pipes: &Arc<Pipes>,
+    pipes: &Arc<PipeNetwork>,
     options: &ConsensusOptions,
     seed: u64,
-) -> (BTreeMap<u64, (Consensus, Arc<Toy>)>, u64) {
+) -> (BTreeMap<u64, (Consensus, Arc<TestStateMachine>)>, u64) {
     let members = start_three_with(directory, pipes, &Arc::default(), options, seed).await;
     let leader = agreed_leader(&members).await;
     members[&leader].0.propose("first".into()).await.unwrap();
@@ -574,7 +581,7 @@ async fn a_large_write_on_a_slow_link_is_limited_only_by_bandwidth() {
     for bytes_per_second in [2_000_000, 200_000] {
         let seed = metastore_mutations::seed();
         let directory = tempfile::tempdir().unwrap();
-        let pipes = Arc::<Pipes>::default();
+        let pipes = Arc::<PipeNetwork>::default();
         let options = ConsensusOptions::new(CLUSTER, MemberId(0));
         let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
         for member in 1..=3 {
@@ -600,7 +607,7 @@ async fn a_small_call_does_not_wait_for_large_ones() {
     const LARGE_CALLS: usize = 20;
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<Pipes>::default();
+    let pipes = Arc::<PipeNetwork>::default();
     let options = ConsensusOptions::new(CLUSTER, MemberId(0));
     let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (follower, _) = &members[&(leader % 3 + 1)];
@@ -638,7 +645,7 @@ fn write_continuously(consensus: &Consensus) -> tokio::task::JoinHandle<()> {
 async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<Pipes>::default();
+    let pipes = Arc::<PipeNetwork>::default();
     let options = ConsensusOptions {
         snapshot_entries: 40,
         snapshot_catchup_entries: 10,
@@ -647,7 +654,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
     let lagging_id = leader % 3 + 1;
-    let (lagging, toy) = &members[&lagging_id];
+    let (lagging, state_machine) = &members[&lagging_id];
     *pipes.inbound_blocked.lock() = Some(lagging_id);
     let writing = write_continuously(consensus);
     let applied = lagging.applied_index().0;
@@ -658,7 +665,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     pipes.limit_bandwidth(lagging_id, 200_000);
     *pipes.inbound_blocked.lock() = None;
     eventually("the member keeps up", || {
-        let installed = toy.installed.load(Ordering::Relaxed) > 0;
+        let installed = state_machine.installed.load(Ordering::Relaxed) > 0;
         (installed && lagging.applied_index().0 + 20 > consensus.applied_index().0).then_some(())
     })
     .await;
@@ -671,7 +678,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_needs_no_new_connection() {
     let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<Pipes>::default();
+    let pipes = Arc::<PipeNetwork>::default();
     let options = ConsensusOptions {
         snapshot_entries: 40,
         snapshot_catchup_entries: 10,
@@ -679,7 +686,7 @@ async fn a_snapshot_needs_no_new_connection() {
     };
     let (members, leader) = start_with_leader(directory.path(), &pipes, &options, 1).await;
     let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    let (lagging, toy) = &members[&lagging_id];
+    let (lagging, state_machine) = &members[&lagging_id];
     tokio::time::sleep(Duration::from_secs(1)).await;
     pipes.established_only.store(true, Ordering::Relaxed);
     *pipes.one_way_partition.lock() = Some((leader, lagging_id));
@@ -694,7 +701,10 @@ async fn a_snapshot_needs_no_new_connection() {
     .await;
     writing.abort();
     members[&leader].0.transfer_leader(MemberId(next), Duration::from_secs(2)).await.unwrap();
-    eventually("a snapshot", || (toy.installed.load(Ordering::Relaxed) > 0).then_some(())).await;
+    eventually("a snapshot", || {
+        (state_machine.installed.load(Ordering::Relaxed) > 0).then_some(())
+    })
+    .await;
 }
 
 /// The sender hangs mid-transfer, and the next leader needs the receiver for its quorum.
@@ -702,7 +712,7 @@ async fn a_snapshot_needs_no_new_connection() {
 async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<Pipes>::default();
+    let pipes = Arc::<PipeNetwork>::default();
     let options = ConsensusOptions {
         snapshot_entries: 40,
         snapshot_catchup_entries: 10,
@@ -745,7 +755,7 @@ async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
     const LOG_BYTES_MAX: u64 = 1 << 20;
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<Pipes>::default();
+    let pipes = Arc::<PipeNetwork>::default();
     let options = ConsensusOptions {
         log_bytes_max: LOG_BYTES_MAX,
         ..ConsensusOptions::new(CLUSTER, MemberId(0))
@@ -772,7 +782,7 @@ async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
 async fn writes_resume_immediately_after_a_failed_transfer() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<Pipes>::default();
+    let pipes = Arc::<PipeNetwork>::default();
     let options = ConsensusOptions::new(CLUSTER, MemberId(0));
     let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];
@@ -794,7 +804,7 @@ async fn writes_resume_immediately_after_a_failed_transfer() {
 async fn a_false_leader_loss_does_not_shorten_the_election_timeout() {
     let seed = metastore_mutations::seed();
     let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<Pipes>::default();
+    let pipes = Arc::<PipeNetwork>::default();
     let options = ConsensusOptions::new(CLUSTER, MemberId(0));
     let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
     let (consensus, _) = &members[&leader];

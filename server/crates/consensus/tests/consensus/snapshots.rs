@@ -91,7 +91,7 @@ async fn a_follower_behind_the_purged_log_gets_a_snapshot() {
     propose_until_purged(&cluster).await;
     cluster.start(follower);
     cluster.converge().await;
-    assert!(cluster.member(follower).toy.installed.load(Ordering::Relaxed) >= 1);
+    assert!(cluster.member(follower).state_machine.installed.load(Ordering::Relaxed) >= 1);
     assert!(cluster.consensus(follower).counters().snapshots_received >= 1);
     // Log replication resumes after the snapshot, and after a restart.
     cluster.propose_many(10).await;
@@ -110,7 +110,7 @@ async fn a_new_learner_begins_with_a_snapshot() {
     cluster.change(1, MembershipChange::AddLearner(MemberId(2))).await.unwrap();
     cluster.propose("more").await;
     cluster.converge().await;
-    assert!(cluster.member(2).toy.installed.load(Ordering::Relaxed) >= 1);
+    assert!(cluster.member(2).state_machine.installed.load(Ordering::Relaxed) >= 1);
     eventually("the learner reports its role", || {
         cluster.consensus(2).status().is_learner.then_some(())
     })
@@ -125,7 +125,7 @@ async fn add_by_snapshot(cluster: &Cluster, leader: u64, added: u64) {
         cluster.change(leader, change).await.unwrap();
         cluster.converge().await;
     }
-    let installed = &cluster.member(added).toy.installed;
+    let installed = &cluster.member(added).state_machine.installed;
     assert!(installed.load(Ordering::Relaxed) >= 1);
 }
 
@@ -134,10 +134,10 @@ async fn a_leader_whose_snapshot_predates_its_log_builds_a_new_one() {
     let mut cluster = Cluster::of(1, options()).await;
     propose_until_purged(&cluster).await;
     cluster.start(2);
-    let discards = &cluster.member(2).toy.discards_installed;
+    let discards = &cluster.member(2).state_machine.discards_installed;
     discards.store(true, Ordering::Relaxed);
     add_by_snapshot(&cluster, 1, 2).await;
-    assert_eq!(cluster.member(2).toy.current_snapshot(), None);
+    assert_eq!(cluster.member(2).state_machine.current_snapshot(), None);
 
     let transferred = cluster.consensus(1).transfer_leader(MemberId(2), TIMEOUT);
     with_timeout("a transfer of leadership", transferred).await.unwrap();
@@ -151,7 +151,7 @@ async fn a_gap_between_store_and_log_is_rejected() {
     let mut cluster = Cluster::of(1, options()).await;
     propose_until_purged(&cluster).await;
     cluster.stop(1).await;
-    let store = cluster.directory.path().join("1/toy");
+    let store = cluster.directory.path().join("1/state_machine");
     std::fs::remove_dir_all(store).unwrap();
     let error = cluster.try_start(1).unwrap_err().to_string();
     assert!(error.contains("files of the store are missing"), "{error}");

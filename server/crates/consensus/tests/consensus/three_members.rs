@@ -110,7 +110,7 @@ async fn an_oversized_command_is_replicated() {
     cluster.propose("small").await;
     cluster.converge().await;
     for member in cluster.members.values() {
-        assert_eq!(member.toy.commands(), [&large[..], b"small"]);
+        assert_eq!(member.state_machine.commands(), [&large[..], b"small"]);
     }
 }
 

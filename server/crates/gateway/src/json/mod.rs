@@ -23,7 +23,7 @@ use http::{header, request};
 use http_body_util::{BodyExt, Full, StreamBody};
 use metastore_grpc::connection::ClientAddress;
 use metastore_grpc::frame::{PLAIN, framed};
-use metastore_grpc::in_process::{Caller, LocalService, Responses, streamed};
+use metastore_grpc::in_process::{InProcessClient, LocalService, Responses, streamed};
 use metastore_grpc::{CallType, RequestBody, ResponseBody};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tonic::{Code, Status};
@@ -130,7 +130,8 @@ impl<S: LocalService> Gateway<S> {
         if let Some(address) = parts.extensions.get::<ClientAddress>() {
             extensions.insert(*address);
         }
-        let caller = Caller::new(self.services.clone(), metadata(&parts.headers), extensions);
+        let caller =
+            InProcessClient::new(self.services.clone(), metadata(&parts.headers), extensions);
         if route.rpc.call_type() == CallType::BidiStream {
             let permit = self.acquire_permit().await;
             let (requests, decode_error) = self.messages(route, body);
@@ -188,7 +189,7 @@ impl<S: LocalService> Gateway<S> {
             let message = buffer.next_message(&route.input);
             message.map_err(|error| Status::invalid_argument(error.to_string()))
         };
-        let is_open_ended = parts.extensions.get::<websocket::OpenEnded>().is_some();
+        let is_open_ended = parts.extensions.get::<websocket::StreamingBodyMarker>().is_some();
         let mut buffer = JsonReader::default();
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;

@@ -29,7 +29,7 @@ const TOKEN_COOKIE: &str = "token";
 
 /// Marks a request whose body stays open after its first message.
 #[derive(Clone, Copy, Debug)]
-pub struct OpenEnded;
+pub struct StreamingBodyMarker;
 
 fn header_has(headers: &HeaderMap, name: header::HeaderName, expected: &str) -> bool {
     headers
@@ -107,7 +107,7 @@ fn inner_request(request: &Request<RequestBody>) -> Request<()> {
     let mut inner = Request::new(());
     *inner.method_mut() = Method::POST;
     *inner.uri_mut() = request.uri().clone();
-    inner.extensions_mut().insert(OpenEnded);
+    inner.extensions_mut().insert(StreamingBodyMarker);
     if let Some(address) = request.extensions().get::<ClientAddress>() {
         inner.extensions_mut().insert(*address);
     }

@@ -11,14 +11,14 @@ use super::problem::Problem;
 
 /// The tags that one header lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Tags {
+enum EntityTags {
     /// `*`: any key that exists.
     Any,
     /// These revisions; a tag that is not a revision matches nothing.
     Revisions(Vec<i64>),
 }
 
-impl Tags {
+impl EntityTags {
     fn parse(
         headers: &HeaderMap,
         name: &HeaderName,
@@ -65,8 +65,8 @@ impl Tags {
 /// The HTTP preconditions of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conditions {
-    if_match: Option<Tags>,
-    if_none_match: Option<Tags>,
+    if_match: Option<EntityTags>,
+    if_none_match: Option<EntityTags>,
 }
 
 impl Conditions {
@@ -76,8 +76,8 @@ impl Conditions {
     /// 400 if a value is not an entity tag.
     pub fn parse(headers: &HeaderMap) -> Result<Self, Problem> {
         Ok(Self {
-            if_match: Tags::parse(headers, &header::IF_MATCH, false)?,
-            if_none_match: Tags::parse(headers, &header::IF_NONE_MATCH, true)?,
+            if_match: EntityTags::parse(headers, &header::IF_MATCH, false)?,
+            if_none_match: EntityTags::parse(headers, &header::IF_NONE_MATCH, true)?,
         })
     }
 
@@ -99,7 +99,7 @@ impl Conditions {
     /// Whether the key must be read before the transaction: `If-Match` with several tags
     /// means "one of them", and a transaction can only express "all of them".
     pub fn needs_read(&self) -> bool {
-        matches!(&self.if_match, Some(Tags::Revisions(revisions)) if revisions.len() != 1)
+        matches!(&self.if_match, Some(EntityTags::Revisions(revisions)) if revisions.len() != 1)
     }
 
     /// Returns the comparisons that enforce the conditions. Pass the key's mod revision if [`Self::needs_read`].
@@ -107,15 +107,15 @@ impl Conditions {
         let mut compares = Vec::new();
         match (&self.if_match, read_revision) {
             (Some(_), Some(revision)) => compares.push(compare_mod(key, revision, true)),
-            (Some(Tags::Any), None) => compares.push(compare_mod(key, 0, false)),
-            (Some(Tags::Revisions(revisions)), None) => {
+            (Some(EntityTags::Any), None) => compares.push(compare_mod(key, 0, false)),
+            (Some(EntityTags::Revisions(revisions)), None) => {
                 compares.extend(revisions.iter().map(|revision| compare_mod(key, *revision, true)));
             }
             (None, _) => {}
         }
         match &self.if_none_match {
-            Some(Tags::Any) => compares.push(compare_mod(key, 0, true)),
-            Some(Tags::Revisions(revisions)) => {
+            Some(EntityTags::Any) => compares.push(compare_mod(key, 0, true)),
+            Some(EntityTags::Revisions(revisions)) => {
                 compares
                     .extend(revisions.iter().map(|revision| compare_mod(key, *revision, false)));
             }

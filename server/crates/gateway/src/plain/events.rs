@@ -12,7 +12,7 @@ use metastore_proto::etcdserverpb::{
     RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use metastore_proto::mvccpb::event::EventType;
-use metastore_revision_model::key_text;
+use metastore_revision_model::key_encoding;
 use prost::Message;
 use serde_json::{Value, json};
 use tonic::Status;
@@ -172,7 +172,7 @@ fn encode_events(response: &WatchResponse) -> Result<Bytes, Problem> {
         let id = (next != Some(pair.mod_revision)).then_some(pair.mod_revision);
         let chunk = if *kind == EventType::Delete as i32 {
             let deleted = json!({
-                "key": key_text::encode(&pair.key),
+                "key": key_encoding::encode(&pair.key),
                 "mod_revision": pair.mod_revision,
             });
             event("delete", id, &deleted)

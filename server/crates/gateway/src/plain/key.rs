@@ -12,7 +12,7 @@ use metastore_proto::etcdserverpb::{
     LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RequestOp,
     TxnRequest, TxnResponse, request_op, response_op,
 };
-use metastore_revision_model::key_text;
+use metastore_revision_model::key_encoding;
 use tonic::Code;
 
 use super::conditions::{Conditions, compare_mod, entity_tag};
@@ -50,7 +50,7 @@ impl<S: LocalService> RequestContext<S> {
         match self.parts.method {
             Method::PUT => self.put(key, body).await,
             Method::DELETE => self.delete(key).await,
-            _ if self.wants_events() => {
+            _ if self.accepts_event_stream() => {
                 let query = Query::parse(&self.parts.uri, &["since"])?;
                 self.events(key, Bytes::new(), &query).await
             }
@@ -178,7 +178,8 @@ impl<S: LocalService> RequestContext<S> {
         };
         let mut response = if created {
             let mut response = empty(StatusCode::CREATED);
-            if let Ok(location) = format!("{}{}", super::KEY_PREFIX, key_text::encode(&key)).parse()
+            if let Ok(location) =
+                format!("{}{}", super::KEY_PREFIX, key_encoding::encode(&key)).parse()
             {
                 response.headers_mut().insert(header::LOCATION, location);
             }

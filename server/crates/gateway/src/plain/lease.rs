@@ -7,7 +7,7 @@ use metastore_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use metastore_revision_model::key_text;
+use metastore_revision_model::key_encoding;
 use prost::Message;
 use serde_json::{Value, json};
 
@@ -75,7 +75,7 @@ impl<S: LocalService> RequestContext<S> {
         if lease.ttl < 0 {
             return Err(lease_not_found());
         }
-        let keys: Vec<String> = lease.keys.iter().map(|key| key_text::encode(key)).collect();
+        let keys: Vec<String> = lease.keys.iter().map(|key| key_encoding::encode(key)).collect();
         ok(&json!({
             "id": id.to_string(),
             "ttl": lease.ttl,

@@ -8,7 +8,7 @@ use metastore_grpc::in_process::LocalService;
 use metastore_grpc::rpc;
 use metastore_proto::KeyValue;
 use metastore_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest};
-use metastore_revision_model::{key_text, prefix_end};
+use metastore_revision_model::{key_encoding, prefix_end};
 use serde_json::{Map, Value, json};
 
 use super::conditions::Conditions;
@@ -27,7 +27,7 @@ impl<S: LocalService> RequestContext<S> {
         if self.parts.method == Method::DELETE {
             return self.delete_prefix().await;
         }
-        if self.wants_events() {
+        if self.accepts_event_stream() {
             let query = Query::parse(&self.parts.uri, &["prefix", "since"])?;
             let (key, range_end) = prefix_range(query.bytes("prefix").unwrap_or_default());
             return self.events(key, range_end, &query).await;
@@ -123,8 +123,8 @@ fn next_page_url(prefix: &[u8], last: &[u8], revision: i64, limit: i64, values: 
     let mut next = format!(
         "{}?prefix={}&after={}&revision={revision}&limit={limit}",
         super::KEYS_PATH,
-        key_text::encode(prefix),
-        key_text::encode(last)
+        key_encoding::encode(prefix),
+        key_encoding::encode(last)
     );
     if values {
         next.push_str("&values=true");
@@ -135,7 +135,7 @@ fn next_page_url(prefix: &[u8], last: &[u8], revision: i64, limit: i64, values: 
 /// The key is percent-encoded, so appending it to `/kv/` gives its URL.
 pub(super) fn kv_to_json(pair: &KeyValue, include_value: bool) -> Value {
     let mut item = json!({
-        "key": key_text::encode(&pair.key),
+        "key": key_encoding::encode(&pair.key),
         "create_revision": pair.create_revision,
         "mod_revision": pair.mod_revision,
         "version": pair.version,

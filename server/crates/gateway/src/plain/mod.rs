@@ -22,11 +22,11 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http::{header, request};
 use http_body_util::BodyExt;
-use metastore_grpc::in_process::{Caller, LocalService};
+use metastore_grpc::in_process::{InProcessClient, LocalService};
 use metastore_grpc::{RequestBody, ResponseBody, rpc};
 use metastore_proto::KeyValue;
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
-use metastore_revision_model::key_text;
+use metastore_revision_model::key_encoding;
 
 use self::problem::Problem;
 use crate::Limits;
@@ -51,7 +51,7 @@ const EXPOSED_HEADERS: &str = "etag, link, location, metastore-revision, metasto
 type HandlerResult = Result<Response<ResponseBody>, Problem>;
 
 /// Whether a path belongs to the plain HTTP API.
-pub fn owns(path: &str) -> bool {
+pub fn is_api_path(path: &str) -> bool {
     path == KEYS_PATH
         || path == LEASES_PATH
         || path == OPENAPI_PATH
@@ -60,7 +60,7 @@ pub fn owns(path: &str) -> bool {
 }
 
 /// Adds the CORS headers that list the API's request and response headers.
-pub fn allow_headers(headers: &mut HeaderMap) {
+pub fn add_cors_headers(headers: &mut HeaderMap) {
     headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(ALLOWED_HEADERS));
     headers
         .insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED_HEADERS));
@@ -75,7 +75,7 @@ pub struct PlainApi<S> {
 
 struct RequestContext<S> {
     limits: Limits,
-    caller: Caller<S>,
+    caller: InProcessClient<S>,
     parts: request::Parts,
 }
 
@@ -85,12 +85,12 @@ impl<S: LocalService> PlainApi<S> {
         Self { services, limits }
     }
 
-    /// Handles a request for a path that this API [`owns`].
+    /// Handles a request for a path that this API [`is_api_path`].
     pub async fn call(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
         let (parts, body) = request.into_parts();
         let context = RequestContext {
             limits: self.limits,
-            caller: Caller::new(
+            caller: InProcessClient::new(
                 self.services.clone(),
                 credentials(&parts.headers),
                 parts.extensions.clone(),
@@ -102,7 +102,7 @@ impl<S: LocalService> PlainApi<S> {
             Ok(response) => response,
             Err(problem) => problem.into_response(),
         };
-        allow_headers(response.headers_mut());
+        add_cors_headers(response.headers_mut());
         if is_head {
             *response.body_mut() = ResponseBody::default();
         }
@@ -127,8 +127,8 @@ impl<S: LocalService> RequestContext<S> {
             return Ok(json(StatusCode::OK, OPENAPI_SPEC.into()));
         }
         if let Some(key) = path.strip_prefix(KEY_PREFIX) {
-            let key =
-                key_text::decode(key).map_err(|error| Problem::bad_request(&error.to_string()))?;
+            let key = key_encoding::decode(key)
+                .map_err(|error| Problem::bad_request(&error.to_string()))?;
             if key.is_empty() {
                 return Err(Problem::bad_request("the key is empty: list keys with /kv?prefix="));
             }
@@ -148,7 +148,7 @@ impl<S: LocalService> RequestContext<S> {
         Err(Problem::method_not_allowed(methods))
     }
 
-    fn wants_events(&self) -> bool {
+    fn accepts_event_stream(&self) -> bool {
         self.parts
             .headers
             .get_all(header::ACCEPT)

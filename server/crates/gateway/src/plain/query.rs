@@ -1,7 +1,7 @@
 //! Query parameters. Unknown and repeated ones are rejected, because they are usually typos.
 
 use http::Uri;
-use metastore_revision_model::key_text;
+use metastore_revision_model::key_encoding;
 
 use super::problem::Problem;
 
@@ -31,7 +31,7 @@ impl Query {
                     "query parameter {name:?} is given twice"
                 )));
             }
-            let value = key_text::decode(&value.replace('+', "%20"));
+            let value = key_encoding::decode(&value.replace('+', "%20"));
             let value = value.map_err(|error| Problem::bad_request(&error.to_string()))?;
             parameters.push((name.to_owned(), value.to_vec()));
         }

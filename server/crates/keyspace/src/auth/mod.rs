@@ -93,7 +93,7 @@ impl AuthManager {
         if let TokenProvider::Simple(tokens) = &self.tokens {
             // A snapshot skips commands, so invalidate the tokens of users who were deleted or changed their password.
             let old = self.state();
-            tokens.retain_users(|name| keeps_tokens(name, &old, &new));
+            tokens.retain_users(|name| tokens_stay_valid(name, &old, &new));
         }
         self.publish_state(Arc::new(new));
         Ok(())
@@ -121,7 +121,7 @@ impl AuthManager {
     }
 
     /// The user that the credentials belong to, if that can be determined without waiting.
-    pub fn known_user(&self, credentials: &Credentials) -> Option<Arc<str>> {
+    pub fn try_resolve_user(&self, credentials: &Credentials) -> Option<Arc<str>> {
         match self.resolve(credentials) {
             Identification::Known(identity) if !identity.username.is_empty() => {
                 Some(identity.username)
@@ -189,7 +189,7 @@ impl AuthManager {
 }
 
 /// Whether a user's simple tokens stay valid when the whole auth state is replaced.
-fn keeps_tokens(name: &str, old: &AuthState, new: &AuthState) -> bool {
+fn tokens_stay_valid(name: &str, old: &AuthState, new: &AuthState) -> bool {
     let users = old.user(name).zip(new.user(name));
     new.enabled && users.is_some_and(|(old, new)| old.record.password == new.record.password)
 }
@@ -259,7 +259,7 @@ impl AuthBatch {
     pub fn replace(&mut self, applier: &mut Applier, users: &UserTable) -> Result<(), EngineError> {
         let rows = || users.rows.iter().map(|row| (row.key.clone(), row.value.clone()));
         let old = std::mem::replace(&mut self.state, Arc::new(AuthState::load(rows())?));
-        for name in old.user_names().filter(|name| !keeps_tokens(name, &old, &self.state)) {
+        for name in old.user_names().filter(|name| !tokens_stay_valid(name, &old, &self.state)) {
             // The index only matters for new tokens.
             let change = TokenChange::InvalidateUser(name.into());
             self.tokens.push(AppliedTokenChange { index: LogIndex(0), change });

@@ -166,15 +166,15 @@ impl Keyspace {
     ///
     /// # Errors
     /// `invalid auth token` or `user name is empty`: the client must authenticate.
-    pub async fn check_identified(&self, credentials: &Credentials) -> Result<(), EtcdError> {
-        self.authorize(credentials, AuthState::check_identified).await.map(|_| ())
+    pub async fn check_authenticated(&self, credentials: &Credentials) -> Result<(), EtcdError> {
+        self.authorize(credentials, AuthState::check_authenticated).await.map(|_| ())
     }
 
     /// Checks that users and roles have not changed since the client was authorized. Call this after a read.
     ///
     /// # Errors
     /// `revision of auth store is old`: the client should retry.
-    pub fn check_unchanged(&self, identity: Option<&Identity>) -> Result<(), EtcdError> {
+    pub fn check_auth_unchanged(&self, identity: Option<&Identity>) -> Result<(), EtcdError> {
         match identity {
             Some(identity)
                 if identity.revision != 0 && identity.revision != self.auth().revision() =>

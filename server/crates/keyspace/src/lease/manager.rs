@@ -35,7 +35,7 @@ struct State {
 
 impl State {
     /// Returns the queue, or `NotPrimary` if it was not promoted in `term`.
-    fn queue_of(&mut self, term: Term) -> Result<&mut ExpiryQueue, LeaseError> {
+    fn primary_queue(&mut self, term: Term) -> Result<&mut ExpiryQueue, LeaseError> {
         if self.term == term { Ok(&mut self.queue) } else { Err(LeaseError::NotPrimary) }
     }
 }
@@ -133,7 +133,7 @@ impl LeaseManager {
     /// # Errors
     /// [`LeaseError::NotPrimary`] (retry on the leader), [`LeaseError::NotFound`] or [`LeaseError::Expired`].
     pub fn renew(&self, term: Term, id: LeaseId) -> Result<Renewal, LeaseError> {
-        let renewal = self.state.lock().queue_of(term)?.renew(id, self.now())?;
+        let renewal = self.state.lock().primary_queue(term)?.renew(id, self.now())?;
         if matches!(renewal, Renewal::Renewed { .. }) {
             METRICS.leases_renewed.inc();
         }
@@ -150,17 +150,17 @@ impl LeaseManager {
     /// # Errors
     /// [`LeaseError::NotPrimary`] (retry on the leader) or [`LeaseError::NotFound`].
     pub fn remaining(&self, term: Term, id: LeaseId) -> Result<RemainingTime, LeaseError> {
-        self.state.lock().queue_of(term)?.remaining(id, self.now())
+        self.state.lock().primary_queue(term)?.remaining(id, self.now())
     }
 
     /// All lease ids, earliest expiry first.
-    pub fn by_expiry(&self) -> Vec<i64> {
+    pub fn ids_by_expiry(&self) -> Vec<i64> {
         self.state.lock().queue.ids_by_expiry().into_iter().map(|id| id.0).collect()
     }
 
     /// The expired leases that the leader of `term` should revoke now.
     pub fn due(&self, term: Term, limit: usize) -> Vec<LeaseId> {
-        match self.state.lock().queue_of(term) {
+        match self.state.lock().primary_queue(term) {
             Ok(queue) => queue.due(self.now(), limit),
             Err(_) => Vec::new(),
         }
@@ -169,7 +169,7 @@ impl LeaseManager {
     /// The checkpoints that the leader of `term` should propose now, up to one command's worth.
     pub fn due_checkpoints(&self, term: Term) -> Vec<LeaseCheckpoint> {
         let mut state = self.state.lock();
-        let Ok(queue) = state.queue_of(term) else {
+        let Ok(queue) = state.primary_queue(term) else {
             return Vec::new();
         };
         queue

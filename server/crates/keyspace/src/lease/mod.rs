@@ -133,7 +133,7 @@ impl Keyspace {
         let revision = self.auth().revision();
         let identity = self.identify(credentials).await?;
         let state = self.auth().state();
-        state.check_identified(identity.as_ref())?;
+        state.check_authenticated(identity.as_ref())?;
         state.check_lease_write(identity.as_ref(), &*self.reader(), id)?;
         match state.check_admin(identity.as_ref()) {
             Ok(()) => Ok(()),
@@ -156,7 +156,7 @@ impl Keyspace {
         }
         let identity = self.identify(credentials).await?;
         let state = self.auth().state();
-        state.check_identified(identity.as_ref())?;
+        state.check_authenticated(identity.as_ref())?;
         for id in ids {
             state.check_lease_read(identity.as_ref(), keys, *id)?;
         }

@@ -28,7 +28,7 @@ pub struct DirectWrite {
 
 /// Tracks direct writes since this member started.
 #[derive(Debug, Default)]
-pub(super) struct DirectWriters {
+pub(super) struct DirectWriteDetector {
     /// Mirrored revisions that no member has claimed yet, each with one of its keys.
     unclaimed: BTreeMap<i64, (Instant, String)>,
     /// Revisions that a member claimed before they were mirrored.
@@ -37,7 +37,7 @@ pub(super) struct DirectWriters {
     last: Option<DirectWrite>,
 }
 
-impl DirectWriters {
+impl DirectWriteDetector {
     /// Records the mirrored revisions and those that members have forwarded.
     pub(super) fn record(&mut self, mirrored: &[(i64, Bytes)], forwarded: &[i64], now: Instant) {
         for (revision, key) in mirrored {
@@ -89,7 +89,7 @@ mod tests {
     fn only_unclaimed_changes_are_direct_writes() {
         let start = Instant::now();
         let second = |number| start + Duration::from_secs(number);
-        let mut direct_writers = DirectWriters::default();
+        let mut direct_writers = DirectWriteDetector::default();
         // One is claimed before it arrives, one after.
         direct_writers.record(&[], &[2], second(0));
         direct_writers.record(&mirrored(2), &[], second(0));

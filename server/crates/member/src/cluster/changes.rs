@@ -201,7 +201,7 @@ impl Member {
             (None, Err(error)) => {
                 let applied = self.replication.consensus.applied_term();
                 let has_snapshot = applied.has_snapshot_since(applied_before);
-                if has_snapshot && self.member_list.current().reflects(&change) {
+                if has_snapshot && self.member_list.current().is_change_applied(&change) {
                     Ok(self.member_list.list())
                 } else {
                     Err(error)
@@ -296,7 +296,8 @@ impl Member {
         let voters = self.voter_ids();
         let quorum = quorum_of(voters.len() + 1);
         let is_sole_voter = voters.len() == 1;
-        if !is_sole_voter && self.replication.connected_since(HEALTH_INTERVAL, &voters) < quorum {
+        if !is_sole_voter && self.replication.count_connected_for(HEALTH_INTERVAL, &voters) < quorum
+        {
             return Err(EtcdError::Unhealthy.into());
         }
         Ok(())
@@ -310,7 +311,7 @@ impl Member {
             .voters()
             .map(|member| member.id())
             .filter(|id| !voters.contains(id))
-            .filter(|id| self.replication.contacts.active_for(*id).is_some())
+            .filter(|id| self.replication.peer_health.active_for(*id).is_some())
             .filter(|id| self.replication.consensus.has_caught_up(*id) == Some(true))
             .collect()
     }
@@ -357,14 +358,14 @@ impl Member {
         if started < quorum_of(voters) {
             return Err(EtcdError::MemberNotEnoughStarted.into());
         }
-        let inactive =
-            id != self.replication.member_id && self.replication.contacts.active_for(id).is_none();
+        let inactive = id != self.replication.member_id
+            && self.replication.peer_health.active_for(id).is_none();
         if inactive {
             // It is already down, so the current quorum does not depend on it.
             return Ok(());
         }
         let voters = self.voter_ids();
-        let connected = self.replication.connected_since(HEALTH_INTERVAL, &voters);
+        let connected = self.replication.count_connected_for(HEALTH_INTERVAL, &voters);
         if connected.saturating_sub(1) < 1 + (voters.len() - 1) / 2 {
             return Err(EtcdError::Unhealthy.into());
         }

@@ -123,7 +123,7 @@ impl SharedMemberList {
                 }
             }
             membership_command::Change::ForceSingle(id) => {
-                force_single(applier, member_list, MemberId(id))
+                force_single_member(applier, member_list, MemberId(id))
             }
         });
         self.list()
@@ -231,9 +231,15 @@ fn log_cluster_version(before: &MemberList, after: &MemberList) {
         return;
     };
     match before.version() {
-        None => tracing::info!("cluster-version" = version.short(), "set initial cluster version"),
+        None => {
+            tracing::info!("cluster-version" = version.major_minor(), "set initial cluster version")
+        }
         Some(old) => {
-            tracing::info!(from = old.short(), to = version.short(), "updated cluster version")
+            tracing::info!(
+                from = old.major_minor(),
+                to = version.major_minor(),
+                "updated cluster version"
+            )
         }
     }
     if after.storage_version() == before.storage_version() {
@@ -250,7 +256,7 @@ fn log_cluster_version(before: &MemberList, after: &MemberList) {
 }
 
 /// Removes all members except `id`, and makes it a voter.
-fn force_single(applier: &mut Applier, member_list: &mut MemberList, id: MemberId) {
+fn force_single_member(applier: &mut Applier, member_list: &mut MemberList, id: MemberId) {
     let others: Vec<MemberId> =
         member_list.members.keys().copied().filter(|other| *other != id).collect();
     for other in others {

@@ -31,12 +31,12 @@ const INITIAL_POLLS: u32 = 5;
 fn parse_target(text: &str) -> Result<Version, EtcdError> {
     text.parse()
         .or_else(|()| format!("{text}.0").parse())
-        .map(Version::of_cluster)
+        .map(Version::to_cluster_version)
         .map_err(|()| EtcdError::WrongDowngradeVersionFormat)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Decision {
+enum VersionDecision {
     Keep,
     Set(Version),
     /// The downgrade target is invalid for the cluster or its members.
@@ -44,29 +44,35 @@ enum Decision {
 }
 
 /// Decides the cluster version. `lowest` is the lowest member version, or `None` if a member did not respond.
-fn decide(cluster: Option<Version>, lowest: Option<Version>, target: Option<Version>) -> Decision {
+fn decide_cluster_version(
+    cluster: Option<Version>,
+    lowest: Option<Version>,
+    target: Option<Version>,
+) -> VersionDecision {
     let Some(cluster) = cluster else {
-        return Decision::Set(lowest.unwrap_or(Version::OLDEST).of_cluster());
+        return VersionDecision::Set(lowest.unwrap_or(Version::OLDEST).to_cluster_version());
     };
-    let Some(lowest) = lowest.map(Version::of_cluster) else {
-        return Decision::Keep;
+    let Some(lowest) = lowest.map(Version::to_cluster_version) else {
+        return VersionDecision::Keep;
     };
     match target {
-        Some(target) if target == cluster => Decision::Keep,
+        Some(target) if target == cluster => VersionDecision::Keep,
         Some(target)
             if target != cluster.one_minor_lower() || target != lowest.one_minor_lower() =>
         {
-            Decision::InvalidTarget
+            VersionDecision::InvalidTarget
         }
-        Some(target) => Decision::Set(target),
-        None if cluster.has_major_of(lowest) && cluster < lowest => Decision::Set(lowest),
-        None => Decision::Keep,
+        Some(target) => VersionDecision::Set(target),
+        None if cluster.has_same_major(lowest) && cluster < lowest => VersionDecision::Set(lowest),
+        None => VersionDecision::Keep,
     }
 }
 
 /// Whether all members run the downgrade target. `None` stands for a member that did not respond.
 fn is_downgraded(target: Version, members: &[Option<Version>]) -> bool {
-    members.iter().all(|member| member.is_some_and(|version| version.of_cluster() == target))
+    members
+        .iter()
+        .all(|member| member.is_some_and(|version| version.to_cluster_version() == target))
 }
 
 impl Member {
@@ -158,7 +164,7 @@ impl Member {
         let version = self.member_list.current().version();
         DowngradeResponse {
             header: Some(self.keyspace.header()),
-            version: version.map(Version::short).unwrap_or_default(),
+            version: version.map(Version::major_minor).unwrap_or_default(),
         }
     }
 
@@ -190,10 +196,10 @@ impl Member {
         if cluster.is_none() && lowest.is_none() && !grace_expired {
             return;
         }
-        match decide(cluster, lowest, member_list.downgrade_version()) {
-            Decision::Keep => {}
-            Decision::Set(version) => self.set_cluster_version(cluster, version).await,
-            Decision::InvalidTarget => tracing::error!(
+        match decide_cluster_version(cluster, lowest, member_list.downgrade_version()) {
+            VersionDecision::Keep => {}
+            VersionDecision::Set(version) => self.set_cluster_version(cluster, version).await,
+            VersionDecision::InvalidTarget => tracing::error!(
                 "downgrade-target" = member_list.downgrade_target,
                 "cluster-version" = member_list.cluster_version,
                 "Cannot downgrade from cluster-version to downgrade-target"
@@ -204,19 +210,22 @@ impl Member {
     async fn set_cluster_version(&self, before: Option<Version>, version: Version) {
         match before {
             None => tracing::info!(
-                "cluster-version" = version.short(),
+                "cluster-version" = version.major_minor(),
                 "setting the initial cluster version"
             ),
             Some(before) => tracing::info!(
-                from = before.short(),
-                to = version.short(),
+                from = before.major_minor(),
+                to = version.major_minor(),
                 "changing the cluster version"
             ),
         }
         let set = ClusterVersionSet { version: version.to_string() };
         match self.propose(Request::ClusterVersionSet(set)).await {
             Ok(_) => {
-                tracing::info!("cluster-version" = version.short(), "cluster version is updated")
+                tracing::info!(
+                    "cluster-version" = version.major_minor(),
+                    "cluster version is updated"
+                )
             }
             Err(error) => tracing::warn!(%error, "failed to update cluster version"),
         }
@@ -304,31 +313,46 @@ mod tests {
 
     #[test]
     fn the_cluster_version_is_the_lowest_of_the_members() {
-        assert_eq!(decide(None, version("3.7.3"), None), Decision::Set(Version::new(3, 7)));
-        assert_eq!(decide(None, None, None), Decision::Set(Version::OLDEST));
         assert_eq!(
-            decide(version("3.0.0"), version("3.7.3"), None),
-            Decision::Set(Version::new(3, 7))
+            decide_cluster_version(None, version("3.7.3"), None),
+            VersionDecision::Set(Version::new(3, 7))
         );
-        assert_eq!(decide(version("3.0.0"), None, None), Decision::Keep);
-        assert_eq!(decide(version("3.7.0"), version("3.7.3"), None), Decision::Keep);
+        assert_eq!(decide_cluster_version(None, None, None), VersionDecision::Set(Version::OLDEST));
+        assert_eq!(
+            decide_cluster_version(version("3.0.0"), version("3.7.3"), None),
+            VersionDecision::Set(Version::new(3, 7))
+        );
+        assert_eq!(decide_cluster_version(version("3.0.0"), None, None), VersionDecision::Keep);
+        assert_eq!(
+            decide_cluster_version(version("3.7.0"), version("3.7.3"), None),
+            VersionDecision::Keep
+        );
         // The version never decreases without a downgrade.
-        assert_eq!(decide(version("3.7.0"), version("3.6.9"), None), Decision::Keep);
+        assert_eq!(
+            decide_cluster_version(version("3.7.0"), version("3.6.9"), None),
+            VersionDecision::Keep
+        );
     }
 
     #[test]
     fn a_downgrade_moves_the_cluster_version_one_minor_down() {
         let target = version("3.6.0");
         assert_eq!(
-            decide(version("3.7.0"), version("3.7.3"), target),
-            Decision::Set(Version::new(3, 6))
+            decide_cluster_version(version("3.7.0"), version("3.7.3"), target),
+            VersionDecision::Set(Version::new(3, 6))
         );
-        assert_eq!(decide(version("3.6.0"), version("3.7.3"), target), Decision::Keep);
-        assert_eq!(decide(version("3.8.0"), version("3.7.3"), target), Decision::InvalidTarget);
+        assert_eq!(
+            decide_cluster_version(version("3.6.0"), version("3.7.3"), target),
+            VersionDecision::Keep
+        );
+        assert_eq!(
+            decide_cluster_version(version("3.8.0"), version("3.7.3"), target),
+            VersionDecision::InvalidTarget
+        );
         // After a cancelled downgrade, the version rises again.
         assert_eq!(
-            decide(version("3.6.0"), version("3.7.3"), None),
-            Decision::Set(Version::new(3, 7))
+            decide_cluster_version(version("3.6.0"), version("3.7.3"), None),
+            VersionDecision::Set(Version::new(3, 7))
         );
     }
 

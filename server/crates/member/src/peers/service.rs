@@ -73,14 +73,14 @@ async fn dispatch(
 ) -> Result<Bytes, HandlerError> {
     match call {
         PeerCall::Ping => {
-            member.replication.contacts.record_ping_from(from);
+            member.replication.peer_health.record_ping_from(from);
             Ok(Bytes::new())
         }
         PeerCall::ServerVersion => Ok(Bytes::from_static(version::ETCD_VERSION.as_bytes())),
         PeerCall::Status => Ok(PeerResponse::write(member.status().map_err(LeaderCallError::from))),
-        PeerCall::Recent => {
+        PeerCall::RecentMetricsAndEvents => {
             let seconds: [u8; 4] = body[..].try_into().map_err(|_| "invalid body length")?;
-            let recent = member.local_recent(u32::from_be_bytes(seconds));
+            let recent = member.local_overview(u32::from_be_bytes(seconds));
             Ok(recent.to_string().into())
         }
         PeerCall::Defragment => {
@@ -152,7 +152,7 @@ impl PeerHandler for PeerService {
                 PeerCall::Ping | PeerCall::ServerVersion | PeerCall::Propose => response.await,
                 // These read the store or take locks, which would delay heartbeats on the Raft thread.
                 PeerCall::Status
-                | PeerCall::Recent
+                | PeerCall::RecentMetricsAndEvents
                 | PeerCall::Defragment
                 | PeerCall::Scrub
                 | PeerCall::MoveLeader
@@ -164,17 +164,17 @@ impl PeerHandler for PeerService {
         })
     }
 
-    fn foreign_connection(&self, first: Bytes, stream: metastore_consensus::BoxedStream) {
+    fn handle_non_peer_connection(&self, first: Bytes, stream: metastore_consensus::BoxedStream) {
         // If the queue is full, shed the connection.
         let _ = self.http.try_send(Box::new(PeekedStream::new(first, stream)));
     }
 
-    fn removed(&self) {
+    fn on_removed(&self) {
         // If the queue is full, the process is already exiting.
         let _ = self.events.try_send(PeerEvent::Removed);
     }
 
-    fn fatal(&self, message: String) {
+    fn on_fatal_error(&self, message: String) {
         let _ = self.events.try_send(PeerEvent::Fatal(message));
     }
 }

@@ -28,11 +28,11 @@ const PROTOCOLS: &[&str] = &["http/1.1"];
 
 /// When to race a second connection attempt. The kernel retransmits a SYN after 1, 3 and 7 seconds, so a fresh attempt
 /// reaches a recovered host sooner.
-const SECOND_CONNECT_AFTER: Duration = Duration::from_millis(1500);
+const HEDGED_CONNECT_DELAY: Duration = Duration::from_millis(1500);
 
 async fn connect_tcp(host: &str, port: u16, local: Option<IpAddr>) -> io::Result<TcpStream> {
     let second = async {
-        tokio::time::sleep(SECOND_CONNECT_AFTER).await;
+        tokio::time::sleep(HEDGED_CONNECT_DELAY).await;
         dial::connect(host, port, local).await
     };
     let stream = tokio::select! {
@@ -177,7 +177,7 @@ struct PeerListener {
 async fn detect_tls(mut stream: AnyStream) -> io::Result<(bool, AnyStream)> {
     let first = stream.read_u8().await?;
     let stream = PeekedStream::new(Bytes::copy_from_slice(&[first]), stream);
-    Ok((first == tls::HANDSHAKE, Box::new(stream)))
+    Ok((first == tls::HANDSHAKE_RECORD_TYPE, Box::new(stream)))
 }
 
 /// Registers bound sockets with the current runtime.

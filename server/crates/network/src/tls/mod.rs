@@ -60,7 +60,7 @@ pub enum TlsError {
 }
 
 /// The first byte of a TLS handshake. No other protocol that we serve starts with it.
-pub const HANDSHAKE: u8 = 0x16;
+pub const HANDSHAKE_RECORD_TYPE: u8 = 0x16;
 
 /// Returns a certificate's common name, which may be empty.
 ///

@@ -14,13 +14,13 @@ use super::TlsError;
 use super::files::WatchedFiles;
 
 /// Serial numbers of revoked certificates, from a file in DER (as in etcd) or PEM.
-pub(super) struct Revocations {
+pub(super) struct RevocationList {
     path: PathBuf,
     /// `None` until the file has been read successfully.
     watched: ArcSwapOption<WatchedFiles<HashSet<Vec<u8>>>>,
 }
 
-impl Revocations {
+impl RevocationList {
     /// As in etcd, the file need not exist yet. Until it does, all connections with a certificate are rejected.
     pub(super) fn new(path: &Path) -> Self {
         let revocations = Self { path: path.to_owned(), watched: ArcSwapOption::empty() };

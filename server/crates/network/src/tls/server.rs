@@ -20,7 +20,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::identity::Identity;
-use super::revocation::Revocations;
+use super::revocation::RevocationList;
 use super::verifier::{Verifier, with_certificate_errors};
 use super::{TlsError, addresses, cipher_suites, text};
 use super::{TlsSettings, TlsVersion};
@@ -50,7 +50,7 @@ pub struct AcceptedConnection {
 pub struct ServerTls {
     acceptor: TlsAcceptor,
     handshake_runtime: Handle,
-    revocations: Option<Revocations>,
+    revocations: Option<RevocationList>,
     endpoint: Endpoint,
     verifies_sans: bool,
 }
@@ -134,7 +134,7 @@ impl ServerTls {
             acceptor: TlsAcceptor::from(Arc::new(config)),
             handshake_runtime: start_handshake_runtime()
                 .map_err(|error| TlsError::Settings(error.to_string()))?,
-            revocations: settings.crl_file.as_deref().map(Revocations::new),
+            revocations: settings.crl_file.as_deref().map(RevocationList::new),
             endpoint,
             verifies_sans: false,
         })

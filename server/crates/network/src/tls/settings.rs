@@ -81,7 +81,7 @@ impl TlsSettings {
 
     /// Switches to a self-signed certificate. As in etcd, this clears all client verification settings, because
     /// self-signed certificates cannot be verified.
-    pub fn use_generated(&mut self, cert_file: &Path, key_file: &Path) {
+    pub fn use_self_signed(&mut self, cert_file: &Path, key_file: &Path) {
         *self = Self {
             cert_file: Some(cert_file.to_owned()),
             key_file: Some(key_file.to_owned()),

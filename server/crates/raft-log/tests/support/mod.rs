@@ -76,7 +76,7 @@ impl Model {
         self.last.map_or(0, |last| last.index + 1)
     }
 
-    pub fn first_live(&self) -> u64 {
+    pub fn first_index(&self) -> u64 {
         self.purged.map_or(0, |purged| purged.index + 1)
     }
 
@@ -104,7 +104,7 @@ impl Model {
 
     /// Compares a random read of the log with the model.
     pub fn check_read(&self, log: &RaftLog, random: &mut StdRng) {
-        let first = self.first_live();
+        let first = self.first_index();
         let from = random.random_range(first.saturating_sub(2)..=self.next() + 2);
         let to = from + random.random_range(0..20);
         let max_bytes = random.random_range(0..3000);
@@ -218,7 +218,7 @@ impl Driver {
         if self.model.next() == 0 {
             return None;
         }
-        let first = self.model.first_live().saturating_sub(1);
+        let first = self.model.first_index().saturating_sub(1);
         let index = random.random_range(first..self.model.next().max(first + 1));
         self.model.position(index)
     }

@@ -12,7 +12,7 @@ use metastore_proto::internal::Command;
 use metastore_proto::internal::command::Request;
 use metastore_revision_model::{KeyRange, Revision};
 
-use super::{RandomCommands, ReferenceModel, Shape};
+use super::{KeyDistribution, RandomCommands, ReferenceModel};
 use crate::engine::{Direction, RowParts, SharedEngine, Table, WriteBatch};
 use crate::response::{Committed, RevisionEvents};
 use crate::{Applier, ReadError, Reader};
@@ -25,7 +25,7 @@ const BATCH_COMMANDS_MAX: u64 = 6;
 ///
 /// # Panics
 /// At the first difference.
-pub fn check_engine(engine: SharedEngine, seed: u64, shape: Shape, steps: usize) {
+pub fn check_engine(engine: SharedEngine, seed: u64, shape: KeyDistribution, steps: usize) {
     let mut random = RandomCommands::new(seed, shape);
     // The cache is sometimes too small, and sometimes disabled.
     let options = StoreOptions {
@@ -144,7 +144,7 @@ pub fn check_wrong_key_counts(engine: SharedEngine) {
 /// # Panics
 /// At the first wrong response.
 pub fn check_old_reads(engine: SharedEngine, seed: u64) {
-    let mut random = RandomCommands::new(seed, Shape::Narrow);
+    let mut random = RandomCommands::new(seed, KeyDistribution::Narrow);
     let (mut applier, reader) =
         open(engine.clone(), StoreOptions::default()).expect("an empty store opens");
     // The key's mod revision at each revision, or 0 if it does not exist.

@@ -16,7 +16,7 @@ const TXN_OPS_MAX: usize = 128;
 
 /// The distribution of keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub enum KeyDistribution {
     /// A few dozen keys, so that commands collide.
     Narrow,
     /// Thousands of keys, so that blocks of the count index are split and merged.
@@ -26,12 +26,12 @@ pub enum Shape {
 /// A deterministic generator of commands and reads.
 pub struct RandomCommands {
     state: u64,
-    shape: Shape,
+    shape: KeyDistribution,
 }
 
 impl RandomCommands {
     /// Creates a generator from `seed`.
-    pub fn new(seed: u64, shape: Shape) -> Self {
+    pub fn new(seed: u64, shape: KeyDistribution) -> Self {
         Self { state: seed, shape }
     }
 
@@ -72,8 +72,8 @@ impl RandomCommands {
     fn request(&mut self, revision: i64) -> Request {
         let kind = self.below(100);
         match (self.shape, kind) {
-            (Shape::Wide, 0..40) => return Request::Txn(self.bulk_put()),
-            (Shape::Wide, 40..50) => return Request::DeleteRange(self.delete()),
+            (KeyDistribution::Wide, 0..40) => return Request::Txn(self.bulk_put()),
+            (KeyDistribution::Wide, 40..50) => return Request::DeleteRange(self.delete()),
             _ => {}
         }
         match kind {
@@ -195,8 +195,8 @@ impl RandomCommands {
         let mut request = RangeRequest { key, range_end, ..RangeRequest::default() };
         if self.one_in(2) {
             request.limit = match self.shape {
-                Shape::Narrow => self.below(8) as i64 - 1,
-                Shape::Wide => self.below(2000) as i64,
+                KeyDistribution::Narrow => self.below(8) as i64 - 1,
+                KeyDistribution::Wide => self.below(2000) as i64,
             };
         }
         if self.one_in(3) {
@@ -253,11 +253,11 @@ impl RandomCommands {
     /// A random key.
     pub fn key(&mut self) -> Bytes {
         match self.shape {
-            Shape::Wide => {
+            KeyDistribution::Wide => {
                 let number = self.below(4200);
                 wide_key(number)
             }
-            Shape::Narrow => {
+            KeyDistribution::Narrow => {
                 let length = 1 + self.below(3);
                 (0..length).map(|_| self.choose(&[0u8, b'a', b'b', b'c', 0xff])).collect()
             }

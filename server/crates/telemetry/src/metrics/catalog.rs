@@ -7,7 +7,7 @@ use prometheus::{
     Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
 };
 
-use super::kinds::Durations;
+use super::kinds::DurationHistograms;
 use super::metric::{Buckets, Handle, counter, exponential, gauge, histogram};
 pub use super::metric::{Kind, Metric};
 
@@ -31,12 +31,12 @@ macro_rules! metrics {
 
         /// The handles of the metrics that the server updates directly.
         #[allow(missing_docs)]
-        pub struct Handles {
+        pub struct MetricHandles {
             registry: Registry,
             $($($(pub $handle: $type,)?)*)*
         }
 
-        impl Handles {
+        impl MetricHandles {
             pub(super) fn new() -> Self {
                 let registry = Registry::new();
                 Self {
@@ -116,7 +116,7 @@ metrics! {
             "Latest result of each check behind /livez and /readyz: 1 = passed, 0 = failed.").labels(&["type", "name"]);
         health_checks: IntCounterVec = counter("etcd_server_healthchecks_total",
             "How often each check behind /livez and /readyz passed and failed.").labels(&["type", "name", "status"]);
-        request_duration: Durations = histogram("etcd_server_request_duration_seconds", exponential(0.001, 14),
+        request_duration: DurationHistograms = histogram("etcd_server_request_duration_seconds", exponential(0.001, 14),
             "Request latency by type, in seconds. `success` is false if the request was too large, found no leader or timed out (etcd counts timeouts as successes).")
             .labels(&["type", "success"]);
         _ = counter("grpc_server_handled_total",
@@ -281,7 +281,7 @@ metrics! {
         _ = counter("etcd_mvcc_range_total",
             "Reads of a key or a range that this member has executed, including those in transactions.");
         _ = counter("etcd_mvcc_txn_total", "Transactions with more than one operation that this member has executed.");
-        apply_duration: Durations = histogram("etcd_server_apply_duration_seconds", exponential(0.0001, 20),
+        apply_duration: DurationHistograms = histogram("etcd_server_apply_duration_seconds", exponential(0.0001, 20),
             "Time to apply a committed request, by kind, in seconds.").labels(&["version", "op", "success"]);
         _ = gauge("etcd_server_quota_backend_bytes",
             "Size of the store at which writes are rejected, in bytes (--quota-backend-bytes). -1 = no limit.");

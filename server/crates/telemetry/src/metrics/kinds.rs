@@ -80,7 +80,7 @@ pub const fn request_kind(request: &Request) -> RequestKind {
 }
 
 /// One metric's histograms by kind and success. Each is created on first use, so that unused ones are not exported.
-pub struct Durations {
+pub struct DurationHistograms {
     vector: HistogramVec,
     has_version_label: bool,
     children: [[OnceLock<Histogram>; 2]; KINDS],
@@ -88,7 +88,7 @@ pub struct Durations {
     pub recent: Latencies,
 }
 
-impl Handle for Durations {
+impl Handle for DurationHistograms {
     fn of(metric: &Metric, registry: &Registry) -> Self {
         Self {
             vector: HistogramVec::of(metric, registry),
@@ -99,7 +99,7 @@ impl Handle for Durations {
     }
 }
 
-impl Durations {
+impl DurationHistograms {
     /// Records a duration.
     pub fn observe(&self, kind: RequestKind, success: bool, seconds: f64) {
         self.recent.observe(seconds);

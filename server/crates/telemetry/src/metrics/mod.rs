@@ -22,9 +22,9 @@ use std::sync::LazyLock;
 
 use prometheus::{Encoder, Registry, TextEncoder};
 
-pub use self::catalog::Handles;
+pub use self::catalog::MetricHandles;
 pub use self::families::{Families, Labels};
-pub use self::kinds::{Durations, RequestKind, request_kind};
+pub use self::kinds::{DurationHistograms, RequestKind, request_kind};
 
 /// The content type of the text format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
@@ -34,8 +34,8 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escapi
 /// ```
 /// metastore_telemetry::metrics::METRICS.leases_granted.inc();
 /// ```
-pub static METRICS: LazyLock<Handles> = LazyLock::new(|| {
-    let handles = Handles::new();
+pub static METRICS: LazyLock<MetricHandles> = LazyLock::new(|| {
+    let handles = MetricHandles::new();
     // Like promhttp, export these series before their first increment.
     for code in ["200", "500", "503"] {
         handles.scrapes.with_label_values(&[code]);

@@ -30,33 +30,33 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Tracks which peers are responsive, and since when.
 #[derive(Default)]
-pub struct Contacts {
-    members: Mutex<HashMap<MemberId, Contact>>,
+pub struct PeerHealth {
+    members: Mutex<HashMap<MemberId, PeerState>>,
     /// Notified on a ping from an inactive peer, which may have just started.
     inactive_peer_pinged: Notify,
 }
 
 #[derive(Clone, Copy)]
-enum Contact {
+enum PeerState {
     /// The peer has responded continuously.
     Active { since: Instant },
     /// The peer is not responding, or has not responded yet.
     Inactive { since: Instant, warn_at: Instant },
 }
 
-impl Contacts {
+impl PeerHealth {
     /// How long `member` has been responsive, or `None` if it is not.
     pub fn active_for(&self, member: MemberId) -> Option<Duration> {
         match self.members.lock().get(&member) {
-            Some(Contact::Active { since }) => Some(since.elapsed()),
+            Some(PeerState::Active { since }) => Some(since.elapsed()),
             _ => None,
         }
     }
 
     /// How long `member` has been unresponsive, or `None` if it is responsive or has not been pinged yet.
-    pub fn silent_for(&self, member: MemberId) -> Option<Duration> {
+    pub fn inactive_for(&self, member: MemberId) -> Option<Duration> {
         match self.members.lock().get(&member) {
-            Some(Contact::Inactive { since, .. }) => Some(since.elapsed()),
+            Some(PeerState::Inactive { since, .. }) => Some(since.elapsed()),
             _ => None,
         }
     }
@@ -69,13 +69,13 @@ impl Contacts {
     }
 
     fn mark_active(&self, member: MemberId) {
-        let mut contacts = self.members.lock();
-        if matches!(contacts.get(&member), Some(Contact::Active { .. })) {
+        let mut peers = self.members.lock();
+        if matches!(peers.get(&member), Some(PeerState::Active { .. })) {
             return;
         }
         let since = Instant::now();
-        contacts.insert(member, Contact::Active { since });
-        drop(contacts);
+        peers.insert(member, PeerState::Active { since });
+        drop(peers);
         tracing::info!("peer-id" = format!("{member:x}"), "peer became active");
         // etcd's wording, which the entrypoint of Bitnami's image waits for.
         tracing::info!(
@@ -87,21 +87,21 @@ impl Contacts {
     fn mark_inactive(&self, local: MemberId, member: MemberId, error: &PeerError) {
         let now = Instant::now();
         let before = {
-            let mut contacts = self.members.lock();
-            let since = match contacts.get(&member) {
-                Some(Contact::Inactive { warn_at, .. }) if now < *warn_at => return,
-                Some(Contact::Inactive { since, .. }) => *since,
+            let mut peers = self.members.lock();
+            let since = match peers.get(&member) {
+                Some(PeerState::Inactive { warn_at, .. }) if now < *warn_at => return,
+                Some(PeerState::Inactive { since, .. }) => *since,
                 _ => now,
             };
             let warn_at = now + WARNING_INTERVAL;
-            contacts.insert(member, Contact::Inactive { since, warn_at })
+            peers.insert(member, PeerState::Inactive { since, warn_at })
         };
         // etcd's wording, which runbooks search for.
         let (local, remote) = (format!("{local:x}"), format!("{member:x}"));
         match before {
             // No warning yet: the members of a new cluster start at about the same time.
             None => {}
-            Some(Contact::Active { .. }) => {
+            Some(PeerState::Active { .. }) => {
                 METRICS.disconnected_peers.with_label_values(&[&local, &remote]).inc();
                 tracing::warn!(
                     "peer-id" = remote,
@@ -110,7 +110,7 @@ impl Contacts {
                 );
                 event(Level::Error, format!("{remote} stopped responding"));
             }
-            Some(Contact::Inactive { .. }) => tracing::warn!(
+            Some(PeerState::Inactive { .. }) => tracing::warn!(
                 "round-tripper-name" = "ROUND_TRIPPER_RAFT_MESSAGE",
                 "remote-peer-id" = remote,
                 %error,
@@ -130,10 +130,10 @@ pub async fn run(replication: Arc<Replication>) {
         let members = members_of(&status.borrow_and_update());
         let others = members.iter().filter(|id| **id != replication.member_id);
         futures::future::join_all(others.map(|id| ping(&replication, *id))).await;
-        replication.contacts.members.lock().retain(|id, _| members.contains(id));
+        replication.peer_health.members.lock().retain(|id, _| members.contains(id));
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
-            () = replication.contacts.inactive_peer_pinged.notified() => {}
+            () = replication.peer_health.inactive_peer_pinged.notified() => {}
             // The Raft membership changes before the member list does.
             Ok(_) = status.wait_for(|status| members_of(status) != members) => {}
         }
@@ -175,9 +175,9 @@ async fn ping(replication: &Replication, member: MemberId) {
                 .peer_round_trip
                 .with_label_values(&[format!("{member:x}")])
                 .observe(started.elapsed().as_secs_f64());
-            replication.contacts.mark_active(member);
+            replication.peer_health.mark_active(member);
         }
         Err(PeerError::Stopped) => {}
-        Err(error) => replication.contacts.mark_inactive(replication.member_id, member, &error),
+        Err(error) => replication.peer_health.mark_inactive(replication.member_id, member, &error),
     }
 }

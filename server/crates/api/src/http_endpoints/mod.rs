@@ -3,7 +3,7 @@
 mod debug;
 mod health;
 mod metrics;
-mod recent;
+mod ui_data;
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -26,7 +26,7 @@ pub const MEMBERS_PATH: &str = "/members";
 /// Peer response header that carries the cluster id.
 pub const CLUSTER_ID_HEADER: &str = "x-etcd-cluster-id";
 /// Peer response header that is set unless the member has detected storage corruption.
-pub const INTACT_HEADER: &str = "x-metastore-storage-intact";
+pub const STORAGE_INTACT_HEADER: &str = "x-metastore-storage-intact";
 const SERVER_VERSION_HEADER: &str = "x-server-version";
 
 /// A member as listed by `/members` on the peer port, in etcd's format.
@@ -50,12 +50,12 @@ pub struct HttpMember {
 
 /// A member's HTTP endpoints.
 #[derive(Clone)]
-pub struct Pages {
+pub struct HttpEndpoints {
     member: Arc<Member>,
     enable_pprof: bool,
 }
 
-impl Pages {
+impl HttpEndpoints {
     /// Creates the endpoints of `member`, including `/debug/pprof/` if `enable_pprof` is set.
     pub const fn new(member: Arc<Member>, enable_pprof: bool) -> Self {
         Self { member, enable_pprof }
@@ -69,7 +69,7 @@ impl Pages {
             path if path.starts_with(debug::PREFIX) => {
                 debug::handle(&self.member, request, self.enable_pprof).await
             }
-            _ => match recent::handle(&self.member, request).await {
+            _ => match ui_data::handle(&self.member, request).await {
                 Some(response) => response,
                 None => self.handle_metrics(request).await,
             },
@@ -106,7 +106,7 @@ impl Pages {
         };
         let headers = response.headers_mut();
         if self.member.health.problem().is_none() {
-            headers.insert(INTACT_HEADER, header::HeaderValue::from_static("true"));
+            headers.insert(STORAGE_INTACT_HEADER, header::HeaderValue::from_static("true"));
         }
         if let Ok(id) = format!("{:x}", self.member.keyspace.cluster_id()).parse() {
             headers.insert(CLUSTER_ID_HEADER, id);

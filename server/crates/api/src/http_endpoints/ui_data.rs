@@ -10,7 +10,7 @@ use metastore_grpc::http_response::{HttpResponse, method_not_allowed, text};
 use metastore_member::Member;
 use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
-use metastore_revision_model::{key_text, prefix_end};
+use metastore_revision_model::{key_encoding, prefix_end};
 use metastore_store::{KeyPage, PrefixStats};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, oneshot};
@@ -64,28 +64,28 @@ pub(super) async fn handle<B>(member: &Arc<Member>, request: &Request<B>) -> Opt
 fn parameter<B>(request: &Request<B>, name: &str) -> Vec<u8> {
     let query = request.uri().query().unwrap_or_default();
     let value = query.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
-    let value = key_text::decode(value.unwrap_or_default());
+    let value = key_encoding::decode(value.unwrap_or_default());
     value.unwrap_or_default().into()
 }
 
 async fn recent<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
     let credentials = credentials(request.headers(), request.extensions());
     // Allow anonymous clients: logging in needs a quorum, and the status must remain visible when quorum is lost.
-    let is_anonymous = match member.keyspace.check_identified(&credentials).await {
+    let is_anonymous = match member.keyspace.check_authenticated(&credentials).await {
         Err(EtcdError::UserEmpty) => true,
         checked => checked.map(|()| false)?,
     };
     let seconds = String::from_utf8(parameter(request, "seconds")).ok();
     let seconds = seconds.and_then(|seconds| seconds.parse().ok());
     // Without a limit, return everything the members have retained.
-    let mut recent = member.recent(seconds.unwrap_or(u32::MAX), is_anonymous).await?;
+    let mut recent = member.cluster_overview(seconds.unwrap_or(u32::MAX), is_anonymous).await?;
     recent["is_anonymous"] = is_anonymous.into();
     recent["is_admin"] = member.keyspace.check_admin(&credentials).await.is_ok().into();
     Ok(recent)
 }
 
 /// Returns the result of `read`, if the client may read the range and permissions did not change during the read.
-async fn authorized<B, T>(
+async fn read_authorized<B, T>(
     member: &Member,
     request: &Request<B>,
     key: &[u8],
@@ -98,7 +98,7 @@ async fn authorized<B, T>(
         .authorize(&credentials, |state, identity| state.check_range(identity, key, range_end))
         .await?;
     let result = read.await?;
-    member.keyspace.check_unchanged(identity.as_ref())?;
+    member.keyspace.check_auth_unchanged(identity.as_ref())?;
     Ok(result)
 }
 
@@ -106,7 +106,7 @@ async fn authorized<B, T>(
 async fn deletion<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
     let key = parameter(request, "key");
     let read = async { Ok(member.keyspace.reader().deletion_revision(&key)?) };
-    let revision = authorized(member, request, &key, b"", read).await?;
+    let revision = read_authorized(member, request, &key, b"", read).await?;
     Ok(json!({ "revision": revision }))
 }
 
@@ -118,7 +118,7 @@ async fn history<B>(member: &Member, request: &Request<B>) -> Result<Value, Requ
         let report = member.archivers.look_up(key.clone().into(), before).await;
         report.map_err(|error| RequestError::Unavailable(error.to_string()))
     };
-    let report = authorized(member, request, &key, b"", read).await?;
+    let report = read_authorized(member, request, &key, b"", read).await?;
     let if_positive = |number: i64| (number > 0).then_some(number);
     let versions = report.versions.iter().filter_map(|version| {
         let pair = version.pair.as_ref()?.decode().ok()?;
@@ -144,7 +144,7 @@ async fn browse<B>(member: &Member, request: &Request<B>) -> Result<Value, Reque
     let prefix = parameter(request, "prefix");
     let key: &[u8] = if prefix.is_empty() { b"\0" } else { &prefix };
     let read = scan(member, request, prefix.clone());
-    authorized(member, request, key, &prefix_end(&prefix), read).await
+    read_authorized(member, request, key, &prefix_end(&prefix), read).await
 }
 
 async fn scan<B>(
@@ -177,7 +177,7 @@ async fn scan<B>(
 fn prefixes_json(prefixes: Vec<PrefixStats>) -> Value {
     let prefixes = prefixes.into_iter().map(|stats| {
         json!({
-            "prefix": key_text::encode(&stats.prefix),
+            "prefix": key_encoding::encode(&stats.prefix),
             "keys": stats.keys,
             "bytes": stats.bytes,
             "is_estimate": stats.is_estimate,
@@ -190,7 +190,7 @@ fn prefixes_json(prefixes: Vec<PrefixStats>) -> Value {
 fn names_json(names: KeyPage) -> Value {
     let items = names.matches.into_iter().map(|name| {
         json!({
-            "key": key_text::encode(&name.key),
+            "key": key_encoding::encode(&name.key),
             "bytes": name.bytes,
         })
     });

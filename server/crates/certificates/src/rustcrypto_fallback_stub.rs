@@ -1,4 +1,4 @@
-//! A stub for `rare_keys.rs` in builds without the `rare-keys` feature.
+//! A stub for `rustcrypto_fallback.rs` in builds without the `rare-keys` feature.
 
 use std::sync::Arc;
 

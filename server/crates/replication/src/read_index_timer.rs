@@ -11,13 +11,13 @@ use tokio::sync::Notify;
 
 /// A timer shared by all reads that are waiting for a leader.
 #[derive(Default)]
-pub(crate) struct UnconfirmedReads {
+pub(crate) struct ReadIndexTimer {
     running: AtomicBool,
     ended: Arc<Notify>,
     timed_out: AtomicU64,
 }
 
-impl UnconfirmedReads {
+impl ReadIndexTimer {
     /// Starts the timer, unless it is already running. Called when a read finds no leader.
     pub fn begin(self: &Arc<Self>, timeout: Duration) {
         if self.running.swap(true, Ordering::Relaxed) {
@@ -61,7 +61,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_reads_count_as_one_timeout() {
-        let reads = Arc::new(UnconfirmedReads::default());
+        let reads = Arc::new(ReadIndexTimer::default());
         for _ in 0..3 {
             reads.begin(TIMEOUT);
             advance(TIMEOUT / 7).await;
@@ -76,7 +76,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_confirmation_resets_the_timer() {
-        let reads = Arc::new(UnconfirmedReads::default());
+        let reads = Arc::new(ReadIndexTimer::default());
         reads.end();
         reads.begin(TIMEOUT);
         advance(TIMEOUT - Duration::from_secs(1)).await;

@@ -21,7 +21,7 @@ struct State {
 }
 
 /// Keeps everything in memory, and restarts from the last snapshot.
-pub struct Toy {
+pub struct TestStateMachine {
     directory: PathBuf,
     state: Mutex<State>,
     snapshot: Mutex<Option<SnapshotFiles>>,
@@ -44,10 +44,10 @@ fn failed(error: impl ToString) -> StateMachineError {
     StateMachineError(error.to_string())
 }
 
-impl Toy {
+impl TestStateMachine {
     pub fn open(directory: &Path) -> Self {
         fs::create_dir_all(directory).expect("create the state machine directory");
-        let toy = Self {
+        let state_machine = Self {
             directory: directory.to_owned(),
             state: Mutex::default(),
             snapshot: Mutex::default(),
@@ -62,11 +62,11 @@ impl Toy {
         if let Ok(name) = fs::read_to_string(directory.join(CURRENT)) {
             let current = directory.join(name);
             let state = read_state(&current).expect("read the current snapshot");
-            *toy.snapshot.lock() =
+            *state_machine.snapshot.lock() =
                 Some(SnapshotFiles { applied: state.applied.clone(), directory: current.into() });
-            *toy.state.lock() = state;
+            *state_machine.state.lock() = state;
         }
-        toy
+        state_machine
     }
 
     pub fn commands(&self) -> Vec<Bytes> {
@@ -154,7 +154,7 @@ fn read_state(directory: &Path) -> Result<State, StateMachineError> {
     Ok(State { applied: AppliedState { position, membership }, commands, removed })
 }
 
-impl StateMachine for Toy {
+impl StateMachine for TestStateMachine {
     fn applied(&self) -> AppliedState {
         self.state.lock().applied.clone()
     }

@@ -30,7 +30,7 @@ const RSA_BITS_MIN: u32 = 1024;
 pub(crate) fn load(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     match with_public_key(key) {
         Some(key) => any_supported_type(&key).ok(),
-        None => Some(Arc::new(RareKey::load(key)?)),
+        None => Some(Arc::new(FallbackKey::load(key)?)),
     }
 }
 
@@ -115,12 +115,12 @@ pub(crate) fn verify_signature(
     Some(result.is_ok())
 }
 
-enum RareKey {
+enum FallbackKey {
     Rsa(rsa::PrivateKey),
     P521(p521::ecdsa::SigningKey),
 }
 
-impl RareKey {
+impl FallbackKey {
     fn load(key: &PrivateKeyDer<'_>) -> Option<Self> {
         let rsa = match key {
             PrivateKeyDer::Pkcs1(key) => rsa::PrivateKey::from_pkcs1_der(key.secret_pkcs1_der()),
@@ -148,13 +148,13 @@ impl RareKey {
     }
 }
 
-impl fmt::Debug for RareKey {
+impl fmt::Debug for FallbackKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("RareKey")
+        formatter.write_str("FallbackKey")
     }
 }
 
-impl SigningKey for RareKey {
+impl SigningKey for FallbackKey {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
         // Every peer offers one of the first two. Longer digests may not fit in a 1024-bit signature.
         const RSA_SCHEMES: &[SignatureScheme] = &[
@@ -171,7 +171,7 @@ impl SigningKey for RareKey {
             Self::P521(key) => (Self::P521(key.clone()), P521_SCHEMES),
         };
         let scheme = *schemes.iter().find(|scheme| offered.contains(scheme))?;
-        Some(Box::new(RareSigner { key, scheme }))
+        Some(Box::new(FallbackSigner { key, scheme }))
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
@@ -191,16 +191,16 @@ impl SigningKey for RareKey {
 }
 
 #[derive(Debug)]
-struct RareSigner {
-    key: RareKey,
+struct FallbackSigner {
+    key: FallbackKey,
     scheme: SignatureScheme,
 }
 
-impl Signer for RareSigner {
+impl Signer for FallbackSigner {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         let key = match &self.key {
-            RareKey::Rsa(key) => key,
-            RareKey::P521(key) => {
+            FallbackKey::Rsa(key) => key,
+            FallbackKey::P521(key) => {
                 let signature: p521::ecdsa::Signature = key.sign(message);
                 return Ok(signature.to_der().as_bytes().to_vec());
             }
