@@ -79,7 +79,8 @@ JSON
     say "$name:$version: $(du --apparent-size --block-size=M "$work/$name.tar" | cut -f1)"
 }
 
-# A drop-in replacement for etcd's image, with the same commands, working directory and user. kubeadm's keys and data are readable only by root.
+# A drop-in replacement for etcd's image, with the same commands, working directory and user. It runs as root, because
+# only root can read kubeadm's TLS keys and data directory.
 root_filesystem metastore metastore metastorectl metastoreutl
 for suffix in "" ctl utl; do ln -s "metastore$suffix" "$work/metastore/usr/local/bin/etcd$suffix"; done
 image metastore '"User": "0", "Cmd": ["/usr/local/bin/etcd"], "WorkingDir": "/var/lib/etcd", "ExposedPorts": {"2379/tcp": {}, "2380/tcp": {}}'

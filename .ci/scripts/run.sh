@@ -67,7 +67,7 @@ peer_url() { echo "http://127.0.0.1:$((2380 + 10 * ($1 - 1)))"; }
 start() {
     local number=$1 cluster=$2
     shift 2
-    # By default, as in etcd, any web page could read and delete the keys.
+    # Restrict CORS and the Host header: with etcd's defaults, any web page could read and delete the keys.
     local flags=(--log-format console --cors "$(client_url "$number")" --host-whitelist "localhost,127.0.0.1,::1")
     if [ "$members" != 1 ]; then
         flags+=(--name "member-$number" --data-dir "$data/member-$number"

@@ -36,7 +36,6 @@ pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(45);
 const CONNECT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Settings of a Job.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct AgentSettings {
@@ -405,7 +404,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
         source.artifact = artifact;
     }
     let report = download(&source, &file).await?;
-    // This backup was selected automatically, and its manifest does not say whether it passed verification.
+    // Verify an automatically selected backup, because its manifest does not say whether it passed verification.
     if settings.latest_or_empty {
         let verified = restore_and_compare(settings, &file, &report).await;
         verified.with_context(|| format!("the latest backup, {}, is unusable", source.artifact))?;
@@ -468,7 +467,7 @@ pub async fn bootstrap_artifact(
             return Ok(Some(artifact));
         }
         let archive = StorePath::from(format!("{directory}/{}", names::HISTORY));
-        // Only subdirectories (timelines) hold data. Top-level files may exist before the cluster has bootstrapped.
+        // The archive's data is in subdirectories. Top-level files may exist before the cluster has bootstrapped.
         if !store.list_with_delimiter(Some(&archive)).await?.common_prefixes.is_empty() {
             bail!(
                 "{directory} has a history archive but no backup: restore it with \

@@ -218,7 +218,7 @@ impl Applier<'_> {
         for (name, user, password) in
             missing_passwords(self.cluster, observed, &self.observed.passwords)
         {
-            // An administrator may have changed root's password directly in the cluster.
+            // Set the password in the cluster too, in case an administrator has changed it there directly.
             if let Some(password) = &password
                 && observed.login == LoginState::Operator
             {
@@ -283,10 +283,11 @@ impl Applier<'_> {
     }
 
     async fn compact_for_space(&self, revision: i64) -> anyhow::Result<bool> {
-        // Key the call by revision: an earlier compaction does not cover later deletions.
+        // Put the revision in the call's name, so that an earlier compaction's result is not mistaken for this one's.
         let compacted = self.compact(&format!("compact at {revision}"), revision).await?;
         let Some((phase, result)) = compacted.transpose()? else {
-            // Record the revision, so that we wait for this compaction instead of starting one per deletion.
+            // Record the revision, so that we wait for this compaction instead of starting another whenever a client
+            // deletes a key.
             if self.identity()?.planned_compaction.is_none() {
                 self.update_identity(&IdentityChange::PlanCompaction(Some(revision))).await?;
             }

@@ -36,7 +36,7 @@ use crate::reconcile::observe_cluster;
 
 /// Fallback poll interval for a running Job, in case we miss its completion event.
 const JOB_INTERVAL: Duration = Duration::from_secs(15);
-/// Requeue interval while the cluster is missing or unhealthy, or this replica is on standby.
+/// Requeue interval while the cluster is missing or unhealthy, or this operator replica is on standby.
 const WAIT_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) fn backups_controller(
@@ -158,7 +158,7 @@ pub async fn reconcile_backup_once(
     backup: &MetaStoreBackup,
     context: &Context,
 ) -> anyhow::Result<Requeue> {
-    // Keep the artifact: deleting a namespace or the CRD deletes every backup object.
+    // Keep the stored snapshot, or deleting a namespace or the CRD would destroy all of its backups.
     if backup.metadata.deletion_timestamp.is_some() {
         return Ok(Requeue::await_change());
     }
@@ -196,7 +196,10 @@ pub async fn reconcile_backup_once(
     let observed = BackupObservation {
         generation: backup.metadata.generation.unwrap_or(0),
         is_expired,
-        source: select_source(&backup.spec.cluster_ref.name, cluster.as_ref().zip(spec.as_ref())),
+        source: select_source_member(
+            &backup.spec.cluster_ref.name,
+            cluster.as_ref().zip(spec.as_ref()),
+        ),
         job,
         status,
         name,
@@ -276,8 +279,7 @@ fn job_name(backup: &str, purpose: JobPurpose) -> String {
     format!("{backup}-{}", purpose.as_str())
 }
 
-/// Picks the member to back up.
-fn select_source(
+fn select_source_member(
     name: &str,
     cluster: Option<(&MetaStoreCluster, &ClusterSpec)>,
 ) -> Result<BackupSource, (&'static str, String)> {

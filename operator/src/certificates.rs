@@ -58,7 +58,7 @@ pub struct Leaf {
 
 impl Leaf {
     /// Whether the certificate must be issued: it is missing, is not valid from `now` to `renewal_horizon`, lacks a
-    /// required SAN, or was signed by another CA. Losing the CA's Secret does not by itself make a certificate due.
+    /// required SAN, or was signed by another CA. Losing the CA's Secret does not by itself cause reissuing.
     pub fn needs_issuing(
         &self,
         secret: Option<&Secret>,
@@ -329,8 +329,8 @@ pub fn secret_object(metadata: ObjectMeta, entries: &[(&str, String)]) -> Secret
     Secret { metadata, type_: Some("Opaque".into()), data: Some(data), ..Default::default() }
 }
 
-/// Loads the CA for these certificates, or creates it. If another replica wins the race, creation fails and we use
-/// that replica's CA next time.
+/// Loads the CA for these certificates, or creates it. If another operator replica creates it first, this call fails
+/// and we use that replica's CA next time.
 async fn load_or_create_ca(
     api: &Api<Secret>,
     cluster: &Cluster<'_>,
@@ -507,7 +507,8 @@ impl CertificateAuthority {
         Ok(after)
     }
 
-    /// Starts a rotation to a new CA if another issuer has displaced this one. `None` if this CA is still trusted.
+    /// Starts a rotation to a new CA if `trust_bundle` no longer contains this CA, as when cert-manager has reissued
+    /// the certificates. Returns `None` if this CA is still trusted.
     ///
     /// # Errors
     /// Fails if a new key or certificate cannot be generated. Retry in the next reconciliation.
@@ -659,7 +660,7 @@ pub(crate) async fn client_files(
     client: &Client,
     cluster: &Cluster<'_>,
 ) -> kube::Result<Option<TlsFiles>> {
-    // Still needed while TLS is being disabled, for members that have not restarted yet.
+    // Check the issuer, not the TLS mode: after TLS is disabled, members keep serving TLS until they restart.
     if cluster.spec.tls.issuer.is_none() {
         return Ok(None);
     }

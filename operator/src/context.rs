@@ -42,7 +42,8 @@ pub struct Context {
 }
 
 impl Context {
-    /// Drops the metrics, backoff and rollout slot of a cluster that was deleted.
+    /// Drops the metrics and backoff state of a deleted cluster, and stops counting it toward
+    /// `--max-concurrent-rollouts`.
     pub(crate) fn forget(&self, cluster: &ClusterName) {
         self.telemetry.remove_cluster(&cluster.0, &cluster.1);
         self.rollouts.lock().forget(cluster);
@@ -59,7 +60,7 @@ impl Context {
         self.uids.lock().insert(cluster.clone(), uid.to_owned());
     }
 
-    /// Returns the optional APIs that are currently available.
+    /// Returns which optional APIs (cert-manager and the Prometheus Operator) are currently installed.
     pub(crate) fn capabilities(&self) -> Capabilities {
         **self.capabilities.load()
     }

@@ -1,4 +1,5 @@
-//! The identity ConfigMap, which holds a cluster's durable operator state.
+//! Parses and serializes the identity ConfigMap (`<cluster>-identity`). The operator stores in it the state that must
+//! survive an operator restart, such as the cluster ID and the member replacement in progress.
 
 use std::collections::BTreeMap;
 

@@ -22,7 +22,7 @@ pub async fn job_state(
     owner_uid: &str,
     purpose: JobPurpose,
 ) -> kube::Result<JobState> {
-    state(client, namespace, name, owner_uid, |text| match purpose {
+    read_job_state(client, namespace, name, owner_uid, |text| match purpose {
         JobPurpose::Backup => serde_json::from_str(text).map(JobReport::Backup),
         JobPurpose::Verify => serde_json::from_str(text).map(JobReport::Verify),
         JobPurpose::Delete => Ok(JobReport::Deleted),
@@ -37,13 +37,13 @@ pub(crate) async fn undo_state(
     name: &str,
     owner_uid: &str,
 ) -> kube::Result<JobState> {
-    state(client, namespace, name, owner_uid, |text| {
+    read_job_state(client, namespace, name, owner_uid, |text| {
         serde_json::from_str(text).map(JobReport::Undo)
     })
     .await
 }
 
-async fn state(
+async fn read_job_state(
     client: &Client,
     namespace: &str,
     name: &str,
@@ -67,13 +67,13 @@ async fn state(
     };
     let no_message = || format!("the Job {name} left no termination message; check its Pods");
     let is_complete = condition("Complete").is_some() || status.succeeded.unwrap_or(0) > 0;
-    if is_complete || pods.iter().any(|pod| is_held_by_sidecar(pod, true)) {
+    if is_complete || pods.iter().any(|pod| is_kept_running_by_sidecar(pod, true)) {
         let text = last_message(&pods, true).unwrap_or_else(no_message);
         return Ok(JobState::Succeeded(read_report(&text).unwrap_or(JobReport::Lost(text))));
     }
     let failure = condition("Failed");
-    if failure.is_some() || pods.iter().any(|pod| is_held_by_sidecar(pod, false)) {
-        // Fall back to the Job's condition: when the deadline is exceeded, Kubernetes deletes the Pods.
+    if failure.is_some() || pods.iter().any(|pod| is_kept_running_by_sidecar(pod, false)) {
+        // Fall back to the Job's condition, because Kubernetes deletes the Pods of a Job that exceeds its deadline.
         let cause = failure.and_then(|condition| condition.message.clone());
         let text = last_message(&pods, false).or(cause);
         return Ok(JobState::Failed(text.unwrap_or_else(no_message)));
@@ -96,8 +96,8 @@ fn agent_termination(pod: &Pod) -> Option<&ContainerStateTerminated> {
 
 /// Whether the agent has exited with the given outcome while a sidecar keeps the Pod running. The sidecars of older
 /// service meshes never exit, so the Job would never finish.
-fn is_held_by_sidecar(pod: &Pod, has_succeeded: bool) -> bool {
-    // Don't rely on the phase: every Pod stays Running briefly after its last container exits.
+fn is_kept_running_by_sidecar(pod: &Pod, has_succeeded: bool) -> bool {
+    // Don't rely on the Pod's phase: every Pod stays Running briefly after its last container exits.
     let mut containers =
         pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
     let sidecar_is_running = containers

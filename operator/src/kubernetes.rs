@@ -257,8 +257,8 @@ pub(crate) fn ignore_not_found<T>(result: kube::Result<T>) -> kube::Result<()> {
     }
 }
 
-/// Lists custom resources, treating a missing CRD as an empty list. During an uninstall, a cluster with a finalizer can
-/// outlive the other CRDs.
+/// Lists custom resources, treating a missing CRD as an empty list. During an uninstall, the operator may still have to
+/// finalize a MetaStoreCluster after the CRDs of backups and tasks have been deleted.
 pub(crate) async fn list_if_crd_exists<K>(api: &Api<K>) -> kube::Result<Vec<K>>
 where
     K: Clone + DeserializeOwned + Debug,

@@ -32,12 +32,12 @@ impl Leadership {
         Self { renewed: Arc::default(), is_election_enabled: false }
     }
 
-    /// Leader election is enabled.
     pub(crate) fn with_election() -> Self {
         Self { renewed: Arc::default(), is_election_enabled: true }
     }
 
-    /// Whether this operator may act now.
+    /// Whether this replica is the leader and has renewed the Lease within `RENEW_DEADLINE`. Always true if leader
+    /// election is disabled.
     pub(crate) fn is_held(&self) -> bool {
         !self.is_election_enabled
             || self.renewed.lock().is_some_and(|renewed| renewed.elapsed() < RENEW_DEADLINE)

@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 /// How long a reconciliation waits for the response before moving on. Most requests are faster.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
-/// Results expire if they are not polled for this long, so that a later request cannot receive a stale one.
+/// The result of a finished request is discarded if it is not polled for this long. Otherwise a later request with the
+/// same name would receive the stale result.
 const RESULT_TTL: Duration = Duration::from_secs(60);
 
 /// Phase and result of a task.

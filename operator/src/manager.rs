@@ -91,7 +91,7 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     };
     let renewal_task = leases.clone().map(|api| {
         let leadership = context.leadership.clone();
-        tokio::spawn(lease::run_leader_election(api, identity(settings), leadership))
+        tokio::spawn(lease::run_leader_election(api, replica_name(settings), leadership))
     });
     let mut controllers: Vec<BoxFuture<'static, ()>> = Vec::new();
     if settings.namespaces.is_empty() {
@@ -111,8 +111,8 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     futures::future::join_all(controllers).await;
     if let (Some(api), Some(renewal_task)) = (leases, renewal_task) {
         renewal_task.abort();
-        // Nothing is in flight now, so another replica need not wait for the Lease to expire.
-        if let Err(error) = lease::release(&api, &identity(settings)).await {
+        // The controllers have stopped. Release the Lease, so that another replica need not wait for it to expire.
+        if let Err(error) = lease::release(&api, &replica_name(settings)).await {
             tracing::warn!(%error, "cannot release the Lease");
         }
     }
@@ -136,7 +136,7 @@ pub async fn make_context(
     };
     let reporter = Reporter {
         controller: names::FIELD_MANAGER.to_owned(),
-        instance: Some(identity(settings)),
+        instance: Some(replica_name(settings)),
     };
     Ok(Context {
         platform: PlatformSettings {
@@ -162,7 +162,7 @@ pub async fn make_context(
     })
 }
 
-fn identity(settings: &Settings) -> String {
+fn replica_name(settings: &Settings) -> String {
     if !settings.identity.is_empty() {
         return settings.identity.clone();
     }
@@ -259,7 +259,8 @@ pub fn missing_field(
     }
 }
 
-/// Discovers the optional APIs. A failed request keeps the previous result: it does not mean that an API is gone.
+/// Discovers whether cert-manager and the Prometheus Operator are installed. If a discovery request fails, the value
+/// from `previous` is kept, because the failure does not mean that the API was removed.
 pub async fn capabilities(client: &Client, previous: Capabilities) -> Capabilities {
     let has = async |api: &str, previous: bool| match client.list_api_group_resources(api).await {
         Ok(list) => !list.resources.is_empty(),
@@ -370,7 +371,7 @@ fn clusters_controller(
     let context = context.clone();
     let results = controller.run(reconcile, error_policy, context.clone());
     let forget_deleted = move |result| {
-        // Deleted objects are not reconciled, but the pending requeue fails with this error.
+        // kube does not reconcile deleted objects. This error, from the next requeue, is how we detect a deletion.
         if let Err(kube::runtime::controller::Error::ObjectNotFound(object)) = result {
             context.forget(&(object.namespace.unwrap_or_default(), object.name));
         }
@@ -413,7 +414,7 @@ pub async fn plan(
     let (effective, mut observed) = observe_cluster(&context, &object, now).await?;
     let decision = decide(&effective.spec, &observed.observation, now);
     println!("Next: {} ({}).", decision.action, decision.why);
-    // Most changes start with this uninformative action, so also show the one that follows.
+    // Applying the shared objects is the first step of most spec changes, so also show the action that follows it.
     if decision.action == Action::ApplySharedObjects {
         observed.observation.stale_objects.clear();
         let later = decide(&effective.spec, &observed.observation, now);

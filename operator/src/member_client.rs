@@ -66,7 +66,8 @@ impl From<Status> for CallError {
                 Self::UnknownOutcome(text)
             }
             Code::Unavailable | Code::ResourceExhausted => Self::Transient(text),
-            // This includes an aborted cutover. A retry would pause writes again, so it requires a new task.
+            // An aborted migration cutover also counts as rejected. Retrying it would pause client writes again, so the
+            // user must request the retry with a new MetaStoreTask.
             _ => Self::Rejected(text),
         }
     }
@@ -228,7 +229,7 @@ impl MemberClient {
         }))
     }
 
-    /// Cuts over from the mirrored cluster. Returns how long writes were paused.
+    /// Makes this cluster authoritative in place of the source cluster. Returns how long client writes were paused.
     pub(crate) async fn cut_over(&self, task: &CutoverTask) -> Result<Duration, CallError> {
         let max_pause = task.max_pause.or(Duration::from_secs(2));
         let message = CutoverRequest {

@@ -30,7 +30,7 @@ impl Nodes {
         }
     }
 
-    /// Fills the cache with a single list. On error, the cache stays empty.
+    /// Fills the cache by listing the nodes once. On error, the cache stays empty.
     pub(crate) async fn load(&self, client: Client) {
         let mut events = events(client).boxed();
         while let Some(Ok(event)) = events.next().await {

@@ -44,11 +44,12 @@ pub(crate) struct ClusterView {
     pub(crate) passwords: Passwords,
     /// StatefulSets without an owner reference, which would not be garbage-collected with the cluster.
     pub(crate) orphaned: Vec<String>,
-    /// The backup that seeds the first member.
+    /// The backup from which the first member restores its data.
     pub(crate) restore: Option<SeedRestore>,
 }
 
-/// A cluster's child objects, which are read before the effective spec is known.
+/// A cluster's child objects. They are read first, because the [`metastore_operator_core::EffectiveSpec`] (the spec
+/// that the operator actually applies) depends on them.
 pub(crate) struct Children {
     sets: Vec<StatefulSet>,
     pods: BTreeMap<String, Pod>,
@@ -207,7 +208,7 @@ pub(crate) async fn observe(
         min_revision: record.min_revision,
         is_latest_or_empty: false,
     });
-    // These were orphaned when the cluster object was deleted without cascading and then recreated.
+    // StatefulSets lose their owner reference when the MetaStoreCluster is deleted with `--cascade=orphan`.
     let orphaned = sets.iter().filter(|set| set.owner_references().is_empty());
     let orphaned: Vec<_> = orphaned.map(ResourceExt::name_any).collect();
     let (mut stale, missing, foreign) =
@@ -233,7 +234,8 @@ fn serialized_spec(cluster: &Cluster<'_>) -> kube::Result<String> {
     serde_json::to_string(&spec).map_err(kube::Error::SerdeError)
 }
 
-/// Re-serializes the last good spec, since an older operator may have written it with fewer fields.
+/// Re-serializes the last known good spec, so that it can be compared as text with the current spec. An older operator
+/// may have written it with fewer fields.
 fn normalize_good_spec(mut identity: Identity) -> Identity {
     let rewrite = |text: String| {
         let spec: ClusterSpec = serde_json::from_str(&text).ok()?;

@@ -26,7 +26,7 @@ use crate::users;
 
 /// Requeue interval while a long-running request to a member is in flight.
 const IN_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// Requeue interval for a cluster that another installation manages.
+/// Requeue interval for a cluster that another installation of the operator manages.
 const ASSIGNMENT_INTERVAL: Duration = Duration::from_secs(60);
 /// Requeue interval while another replica is the leader.
 const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
@@ -123,7 +123,8 @@ pub async fn reconcile_once(
         rollouts.admit(&full_name, &observed.observation, &decision.action)
     };
     if !is_admitted {
-        // Another cluster just took the rollout slot. The next reconciliation will report that.
+        // Another cluster has just started a rolling update, so `--max-concurrent-rollouts` is reached. The next
+        // reconciliation reports the delay in this cluster's status.
         return Ok(Requeue::requeue(STANDBY_INTERVAL));
     }
     let applier = Applier { context, object: &object, cluster: &cluster, observed: &observed, now };
@@ -148,7 +149,7 @@ pub async fn reconcile_once(
     {
         publish(context, &object, EventType::Normal, reasons::BOOTSTRAPPED, note).await;
     }
-    let failure = outcome.as_ref().err().map(failure);
+    let failure = outcome.as_ref().err().map(to_reconcile_failure);
     let status = status_after_action(&decision, &previous, failure.as_ref(), now);
     let is_scraped = has_pod_monitor(&cluster, context.capabilities());
     context.telemetry.record_cluster(&namespace, &name, &status, is_scraped);
@@ -240,7 +241,7 @@ async fn report_observation_failure(
     now: Timestamp,
 ) -> anyhow::Error {
     let error = anyhow::Error::from(error).context("observing the cluster");
-    let status = status_after_failed_observation(previous, &failure(&error), now);
+    let status = status_after_failed_observation(previous, &to_reconcile_failure(&error), now);
     // The status update will probably fail too. The original error is the more useful one.
     if status != *previous {
         let _ = write_status(api, name, "MetaStoreCluster", &status).await;
@@ -248,7 +249,7 @@ async fn report_observation_failure(
     error
 }
 
-/// Counts the action, and publishes an Event if it is of interest to users.
+/// Counts the action in the metrics, and publishes an Event if the action is of interest to users.
 async fn report_action(
     context: &Context,
     object: &MetaStoreCluster,
@@ -367,7 +368,7 @@ fn is_permanent_failure(action: &Action, error: &anyhow::Error) -> bool {
     }
 }
 
-fn failure(error: &anyhow::Error) -> ReconcileFailure {
+fn to_reconcile_failure(error: &anyhow::Error) -> ReconcileFailure {
     let forbidden = error.chain().find_map(|cause| match cause.downcast_ref() {
         Some(kube::Error::Api(status)) if status.code == 403 => Some(status.message.clone()),
         _ => None,

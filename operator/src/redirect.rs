@@ -13,10 +13,9 @@ use serde_json::Value;
 
 use crate::kubernetes::{merge, patch_with_deletions};
 
-/// Annotation on a redirected Service that holds its original target.
+/// Annotation on a redirected Service that holds its original selector and ports.
 const ORIGINAL_TARGET_ANNOTATION: &str = "metastore.io/original-target";
 
-/// The selector and ports of a Service.
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
 struct ServiceTarget {
     selector: BTreeMap<String, String>,
@@ -38,7 +37,8 @@ pub(crate) async fn redirect(
         Err(reason) => return Ok(Err(format!("the Service {name} {reason}"))),
     };
     let selector = cluster.selector();
-    // Check the selector, because reapplying a Helm chart resets it while leaving our annotation in place.
+    // Detect an earlier redirect by the selector rather than by our annotation. Reapplying etcd's Helm chart resets the
+    // selector but leaves the annotation in place.
     if before.selector == selector {
         return Ok(Ok(()));
     }

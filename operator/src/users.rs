@@ -39,7 +39,7 @@ struct Rejection {
     message: String,
 }
 
-/// Reports why users are pending. The cluster controller does everything else.
+/// A controller that only reports why a MetaStoreUser is pending. The cluster controller creates and updates users.
 pub(crate) fn users_controller(
     context: &Arc<Context>,
     client: &Client,
@@ -75,7 +75,7 @@ async fn report_pending(context: &Context, user: &MetaStoreUser) -> kube::Result
     update_status(context, user, Err(&rejection.into()), Timestamp::now()).await
 }
 
-/// Syncs a cluster's users, if the cluster is ready for that.
+/// Syncs a cluster's users, if [`may_change_users`] allows it and this replica is the leader.
 pub(crate) async fn sync(applier: &Applier<'_>) {
     let (cluster, observed) = (applier.cluster, &applier.observed.observation);
     if !may_change_users(cluster.spec, observed) || !applier.context.leadership.is_held() {
@@ -100,8 +100,8 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
     }
 }
 
-/// Makes a cluster's users match their objects, and deletes users whose objects are gone. `cluster` is the cluster's
-/// namespace, name and ID.
+/// Makes a cluster's etcd users match its MetaStoreUser resources, and deletes each user whose MetaStoreUser was
+/// deleted. `cluster` is the cluster's namespace, name and ID.
 ///
 /// # Errors
 /// Fails if a request to the API server or the cluster fails; retry later. Per-user errors go into the status.
@@ -165,7 +165,7 @@ async fn sync_user(
         let reason = reasons::NAME_CONFLICT;
         return Err(Rejection { reason, message }.into());
     }
-    let secret = secret(context, user, &name).await?;
+    let secret = get_or_create_secret(context, user, &name).await?;
     let Some(password) = secret_text(&secret, "password") else {
         let message = format!("the Secret {} has no `password` key", secret.name_any());
         let reason = reasons::SECRET_NOT_FOUND;
@@ -189,7 +189,11 @@ async fn sync_user(
 }
 
 /// Returns a user's Secret, creating it with a random password if it is missing.
-async fn secret(context: &Context, user: &MetaStoreUser, name: &str) -> anyhow::Result<Secret> {
+async fn get_or_create_secret(
+    context: &Context,
+    user: &MetaStoreUser,
+    name: &str,
+) -> anyhow::Result<Secret> {
     let namespace = user.namespace().unwrap_or_default();
     let api: Api<Secret> = Api::namespaced(context.client.clone(), &namespace);
     let secret = names::user_secret(&user.name_any());

@@ -59,8 +59,8 @@ fn container_waiting_reason(container: &ContainerStatus) -> Option<String> {
     Some(format!("{reason}: {}", tail.trim()))
 }
 
-/// Returns the latest warning Event for an object, such as a quota rejecting a Job's Pods. This is best effort: `None`
-/// if there is no warning or Events cannot be listed.
+/// Returns the latest warning Event for an object, such as a ResourceQuota rejecting a Job's Pods. This is best effort:
+/// returns `None` if there is no warning or Events cannot be listed.
 pub(crate) async fn last_warning<K>(client: &Client, object: &K) -> Option<String>
 where
     K: kube::Resource,

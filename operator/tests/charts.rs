@@ -85,7 +85,7 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
         ),
         ("updateStrategy", json(r#"{"type": "Recreate"}"#)),
         ("fullnameOverride", text("other")),
-        // These values have no effect on their own.
+        // `labels` and `runbookUrl` only affect the output if the PodMonitor or PrometheusRule is also enabled.
         ("monitoring", json(r#"{"podMonitor": true, "labels": {"release": "prometheus"}}"#)),
         (
             "monitoring",
@@ -300,7 +300,7 @@ fn every_chart_value_changes_the_rendered_output() {
         };
         let missing: Vec<_> = all.iter().filter(|path| !is_covered(path)).collect();
         assert!(missing.is_empty(), "{chart}: untested values {missing:?}");
-        // The CRDs are already checked in as generated files.
+        // The CRD chart needs no snapshot of its default output, because the CRDs are checked in under `crds/`.
         if chart != "metastore-operator-crds" {
             insta::assert_snapshot!(format!("{chart}"), before);
         }
@@ -331,8 +331,8 @@ fn unknown_values_are_rejected_at_every_level() {
     }
 }
 
-/// `kubectl metastore plan` inherits the operator container's environment but not its arguments, so every setting that
-/// affects decisions must be an environment variable.
+/// `kubectl metastore plan` starts a second process in the operator's container. That process inherits the container's
+/// environment but not its arguments, so every setting that affects the plan must be an environment variable.
 #[test]
 #[ignore = "needs external tools"]
 fn operator_arguments_do_not_affect_decisions() {
@@ -348,7 +348,8 @@ fn operator_arguments_do_not_affect_decisions() {
     assert_eq!(names, ["listen", "log-format", "namespaces"]);
 }
 
-/// The files must be copies, because Flux drops symlinks from a chart.
+/// The charts' `files/` directories hold copies of the CRDs, the dashboard and the alert rules. Symlinks would not
+/// work, because Flux drops them from a chart.
 #[test]
 fn chart_files_are_up_to_date_copies() {
     let definitions = fs::read_dir(root().join("crds")).unwrap().map(|entry| entry.unwrap().path());

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-/// grpc-go's `KeepaliveMinPingTime`. Its clients raise shorter intervals to this.
+/// grpc-go's `KeepaliveMinPingTime`. grpc-go clients raise any shorter interval to this value.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
-/// Clamps a configured keepalive interval to the minimum. By default, etcd and MetaStore disconnect a client, even
-/// mid-call, on its third ping that comes within five seconds of the previous one. etcd's tools default to two seconds.
+/// Raises a configured keepalive interval to at least ten seconds. The default interval of etcd's tools, two seconds,
+/// would get the client disconnected: by default, etcd and MetaStore close the connection, even during a call, after
+/// three pings that each arrive within five seconds of the previous ping.
 #[must_use]
 pub fn ping_interval(configured: Duration) -> Duration {
     configured.max(PING_INTERVAL_MIN)

@@ -34,7 +34,7 @@ pub use request_error::RequestError;
 
 pub use encoded_key_value::{EncodedKeyValue, KeyValue, encoded_field_bytes, varint_len};
 
-/// Maximum size of a command in the log. Peer messages are limited to 256 MiB.
+/// Maximum size of a command in the Raft log. A command must fit in a peer message, which is limited to 256 MiB.
 pub const COMMAND_BYTES_MAX: usize = 255 << 20;
 
 /// Watch stream metadata key that lets the member delay responses briefly to batch them into fewer writes.
@@ -83,7 +83,7 @@ pub mod v3electionpb {
 /// MetaStore's own messages.
 #[allow(missing_docs, clippy::all)]
 pub mod metastore {
-    /// Commands that MetaStore replicates through its log.
+    /// Commands that MetaStore replicates through the Raft log.
     pub mod internal {
         include!("generated/metastore.internal.rs");
     }

@@ -6,5 +6,5 @@ pub const MIRRORING: &str = "mirroring";
 pub const CUTTING_OVER: &str = "cutting over";
 /// Writes are paused until the source cluster is authoritative.
 pub const ROLLING_BACK: &str = "rolling back";
-/// This cluster has cut over.
+/// The cutover is complete, so this cluster is authoritative.
 pub const AUTHORITATIVE: &str = "authoritative";

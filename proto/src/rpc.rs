@@ -75,7 +75,6 @@ macro_rules! rpcs {
     };
 }
 
-/// The call is safe to retry.
 const IDEMPOTENT: bool = true;
 const NON_IDEMPOTENT: bool = false;
 

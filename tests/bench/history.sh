@@ -4,7 +4,7 @@
 #   tests/bench/history.sh            all, in about half an hour
 #   tests/bench/history.sh puts       the members' CPU time per put
 #   tests/bench/history.sh outage     the latency of puts during a ten-minute S3 outage; then the loss of all members
-#   tests/bench/history.sh restore    the time to restore 1 GB of Pods, and replay as many changes on top of the snapshot
+#   tests/bench/history.sh restore    the time to restore 1 GB of Pods, and replay one update per Pod on top of the snapshot
 #
 #   BIN_DIR    directory with metastore, metastorectl, metastoreutl, metastore-history and load [default: built from this tree]
 #   ROUNDS     repetitions of each workload in `puts` [default: 6]
@@ -101,7 +101,7 @@ cost() {
 puts() {
     echo "| Other watches | --cache-bytes | Load | Extra CPU time of three members, % | Range |"
     echo "|---|--:|---|--:|--:|"
-    # The default cache size, and one that is too small for the keys.
+    # The archiver's default cache size, and a size too small to cache any key.
     for cache in $((128 << 20)) 1; do
         for other in yes no; do
             cost "$other" "$cache" --rate 500

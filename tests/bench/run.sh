@@ -23,14 +23,14 @@ cd "$root"
 
 etcd_bin=$(tests/tools/install.sh | tail -n 1)
 source .ci/scripts/environment.sh release
-# Build both at once: cargo would otherwise resolve different features and build dependencies twice.
+# Build both packages at once: cargo would otherwise resolve different features and build dependencies twice.
 cargo build --release --package metastore-bench --package metastore-server
 server=${METASTORE_BENCH_SERVER:-$target/release/metastore}
 
 page=(--page "$root/docs/performance.md" --etcd-benchmark "$etcd_bin/benchmark")
 for argument in "$@"; do
   case $argument in
-    # A partial table must not replace the whole one.
+    # A partial run must not overwrite the full table in docs/performance.md.
     --quick | --only* | --groups* | --help | -h) page=() ;;
   esac
 done

@@ -50,7 +50,7 @@ func newRunner() *runner {
 		test2json: goOutput(etcdModule, "tool", "-n", "test2json"),
 		fixtures:  filepath.Join(goOutput(etcdModule, "list", "-f", "{{.Dir}}", "go.etcd.io/etcd/tests/v3/e2e"), "../fixtures"),
 		sample:    filepath.Join(sample.Dir, "etcd.conf.yml.sample"),
-		isolate:   isolation(),
+		isolate:   findIsolationCommand(),
 	}
 	if r.isolate == nil {
 		log.Print("network namespaces are not permitted, and the tests use fixed ports: running them one by one")
@@ -65,7 +65,7 @@ func newRunner() *runner {
 	return r
 }
 
-func isolation() []string {
+func findIsolationCommand() []string {
 	for _, flags := range [][]string{{"--net"}, {"--net", "--map-root-user"}} {
 		prefix := slices.Concat([]string{"unshare"}, flags, []string{"sh", "-c", `ip link set lo up && exec "$@"`, "sh"})
 		if exec.Command(prefix[0], append(prefix[1:], "true")...).Run() == nil {
@@ -96,14 +96,14 @@ func (r *runner) build(s suite) (tests []*test) {
 
 // run runs a test once, in a process of its own.
 func (r *runner) run(ctx context.Context, t *test) {
-	// The test binary dumps its stacks at its own timeout. This later deadline kills it if that fails.
+	// The test binary dumps its stacks at its own timeout. This later deadline kills a binary that hangs instead.
 	ctx, cancel := context.WithTimeout(ctx, *timeout+10*time.Second)
 	defer cancel()
 	scratch := filepath.Join(r.results, t.id())
 	check(os.MkdirAll(scratch+"/tests/work", 0o755))
 	logFile := must(os.Create(scratch + ".log"))
 	defer logFile.Close()
-	// Not under scratch: a Unix socket path is limited to 107 bytes.
+	// TMPDIR is outside the scratch directory to keep it short: a Unix socket path is limited to 107 bytes.
 	temporary := must(os.MkdirTemp("", ""))
 	defer os.RemoveAll(temporary)
 

@@ -26,7 +26,7 @@ members=${members/undo/1}
 members=${members/incidents/1}
 seconds_min=${SECONDS_MIN:-$([ "$mode" = 3 ] && echo 150 || echo 0)}
 kill_interval=${KILL_INTERVAL:-30}
-# Longer than an election plus startup, but shorter than the kill interval.
+# How long a killed member stays down: longer than an election plus startup, but shorter than the kill interval.
 down_seconds=3
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -123,7 +123,7 @@ kill_members() {
     done
 }
 
-# The source etcd cluster. Each member has one client port for the API server, and another for the mirror.
+# The source etcd cluster. Each member has one client port for the API server, and another for MetaStore to mirror.
 etcd_client_url() { echo "$scheme://127.0.0.1:$((23820 + $1))"; }
 etcd_mirror_url() { echo "$scheme://127.0.0.1:$((23830 + $1))"; }
 etcd_peer() { echo "$scheme://127.0.0.1:$((23840 + $1))"; }
@@ -224,6 +224,7 @@ watch_forever >"$work/watched" &
 processes+=($!)
 eventually "the watch has started" test -s "$work/watched"
 
+# round NAMESPACE: one iteration of the workload, which creates, lists, watches, scales and deletes objects.
 round() {
     local namespace=$1 number count=25
     cat >"$work/namespace.yaml" <<SPACE
@@ -243,7 +244,7 @@ MAP
     done
     count_paginated() { kubectl -n "$namespace" get configmaps --chunk-size=10 -o name | grep -c map-; }
     eventually "a paginated list has all $count ConfigMaps" is "$count" count_paginated
-    # ConfigMap names repeat in each round, so this check is only effective in the first.
+    # ConfigMap names repeat in each round, so this check is only effective in the first round.
     eventually "the watch has seen the last ConfigMap" grep -q "map-$count" "$work/watched"
     cat >"$work/parcel.yaml" <<PARCEL
 apiVersion: shop.example/v1
@@ -328,13 +329,13 @@ cut_over() {
         eventually "etcd member $member is back" etcdctl "$(etcd_mirror_url "$member")" endpoint health
     done
     say "the API server talks to MetaStore only; $(error_counts)"
-    eventually "a round has finished with all connections moved" has_finished_rounds $(($(wc -l <"$work/rounds") + 2))
+    eventually "a round has finished with all clients connected to MetaStore" has_finished_rounds $(($(wc -l <"$work/rounds") + 2))
     # Simulate a lost machine: its connections stay open, but go silent.
     kill -STOP "$(cat "$work/etcd-1.pid")"
     eventually "a round has finished with one etcd machine down" has_finished_rounds $(($(wc -l <"$work/rounds") + 2))
     before=$(error_counts)
     say "before the cutover: $before"
-    # The flag is needed because the API server wrote directly to etcd until recently.
+    # --accept-direct-writers is needed because the API server wrote directly to etcd until recently.
     try_cutover() { ctl cutover --accept-direct-writers >"$work/cutover"; }
     eventually "the cutover succeeds" try_cutover
     say "$(cat "$work/cutover")"

@@ -1,16 +1,16 @@
-# Sourced by control-plane.sh after undo.sh. Replays publicly reported incidents, then random ones. Each volume is
-# a directory with a file, which kube-controller-manager really deletes if the policy is Delete. Secrets are encrypted.
+# Sourced by control-plane.sh after undo.sh. Replays publicly reported incidents, then random ones. Each PV is a
+# directory with a file, which kube-controller-manager deletes if the reclaim policy is Delete. Secrets are encrypted.
 #
 #   INCIDENTS   the public incidents to replay [default: all]
 #   ROUNDS      the number of random incidents [default: 12]
 #   SEED        the seed for the random incidents [default: 1]
 # shellcheck shell=bash disable=SC2154,SC2034 # Shares variables with control-plane.sh.
 
-# The controller deletes only directories below /tmp.
+# kube-controller-manager only deletes hostPath directories that are below /tmp.
 disks=$work/disks
 [[ $disks == /tmp/* ]] || { say "unset TMPDIR" && exit 1; }
 mkdir "$disks"
-# The random incidents are undone from the cluster's own history, without the archive.
+# Compact rarely, because the random incidents are undone from the store's MVCC history, not from the history archive.
 compaction_interval=2m
 
 helm() { "$bin/helm" --kubeconfig="$work/kubeconfig" "$@"; }
@@ -25,7 +25,7 @@ volume() {
     mkdir "$disks/$1" && echo data >"$disks/$1/file"
     object v1/PersistentVolume "" "$1" "spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], persistentVolumeReclaimPolicy: $2, hostPath: {path: $disks/$1}}"
 }
-# claim NAMESPACE NAME: a PVC for the volume NAMESPACE-NAME.
+# claim NAMESPACE NAME: a PVC for the PV NAMESPACE-NAME.
 claim() { object v1/PersistentVolumeClaim "$1" "$2" "spec: {volumeName: $1-$2, accessModes: [ReadWriteOnce], storageClassName: \"\", resources: {requests: {storage: 1Gi}}}"; }
 # application NAMESPACE STAGE
 application() {
@@ -35,7 +35,7 @@ application() {
     object v1/Service "$1" front "spec: {type: NodePort, selector: {app: front, stage: $2}, ports: [{port: 80}]}"
     object apps/v1/Deployment "$1" front "spec: {minReadySeconds: ${#2}, $(pods front)}"
 }
-# crd KIND VERSIONS…: the last one is the storage version.
+# crd KIND VERSIONS…: the last version is the storage version.
 crd() {
     local version versions=
     for version in "${@:2}"; do
@@ -66,7 +66,7 @@ is_deleted() { kubectl -n "$1" delete pods --all --grace-period=0 --force && is_
 files() { find "$disks" -type f | sort; }
 # record_state NAMESPACE: records the state that the undo must restore. The pause separates the incident from its setup.
 record_state() {
-    eventually "the claims are bound" are_bound "$1"
+    eventually "the PVCs are bound" are_bound "$1"
     sleep 7
     state >"$work/state"
     files >"$work/files"
@@ -84,7 +84,7 @@ recover() {
     sed -n 2p "$work/incidents" | grep -qE "$2"
     "$history" undo "incident/$id" --from="$work/history" --yes
     eventually "all objects are as before" "${3:-has_state}"
-    eventually "the claims are bound" are_bound "$1"
+    eventually "the PVCs are bound" are_bound "$1"
     has_files
 }
 
@@ -132,7 +132,7 @@ incident_wipe() {
     { object v1/Namespace "" fifth && volume fifth-data Delete && claim fifth data && application fifth production; } | put
     record_state fifth
     etcdctl del --prefix /registry/
-    # The controllers notice, and recreate some objects.
+    # Give the controllers time to notice the deletion and recreate some objects.
     sleep 15
     recover fifth "deleted [0-9]{3} objects.* a direct write"
 }
@@ -145,13 +145,13 @@ incident_operator() {
     object apps/v1/StatefulSet seventh db "spec: {$(pods db), persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete},
         volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]}" "ownerReferences: [$owner]" | put
     is_owned() { is db kubectl -n seventh get pvc data-db-0 -o jsonpath='{.metadata.ownerReferences[0].name}'; }
-    eventually "the StatefulSet owns its claim" is_owned
+    eventually "the StatefulSet owns its PVC" is_owned
     record_state seventh
     kubectl -n seventh delete parcel db
     has_no_claim() { is_missing -n seventh statefulset db && kubectl -n seventh delete pods --all --grace-period=0 --force && is_missing -n seventh pvc data-db-0; }
-    eventually "the garbage collector has deleted the claim" has_no_claim
+    eventually "the garbage collector has deleted the PVC" has_no_claim
     recover seventh "deleted .* in seventh: .*Parcel"
-    eventually "the StatefulSet owns its claim again" is_owned
+    eventually "the StatefulSet owns its PVC again" is_owned
 }
 
 incident_apply() {
@@ -159,7 +159,7 @@ incident_apply() {
     sleep 2
     application sixth staging | put
     { volume sixth-orders Delete && claim sixth orders; } | put
-    eventually "the newer claim is bound" are_bound sixth
+    eventually "the newer PVC is bound" are_bound sixth
     "$history" undo "incident/$(newest_incident)" --diff --dry-run | tee "$work/diff"
     grep -q '+ .data.stage: "production"' "$work/diff"
     if grep secret-of "$work/diff"; then return 1; fi
@@ -172,7 +172,7 @@ incident_apply() {
     recover sixth "changed 6 objects in sixth.* kubectl" is_restored
 }
 
-# pick WORD…: sets `picked`. A subshell would not advance RANDOM.
+# pick WORD…: stores a random WORD in `picked`. Printing it would need a subshell, which would not advance RANDOM.
 pick() { picked=${*:RANDOM % $# + 1:1}; }
 
 # random_incident NUMBER: causes an incident, makes further changes, runs an undo, then reverts the undo.
@@ -183,11 +183,11 @@ random_incident() {
     { object v1/Namespace "" "$namespace" && application "$namespace" production && object "shop.example/v1/$kind" "$namespace" one; } | put
     for name in a b; do
         pick Retain Delete
-        # At least one volume is at risk.
+        # The first PV always has the reclaim policy Delete, so that a faulty undo could destroy its data.
         [ $name = b ] || picked=Delete
         { volume "$namespace-$name" "$picked" && claim "$namespace" "$name"; } | put
     done
-    eventually "the claims are bound" are_bound "$namespace"
+    eventually "the PVCs are bound" are_bound "$namespace"
     port=$(kubectl -n "$namespace" get service front -o jsonpath='{.spec.ports[0].nodePort}')
     before=$(etcdctl get / -w fields | sed -n 's/^"Revision" : //p')
 
@@ -204,7 +204,7 @@ random_incident() {
         scenario+=", $name"
         # Ignore failures: the incident may have made the change impossible.
         case $name in
-            claim) { object v1/Namespace "" "$namespace" && volume "$namespace-new" Delete && claim "$namespace" new; } | put && eventually "the volume is bound" is Bound kubectl get pv "$namespace-new" -o jsonpath='{.status.phase}' ;;
+            claim) { object v1/Namespace "" "$namespace" && volume "$namespace-new" Delete && claim "$namespace" new; } | put && eventually "the PV is bound" is Bound kubectl get pv "$namespace-new" -o jsonpath='{.status.phase}' ;;
             port) object v1/Service default "$namespace" "spec: {type: NodePort, ports: [{port: 80, nodePort: $port}]}" | put ;;
             version) is_missing -n "$namespace" "${kind,}" one && crd "$kind" v1 v2 | put &&
                 kubectl patch crd "${kind,}s.shop.example" --subresource=status --type=merge -p '{"status":{"storedVersions":["v2"]}}' && crd "$kind" v2 | put ;;
@@ -213,7 +213,7 @@ random_incident() {
     done
     is_settled() { ! kubectl get pv -o jsonpath='{range .items[*]}{.status.phase}{.spec.persistentVolumeReclaimPolicy}{"\n"}{end}' | grep ReleasedDelete; }
     sleep 2
-    eventually "the controller has reclaimed the volumes of deleted claims" is_settled
+    eventually "the controller has reclaimed the PVs of deleted PVCs" is_settled
     state >"$work/state"
     files >"$work/files"
 
@@ -225,7 +225,7 @@ random_incident() {
     # shellcheck disable=SC2086 # Word splitting is intended.
     "$history" undo $picked --yes --recheck-after=0s >"$work/undone" || status=$?
     cat "$work/undone"
-    # The exit status is 3 if and only if the plan omits something.
+    # The exit status is 3 if and only if the undo plan omits an object.
     [ $status = "$(grep -q '^  omit' "$work/undone" && echo 3 || echo 0)" ]
     check_invariants
     if name=$(grep -o 'revert=[^ ]*' "$work/undone"); then
@@ -239,7 +239,7 @@ random_incident() {
 check_invariants() {
     sleep 4
     has_files
-    # Each volume with the reclaim policy Delete must still have its claim, or its files would be deleted later.
+    # Each PV with the reclaim policy Delete must still have its PVC, or its files would be deleted later.
     kubectl get -A pvc -o jsonpath='{range .items[*]}{.metadata.uid}{"\n"}{end}' | sort >"$work/claims"
     kubectl get pv -o jsonpath='{range .items[?(@.spec.persistentVolumeReclaimPolicy=="Delete")]}{.spec.claimRef.uid}{"\n"}{end}' | sed '/^$/d' | sort >"$work/claimed"
     is "" comm -13 "$work/claims" "$work/claimed"

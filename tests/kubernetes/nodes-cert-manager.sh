@@ -51,7 +51,7 @@ step "cert-manager issues the certificates of a cluster" issue_certificates
 step "clients write and read with the issued certificates" start_clients issued-clients https://issued:2379 \
     -cacert=/tls/ca.crt -cert=/tls/tls.crt -key=/tls/tls.key
 
-# The first renewal may be overdue when the spec changes. The second is triggered by cert-manager's timer.
+# Changing renewBefore may cause an immediate renewal, so only a second renewal shows that cert-manager's timer fired.
 is_renewed_twice() { [ "$(field certificate "$1" '{.status.revision}')" -ge 3 ]; }
 renew_certificates() {
     local name

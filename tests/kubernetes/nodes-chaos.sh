@@ -29,7 +29,8 @@ random_pod() {
     one_of "$1" "${pods[@]#pod/}"
 }
 
-# --- events, discovered by the prefix the_, a_ or no_. Each takes a random number and the duration of its fault in seconds.
+# --- Every function whose name starts with the_, a_ or no_ is a chaos event. Its arguments are a random number and the
+# duration of the fault in seconds.
 the_user_scales() { kubectl scale msc busy --replicas="$(one_of "$1" 3 5)"; }
 the_user_writes_an_invalid_spec() {
     local spec
@@ -62,7 +63,7 @@ a_member_hangs() {
     pod=$(random_pod "$1")
     signal SIGSTOP "$pod" || return 0
     sleep "$2"
-    # Its container may have been replaced by now.
+    # The member's container may have been replaced by now.
     signal SIGCONT "$pod" || true
 }
 a_node_is_partitioned() {
@@ -90,7 +91,7 @@ the_disk_is_full() {
 }
 the_peer_certificate_expires() {
     eventually "the members have a certificate" kubectl get secret busy-peer-tls
-    # The operator only recreates a deleted CA when it has something to sign.
+    # The operator only recreates a deleted CA when it needs to sign a certificate.
     kubectl get secret busy-peer-ca || return 0
     secret_data() { field secret "$1" "{.data.$2}" | base64 -d; }
     openssl x509 -x509toreq -in <(secret_data busy-peer-tls 'tls\.crt') -signkey <(secret_data busy-peer-tls 'tls\.key') -copy_extensions copyall |
@@ -123,7 +124,7 @@ inject_fault() {
 }
 end=$((SECONDS + MINUTES * 60))
 while [ $SECONDS -lt $end ]; do
-    # Not in a subshell, which would reseed RANDOM.
+    # Choose the event in this shell, because a subshell would reseed RANDOM.
     event=${events[RANDOM % ${#events[@]}]}
     during busy-clients "${event//_/ }" inject_fault "$event" "$RANDOM" "$((RANDOM % 100))"
 done

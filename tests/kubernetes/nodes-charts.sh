@@ -44,7 +44,7 @@ cluster_without_operator() {
     kubectl rollout status statefulset/standalone --timeout="${timeout_seconds}s"
     helm test standalone
     ctl_in_pod standalone get key | grep -x value
-    # Scaling this chart down would lose the quorum of the initial members.
+    # The chart must reject scaling down: it does not remove members from the cluster, so quorum would be lost.
     if standalone_chart --set replicaCount=1; then return 1; fi
     helm uninstall standalone
 }

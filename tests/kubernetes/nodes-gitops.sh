@@ -46,7 +46,7 @@ undo_did_not_run() {
     eventually "the task is a duplicate" is AlreadyStarted field mst git-undo '{.status.conditions[?(@.type=="Ready")].reason}'
     is new value git orders/1
 }
-# Recreates objects in Velero's order, without status, UID or owner references. Retained claims stand in for restored volumes.
+# Recreates objects in Velero's order, without status, UID or owner references. Retained PVCs stand in for restored ones.
 restore_namespace() {
     local kinds=serviceaccount,secret,configmap,mst,netpol,pdb,service,statefulset
     kubectl patch msc git --type=merge -p '{"spec": {"deletion": {"policy": "Retain"}}}' --field-manager=helm

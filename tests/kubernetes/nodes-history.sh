@@ -13,8 +13,8 @@ has_revision() { [ "$(field msc ledger '{.status.history.revision}')" -ge "$1" ]
 archiving_continues() {
     local revision
     revision=$(put_marker "$1")
-    eventually "the history has revision $revision" has_revision "$revision"
-    eventually "the history is healthy" health_is '^True'
+    eventually "the archive has revision $revision" has_revision "$revision"
+    eventually "the archive is healthy" health_is '^True'
     is 0 field msc ledger '{.status.history.gaps}'
 }
 archiver_nodes() { kubectl get pods -l "$archivers" -o json | jq -r '.items[] | select(.metadata.deletionTimestamp == null and .status.phase == "Running") | .spec.nodeName'; }
@@ -107,12 +107,12 @@ lose_archiver_node() {
     local node
     node=$(archiver_nodes)
     ip link set "${BRIDGE:-mst0}-n${node#node-}" down
-    eventually "the Pod runs elsewhere" eval "archiver_nodes | grep -v $node"
+    eventually "the archiver runs on another node" eval "archiver_nodes | grep -v $node"
     ip link set "${BRIDGE:-mst0}-n${node#node-}" up
     eventually "the node is back" is True field node "$node" '{.status.conditions[?(@.type=="Ready")].status}'
     eventually "three members serve" settled ledger 3
     kubectl patch msc ledger --type=merge -p '{"spec":{"history":{"replicas":2}}}'
-    eventually "a standby runs on another node" is 2 eval 'archiver_nodes | sort -u | wc -l'
+    eventually "a standby archiver runs on another node" is 2 eval 'archiver_nodes | sort -u | wc -l'
     archiving_continues moved
 }
 step "the archiver is rescheduled after a node loss, and a standby is added" lose_archiver_node

@@ -32,7 +32,7 @@ rebalance() {
     kubectl patch msc example --type=merge -p '{"spec":{"scheduling":{"rebalanceAfter":"5s"}}}'
     eventually "the members are spread" is True condition example MembersSpread
     eventually "the replacement is complete" is True condition example Ready
-    # Later steps leave two members on a node, too, and must not race with a replacement.
+    # Disable rebalancing. Later steps also leave two members on one node, and must not race with a replacement.
     change example 3 '{"spec":{"scheduling":{"rebalanceAfter":"0s"}}}'
 }
 during plain-clients "moving a member back to that node" rebalance
@@ -59,8 +59,8 @@ lose_volume() {
     replaced example 3 "$member"
 }
 during plain-clients "losing a volume with its claim" lose_volume
-# Longer than the 50 s that Kubernetes takes to detect a lost node. A member created before that may be scheduled onto
-# the same node.
+# unhealthyAfter exceeds the 50 s that Kubernetes takes to detect a lost node. Otherwise, the replacement member could
+# be scheduled onto the lost node.
 change example 3 '{"spec":{"recovery":{"memberReplacement":{"unhealthyAfter":"60s","maxPerHour":5}}}}' >/dev/null
 # The member restarts on an empty volume: it must fail to start, and be replaced.
 wipe_member() {
@@ -137,7 +137,7 @@ during plain-clients "a verified backup into S3" back_up_to_s3
 step "a cluster is restored from S3" timeout "$timeout_seconds" kubectl metastore restore in-s3 --to from-s3 --wait
 is hello value from-s3 greeting || die "the cluster restored from S3 has no data"
 kubectl delete msc from-s3 --timeout="${timeout_seconds}s" >/dev/null
-# The volumes of the first restored cluster still exist.
+# The PVCs of the deleted cluster `again` were retained, so a restore into a cluster of that name must be rejected.
 restore_is_rejected() {
     local output
     if output=$(timeout "$timeout_seconds" kubectl metastore restore in-s3 --to again --wait 2>&1); then return 1; fi
@@ -196,7 +196,7 @@ lose_quorum() {
         kubectl delete pvc "$member-data" --wait=false
         kubectl delete pod "$member-0" --wait=false
     done
-    eventually "the loss is reported" is False condition full Available
+    eventually "the quorum loss is reported" is False condition full Available
     kubectl metastore plan full
     kubectl metastore recover full --survivor "$survivor" --accept-data-loss "$id" --wait
     eventually "three members serve again" settled full 3

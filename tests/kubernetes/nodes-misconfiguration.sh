@@ -1,7 +1,7 @@
 # Sourced by nodes.sh: common user errors, and how to recover the data.
 # shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 
-claims() { kubectl get pvc -l "metastore.io/cluster=$1,!metastore.io/retired" -o jsonpath='{.items[*].metadata.uid}' | tr ' ' '\n' | sort; }
+pvc_uids() { kubectl get pvc -l "metastore.io/cluster=$1,!metastore.io/retired" -o jsonpath='{.items[*].metadata.uid}' | tr ' ' '\n' | sort; }
 
 # manifests NAMESPACE: a cluster `shop` with TLS, authentication, access limited to its own clients, and backups to a volume.
 manifests() {
@@ -44,7 +44,7 @@ create_shop() {
 }
 step "a cluster with TLS, users and backups" create_shop
 
-# From here on, the operator is killed after each write, not counting its lease, events and dry runs.
+# From here on, the operator is killed after each of its Kubernetes API writes, except Leases, Events and dry runs.
 kill_operators() {
     local line
     tail --follow=name --lines=0 "$audit" |
@@ -63,24 +63,24 @@ operator_killer=$!
 # expect_rollback BAD GOOD: the bad spec is rolled back without losing a volume. Then the user corrects it.
 expect_rollback() {
     local before
-    before=$(claims shop)
+    before=$(pvc_uids shop)
     kubectl patch msc shop --type=merge -p "$1"
     eventually "the bad spec is rolled back" is RolledBack field msc shop '{.status.conditions[?(@.type=="Accepted")].reason}'
     eventually "all members serve again" is 3/3 field msc shop '{.status.ready}'
-    [ "$before" = "$(claims shop)" ] || { echo "a volume was replaced"; return 1; }
+    [ "$before" = "$(pvc_uids shop)" ] || { echo "a PVC was replaced"; return 1; }
     change shop 3 "$2"
 }
 step "a wrong image is rolled back" expect_rollback '{"spec":{"image":{"repository":"nowhere"}}}' '{"spec":{"image":{"repository":""}}}'
 step "a wrong option is rolled back" expect_rollback '{"spec":{"config":{"extraConfig":{"max-txn-ops":"many"}}}}' '{"spec":{"config":{"extraConfig":null}}}'
 step "too little memory is rolled back" expect_rollback '{"spec":{"resources":{"limits":{"memory":"32Mi"}}}}' '{"spec":{"resources":{"limits":{"memory":"1Gi"}}}}'
-step "a Pod that the quota rejects is rolled back" expect_rollback '{"spec":{"resources":{"limits":{"memory":"30Gi"}}}}' '{"spec":{"resources":{"limits":{"memory":"1Gi"}}}}'
+step "a Pod that the ResourceQuota rejects is rolled back" expect_rollback '{"spec":{"resources":{"limits":{"memory":"30Gi"}}}}' '{"spec":{"resources":{"limits":{"memory":"1Gi"}}}}'
 
 unknown_storage_class() {
     kubectl patch msc shop --type=merge -p '{"spec":{"storage":{"storageClassName":"nowhere"}}}'
-    count_invalid_claims() { kubectl get pvc -l metastore.io/cluster=shop -o jsonpath='{.items[*].spec.storageClassName}' | grep -c nowhere || true; }
-    eventually "a new member waits for its volume" is 1 count_invalid_claims
+    count_invalid_pvcs() { kubectl get pvc -l metastore.io/cluster=shop -o jsonpath='{.items[*].spec.storageClassName}' | grep -c nowhere || true; }
+    eventually "a new member waits for its PVC to be bound" is 1 count_invalid_pvcs
     kubectl patch msc shop --type=merge -p '{"spec":{"storage":{"storageClassName":null}}}'
-    eventually "the invalid claim is gone" is 0 count_invalid_claims
+    eventually "the invalid PVC is gone" is 0 count_invalid_pvcs
     eventually "the operator has nothing to do" is False condition shop Progressing
 }
 step "a wrong storage class is reverted" unknown_storage_class
@@ -98,16 +98,16 @@ prune_ownerless_objects() {
 }
 step "GitOps pruning deletes no data" prune_ownerless_objects
 
-# The runbook "Only the volumes are left".
+# Follows the runbook "Only the volumes are left".
 recover_from_volumes() {
     # Triple the timeout: recovery takes a dozen actions, and the operator is killed after each.
     local before timeout_seconds=$((3 * timeout_seconds))
-    before=$(claims shop)
+    before=$(pvc_uids shop)
     kubectl delete msc shop --timeout=60s
     kubectl delete configmap,secret -l metastore.io/cluster=shop
     manifests default | kubectl apply -f -
     eventually "the cluster serves again" settled shop 3
-    [ "$before" = "$(claims shop)" ] || { echo "a volume was replaced"; return 1; }
+    [ "$before" = "$(pvc_uids shop)" ] || { echo "a PVC was replaced"; return 1; }
     is kept value shop canary
 }
 step "a cluster is recovered from its volumes" recover_from_volumes

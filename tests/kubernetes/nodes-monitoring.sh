@@ -75,7 +75,7 @@ YAML
     configure_prometheus
 }
 step "two namespaces have a cluster of the same name" monitored_clusters
-# The series of a removed job stay visible for the lookback delta.
+# Shorten the lookback delta, because the series of a removed scrape job stay visible for that long.
 "$monitoring/bin/prometheus" --query.lookback-delta=20s --config.file="$work/prometheus.json" --storage.tsdb.path="$work/tsdb" \
     --web.listen-address="$prometheus_address" --web.enable-lifecycle >"$work/prometheus.log" 2>&1 &
 prometheus=$!
@@ -115,7 +115,7 @@ lost_quorum() {
         raised "$alert" "job=\"$job\""
     done
     raised MetaStoreClusterUnavailable 'metastore_cluster="etcd"'
-    # The liveness probe may have restarted them by now.
+    # The liveness probe may have restarted the paused members by now.
     for member in $others; do signal SIGCONT "$member-0" || true; done
     eventually "three members serve" settled etcd 3
 }
@@ -123,7 +123,7 @@ step "a lost quorum raises our alerts and those of etcd" lost_quorum
 hibernate() {
     kubectl patch msc etcd --type=merge -p '{"spec": {"hibernated": true}}'
     eventually "no member is left" has_data "absent(up{job=\"$job\"})"
-    # The rate windows still include the quorum loss.
+    # Extend the timeout, because the alerts' rate windows still include the quorum loss of the previous step.
     timeout_seconds=$((timeout_seconds + 600)) eventually "there is no alert" no_alerts
 }
 step "a hibernated cluster raises no alert" hibernate

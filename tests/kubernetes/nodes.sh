@@ -73,7 +73,8 @@ step() {
 
 now() { date +%s%N; }
 
-# during RECORD NAME COMMAND…: a step whose time span is logged, to correlate it with what the clients recorded.
+# during RECORD NAME COMMAND…: runs a step and logs its time span, so that check-history can report the downtime during
+# that step. RECORD is the name of the client Pod that start_clients created.
 during() {
     local record=$1 name=$2 begin
     shift
@@ -153,6 +154,7 @@ scale() { kubectl scale msc "$1" --replicas="$2" && eventually "$1 has $2 member
 gone() { [[ " $(members "$1") " != *" $2 "* ]]; }
 # replaced CLUSTER N MEMBER
 replaced() { eventually "$3 is replaced" gone "$1" "$3" && eventually "$1 has recovered" settled "$1" "$2"; }
+# incarnation POD: prints a value that changes whenever the Pod is recreated or its container restarts.
 incarnation() { kubectl get pod "$1" -o jsonpath='{.metadata.uid} {.status.containerStatuses[0].restartCount}'; }
 # restarted CLUSTER N POD INCARNATION
 restarted() { eventually "$3 has restarted" is_not "$4" incarnation "$3" && eventually "$1 has recovered" settled "$1" "$2"; }
@@ -233,8 +235,8 @@ spread=$(kubectl get pods -l metastore.io/cluster=example -o jsonpath='{.items[*
 step "a key is put and read" in_shell example metastorectl put greeting hello
 is hello value example greeting || die "the key is not there"
 step "helm test" helm test metastore-operator --namespace metastore-system
-kubectl metastore plan example >"$work/plan" || die "no plan"
-grep -q "nothing to do" "$work/plan" || { cat "$work/plan" >&2; die "the plan is not empty"; }
+kubectl metastore plan example >"$work/plan" || die "kubectl metastore plan failed"
+grep -q "nothing to do" "$work/plan" || { cat "$work/plan" >&2; die "the operator still has pending actions"; }
 
 # Reads a key from a Pod through the Service name, like an application.
 from_pod() {
@@ -245,7 +247,7 @@ from_pod() {
 }
 is hello from_pod || die "a Pod does not reach the Service"
 say "a Pod reaches the Service"
-# The namespace denies all ingress, and the operator's policy opens every port except the peer port.
+# The namespace denies all ingress, and the operator's NetworkPolicy opens every port except the peer port.
 reaches_only_client_port() {
     local address
     address=$(field pod "$(leader example)-0" '{.status.podIP}')
@@ -257,7 +259,8 @@ reaches_only_client_port() {
 step "a Pod cannot reach the peer port" reaches_only_client_port
 
 # --- continuous client load
-# start_clients RECORD CLUSTER-URL [FLAG…]: mounts a secure cluster's Secrets, if any. Node 3 is never drained or partitioned.
+# start_clients RECORD CLUSTER-URL [FLAG…]: starts a client Pod named RECORD, which records its operations. The Pod
+# mounts the cluster's TLS and root Secrets, if they exist. It runs on node 3, which stays up while the clients run.
 start_clients() {
     local record=$1 url=$2 cluster=${2#*//} flags
     cluster=${cluster%:*}
@@ -274,7 +277,7 @@ start_clients() {
   - {name: root, secret: {secretName: $cluster-root, optional: true}}"
     kubectl wait --for=condition=Ready "pod/$record" --timeout="${timeout_seconds}s"
     eventually "the clients work" clients_are_ready "$record"
-    # A hard link keeps the record available after its Pod is gone.
+    # A hard link keeps the recorded history available after the client Pod is gone.
     ln "$CLUSTER_DIR/node-3/kubelet/pods/$(field pod "$record" '{.metadata.uid}')/volumes/kubernetes.io~empty-dir/record/history.jsonl" "$CLUSTER_DIR/$record.jsonl"
 }
 clients_are_ready() { kubectl logs "$1" | grep READY; }
@@ -316,7 +319,8 @@ if grep '"authorization.k8s.io/decision":"forbid"' "$audit" >&2; then die "the c
 say "$(wc -l <"$audit") API calls by the operator, none forbidden"
 mkdir -p "$work/objects"
 count_backups() { find "$work/objects" -name '*.manifest.json' | wc -l; }
-# Uninstall last, in the guide's order: this removes the role before the Pods have terminated.
+# Uninstall only after the audit log check, because Helm removes the operator's RBAC role before its Pods have
+# terminated. The commands are in the same order as in the operator guide.
 uninstall() {
     local before
     before=$(count_backups)

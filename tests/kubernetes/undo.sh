@@ -1,5 +1,5 @@
-# Sourced by control-plane.sh: a namespace with encrypted Secrets, a retained volume and custom resources with
-# owners is deleted and restored, both long after the deletion and while it is in progress. Then the same for a CRD.
+# Sourced by control-plane.sh: a namespace with encrypted Secrets, a retained PV and custom resources with
+# owners is deleted and restored, both long after the deletion and while it is in progress. A deleted CRD is restored, too.
 #
 #   LATE_SECONDS   minimum time between the deletion and the first undo; the store is compacted meanwhile [default: 0]
 #   HOLD_SECONDS   how long the restored objects must survive after each undo [default: 20]
@@ -32,7 +32,7 @@ pods() { echo "selector: {matchLabels: {app: $1}}, template: {metadata: {labels:
 
 fill_namespace() {
     kubectl create namespace shop >/dev/null
-    # From this Secret, the undo infers that the API server still has the encryption key.
+    # This Secret survives in another namespace. The undo infers from it that the encryption key is still in use.
     kubectl create secret generic other --from-literal=a=b >/dev/null
     local claim='accessModes: [ReadWriteOnce], storageClassName: "", resources: {requests: {storage: 1Gi}}'
     create v1/PersistentVolume data '[]' 'spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], persistentVolumeReclaimPolicy: Retain, hostPath: {path: /data}}'
@@ -99,14 +99,14 @@ undo_deletions() {
 
     start watch "$etcd_bin/etcdctl" watch --prefix /registry/configmaps/shop/
     kubectl delete namespace shop --wait=false
-    # The controller deletes the other objects once the Pods are gone. Start the undo while it is deleting them.
+    # The namespace controller deletes the other objects once the Pods are gone. Start the undo during that deletion.
     shop delete pods --all --grace-period=0 --force --wait=false >/dev/null 2>&1
     timeout 120 bash -c "until grep -q DELETE '$work/watch.log'; do sleep 0.01; done"
     "$history" undo namespace/shop "$from" --yes --recheck-after=10s | tee "$work/middle"
     grep -q 'the deletion is still in progress' "$work/middle"
     check "in the middle of the deletion"
 
-    # Pods take time to terminate, and until then the controller leaves the other objects alone.
+    # Pods take time to terminate, and the namespace controller deletes no other object until they have.
     kubectl delete namespace shop --wait=false
     is_terminating() { [ -n "$(shop get pods -o jsonpath='{.items[*].metadata.deletionTimestamp}')" ]; }
     eventually "the Pods are being deleted" is_terminating

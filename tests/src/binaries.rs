@@ -152,7 +152,7 @@ fn build_binaries(directory: &Path) -> Result<(), String> {
         .arg(profile.unwrap_or("dev".as_ref()))
         .arg("--target-dir")
         .arg(directory.parent().expect("a profile is in the target directory"));
-    // Cargo sets these for tests. Some build scripts track them and would rerun.
+    // Remove the variables that cargo sets for tests, because some build scripts track them and would rerun.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {

@@ -94,7 +94,7 @@ pub struct Change {
     pub previous: Option<Value>,
 }
 
-/// The lifetime of one watch. A client that resumes starts a new record.
+/// The lifetime of one watch. A client that resumes a watch starts a new record.
 #[derive(Clone, Debug, Default)]
 pub struct WatchRecord {
     /// The member that served the watch, for failure messages.

@@ -27,7 +27,7 @@ use crate::client::{Client, decode, is_definite_failure, revision};
 use crate::{Cluster, eventually, scaled_timeout};
 
 const CLIENTS_PER_ENDPOINT: usize = 3;
-/// Longer than the server's request timeout. Otherwise clients would cancel before the server resends a write.
+/// Longer than the server's request timeout. Otherwise clients would cancel before a member re-proposes a write.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between a client's transactions, except under [full load](Workload::at_full_load).
@@ -242,7 +242,8 @@ async fn run_client(
     history
 }
 
-/// Returns whether an error rules out any effect. Clients, the proxy and a mirror resend a write after such an error.
+/// Returns whether an error guarantees that the write was not applied. Clients, the gRPC proxy and members that mirror
+/// etcd during a live migration all rely on this guarantee when they resend a write.
 fn is_rejected(status: &Status) -> bool {
     let rejections = [EtcdError::NoLeader, EtcdError::RequestTooManyRequests, EtcdError::Corrupt];
     is_definite_failure(status)

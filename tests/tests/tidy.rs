@@ -329,7 +329,7 @@ fn only_allowlisted_files_call_is_mirroring() {
         "server/crates/keyspace/src/auth/requests.rs",
         "server/crates/keyspace/src/authority.rs",
         "server/crates/keyspace/src/mirror.rs",
-        // Applies the log, where a change of the authoritative cluster may precede a request.
+        // Applies the Raft log. A cutover or rollback may be committed after a request has been routed.
         "server/crates/keyspace/src/state.rs",
         // These two report the live migration state.
         "server/crates/member/src/recent.rs",

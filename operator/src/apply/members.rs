@@ -31,7 +31,7 @@ impl Applier<'_> {
             StartMode::Join(members) => {
                 MemberStart::Join { token: token()?, members: members.clone() }
             }
-            // Needs no token, so members can still start after the identity ConfigMap is lost.
+            // Needs no initial cluster token, so members can still start after the identity ConfigMap is lost.
             StartMode::Run => MemberStart::Run,
         })
     }

@@ -55,7 +55,7 @@ impl Applier<'_> {
         if let Some(record) = task_start_record(&task, step, self.identity()?) {
             self.update_identity(&record).await?;
         }
-        // Key by UID, since an earlier task may have had the same name.
+        // Identify long-running calls by the task's UID, since an earlier task may have had the same name.
         let call_name = format!("task {}", uid_of(&task));
         let mut result = None;
         match step {

@@ -526,8 +526,7 @@ impl Plugin {
         node.metadata.labels?.remove(ZONE_LABEL)
     }
 
-    /// Runs a command in a container.
-    fn execute<'a>(
+    fn exec_in_container<'a>(
         &self,
         pod: &Pod,
         container: &str,
@@ -577,7 +576,7 @@ impl Plugin {
             .iter()
             .find(|pod| is_running(pod))
             .ok_or_else(|| anyhow!("no operator Pod is running; use --local to plan without it"))?;
-        self.execute(pod, "operator", ["metastore-operator"].into_iter().chain(args))
+        self.exec_in_container(pod, "operator", ["metastore-operator"].into_iter().chain(args))
     }
 
     /// Does a dry run, asks for confirmation, and then executes that plan.
@@ -686,7 +685,7 @@ impl Plugin {
                 _ => {}
             }
         }
-        self.execute(pod, names::HISTORY, args.iter().map(String::as_str))
+        self.exec_in_container(pod, names::HISTORY, args.iter().map(String::as_str))
     }
 
     async fn backup(&self, cluster: &str, claim: &str, wait: bool) -> anyhow::Result<()> {

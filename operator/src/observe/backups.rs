@@ -124,7 +124,8 @@ pub(crate) async fn seed_restore(
     })))
 }
 
-/// Resolves an artifact, given directly or by backup reference. The inner error explains why it is unavailable.
+/// Resolves the location of the data to restore, which is given directly or as a reference to a MetaStoreBackup. The
+/// inner error explains why the backup is unavailable.
 pub(crate) async fn artifact(
     context: &Context,
     namespace: &str,

@@ -27,8 +27,8 @@ pub(crate) fn clients_of(
             let pod = pods.get(&names::pod(&member.name))?;
             let address = pod.status.as_ref()?.pod_ip.clone()?;
             let address = if address.contains(':') { format!("[{address}]") } else { address };
-            // Use the scheme from the member's own config, which may lag behind the spec. Prefer TLS if both are
-            // served.
+            // Use the URL scheme from the member's own config, which may lag behind the spec. Prefer TLS if the member
+            // serves both TLS and plaintext.
             let is_encrypted =
                 serves_tls(&member.name, maps).unwrap_or(cluster.client_scheme() == "https");
             let (scheme, tls) = if is_encrypted { ("https", tls) } else { ("http", None) };
@@ -81,7 +81,7 @@ pub(crate) async fn log_in(
                 }
                 Err(error) if error.is(EtcdError::AuthFailed) => {
                     outcome = (Some(true), LoginState::Rejected);
-                    // The other members would reject it too.
+                    // The other members would reject this password too.
                     break;
                 }
                 Err(_) => {}

@@ -1,4 +1,4 @@
-//! Observes the archiver Pods and the test restore of the archive.
+//! Observes the Pods that archive a cluster's history, and the Job that tests restoring from their archive.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,10 +21,10 @@ use crate::job_state::job_state;
 use crate::kubernetes::hash_of;
 use crate::waiting::detailed_waiting_reason;
 
-/// Timeout of a status request. It is short, because the Pod responds from memory.
+/// Timeout of a status request to an archiver Pod. It is short, because the archiver responds from memory.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_STATUS_BYTES: usize = 1 << 20;
-/// Maximum length of a Pod's error in the status.
+/// Maximum length of an archiver's error message when it is copied into the MetaStoreCluster's status.
 const MAX_ERROR_CHARS: usize = 600;
 
 pub(crate) async fn observe(
@@ -92,7 +92,7 @@ fn address_of(pod: &Pod) -> Option<SocketAddr> {
     Some(SocketAddr::new(pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?, port))
 }
 
-/// Explains why the Deployment has no Pod, using its `ReplicaFailure` condition if present.
+/// Explains why the archiver Deployment has no Pod, using its `ReplicaFailure` condition if present.
 async fn missing_pod_reason(client: &Client, cluster: &Cluster<'_>) -> kube::Result<String> {
     let name = names::history(cluster.name);
     let api: Api<Deployment> = Api::namespaced(client.clone(), cluster.namespace);

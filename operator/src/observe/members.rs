@@ -47,7 +47,7 @@ pub(crate) fn member(
         recorded_id: annotation(names::MEMBER_ID_ANNOTATION)
             .and_then(|id| u64::from_str_radix(&id, 16).ok()),
         is_fenced: annotation(names::FENCED_ANNOTATION).is_some_and(|value| value == "true"),
-        // Leftovers of an earlier cluster with this name are about to be garbage-collected.
+        // A StatefulSet that is owned by an earlier MetaStoreCluster of the same name is about to be garbage-collected.
         is_deleting: set.metadata.deletion_timestamp.is_some()
             || (!set.owner_references().is_empty()
                 && !set.owner_references().iter().any(|owner| owner.uid == cluster.uid)),
@@ -76,13 +76,15 @@ pub(crate) fn has_config_drift(
     let Some(current) = map.and_then(|map| map.data.as_ref()?.get(CONFIG_FILE)) else {
         return true;
     };
-    // The config of a joining member is checked separately. Members on an old template get theirs during the rollout.
+    // The config of a joining member is checked separately. A member with an outdated Pod template gets its new config
+    // when the rolling update restarts it.
     member.phase == MemberPhase::Running && member.template_hash == desired_template_hash && {
         config_file(cluster, &member.name, &MemberStart::Run) != *current
     }
 }
 
-/// The time of the operator's last server-side apply. Annotation updates are merge patches and do not affect it.
+/// When the operator last wrote the StatefulSet with server-side apply. The operator updates annotations with merge
+/// patches, which do not change this time.
 fn template_applied_at(set: &StatefulSet) -> Option<Timestamp> {
     let mut entries = set.metadata.managed_fields.iter().flatten();
     let applied = entries.find(|entry| {
@@ -162,8 +164,9 @@ fn first_start_time(pod: &Pod) -> Option<Timestamp> {
     (server.restart_count == 0).then_some(started_at)
 }
 
-/// The deadline for the kubelet to start or terminate the Pod: its scheduling time or its deletion timestamp. The
-/// latter may be in the future. Derived from the Pod alone, since the operator may not have access to nodes.
+/// Returns the time from which the kubelet counts as unresponsive: the deletion timestamp of a terminating Pod (which
+/// may be in the future), or the scheduling time of a Pod that the kubelet has not started. Only the Pod is used,
+/// because the operator may lack permission to read Nodes.
 fn node_unresponsive_since(pod: &Pod) -> Option<Timestamp> {
     if let Some(deadline) = &pod.metadata.deletion_timestamp {
         return Some(deadline.0);

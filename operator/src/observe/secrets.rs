@@ -15,7 +15,7 @@ pub(crate) struct Passwords {
     /// The password of the operator's user.
     pub(crate) operator: Option<String>,
     pub(crate) desired_root: Option<String>,
-    /// The root password that was last set.
+    /// The root password that the operator last set in the cluster.
     pub(crate) applied_root: Option<String>,
     /// Resource version of the root Secret. Empty if it does not exist.
     pub(crate) root_secret_version: String,

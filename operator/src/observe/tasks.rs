@@ -60,7 +60,6 @@ pub(crate) async fn observe(
     Ok(observed)
 }
 
-/// Name of an undo Job.
 pub(crate) fn undo_job_name(cluster: &str, task_uid: &str) -> String {
     format!("{}-undo", safety_backup_name(cluster, task_uid))
 }
@@ -71,7 +70,6 @@ pub(crate) fn safety_backup_name(cluster: &str, task_uid: &str) -> String {
     format!("{cluster}-{}", uid_chars.take(8).collect::<String>())
 }
 
-/// Name of the Job that test-restores a backup.
 pub(crate) fn test_restore_job_name(cluster: &str, task_uid: &str) -> String {
     format!("{}-test", safety_backup_name(cluster, task_uid))
 }

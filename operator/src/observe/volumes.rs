@@ -43,7 +43,7 @@ pub(crate) fn claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
     }
 }
 
-/// Reads the volume node affinity of members that are unscheduled or on a cordoned node.
+/// Reads the PV's node affinity for each member whose Pod is unscheduled or on a cordoned node.
 pub(crate) async fn read_node_affinity(
     client: &Client,
     nodes: &[NodeObservation],
@@ -64,7 +64,7 @@ pub(crate) async fn read_node_affinity(
         let Some(name) = spec.and_then(|spec| spec.volume_name.as_ref()) else { continue };
         claim.node_affinity = match volumes.get(name).await {
             Ok(volume) => volume.spec.and_then(|spec| spec.node_affinity?.required),
-            // A custom ClusterRole may lack this permission. Keep managing the members anyway.
+            // A custom ClusterRole may not allow reading PVs. Keep managing the members anyway.
             Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => None,
             Err(error) => return Err(error),
         };

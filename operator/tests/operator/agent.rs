@@ -92,7 +92,7 @@ async fn bootstrap_selects_newest_complete_backup_across_cluster_ids() {
         std::fs::write(path, content).unwrap();
     };
     assert_eq!(bootstrap_artifact(&store, "n/c", "n/c").await.unwrap(), None);
-    // The newest backup is written first, as can happen when a backup store is copied.
+    // Write the newer backup of `n/c` first. File times can be out of order after a backup store has been copied.
     for (artifact, second) in [("n/c/1/a.db", 30), ("n/c/2/b.db", 20), ("n/c2/3/c.db", 40)] {
         let created_at = jiff::Timestamp::from_second(second).ok();
         let report = BackupReport { created_at, ..BackupReport::default() };

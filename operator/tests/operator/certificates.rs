@@ -194,7 +194,8 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
     });
 }
 
-/// The user switched to cert-manager and is now switching back.
+/// The user switched from the operator's CA to cert-manager and is now switching back. The members no longer trust the
+/// operator's old CA, so it must not sign their certificates.
 #[test]
 fn displaced_ca_is_rotated_before_signing() {
     with_cluster(0, |cluster| {

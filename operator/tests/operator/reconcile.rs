@@ -69,13 +69,12 @@ struct World {
     events: Vec<String>,
 }
 
-/// When the operator crashes: after a write takes effect, but before the response arrives. No-op calls are skipped,
-/// because crashing after one is equivalent to crashing after the previous write.
+/// Selects the writes after which the operator crashes. The write takes effect, but the operator gets no response.
+/// No-op calls never cause a crash, because that would be equivalent to crashing after the previous write.
 #[derive(Clone, Copy, Default)]
 enum CrashPolicy {
     #[default]
     None,
-    /// Crashes after every write.
     AfterEachWrite,
     /// Crashes after the write with this index.
     AfterWrite(usize),
@@ -284,7 +283,7 @@ impl World {
         }
     }
 
-    /// Binds claims immediately, and drops the data of deleted or lost volumes.
+    /// Binds PVCs immediately, and drops the member data of PVCs that are deleted or `Lost`.
     fn bind_volumes(&mut self) {
         for (path, claim) in &mut self.objects {
             if path.starts_with("persistentvolumeclaims/") && claim["status"]["phase"] != "Lost" {
@@ -338,7 +337,7 @@ impl World {
         }
     }
 
-    /// Simulates PVC protection: a deleted claim remains while a Pod uses it.
+    /// Simulates PVC protection: a deleted PVC remains while a Pod uses it.
     fn remove_deleted_claims(&mut self) {
         let pods = self.all("pods");
         let claims = pods.map(|(pod, _)| names::claim(pod.strip_suffix("-0").unwrap()));
@@ -655,7 +654,7 @@ fn counter_only_status_changes_are_written_once_a_minute() {
     assert_eq!(StatusChange::between(&first, &first), StatusChange::Nothing);
     assert_eq!(StatusChange::between(&first, &member(2, "a")), StatusChange::CountersOnly);
     assert_eq!(StatusChange::between(&first, &member(1, "b")), StatusChange::Significant);
-    // The counter grows with every direct write to the source etcd.
+    // `direct_writes` grows whenever a client writes to the source etcd without going through MetaStore.
     let mirroring = |direct_writes: i64, message: Option<&str>| ClusterStatus {
         mirror: Some(MirrorStatus {
             direct_writes,

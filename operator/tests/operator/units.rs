@@ -156,7 +156,8 @@ fn field_missing_from_an_older_crd_is_found_at_any_depth() {
     assert_eq!(missing.as_deref(), Some("a.c"));
 }
 
-/// The Role was deleted with its namespace, so requests get 403. The operator must still manage the other namespaces.
+/// The operator's Role was deleted along with a watched namespace, so requests for that namespace get 403. The operator
+/// must still manage the other namespaces.
 #[tokio::test]
 async fn a_deleted_namespace_does_not_keep_the_operator_from_starting() {
     let listener = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();

@@ -182,6 +182,6 @@ pub async fn seed(
     let endpoints = config.mirror.as_ref().map(|settings| settings.endpoints.join(","));
     metastore_mirror::seed(source, seed).await.map_err(|error| {
         let endpoints = endpoints.unwrap_or_default();
-        RunError::Fatal(RunError::Fatal(format!("--mirror-endpoints {endpoints}: {error}")))
+        RunError::Fatal(format!("--mirror-endpoints {endpoints}: {error}"))
     })
 }

@@ -40,8 +40,8 @@ fn push_character(text: &mut String, character: char) {
     }
 }
 
-/// Returns whether a non-ASCII character is printable. Rust escapes the same ones as Go, plus combining marks at the
-/// start of a string.
+/// Returns whether a non-ASCII character is printable. Rust's `escape_debug` escapes the same characters as Go, except
+/// that it also escapes a combining mark at the start of a string. The leading `a` avoids that case.
 fn is_printable(character: char) -> bool {
     ['a', character].iter().collect::<String>().escape_debug().eq(['a', character])
 }
@@ -156,7 +156,7 @@ mod tests {
             assert_eq!(unquote(quoted.as_bytes()), Some((bytes.to_vec(), &b""[..])), "{quoted}");
         }
         assert_eq!(quote(b"a\x01b\n\xff"), "\"a\\x01b\\n\\xff\"");
-        // As Go's strconv.Quote.
+        // The expected text matches the output of Go's strconv.Quote.
         assert_eq!(
             quote(
                 "é✓ e\u{301}'\u{a0}\u{200b}\u{2028}\u{feff}\u{e000}\u{1f600}\u{e0001}".as_bytes()

@@ -43,7 +43,7 @@ impl Watch {
         while !self.is_cancelled {
             let response = match self.receive().await {
                 Ok(response) => response,
-                // clientv3 gives up here, too.
+                // Like clientv3, do not resume the watch after a `no leader` error.
                 Err(status) if EtcdError::NoLeader.matches(&status) => return Err(status),
                 Err(status) if is_member_unavailable(&status) => {
                     self.responses = None;
@@ -90,7 +90,7 @@ impl Watch {
             // After a fragment, more events of the same revision may follow.
             self.create.start_revision = if response.fragment { last } else { last + 1 };
         } else if !response.canceled {
-            // All changes up to this revision have been reported.
+            // A progress notification means that all events up to its revision have been delivered.
             self.create.start_revision = self.create.start_revision.max(revision + 1);
         }
         true

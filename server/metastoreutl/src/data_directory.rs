@@ -33,7 +33,7 @@ pub(super) struct OpenDirectory {
     pub reader: Reader,
     pub applied: AppliedState,
     pub log: RaftLog,
-    /// Declared last, so that it is removed after the store and the log are closed.
+    /// The temporary copy of a read-only directory. Declared last, so that it outlives the store and the Raft log.
     _overlay: Option<TempDir>,
 }
 
@@ -47,7 +47,7 @@ impl OpenDirectory {
         }
     }
 
-    /// Opens a temporary overlay, and leaves the directory itself unchanged.
+    /// Opens a temporary, writable copy (an overlay) of a data directory, and leaves the original unchanged.
     pub fn open_overlay(path: &Path, wal_directory: Option<&Path>) -> Result<Self, Failure> {
         let temporary = TempDir::new()?;
         tracing::info!(copy = %temporary.path().display(), "the data directory is read-only; opening a temporary copy");
@@ -87,7 +87,8 @@ impl OpenDirectory {
                 status: EXIT_ERROR,
             });
         }
-        // Opening an empty directory would create a new log, hiding from the member that the old one was lost.
+        // Opening an empty directory would create a new Raft log, and the member would then not detect that its old log
+        // was lost.
         if !has_segments(&RealDisk, &log_directory)? {
             return Err(Failure {
                 text: format!("{} has no log files: check --wal-dir", log_directory.display()),
@@ -95,7 +96,7 @@ impl OpenDirectory {
             });
         }
         let _spinner = progress::spinner("Opening the data directory");
-        // The log's file lock also prevents a member from starting while this command runs.
+        // The Raft log's file lock also prevents a member from starting while this command runs.
         let log = RaftLog::open_inline(
             Arc::new(RealDisk),
             &log_directory,
@@ -106,7 +107,7 @@ impl OpenDirectory {
             tracing::warn!(problem, "the data of this member is damaged or incomplete");
         }
         if log.has_lost_tail() {
-            tracing::warn!("the log has lost its tail: acknowledged writes may be missing");
+            tracing::warn!("the Raft log has lost its tail: acknowledged writes may be missing");
         }
         let opened = EngineDirectory::new(engine, &member_directory)?.open()?;
         let (_, reader) = metastore_store::open(opened, StoreOptions::default())?;
@@ -142,17 +143,17 @@ fn detect_engine(member_directory: &Path) -> EngineKind {
 pub(super) fn inspect(path: &Path, wal_directory: Option<&Path>) -> Result<(), Failure> {
     let etcd = EtcdDirectory::new(path, wal_directory);
     let summary = if !path.is_dir() {
-        progress::spin("Reading the snapshot", || from_file(path))?
+        progress::spin("Reading the snapshot", || summarize_file(path))?
     } else if etcd.database().is_file() && identity_file::read(&etcd.member_directory)?.is_none() {
-        progress::spin("Reading the data directory", || from_etcd_directory(&etcd))?
+        progress::spin("Reading the data directory", || summarize_etcd_directory(&etcd))?
     } else {
-        from_directory(&OpenDirectory::open_for_reading(path, wal_directory)?)?
+        summarize_directory(&OpenDirectory::open_for_reading(path, wal_directory)?)?
     };
     print_line(format!("{summary:#}"));
     Ok(())
 }
 
-fn from_directory(directory: &OpenDirectory) -> Result<Value, Failure> {
+fn summarize_directory(directory: &OpenDirectory) -> Result<Value, Failure> {
     let state = directory.log.state();
     let vote = match &state.vote {
         Some(stored) => peer::Vote::decode(stored.clone())?,
@@ -190,9 +191,9 @@ fn from_directory(directory: &OpenDirectory) -> Result<Value, Failure> {
 }
 
 /// Describes what a member would import from an etcd data directory.
-fn from_etcd_directory(directory: &EtcdDirectory) -> Result<Value, Failure> {
+fn summarize_etcd_directory(directory: &EtcdDirectory) -> Result<Value, Failure> {
     let (_, member) = directory.read(0)?;
-    let mut summary = from_file(&directory.database())?;
+    let mut summary = summarize_file(&directory.database())?;
     let last = member.entries.last();
     for (name, value) in [
         ("kind", json!("etcd data directory")),
@@ -214,7 +215,7 @@ fn from_etcd_directory(directory: &EtcdDirectory) -> Result<Value, Failure> {
     Ok(summary)
 }
 
-fn from_file(path: &Path) -> Result<Value, Failure> {
+fn summarize_file(path: &Path) -> Result<Value, Failure> {
     let file = BoltFile::open(path)?;
     let read_meta = |name: &str| -> Result<u64, Failure> {
         let stored = file.row("meta", name.as_bytes())?;

@@ -1,4 +1,5 @@
-//! A writable overlay of a read-only data directory, needed because even opening the log or the store writes files.
+//! A writable overlay of a read-only data directory, needed because even opening the Raft log or the store writes
+//! files.
 
 use std::path::Path;
 use std::{fs, io};

@@ -211,7 +211,8 @@ impl RestoredCluster {
             cluster_version: read_members(database)?.cluster_version,
             ..MemberList::default()
         };
-        // The log starts after one notional ConfChange entry per member. etcd counts entries from 1, openraft from 0.
+        // The Raft log starts as if one ConfChange entry per member had already been applied. etcd counts entries from
+        // 1, openraft from 0.
         let position = LogPosition { term: FIRST_TERM, index: self.members.len() as u64 - 1 };
         let voted_for = self.members.first().map_or(0, |member| member.id);
         tracing::debug!(name = arguments.name, "restoring as this member");

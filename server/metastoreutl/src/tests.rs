@@ -207,7 +207,7 @@ fn overlay_can_be_read_while_the_original_is_locked() {
     assert_eq!(overlay.applied.position, original.applied.position);
 }
 
-/// An undecodable user in the store or the log would prevent the member from restarting.
+/// An undecodable user in the store or the Raft log would prevent the member from restarting.
 #[test]
 fn an_undecodable_user_is_not_imported() {
     for (name, is_readable) in [(&b"user/a"[..], true), (b"user/\xff", false)] {
@@ -224,7 +224,8 @@ fn an_undecodable_user_is_not_imported() {
     }
 }
 
-/// A checkpointed TTL may be too short: the source cluster may have renewed the lease without the mirror seeing it.
+/// A cluster that mirrors another one must ignore the remaining TTL in a lease checkpoint, because the source cluster
+/// may have renewed the lease since that checkpoint.
 #[test]
 fn a_mirror_imports_leases_with_their_full_ttl() {
     let engine = Arc::new(MemoryEngine::new());

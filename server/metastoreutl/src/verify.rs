@@ -20,9 +20,9 @@ use super::data_directory::OpenDirectory;
 use super::print::print_line;
 use super::{EXIT_ERROR, Failure, progress, records, status};
 
-/// Further problems are only counted.
+/// The maximum number of problems to print. Further problems are only counted.
 const PROBLEMS_SHOWN_MAX: usize = 50;
-/// The batch size for looking up predecessors.
+/// How many predecessors are looked up at once. A record's predecessor is the previous version of the same key.
 const LOOKUP_BATCH_SIZE: usize = 1024;
 const LOG_BATCH_BYTES: usize = 4 << 20;
 
@@ -61,7 +61,7 @@ pub(super) fn run(path: &Path, wal_directory: Option<&Path>) -> Result<(), Failu
     let mut findings = Findings::default();
     if path.is_dir() {
         let directory = OpenDirectory::open_for_reading(path, wal_directory)?;
-        progress::spin("Verifying the log", || check_log(&directory, &mut findings))?;
+        progress::spin("Verifying the Raft log", || check_log(&directory, &mut findings))?;
         progress::spin("Verifying the store", || check_store(&directory, &mut findings))?;
     } else {
         progress::spin("Verifying the snapshot", || check_file(path, &mut findings))?;
@@ -134,7 +134,7 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Decodes all log entries. Opening the log has already verified their checksums.
+/// Decodes all Raft log entries. Opening the log has already verified their checksums.
 fn check_log(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), Failure> {
     let state = directory.log.state();
     let mut next = state.purged.map_or(0, |purged| purged.index + 1);
@@ -186,7 +186,7 @@ fn check_store(directory: &OpenDirectory, findings: &mut Findings) -> Result<(),
     check_history(directory, findings)?;
     let live = check_latest(directory, findings)?;
     check_counts(directory, live, findings)?;
-    check_attachments(directory, findings)
+    check_lease_keys(directory, findings)
 }
 
 /// Checks that each record's mod revision matches its revision key, and that its predecessor exists or is compacted.
@@ -253,7 +253,7 @@ fn check_record(at: Revision, tombstone: bool, record: &RevisionRecord, findings
     }
 }
 
-/// Checks that every row of the latest-version table matches its record. Returns the number of live keys.
+/// Checks that every row of the latest-version table matches its history record. Returns the number of live keys.
 fn check_latest(directory: &OpenDirectory, findings: &mut Findings) -> Result<i64, Failure> {
     let engine = directory.reader.engine();
     let mut live = 0;
@@ -274,7 +274,9 @@ fn check_latest(directory: &OpenDirectory, findings: &mut Findings) -> Result<i6
             let escaped = key.escape_ascii();
             match found {
                 _ if row.tombstone => {
-                    findings.problem(format!("key {escaped} is deleted, but still has a row"));
+                    findings.problem(format!(
+                        "key {escaped} is deleted, but still has a row in the latest-version table"
+                    ));
                 }
                 None => findings.problem(format!(
                     "key {escaped} was last changed at revision {}, whose record is missing",
@@ -318,7 +320,7 @@ fn check_counts(
 }
 
 /// Checks that every key attached to a lease refers to that lease.
-fn check_attachments(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), Failure> {
+fn check_lease_keys(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), Failure> {
     let engine = directory.reader.engine();
     let leases: BTreeSet<i64> =
         directory.reader.leases()?.into_iter().map(|lease| lease.id).collect();

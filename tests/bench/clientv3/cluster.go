@@ -40,7 +40,7 @@ type cluster struct {
 	dir    string
 	flags  []string
 	report func(row, float64)
-	// mutex guards the members' processes, which are sampled while they restart.
+	// mutex guards the members' processes, because CPU and memory sampling runs concurrently with restarts.
 	mutex   sync.Mutex
 	members []*member
 }
@@ -131,7 +131,7 @@ func (c *cluster) start(m *member, state string) {
 	}, c.flags, strings.Fields(c.server.flags))
 	var cgroup string
 	if *memoryLimit > 0 {
-		// The server reads its limit at startup, so it must begin in the cgroup.
+		// The server reads its memory limit at startup, so the process must join the cgroup before the exec.
 		cgroup = limitMemory(filepath.Base(c.dir) + m.name)
 		args = append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, cgroup}, args...)
 	}

@@ -29,14 +29,16 @@ const (
 	podUpdates  = 4
 	// Each node causes a consistent get this often.
 	getInterval = 1000 * time.Second
-	// Each API server watches each resource. The first two ask for prev_kv, as before Kubernetes 1.38.
+	// Each API server watches each resource. The first two API servers ask for prev_kv, as before Kubernetes 1.38.
 	apiServers, apiServersWithPrevKV = 5, 2
 
 	// A run has this many compaction intervals, and each has this many samples.
 	intervals, samplesPerInterval = 6, 30
 
 	latencyLimit, lagLimit = 100 * time.Millisecond, time.Second
-	// Memory and disk have levelled off if the last interval's peak exceeds that of the first four by at most this factor.
+	// Memory and disk usage have levelled off if their peak in the last compaction interval is at most this factor times
+	// their
+	// peak in the first four intervals.
 	growthLimit = 1.2
 	// The run is aborted once the requests are this far behind their schedule.
 	backlogLimit = time.Minute
@@ -95,11 +97,11 @@ func object(bytes int, due time.Time) string {
 	return string(binary.BigEndian.AppendUint64(nil, uint64(due.UnixNano()))) + part + part + part
 }
 
-// podKey scatters Pods over namespaces, so that their order is not that of their creation.
+// podKey scatters Pods over namespaces, so that their key order differs from their creation order.
 func podKey(i int) string { return key(fmt.Sprintf("%sns-%d/pod-", podKeys, i*7919%1000), i) }
 
-// compareAndSwap writes a key if it has the given mod revision, as kube-apiserver does, and returns the new one. Each
-// key has one writer, so a conflict means that an earlier attempt has succeeded.
+// compareAndSwap writes a key if it has the given mod revision, as kube-apiserver does, and returns the new mod
+// revision. Each key has one writer, so a conflict means that an earlier attempt has succeeded.
 func (c *cluster) compareAndSwap(client *clientv3.Client, revision int64, write clientv3.Op) int64 {
 	name, attempts := string(write.KeyBytes()), 0
 	response := retry(c, func(ctx context.Context) (*clientv3.TxnResponse, error) {
@@ -183,7 +185,7 @@ func (l *largeCluster) run() {
 			})
 		},
 		func() {
-			// A new Pod replaces the oldest one. Its writes are 100 ms apart.
+			// A new Pod replaces the oldest one. The writes to the new Pod are 100 ms apart.
 			l.schedule(podInterval, 1000, func(i int, due time.Time) {
 				pod := &pods[i%len(pods)]
 				pod.Lock()

@@ -29,7 +29,7 @@ var (
 	samplesDir  = flag.String("samples", "", "with -nodes: directory for a CSV file of samples for each server")
 )
 
-// server is one of the two implementations.
+// server is an implementation under test: etcd or MetaStore.
 type server struct {
 	name, binary, flags string
 	// storeDir is the part of the data directory that is not the Raft log.
@@ -60,7 +60,8 @@ func main() {
 	}
 }
 
-// compareWorkloads prints a Markdown table. The servers alternate, because a machine's speed drifts.
+// compareWorkloads prints a Markdown table. Runs alternate between etcd and MetaStore, so that drift in the machine's
+// speed affects both equally.
 func compareWorkloads(servers []server, selected *regexp.Regexp) {
 	chosen := slices.DeleteFunc(workloads, func(w workload) bool { return !selected.MatchString(w.name) })
 	if len(chosen) == 0 {

@@ -35,7 +35,7 @@ func (c *cluster) pids() (pids []int) {
 func (c *cluster) cpuTime() (total time.Duration) {
 	for _, pid := range c.pids() {
 		var now unix.Timespec
-		// The id that clock_getcpuclockid(3) returns. /proc has a resolution of only 10 ms.
+		// Compute the process's CPU clock ID as clock_getcpuclockid(3) does. The CPU times in /proc are too coarse (10 ms).
 		if unix.ClockGettime(int32(^pid<<3|2), &now) == nil {
 			total += time.Duration(now.Nano())
 		}

@@ -41,7 +41,8 @@ var (
 	randomPool = string(must(io.ReadAll(io.LimitReader(rand.NewChaCha8([32]byte{}), 16*mebibyte))))
 )
 
-// randomValue returns random bytes. They do not compress, which is MetaStore's worst case: etcd compresses nothing.
+// randomValue returns random bytes. They do not compress, which is MetaStore's worst case in the comparison, because
+// only MetaStore compresses values.
 func randomValue(bytes int) string {
 	start := rand.IntN(len(randomPool) - bytes)
 	return randomPool[start : start+bytes]

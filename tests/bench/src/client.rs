@@ -108,7 +108,7 @@ impl Connection {
         let mut joined = BytesMut::new();
         while let Some(chunk) = received.data().await {
             let chunk = chunk?;
-            // Never fails: the capacity was just received.
+            // This cannot fail, because it releases exactly the number of bytes just received.
             let _ = received.flow_control().release_capacity(chunk.len());
             if first.is_empty() {
                 first = chunk;
@@ -146,7 +146,7 @@ impl Connection {
         while let Some(chunk) = received.data().await {
             let chunk = chunk?;
             bytes += chunk.len();
-            // Never fails: the capacity was just received.
+            // This cannot fail, because it releases exactly the number of bytes just received.
             let _ = received.flow_control().release_capacity(chunk.len());
         }
         match received.trailers().await? {
@@ -233,7 +233,7 @@ impl BidiStream {
             return Ok(false);
         };
         let chunk = chunk?;
-        // Never fails: the capacity was just received.
+        // This cannot fail, because it releases exactly the number of bytes just received.
         let _ = self.receiver.flow_control().release_capacity(chunk.len());
         if self.buffer.is_empty() {
             let consumed = visit_messages(&chunk, &mut visit);

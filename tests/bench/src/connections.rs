@@ -47,7 +47,7 @@ struct Totals {
     events: AtomicUsize,
 }
 
-/// Measures a single-member cluster.
+/// Connects many idle clients to a single-member cluster, and measures its memory, CPU usage and latencies.
 ///
 /// # Errors
 /// [`ServerError`] if the server fails, or the clients time out.

@@ -35,7 +35,7 @@ const JOIN: MaintenanceRows = MaintenanceRows {
     growth: "huge-join-growth",
 };
 
-/// Measures a cluster that starts with one member.
+/// Measures throughput, a restart, a learner's join and a snapshot. `cluster` must have one member initially.
 ///
 /// # Errors
 /// [`ServerError`] if a member fails or times out.
@@ -48,14 +48,14 @@ pub async fn measure(
     options.objects = Some(ObjectEncoding::Json);
     options.server_pids = cluster.pids();
 
-    load(&mut options, SMALL_BYTES).await?;
-    let small = rates(plan, &options).await?;
+    load_pods(&mut options, SMALL_BYTES).await?;
+    let small = measure_rates(plan, &options).await?;
     let started = Instant::now();
-    load(&mut options, LARGE_BYTES).await?;
+    load_pods(&mut options, LARGE_BYTES).await?;
     emit("huge-load", seconds(started.elapsed()));
     emit("huge-disk", mebibytes(cluster.disk_bytes()));
     for ((row, ..), (large, small)) in
-        LOADS.iter().zip(rates(plan, &options).await?.iter().zip(&small))
+        LOADS.iter().zip(measure_rates(plan, &options).await?.iter().zip(&small))
     {
         eprintln!("  {row}: {:.0}/s at 1 GB, {:.0}/s at 30 GB", small.rate, large.rate);
         emit(row, Measurement::Number(large.rate / small.rate, "×"));
@@ -81,7 +81,7 @@ pub async fn measure(
 }
 
 /// Writes each key twice, for a total of `bytes` of values.
-async fn load(options: &mut LoadOptions, bytes: u64) -> Result<(), ServerError> {
+async fn load_pods(options: &mut LoadOptions, bytes: u64) -> Result<(), ServerError> {
     let pod_bytes = pod(ObjectEncoding::Json, &mut StdRng::seed_from_u64(1)).len() as u64;
     options.keys = KeySpace { prefix: "pods/".to_owned(), keys: bytes / 2 / pod_bytes };
     for _ in 0..2 {
@@ -92,7 +92,7 @@ async fn load(options: &mut LoadOptions, bytes: u64) -> Result<(), ServerError> 
     Ok(())
 }
 
-async fn rates(plan: &Plan, options: &LoadOptions) -> Result<Vec<LoadReport>, ServerError> {
+async fn measure_rates(plan: &Plan, options: &LoadOptions) -> Result<Vec<LoadReport>, ServerError> {
     let mut reports = Vec::new();
     for (_, operation, clients) in LOADS {
         let mut options = options.clone();

@@ -61,7 +61,7 @@ pub async fn consistent_list(endpoint: &str) -> Result<Duration, CallError> {
             let receive = watch.receive(|message| {
                 let response = WatchResponse::decode(message).unwrap_or_default();
                 let revision = response.header.map_or(0, |header| header.revision);
-                // The create response says nothing about delivered events.
+                // Unlike other responses, the create response does not imply that all earlier events were delivered.
                 if !response.created {
                     watch_revision = revision.max(watch_revision);
                 }

@@ -122,7 +122,7 @@ fn own_cpu() -> Duration {
     )
 }
 
-fn ticks(count: u64) -> Duration {
+fn ticks_to_duration(count: u64) -> Duration {
     Duration::from_secs_f64(count as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
@@ -137,20 +137,20 @@ fn stat_cpu(path: &Path) -> Duration {
     // The name, in parentheses, may itself hold spaces and parentheses.
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     // utime and stime are fields 14 and 15 of the line; the first one here is field 3.
-    ticks(numbers(after_name.split_whitespace().skip(11).take(2)).sum())
+    ticks_to_duration(parse_numbers(after_name.split_whitespace().skip(11).take(2)).sum())
 }
 
 /// The busy time of all cores, excluding idle, iowait and steal.
 fn machine_cpu() -> Duration {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let line = stat.lines().next().unwrap_or_default();
-    let fields: Vec<u64> = numbers(line.split_whitespace().skip(1)).collect();
+    let fields: Vec<u64> = parse_numbers(line.split_whitespace().skip(1)).collect();
     // user, nice, system, (idle, iowait,) irq, softirq.
     let busy = fields.iter().take(3).chain(fields.iter().skip(5).take(2)).sum();
-    ticks(busy)
+    ticks_to_duration(busy)
 }
 
-fn numbers<'text>(fields: impl Iterator<Item = &'text str>) -> impl Iterator<Item = u64> {
+fn parse_numbers<'text>(fields: impl Iterator<Item = &'text str>) -> impl Iterator<Item = u64> {
     fields.map(|field| field.parse().unwrap_or_default())
 }
 

@@ -1,4 +1,4 @@
-//! The benchmark's rows: what is measured, in which order, and the requirements.
+//! Defines each benchmark, called a row as in the results table: what it measures, and the threshold it must meet.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -508,7 +508,7 @@ async fn measure_loads(
             Operation::TxnCas => options.keys.prefix = "swap/".to_owned(),
             _ => {}
         }
-        emit(row.name, load(&options, plan.duration).await?);
+        emit(row.name, measure_load(&options, plan.duration).await?);
     }
     Ok(())
 }
@@ -548,7 +548,7 @@ async fn measure_large(
     options.keys = keys.clone();
     options.clients = FILL_CLIENTS;
     options.server_pids = cluster.pids();
-    emit("load", load(&options, plan.duration).await?);
+    emit("load", measure_load(&options, plan.duration).await?);
     sleep(SETTLE_TIME).await;
     let (current, peak) = cluster.resident_bytes();
     emit("memory", mebibytes(current));
@@ -565,7 +565,7 @@ async fn measure_large(
     for (name, operation, clients) in loads.into_iter().filter(|(name, ..)| plan.wants(name)) {
         options.operation = operation;
         options.clients = clients;
-        emit(name, load(&options, plan.duration).await?);
+        emit(name, measure_load(&options, plan.duration).await?);
     }
 
     let restarts = [("restart", Signal::TERM), ("restart-after-kill", Signal::KILL)];
@@ -598,7 +598,7 @@ async fn measure_large(
     Ok(())
 }
 
-/// Loads half of the keys in each encoding.
+/// Measures the disk space that Pods use. Half of the Pods are encoded as JSON, and half as protobuf.
 async fn measure_objects(
     plan: &Plan,
     cluster: &Cluster,
@@ -714,10 +714,12 @@ pub(crate) async fn fill(mut options: LoadOptions) -> Result<(), ServerError> {
     }
 }
 
-async fn load(options: &LoadOptions, duration: Duration) -> Result<Measurement, ServerError> {
+async fn measure_load(
+    options: &LoadOptions,
+    duration: Duration,
+) -> Result<Measurement, ServerError> {
     let report = run_for(options, duration).await?;
     warn_on_errors(&report);
-    // Without a single success there is nothing to compare.
     Ok(if report.operations == 0 {
         Measurement::Absent
     } else {
@@ -748,7 +750,7 @@ struct EtcdToolRow {
 }
 
 /// These rows use the same key and value sizes as the others. etcd's tool takes 50 to 65 µs of CPU per call on the
-/// shared cores, so it shows lower ratios than our load generator.
+/// shared cores, so it shows a smaller difference between the servers than our load generator does.
 const ETCD_TOOL_ROWS: &[EtcdToolRow] = &[
     EtcdToolRow {
         name: "benchmark-put-256",

@@ -336,7 +336,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         for member in &mut self.members {
             if let Some(mut process) = member.process.take() {
-                // An error means that it has already exited.
+                // An error means that the process has already exited.
                 let _ = process.start_kill();
             }
         }

@@ -60,7 +60,7 @@ func committedHistory(reports []report.ClientReport) ([]model.EtcdRequest, error
 				// The outcome is unknown. Put the compaction last, so that the validators allow it but do not require it.
 				compactions = append(compactions, request)
 			}
-			if changes := acknowledged(request, response); len(changes) > 0 {
+			if changes := acknowledgedChanges(request, response); len(changes) > 0 {
 				if err := seen.add(response.Revision, changes); err != nil {
 					return nil, err
 				}
@@ -89,8 +89,8 @@ func committedHistory(reports []report.ClientReport) ([]model.EtcdRequest, error
 	return append(history, compactions...), nil
 }
 
-// acknowledged returns the changes that a response confirms.
-func acknowledged(request model.EtcdRequest, response model.MaybeEtcdResponse) (changes []change) {
+// acknowledgedChanges returns the changes that a response confirms.
+func acknowledgedChanges(request model.EtcdRequest, response model.MaybeEtcdResponse) (changes []change) {
 	if request.Type != model.Txn || response.Error != "" || response.ClientError != "" || response.Txn == nil {
 		return nil
 	}
@@ -123,7 +123,7 @@ func withAmbiguousDeletes(reports []report.ClientReport) []report.ClientReport {
 			if request := operation.Input.(model.EtcdRequest); request.Type == model.Txn {
 				for _, write := range request.Txn.AllOperations() {
 					if write.Put.LeaseID != 0 {
-						// Twice, or this would be the unique delete of a key that no client deletes.
+						// Add the delete twice. A single one would itself be unique if no client deletes this key.
 						txn.OperationsOnFailure = append(txn.OperationsOnFailure, deleteKey(write.Put.Key), deleteKey(write.Put.Key))
 					}
 				}

@@ -31,7 +31,7 @@ const HEADER_BYTES: usize = 9;
 const HEADERS: u8 = 1;
 const GO_AWAY: u8 = 7;
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
-/// How much the layer may buffer for a client that does not read, in both directions combined.
+/// How much the frame layer may buffer for a client that does not read, in both directions combined.
 const BUFFERED_BYTES_MAX: usize = 256 * 1024;
 /// The virtual clock advances only when all tasks are blocked, so this sleep ends once all tasks are idle.
 const IDLE: Duration = Duration::from_millis(1);
@@ -111,7 +111,8 @@ async fn echo(sent: &[u8], chunks: [usize; 4]) -> Vec<u8> {
     received
 }
 
-/// The layer may make hyper accept more requests, but must not lose or change one that hyper accepts without it.
+/// Sends the same frames to hyper with and without the frame layer. The layer may make hyper accept more requests, but
+/// must not lose or change a request that plain hyper accepts.
 async fn compare_with_hyper(frames: &[u8], chunks: [usize; 4]) {
     let (plain_client, socket) = duplex(LARGE);
     let plain = Requests::default();
@@ -125,7 +126,7 @@ async fn compare_with_hyper(frames: &[u8], chunks: [usize; 4]) {
         tokio::spawn(async move { receive(&mut reader).await });
         writer
     });
-    // Send one frame at a time, or a later error could race with a request.
+    // Send one frame at a time, or an error in a later frame could close the connection before a request is recorded.
     for frame in [PREFACE].into_iter().chain(split_frames(frames).map(|(frame, _)| frame)) {
         let is_open = send(&mut to_plain, frame, &[LARGE]).await;
         send(&mut to_layered, frame, &chunks[1..]).await;

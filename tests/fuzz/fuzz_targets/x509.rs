@@ -1,6 +1,6 @@
 //! The X.509 verifier. An input is a sequence of DER certificates: the trusted CA, the leaf, then intermediates.
 //!
-//! A one-byte signature is an index into `KEYS`. The target signs the certificate with that key, so that mutated
+//! A one-byte signature is an index into `KEYS`. The fuzz target signs the certificate with that key, so that mutated
 //! certificates get past the signature check. The seeds `issued-*` have real signatures of all supported kinds.
 //!
 //! The verifier may accept a leaf only if a simple model finds a path to the CA. Errors are logged, so an anonymous
@@ -161,7 +161,7 @@ fn mutate(der: &[u8], random: &mut impl FnMut(usize) -> usize) -> Vec<u8> {
         bytes.truncate(size);
         return bytes;
     }
-    // Pick the larger of two, to favor the extensions, which are the largest of many fields.
+    // Pick the larger of two random elements. This favors the extensions, which are a certificate's largest field.
     let (first, second) = (random(elements.len()), random(elements.len()));
     let index = if elements[first].1.len() > elements[second].1.len() { first } else { second };
     let (tag, contents) = elements[index];

@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Provisions, expands and deletes a directory under $CLUSTER_DIR/volumes for each claim of the class `standard`.
+# Provisions, expands and deletes a directory under $CLUSTER_DIR/volumes for each PVC of the StorageClass `standard`.
 # Started by up.sh; runs until stopped.
 #
-# Volumes are `local`, not hostPath, so that the kubelet applies fsGroup as it does for cloud volumes. All nodes share
+# The PVs are `local`, not hostPath, so that the kubelet applies fsGroup as it does for cloud volumes. All nodes share
 # the directories, so Pods can move between nodes.
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 CLASS=standard
 POLL_INTERVAL_SECONDS=0.5
 
-# provision NAMESPACE NAME UID SIZE: idempotent, because the volume is named after the claim's UID.
+# provision NAMESPACE NAME UID SIZE: idempotent, because the PV is named after the PVC's UID.
 provision() {
   local volume=pvc-$3
   # If the disk is full, retry on the next poll.

@@ -90,7 +90,7 @@ impl Iterator for Seeds {
             self.regressions.next().copied()
         } else {
             self.remaining -= 1;
-            // Not `next + 1`: runs with neighbouring values of `SEED` would share most cases.
+            // The next seed is random. With `next + 1`, runs with adjacent `SEED` values would share most cases.
             let following = StdRng::seed_from_u64(self.next).random();
             Some(std::mem::replace(&mut self.next, following))
         };

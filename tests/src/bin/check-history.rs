@@ -18,7 +18,7 @@ use serde_json::Value;
 const SHOWN_CHARS_MAX: usize = 20_000;
 /// The ID that `clientv3-check` gives to the client that performs only the final write.
 const LAST_WRITER: u32 = 1_000_000;
-/// A shorter history is too small to be meaningful.
+/// A history with fewer operations is rejected, because passing the check would prove little.
 const OPERATIONS_MIN: usize = 100;
 
 fn main() -> ExitCode {
@@ -82,49 +82,50 @@ fn read_history(text: &str) -> Result<History, String> {
 }
 
 /// Defaults to 0, because the recorder omits zero-valued fields.
-fn signed(value: &Value, key: &str) -> i64 {
+fn signed_field(value: &Value, key: &str) -> i64 {
     value[key].as_i64().unwrap_or(0)
 }
 
-fn unsigned(value: &Value, key: &str) -> u64 {
+fn unsigned_field(value: &Value, key: &str) -> u64 {
     value[key].as_u64().unwrap_or(0)
 }
 
-fn text(value: &Value, key: &str) -> Result<String, String> {
+fn text_field(value: &Value, key: &str) -> Result<String, String> {
     let field = value[key].as_str();
     field.map(ToOwned::to_owned).ok_or_else(|| format!("no {key} in {value}"))
 }
 
 /// Returns `None` for a read that got no response, since it constrains nothing.
 fn read_operation(value: &Value) -> Result<Option<RecordedOp>, String> {
-    let revision = signed(value, "revision");
+    let revision = signed_field(value, "revision");
     let has_result = value["error"].as_str().is_none();
     let succeeded = value["succeeded"].as_bool().unwrap_or(false);
     let response = has_result.then_some((succeeded, revision));
     let action = match value["action"].as_str() {
         Some("put") => Action::Put {
-            value: unsigned(value, "value"),
+            value: unsigned_field(value, "value"),
             revision: has_result.then_some(revision),
         },
         Some("swap") => Action::CompareAndSwap {
-            expected: signed(value, "expected"),
-            value: unsigned(value, "value"),
+            expected: signed_field(value, "expected"),
+            value: unsigned_field(value, "value"),
             response,
         },
         Some("delete") => Action::Delete { response },
         Some("get") if !has_result => return Ok(None),
         Some("get") => Action::Get {
-            observed: Some((unsigned(value, "seen"), signed(value, "seenRevision")))
+            observed: Some((unsigned_field(value, "seen"), signed_field(value, "seenRevision")))
                 .filter(|(_, revision)| *revision != 0),
             revision,
         },
         other => return Err(format!("unknown action {other:?}")),
     };
     Ok(Some(RecordedOp {
-        client: u32::try_from(unsigned(value, "client")).map_err(|error| error.to_string())?,
-        call: signed(value, "call"),
-        end: signed(value, "end"),
-        key: text(value, "key")?,
+        client: u32::try_from(unsigned_field(value, "client"))
+            .map_err(|error| error.to_string())?,
+        call: signed_field(value, "call"),
+        end: signed_field(value, "end"),
+        key: text_field(value, "key")?,
         action,
     }))
 }
@@ -132,9 +133,9 @@ fn read_operation(value: &Value) -> Result<Option<RecordedOp>, String> {
 fn read_event(value: &Value) -> Result<Change, String> {
     let is_delete = value["deleted"].as_bool().unwrap_or(false);
     Ok(Change {
-        revision: signed(value, "revision"),
-        key: text(value, "key")?,
-        value: (!is_delete).then(|| unsigned(value, "value")),
+        revision: signed_field(value, "revision"),
+        key: text_field(value, "key")?,
+        value: (!is_delete).then(|| unsigned_field(value, "value")),
         created: value["created"].as_bool().unwrap_or(false),
         previous: None,
     })

@@ -119,7 +119,9 @@ impl History {
         for transaction in &self.transactions {
             let applied_at: Vec<_> =
                 transaction.appends().map(|key| revisions.remove(&key)).collect();
-            let fail = |anomaly| Err((anomaly, format!("{transaction:?} is at {applied_at:?}")));
+            let fail = |anomaly| {
+                Err((anomaly, format!("{transaction:?} was applied at revisions {applied_at:?}")))
+            };
             let revision = match (&transaction.outcome, applied_at.iter().flatten().next()) {
                 (Outcome::Failed(reason), Some(_)) => {
                     return Err((Anomaly::AbortedRead, format!("{reason}: {transaction:?}")));

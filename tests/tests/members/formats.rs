@@ -21,7 +21,7 @@ const FIXTURES: &str =
 const ROOT: &str = "--user=root:secret";
 const ARCHIVE: &str = "--from=history --age-key-file=age.key";
 
-/// A temporary directory with the fixtures, in which all commands run.
+/// A temporary directory that contains the fixtures. All commands run in this directory.
 struct Fixtures(TempDir);
 
 impl Fixtures {

@@ -191,7 +191,6 @@ impl ArchiveFixture {
         run_command(bash.envs(variables)).unwrap();
     }
 
-    /// Runs metastorectl.
     #[track_caller]
     fn ctl(&self, arguments: &[&str]) {
         run_command(

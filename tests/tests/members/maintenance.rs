@@ -589,7 +589,7 @@ async fn force_new_cluster_recovers_from_one_member() {
         let client = cluster.members[0].client();
         let revision = client.put("kept", "1").await.unwrap();
         if server_under_test() == Binary::Etcd {
-            // etcd discards entries that its log does not record as committed. The next write records the commit
+            // etcd discards entries that its WAL does not record as committed. The next write records the commit
             // index.
             client.put("later", "1").await.unwrap();
         }
@@ -616,7 +616,7 @@ async fn force_new_cluster_recovers_from_one_member() {
         if server_under_test() == Binary::Etcd {
             return;
         }
-        // The other members count as removed.
+        // The new cluster treats the other members as removed, so they must not accept writes.
         let other = &mut cluster.members[0];
         other.respawn();
         let rejected = Client::with_timeout(&other.endpoint(), Duration::from_secs(1));

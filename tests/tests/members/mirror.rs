@@ -222,7 +222,8 @@ async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
         assert!(!cutover.join().unwrap().status.success());
         load.wait_for_progress(100, "writes go to etcd again").await;
         cluster.restart_all().await;
-        // The killed leader never reported its last forwarded writes, so they count as direct writes.
+        // The killed leader never reported its last forwarded writes, so the mirror attributes them to clients that
+        // write directly to etcd.
         eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
             let cut_over = metastorectl(&cluster, &["cutover", "--accept-direct-writers"]);
             if cut_over.status.success() {
@@ -341,7 +342,7 @@ async fn a_very_large_revision_is_mirrored() {
     .await;
 }
 
-/// Such a revision would block Raft replication.
+/// A revision above the peer message limit would block Raft replication, so the mirror must not propose it.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
@@ -604,13 +605,13 @@ async fn direct_writers_block_a_cutover() {
             }
         })
         .await;
-        // The lease has expired by now, which does not count as a direct write.
+        // The lease has expired by now. The deletion of its key must not count as a direct write to etcd.
         let status = metastorectl(&cluster, &["mirror", "status"]);
         let text = String::from_utf8_lossy(&status.stdout).into_owned();
         assert!(
-            text.contains("clients still write to it directly")
+            text.contains("clients still write to the source cluster directly")
                 && text.contains("1 writes, ")
-                && text.contains("both were equal up to revision "),
+                && text.contains("both clusters were equal up to revision "),
             "{text}"
         );
         assert!(!metastorectl(&cluster, &["cutover"]).status.success());
@@ -776,7 +777,6 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
         })
         .await;
 
-        // Cut over again.
         let cut_over = metastorectl(&cluster, &["cutover"]);
         assert!(cut_over.status.success(), "{cut_over:?}");
         drop(source);

@@ -289,7 +289,6 @@ async fn without_quorum_only_serializable_reads_succeed() {
         cluster.members[2].kill();
         let quorum_lost_at = Instant::now();
 
-        // The stream fails with etcd's error text.
         let status = tokio::time::timeout(scaled_timeout(Duration::from_secs(10)), watch.message())
             .await
             .expect("a stream with hasleader fails without a leader")

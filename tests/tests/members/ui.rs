@@ -26,7 +26,7 @@ use tokio::sync::Semaphore;
 use crate::process::disk::SmallDisk;
 use crate::process::self_healing::corrupt_member;
 
-use crate::history::Setup;
+use crate::history::ArchiveFixture;
 
 /// A browser needs seconds to start on a busy machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -107,7 +107,6 @@ impl Page {
         page
     }
 
-    /// Opens a view.
     async fn navigate(&self, view: &str) {
         let url = format!("{}/ui/{view}", self.address);
         self.client.goto(&url).await.unwrap();
@@ -328,7 +327,7 @@ async fn the_overview_reports_down_members_with_advice() {
         page.click("Save").await;
         page.wait_for_text("later").await;
 
-        // Without a quorum, values come from the local copy.
+        // Without a quorum, values come from the member's local store.
         client.put("next", "the next value").await.unwrap();
         page.wait_for_text("next").await;
         cluster.members[1].kill();
@@ -606,7 +605,7 @@ async fn the_overview_reports_slow_disks_and_requests() {
         let client = member.client();
         let writing = tokio::spawn(async move { while client.put("key", "a").await.is_ok() {} });
         let page = Page::open(&member.endpoint()).await;
-        // The condition must last for several samples.
+        // The warning appears only after the disk has been slow for several metric samples.
         let headline = "The disk is slow: default.";
         eventually(headline, 2 * PAGE_TIMEOUT, || async {
             let text = page.text().await;
@@ -638,7 +637,7 @@ async fn the_overview_reports_a_lagging_member() {
         let page = Page::open(&cluster.members[leader].endpoint()).await;
         let client = cluster.members[leader].client();
         let value = "x".repeat(2000);
-        // The warning needs 10,000 missing entries. The link carries about twelve per second, and a busy machine writes
+        // The warning needs a lag of 10,000 entries. The link carries about 12 per second, and a busy machine writes
         // barely more, so keep writing until the warning appears.
         let warning = format!("Replication is lagging: m{slow}.");
         while !page.text().await.contains(&warning) {
@@ -1158,7 +1157,7 @@ async fn escape_closes_a_dialog_unless_it_has_a_typed_value() {
 
         page.click("New key").await;
         page.write("dialog [name=value]", "typed").await;
-        // A browser lets a page refuse only the first request to close a dialog.
+        // Press Escape repeatedly, because a browser lets a page refuse only the first request to close a dialog.
         for _ in 0..3 {
             page.press_key(Key::Escape).await;
             assert_eq!(page.run(is_open).await, json!(true));
@@ -1261,7 +1260,7 @@ async fn the_overview_reports_an_unstarted_member() {
 #[ignore = "needs external tools"]
 async fn archiver_lag_archived_versions_and_undo_are_shown() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let setup = Setup::of(member(&[]).await);
+        let setup = ArchiveFixture::of(member(&[]).await);
         let archiver = setup.start_archiver("archiver", &[]);
         setup.wait_archived(1).await;
         for value in ["red", "green", "blue"] {

@@ -44,7 +44,7 @@ async fn assert_usage_is_reported(binary: Binary) {
     let text = usage(&member, &["--sample=0", "/registry/events/"]).await;
     assert!(text.contains("  /registry/events/dev/\n") && !text.contains("shop"), "{text}");
 
-    // The group with the highest write rate is shown although it is the smallest. Retry until a sample has writes.
+    // `nodes` is the smallest resource, but is shown because of its write rate. Retry until a sample has writes.
     let write = async {
         loop {
             client.put("/registry/minions/a", "").await.unwrap();

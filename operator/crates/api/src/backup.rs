@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::scalars::QuantityText;
 use crate::shared::LocalReference;
 
-/// A backup of a cluster. Deleting this object, its namespace or the CRD leaves the artifact in the backup store. The
-/// operator deletes both artifact and object when the schedule's retention rules no longer cover the backup, or when
-/// you set the annotation `metastore.io/expired: "true"`.
+/// A backup of a cluster. Deleting this object, its namespace or the CRD leaves the artifact (the snapshot file) in the
+/// backup store. The operator deletes both artifact and object when the schedule's retention rules no longer cover the
+/// backup, or when you set the annotation `metastore.io/expired: "true"`.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[kube(
     group = "metastore.io",
@@ -221,7 +221,7 @@ pub struct AzureStore {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PvcStore {
-    /// Name of the claim, in the same namespace.
+    /// Name of the PVC, in the same namespace.
     #[schemars(length(min = 1, max = 253))]
     pub claim_name: String,
     /// Directory in the volume. Defaults to the root.

@@ -120,8 +120,8 @@ pub struct ClusterSpec {
     /// Settings for all Pods: members, backups and restores. Mutable; triggers a rolling restart.
     #[serde(default)]
     pub pods: PodsSpec,
-    /// Settings for backup and history Pods. The first member of a restored cluster uses the same resources and
-    /// scratch space during the restore. Mutable; applies to new Pods.
+    /// Settings for backup Pods and history archiver Pods. The first member of a restored cluster also uses these
+    /// resources and this scratch volume during the restore. Mutable; applies to new Pods.
     #[serde(default)]
     pub jobs: JobsSpec,
     /// A partial PodTemplateSpec (`metadata`, `spec`) merged into the members' template, for settings that have no
@@ -357,8 +357,9 @@ pub struct RestoreBootstrap {
     /// An artifact or a history archive in a backup store. No MetaStoreBackup is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<RestoreSource>,
-    /// The latest backup in a backup store, or an empty cluster if there is none. Volumes retained from an earlier
-    /// cluster with this name take precedence, so the manifest in Git never has to change.
+    /// The latest backup in a backup store, or an empty cluster if there is none. If PVCs remain from an earlier
+    /// cluster with this name, their data is used instead. The same manifest therefore works for the first install, a
+    /// reinstall and disaster recovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latest_or_empty: Option<LatestBackup>,
     /// Amount added to the revision, so that clients of the old cluster never see a revision twice.
@@ -415,7 +416,7 @@ impl RestoreSource {
         Self { store, artifact: Some(artifact.to_owned()), history: None, at: None }
     }
 
-    /// Returns the name used in messages and in the identity of a restored cluster.
+    /// Returns the name used in messages and in the `<cluster>-identity` ConfigMap of a restored cluster.
     pub fn display_name(&self) -> String {
         match (&self.history, &self.at) {
             (Some(history), Some(at)) => format!("the history of {history} at {at}"),
@@ -629,7 +630,7 @@ pub struct CompactionSpec {
     #[serde(default)]
     pub mode: CompactionMode,
     /// How much history to keep: a duration (`1h`) for Periodic, a count (`10000`) for Revision. The operator compacts
-    /// earlier at 80% of the quota. `0` disables compaction until the store is full.
+    /// earlier if the database reaches 80% of its quota. `0` disables compaction until the store is full.
     #[serde(default = "default_compaction_retention")]
     #[schemars(regex(pattern = r"^[0-9]+(ms|s|m|h)?$"), length(max = 32))]
     pub retention: String,
@@ -956,8 +957,8 @@ pub struct MemberReplacement {
     /// How long a learner may take to catch up, or a member to repair its storage, before it is replaced.
     #[serde(default = "default_learner_stuck_after")]
     pub learner_stuck_after: DurationText,
-    /// Maximum number of replacements per hour. Unless this is 0, members whose volumes are on cordoned or deleted
-    /// nodes are exempt.
+    /// Maximum number of replacements per hour. Replacing a member whose volume is on a cordoned or deleted node does
+    /// not count towards the limit, but a limit of 0 prevents those replacements too.
     #[serde(default = "default_max_per_hour")]
     #[schemars(range(min = 0, max = 100))]
     pub max_per_hour: u32,
@@ -1174,8 +1175,8 @@ pub enum MonitorMode {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionSpec {
-    /// Retain keeps the volumes, identity and CA, and a new cluster with the same name reuses them. Delete removes
-    /// everything.
+    /// Retain keeps the PVCs, the `<cluster>-identity` ConfigMap and the CA, and a new cluster with the same name
+    /// reuses them. Delete removes everything.
     #[serde(default)]
     pub policy: RetainPolicy,
 }

@@ -1,6 +1,6 @@
 //! Condition types and reasons. They are part of the API: scripts match on them.
 
-/// The spec, its overlay and its references are usable.
+/// The spec, its `podOverlay` and the objects that it references are usable.
 pub const ACCEPTED: &str = "Accepted";
 /// The cluster is serving linearizable reads and writes.
 pub const AVAILABLE: &str = "Available";
@@ -146,7 +146,7 @@ pub mod reasons {
     pub const SPLIT_BRAIN_SUSPECTED: &str = "SplitBrainSuspected";
     /// The store exceeds 90% of its quota.
     pub const NEAR_QUOTA: &str = "NearQuota";
-    /// The volume claim of a running member was deleted.
+    /// The PVC of a running member was deleted.
     pub const CLAIM_DELETED: &str = "ClaimDeleted";
     /// A requested volume expansion has not completed.
     pub const RESIZE_PENDING: &str = "ResizePending";
@@ -162,7 +162,7 @@ pub mod reasons {
     pub const JOB_PENDING: &str = "JobPending";
     /// The last backup failed.
     pub const BACKUP_FAILED: &str = "BackupFailed";
-    /// Archiving has been behind for a minute.
+    /// The history archive lags the cluster by more than a minute.
     pub const HISTORY_BEHIND: &str = "HistoryBehind";
     /// Within the last day, changes were compacted before they were archived, or the cluster was restored.
     pub const HISTORY_GAP: &str = "HistoryGap";

@@ -19,8 +19,9 @@ pub(crate) const RESTORE_POINT_PATTERN: &str =
 #[x_kube(validation = Rule::new("duration(self.interval) >= duration('1s') && duration(self.interval) <= duration('1m')").message("interval must be between 1s and 1m").field_path(".interval"))]
 #[serde(rename_all = "camelCase")]
 pub struct HistorySpec {
-    /// Where the archive is stored: under `<prefix>/<namespace>/<cluster>/history`, always compressed. Several Pods
-    /// mount a `pvc` at once, so it must be ReadWriteMany or local. Changing this field starts a new archive.
+    /// Where the archive is stored: under `<prefix>/<namespace>/<cluster>/history`, always compressed. With `pvc`,
+    /// several Pods mount the PVC at once, so it must be ReadWriteMany or bound to a local PV. Changing this field
+    /// starts a new archive.
     pub store: BackupStore,
     /// How long changes are retained. At least `1h`.
     #[serde(default = "default_retention")]
@@ -28,15 +29,16 @@ pub struct HistorySpec {
     /// Allows a `retention` shorter than the one recorded in the archive. Older files are deleted immediately.
     #[serde(default)]
     pub shorten_retention: bool,
-    /// Upload interval, from `1s` to `1m`. If all volumes are lost, so are the changes since the last upload.
+    /// Upload interval, from `1s` to `1m`. If the volumes of all members are lost, so are the changes since the last
+    /// upload.
     #[serde(default = "default_interval")]
     pub interval: DurationText,
     /// Number of archiver Pods: 1, or 2 for a standby on another node.
     #[serde(default = "default_replicas")]
     #[schemars(range(min = 1, max = 2))]
     pub replicas: i32,
-    /// Size of the archiver's cache of current values. Load on the members is lower while all keys fit. Defaults to
-    /// 128Mi or an eighth of the Pod's memory limit, whichever is less. `0` disables the cache.
+    /// Size of the archiver's cache of current values. Load on the members is lower while all keys fit in the cache.
+    /// Defaults to 128Mi or an eighth of the Pod's memory limit, whichever is less. `0` disables the cache.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache_size: Option<QuantityText>,
 }
@@ -78,7 +80,7 @@ pub struct HistoryStatus {
     /// Why the last test restore failed, if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verification_error: Option<String>,
-    /// Start of the current period in which no archiver has reported a restorable history. Otherwise unset.
+    /// The time since which no archiver Pod has reported a restorable point in time. Unset while a Pod reports one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unknown_since: Option<Time>,
 }
@@ -100,7 +102,7 @@ pub struct UndoTask {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Time>,
     /// The point to restore values from: a quoted revision or, with `spec.history`, a time such as
-    /// `2026-12-20T12:00:00Z`. Defaults to just before the incident.
+    /// `2026-12-20T12:00:00Z`. Defaults to just before the changes that are being undone.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = RESTORE_POINT_PATTERN), length(max = 64))]
     pub at: Option<String>,
@@ -135,8 +137,8 @@ pub struct UndoTask {
     /// Only reports the plan in `status.undo`, without writing any keys.
     #[serde(default)]
     pub dry_run: bool,
-    /// Set this to `status.undo.plannedAt` of a dry run, so that the undo picks the same incident and leaves keys
-    /// written since then alone. If unset, only keys written while the task is running are protected.
+    /// Set this to `status.undo.plannedAt` of a dry run, so that the undo reverts the same changes and skips keys that
+    /// were written after the dry run. If unset, only keys written while the task is running are protected.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub planned_at: Option<i64>,

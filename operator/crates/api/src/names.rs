@@ -22,16 +22,17 @@ pub const CLUSTER_METRIC_LABEL: &str = "metastore_cluster";
 pub const PAUSED_ANNOTATION: &str = "metastore.io/paused";
 /// Annotation in `spec.pods.annotations` of a cluster: a new value restarts all members.
 pub const RESTARTED_ANNOTATION: &str = "metastore.io/restarted-at";
-/// Annotation on a volume claim: peer TLS was `Required`. Preserves that fact if the identity ConfigMap is lost.
+/// Annotation on a PVC: its member has run with peer TLS `Required`. The operator falls back on this
+/// annotation if the `<cluster>-identity` ConfigMap is lost.
 pub const PEER_TLS_ANNOTATION: &str = "metastore.io/requires-peer-tls";
-/// Annotation on a volume claim: the spec named no storage class, so the claim uses the default class.
+/// Annotation on a PVC: the spec named no storage class, so the PVC uses the default class.
 pub const DEFAULT_CLASS_ANNOTATION: &str = "metastore.io/default-storage-class";
 /// Annotation on a schedule: a new value starts one backup now.
 pub const RUN_NOW_ANNOTATION: &str = "metastore.io/run-now";
 /// Annotation on a backup: `"true"` deletes the artifact, and then the object. Nothing else deletes an artifact.
 pub const EXPIRED_ANNOTATION: &str = "metastore.io/expired";
 /// Annotation on a task: the UID of the object when it started. Restoring a namespace preserves annotations, but
-/// neither the status nor the UID.
+/// neither the status nor the UID, so a different UID reveals a restored copy of a task that has already started.
 pub const STARTED_ANNOTATION: &str = "metastore.io/started-as";
 /// Annotation on a stored or failed backup: a copy of its status, which would be lost in a namespace restore.
 pub const OUTCOME_ANNOTATION: &str = "metastore.io/outcome";
@@ -85,7 +86,7 @@ pub fn read_service(cluster: &str) -> String {
     format!("{cluster}-read")
 }
 
-/// The ConfigMap with the durable identity of a cluster.
+/// The ConfigMap with the operator's durable state for a cluster, such as the cluster ID.
 pub fn identity(cluster: &str) -> String {
     format!("{cluster}-identity")
 }
@@ -137,7 +138,7 @@ pub fn user_secret(user: &str) -> String {
     format!("{user}-user")
 }
 
-/// The volume claim of a member.
+/// The PVC of a member.
 pub fn claim(member: &str) -> String {
     format!("{member}-data")
 }

@@ -13,7 +13,7 @@ pub struct DurationText(pub String);
 
 impl DurationText {
     /// Returns the duration, or `None` if it is invalid. The API server rejects invalid durations, so they can only
-    /// come from an object that predates the rule.
+    /// come from an object that predates that validation.
     pub fn parse(&self) -> Option<Duration> {
         let mut rest = self.0.as_str();
         let mut total = Duration::ZERO;

@@ -52,8 +52,8 @@ pub struct TaskSpec {
     /// Recovers from permanent quorum loss using one surviving member. Writes it has not received are lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recover_quorum: Option<RecoverQuorumTask>,
-    /// Restores a backup into this cluster. Names, addresses, certificates and the root password are preserved. Later
-    /// writes are lost, but the old volumes are retained.
+    /// Restores a backup into this cluster. Names, addresses, certificates and the root password are preserved. Writes
+    /// made after the backup are lost, but the old volumes are retained.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_in_place: Option<RestoreInPlaceTask>,
     /// Compares the data of all members at the same revision.
@@ -174,7 +174,7 @@ pub struct RecoverQuorumTask {
 #[x_kube(validation = Rule::new("has(self.backupRef) != has(self.source)").message("exactly one of backupRef and source must be set"))]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreInPlaceTask {
-    /// The cluster ID from `status.clusterID`, to confirm that you accept losing later writes.
+    /// The cluster ID from `status.clusterID`, to confirm that you accept losing the writes made after the backup.
     #[schemars(length(min = 1, max = 32))]
     pub accept_data_loss: String,
     /// A completed MetaStoreBackup in the same namespace.
@@ -183,7 +183,7 @@ pub struct RestoreInPlaceTask {
     /// An artifact or a history archive in a backup store. No MetaStoreBackup is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<RestoreSource>,
-    /// Backs up the current data to the same backup store first. Skipped without a quorum.
+    /// Backs up the current data to the same backup store first. This is skipped if the cluster has no quorum.
     #[serde(default = "default_safety_backup")]
     pub safety_backup: bool,
 }

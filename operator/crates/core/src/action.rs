@@ -19,12 +19,12 @@ pub const PASSWORD_HASH_PREFIX: &str = "password-";
 pub enum Action {
     /// Do nothing, and requeue after this interval.
     Wait(Duration),
-    /// Create the identity ConfigMap of a new cluster. Fails if one already exists.
+    /// Create the `<cluster>-identity` ConfigMap, which holds the operator's durable state. Fails if it already exists.
     CreateIdentity {
         /// The member that will bootstrap the cluster.
         seed: String,
     },
-    /// Recreate the missing identity of a running cluster.
+    /// Recreate the missing identity ConfigMap of a running cluster.
     AdoptIdentity {
         /// The cluster id that the members report.
         cluster_id: u64,
@@ -77,14 +77,14 @@ pub enum Action {
     DeleteMember {
         /// Member name.
         name: String,
-        /// Whether to delete its volume claim too, rather than mark it as retired.
+        /// Whether to delete its PVC too, rather than mark it as retired.
         deletes_claim: bool,
     },
-    /// Delete the volume claim of a removed member, or mark it as retired.
+    /// Delete the PVC of a removed member, or mark it as retired.
     RetireClaim {
         /// Member name.
         name: String,
-        /// Whether to delete the claim.
+        /// Whether to delete the PVC.
         deletes_claim: bool,
     },
     /// Expand a member's volume.
@@ -168,7 +168,7 @@ pub enum Action {
         /// Whether the finalizer should be present.
         present: bool,
     },
-    /// Finalize a deleted cluster: delete its volumes and identity, then remove the finalizer.
+    /// Finalize a deleted cluster: delete its PVCs and identity ConfigMap, then remove the finalizer.
     DeleteData,
 }
 
@@ -217,8 +217,8 @@ impl Action {
         Self::task(name, TaskStep::Finish { phase, result })
     }
 
-    /// Whether failures are retried with exponential backoff. True for actions that availability does not depend on,
-    /// and that an admission webhook may reject or that are expensive for a member.
+    /// Whether failures are retried with exponential backoff. Availability does not depend on these actions. Each of
+    /// them is either expensive for a member, or may keep being rejected by an admission webhook.
     pub fn backs_off_on_failure(&self) -> bool {
         matches!(
             self,
@@ -302,7 +302,7 @@ pub enum IdentityChange {
     RelocationAbandoned,
     /// Count the replacement of this member against the rate limit.
     ReplacementStarted(String),
-    /// Set or clear the survivor of a quorum recovery.
+    /// Set or clear the surviving member from which a quorum recovery rebuilds the cluster.
     SetSurvivor(Option<String>),
     /// Schedule or cancel an early compaction at this revision.
     PlanCompaction(Option<i64>),

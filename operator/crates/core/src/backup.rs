@@ -213,7 +213,8 @@ impl BackupTransition<'_> {
         self.status.started_at = Some(Time(self.now));
         let message = format!("reading from {}", source.member);
         self.set_condition(conditions::COMPLETE, false, reasons::UNKNOWN, message);
-        // An operator that just crashed may already have created the Job, for another member. Jobs are immutable.
+        // An operator that just crashed may already have created the Job, for another member. Jobs are immutable, so
+        // keep that one.
         match self.observed.job {
             JobState::Missing => BackupAction::StartJob {
                 purpose: JobPurpose::Backup,

@@ -147,7 +147,7 @@ fn due_backup(
         |phase| matches!(phase, JobPhase::Pending | JobPhase::Running | JobPhase::Verifying);
     let is_busy = observed.backups.iter().any(|backup| is_unfinished(backup.phase));
     let must_wait = is_busy && spec.concurrency_policy == ConcurrencyPolicy::Forbid;
-    // A skipped scheduled run is dropped, whereas a run-now request stays pending.
+    // If an unfinished backup blocks the new one, a scheduled run is dropped, whereas a run-now request stays pending.
     if due.is_some() || !must_wait {
         status.last_schedule_time = Some(Time(now));
     }

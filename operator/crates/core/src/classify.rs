@@ -6,9 +6,9 @@ use crate::observation::{AlarmKind, ListedMember, MemberObservation, Observation
 /// The overall health of a cluster.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ClusterHealth {
-    /// The cluster has no identity yet.
+    /// The cluster has no `<cluster>-identity` ConfigMap yet.
     Uninitialized,
-    /// The seed member is not serving yet.
+    /// The first member is not serving yet.
     Bootstrapping,
     /// There is a leader, and every voter is serving.
     Healthy,
@@ -49,7 +49,8 @@ pub fn classify(observation: &Observation) -> ClusterHealth {
     };
     let voters: Vec<_> = list.iter().filter(|member| !member.is_learner).collect();
     let healthy = voters.iter().filter(|voter| is_healthy(observation, voter)).count();
-    // The list comes from a linearizable read, so there is a quorum even if the operator reaches only one member.
+    // The member list comes from a linearizable read, so there is a quorum even if the operator reaches only one
+    // member.
     if healthy < voters.len() { ClusterHealth::Degraded } else { ClusterHealth::Healthy }
 }
 

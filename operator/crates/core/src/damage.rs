@@ -6,7 +6,8 @@ use metastore_operator_api::{ClusterStatus, MemberState};
 
 use crate::observation::{MemberObservation, Observation, StorageState};
 
-/// Transitions between these states do not reset `since`, so a member that crashes in every repair is still replaced.
+/// The states in which a member counts as failing. Moving between them does not reset `MemberStatus::since`, from which
+/// the replacement timeout is measured. Otherwise, a member that crashes during every repair would never be replaced.
 pub(crate) const FAILING_STATES: [MemberState; 3] =
     [MemberState::Unhealthy, MemberState::Corrupt, MemberState::Repairing];
 
@@ -28,7 +29,7 @@ pub(crate) fn damage_reason(state: MemberState) -> Option<&'static str> {
     }
 }
 
-/// Whether this pass has no storage report for the member, either direct or relayed by a peer.
+/// Whether neither the member nor one of its peers has reported the member's storage state in this reconcile pass.
 pub(crate) fn lacks_storage_report(member: &MemberObservation) -> bool {
     member.storage == StorageState::Unknown && member.probe.response().is_none()
 }

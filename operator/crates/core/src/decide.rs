@@ -61,7 +61,7 @@ const RULES: &[(Scope, Rule)] = &[
     (Scope::Members, membership::update_peer_url),
     (Scope::Members, membership::end_replacement),
     (Scope::Members, membership::remove_surplus_voter),
-    // Must run before anything terminates the member's Pod.
+    // Must run before any rule terminates the member's Pod, because Kubernetes then removes its deleted PVC.
     (Scope::Members, membership::replace_for_deleted_claim),
     (Scope::Members, membership::replace_for_cordoned_node),
     (Scope::Members, rollout::restart_outdated_member),

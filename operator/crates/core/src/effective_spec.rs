@@ -11,15 +11,15 @@ use crate::version::Version;
 /// The cluster state that is needed to interpret a spec.
 #[derive(Clone, Debug, Default)]
 pub struct SpecContext {
-    /// `None` if the cluster has not been bootstrapped, or its identity was lost.
+    /// `None` if the cluster has not been bootstrapped, or its `<cluster>-identity` ConfigMap was lost.
     pub identity: Option<Identity>,
-    /// The members' volume claims, excluding retired ones.
+    /// The members' PVCs, excluding retired ones.
     pub claims: Vec<ClaimObservation>,
     /// The image tags that members are running.
     pub image_tags: Vec<String>,
 }
 
-/// The spec that the operator reconciles towards. It is never written back to the object.
+/// The spec that the operator reconciles towards. It is never written back to the MetaStoreCluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EffectiveSpec {
     /// The user's spec, with the cluster's actual version and volume size, and a quota that fits the volumes.
@@ -35,7 +35,7 @@ impl EffectiveSpec {
     pub fn new(user_spec: &ClusterSpec, spec_context: &SpecContext) -> Self {
         let mut spec = user_spec.clone();
         let identity = spec_context.identity.as_ref();
-        // Without an identity, volumes are the only evidence of members.
+        // Without the identity ConfigMap, PVCs are the only evidence of members.
         let has_members = match identity {
             Some(identity) => identity.cluster_id.is_some(),
             None => !spec_context.claims.is_empty(),
@@ -50,20 +50,20 @@ impl EffectiveSpec {
             // Pin the last known good version, so that upgrading the operator does not restart every cluster.
             spec.version = match good {
                 Some(good) => good.version,
-                // The identity was lost and recreated.
+                // The identity ConfigMap was lost and recreated.
                 None if has_members => oldest_version(&spec_context.image_tags),
                 None => None,
             };
         }
         let claims = spec_context.claims.iter();
         let requested = claims.clone().map(|claim| claim.requested_bytes);
-        // Volumes never shrink: even without `autoGrow`, the size is at least that of the smallest existing claim.
+        // Volumes never shrink: even without `autoGrow`, the size is at least that of the smallest existing PVC.
         let claim_bytes = match spec.storage.auto_grow {
             // All volumes grow to match the largest.
             Some(_) => requested.max(),
             None => requested.min(),
         };
-        // The backup's data may need volumes as large as the previous ones.
+        // During an in-place restore, the backup's data may need volumes as large as those of the old members.
         let restored = identity.and_then(|identity| identity.restore.as_ref());
         let restored = restored.map(|record| record.storage_bytes);
         let min_bytes = claim_bytes.max(restored).unwrap_or(0);
@@ -89,8 +89,8 @@ impl EffectiveSpec {
     /// Returns the spec to roll back to, with a reason and message. `observed` must be based on this spec.
     /// Returns `None` if this spec is acceptable, or if there is no known good one.
     ///
-    /// It rolls back even to an identical spec, so that an external problem, such as a deleted Secret, does not stop
-    /// the members from being reconciled.
+    /// A spec can also be rejected for an external reason, such as a deleted Secret. The rollback then happens even if
+    /// both specs are identical, because the members are not reconciled while a rejected spec is in effect.
     pub fn roll_back(
         &self,
         observed: &Observation,
@@ -100,7 +100,7 @@ impl EffectiveSpec {
         let identity = spec_context.identity.as_ref()?;
         let good = good_spec(identity)?;
         let is_operator_change = identity.good_spec.as_ref() == Some(&observed.serialized_spec);
-        // The only member of a cluster that is being restored must not be the canary.
+        // Do not retry a failed template during a restore, because it could take down the cluster's only member.
         let may_retry = is_operator_change && identity.restore.is_none();
         let should_retry = |bad: &BadTemplate| may_retry && bad.is_retry_due(now);
         let bad = identity.bad_template.as_ref();
@@ -114,7 +114,7 @@ impl EffectiveSpec {
             Some((reason.to_owned(), bad?.message.clone()))
         })?;
         // The only permitted change to `bootstrap` is removing `restore`. Any other difference means that the last
-        // known good spec belongs to an earlier object of the same name.
+        // known good spec belongs to an earlier MetaStoreCluster of the same name.
         let was_removed = good.bootstrap.restore.is_some() && self.spec.bootstrap.empty.is_some();
         if good.bootstrap != self.spec.bootstrap && !was_removed {
             return None;
@@ -160,7 +160,7 @@ fn oldest_version(image_tags: &[String]) -> Option<String> {
 pub fn next_tls_mode(good: Option<TlsMode>, has_members: bool, desired: TlsMode) -> TlsMode {
     match good {
         Some(good) => good.towards(desired),
-        // The identity was lost or recreated, so members may have peer URLs with either scheme.
+        // The identity ConfigMap was lost or recreated, so members may have peer URLs with either scheme.
         None if has_members && desired == TlsMode::Required => TlsMode::Preferred,
         None => desired,
     }

@@ -11,7 +11,7 @@ use crate::job::JobState;
 use crate::observation::HistoryReport;
 use crate::step::Context;
 
-/// How far the archive may lag, beyond its interval, before BackupHealthy becomes false.
+/// How far the archive may lag, beyond its upload interval, before BackupHealthy becomes false.
 const MAX_LAG: Duration = Duration::from_secs(60);
 /// How long BackupHealthy stays false after a gap in the archive.
 const GAP_WARNING: Duration = Duration::from_secs(24 * 3600);
@@ -20,7 +20,7 @@ const GAP_CAUSES: &str =
 /// Interval between successful test restores. A failed one is retried once Kubernetes has removed its Job.
 const TEST_RESTORE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Returns the report of the Pod with the least lag, or `None` if no Pod reports a restorable point in time.
+/// Returns the report of the archiver Pod with the least lag, or `None` if no Pod reports a restorable point in time.
 fn freshest_report<'a>(context: &Context<'a>) -> Option<&'a HistoryReport> {
     let reports = context.observed.history.reports.iter();
     let usable = reports.filter(|report| report.from.is_some() && report.until.is_some());
@@ -32,7 +32,7 @@ fn should_be_archiving(context: &Context<'_>) -> bool {
     !context.spec.hibernated && context.identity.cluster_id.is_some()
 }
 
-/// Whether a Pod reports that the archive is up to date.
+/// Whether an archiver Pod reports that the archive is up to date.
 pub(crate) fn is_archive_current(context: &Context<'_>) -> bool {
     let interval = context.spec.history.as_ref().and_then(|history| history.interval.parse());
     let limit = MAX_LAG + interval.unwrap_or_default();
@@ -45,7 +45,8 @@ pub(crate) fn is_test_restore_due(context: &Context<'_>) -> bool {
     last.is_none_or(|last| context.has_elapsed(last.0, TEST_RESTORE_INTERVAL))
 }
 
-/// Returns the status, keeping the last values while no Pod reports any. `None` if the spec has no `history`.
+/// Returns the archive's status, keeping the previous values while no archiver Pod reports. `None` if the spec has no
+/// `history`.
 pub(crate) fn status(context: &Context<'_>) -> Option<HistoryStatus> {
     context.spec.history.as_ref()?;
     // Kubernetes timestamps have a resolution of one second.
@@ -103,7 +104,8 @@ fn is_behind(context: &Context<'_>, status: &HistoryStatus) -> bool {
     let mut conditions = context.observed.previous_status.conditions.iter();
     let was_behind = conditions.any(|condition| condition.reason == reasons::HISTORY_BEHIND);
     match &status.unknown_since {
-        // A restarting Pod gets a minute to report again. An archive that was already behind gets no grace period.
+        // A restarting archiver Pod gets a minute to report again. An archive that was already behind gets no grace
+        // period.
         Some(since) => was_behind || context.has_elapsed(since.0, MAX_LAG),
         None => should_be_archiving(context) && !is_archive_current(context),
     }

@@ -1,4 +1,4 @@
-//! Applies updates to a cluster's identity.
+//! Applies updates to a cluster's identity: the operator's durable state in the `<cluster>-identity` ConfigMap.
 
 use jiff::Timestamp;
 
@@ -8,7 +8,8 @@ use crate::rules::storage::quota_used_percent;
 
 /// How many replacements are recorded: more than any useful hourly limit.
 const MAX_REPLACEMENTS: usize = 100;
-/// How many tasks are recorded. With maximum-length names, they fill a third of a ConfigMap, or half if all fail.
+/// How many tasks are recorded. With maximum-length names, the records take a third of a ConfigMap's size limit, or
+/// half of it if all the tasks fail.
 const MAX_STARTED_TASKS: usize = 1000;
 
 /// Returns the updated identity. `observed` supplies the effective spec and template.
@@ -50,14 +51,14 @@ pub fn change_identity(
         }
         IdentityChange::PlanCompaction(revision) => {
             identity.planned_compaction = revision.map(|revision| (revision, now));
-            // A slow compaction has already freed space by the time it is recorded as finished.
-            record_full_percent(&mut identity, observed);
+            // Sample the quota usage now, because the compaction will have freed space by the time it finishes.
+            record_peak_usage(&mut identity, observed);
         }
         IdentityChange::Compacted(revision) => {
             identity.compacted_revision = *revision;
             identity.planned_compaction = None;
             identity.live_data_percent = quota_used_percent(observed);
-            record_full_percent(&mut identity, observed);
+            record_peak_usage(&mut identity, observed);
             if observed.alarm(AlarmKind::Nospace).is_some() {
                 identity.reclaim_started = Some(now);
             }
@@ -122,7 +123,7 @@ pub fn change_identity(
 }
 
 /// Records the highest quota usage between a NOSPACE alarm and the end of the first compaction that follows.
-fn record_full_percent(identity: &mut Identity, observed: &Observation) {
+fn record_peak_usage(identity: &mut Identity, observed: &Observation) {
     if identity.reclaim_started.is_none() {
         let highest = identity.peak_usage_percent.max(quota_used_percent(observed));
         identity.peak_usage_percent = observed.alarm(AlarmKind::Nospace).map_or(0, |_| highest);

@@ -26,9 +26,9 @@ pub struct Observation {
     pub namespace: String,
     /// Generation of the spec.
     pub generation: i64,
-    /// The object is being deleted.
+    /// The MetaStoreCluster is being deleted.
     pub is_deleting: bool,
-    /// The object has the operator's finalizer.
+    /// The MetaStoreCluster has the operator's finalizer.
     pub has_finalizer: bool,
     /// The pause annotation is set.
     pub is_paused_by_annotation: bool,
@@ -52,9 +52,10 @@ pub struct Observation {
     pub certificates: CertificatesObservation,
     /// One entry per member StatefulSet, sorted by name.
     pub members: Vec<MemberObservation>,
-    /// Members that have a volume claim but no StatefulSet, excluding retired ones.
+    /// Members that have a PVC but no StatefulSet, excluding retired ones.
     pub orphan_claims: Vec<String>,
-    /// Members whose volume claims have lost their labels, matched by name. Only set while there is no identity.
+    /// Members whose PVCs have lost their labels, matched by name. Only set while there is no identity
+    /// ConfigMap.
     pub unlabelled_members: Vec<String>,
     /// The cluster's member list, from a linearizable read made after `members` was observed.
     pub member_list: Option<Vec<ListedMember>>,
@@ -191,9 +192,9 @@ pub struct Identity {
     pub compacted_revision: i64,
     /// The lowest quota usage in percent since the operator's last compaction: an estimate of the live data.
     pub live_data_percent: u64,
-    /// The target revision of the next early compaction, and when that compaction was planned.
+    /// The target revision of the next compaction to free space, and when that compaction was planned.
     pub planned_compaction: Option<(i64, Timestamp)>,
-    /// Names and UIDs of started tasks, newest last. Each name runs only once.
+    /// Names and UIDs of started tasks, newest last. A task that reuses one of these names does not run.
     pub started_tasks: Vec<(String, String)>,
     /// Names of the started tasks that have failed.
     pub failed_tasks: Vec<String>,
@@ -228,7 +229,7 @@ pub struct RestoreObservation {
     pub source: Result<RestoreSource, String>,
     /// The test restore Job.
     pub test_restore: JobState,
-    /// Why the API server would reject the new seed's volume claim, if it would.
+    /// Why the API server would reject the new seed's PVC, if it would.
     pub claim_rejection: Option<String>,
     /// Phase of the safety backup of the current data, or `None` if it does not exist yet.
     pub safety_backup: Option<JobPhase>,
@@ -281,7 +282,7 @@ pub struct MemberObservation {
     pub pod: Option<PodObservation>,
     /// Why its Pod could not be created, if Kubernetes reports a reason.
     pub rejection: Option<String>,
-    /// Its volume claim.
+    /// Its PVC.
     pub claim: Option<ClaimObservation>,
     /// The result of the status request to the member.
     pub probe: Probe,
@@ -358,16 +359,17 @@ pub struct PodObservation {
     pub waiting_reason: Option<String>,
     /// The termination message of the init container that restores a backup.
     pub restore_result: Option<String>,
-    /// The deadline for the kubelet to start or terminate the Pod. It may not have passed yet.
+    /// The deadline for the kubelet to start or terminate the Pod. The node counts as unresponsive from this time on,
+    /// which may still be in the future.
     pub node_unresponsive_since: Option<Timestamp>,
 }
 
-/// A volume claim.
+/// A PVC.
 #[derive(Clone, Debug, Default)]
 pub struct ClaimObservation {
     /// The requested size.
     pub requested_bytes: u64,
-    /// The actual size, or 0 if the claim is not bound.
+    /// The actual size, or 0 if the PVC is not bound.
     pub capacity_bytes: u64,
     /// Why its expansion is pending, if Kubernetes reports a reason.
     pub waiting_reason: Option<String>,

@@ -43,8 +43,6 @@ const KUBELET_TIMEOUT: Duration = Duration::from_secs(30);
 /// The sliding window of the replacement rate limit.
 const REPLACEMENT_WINDOW: Duration = Duration::from_secs(3600);
 
-// Membership
-
 pub(crate) fn voters(observed: &Observation) -> Vec<&ListedMember> {
     let list = observed.member_list.iter().flatten();
     list.filter(|listed| !listed.is_learner).collect()
@@ -76,7 +74,7 @@ pub(crate) fn desired_voters(context: &Context<'_>) -> usize {
     desired + usize::from(is_listed)
 }
 
-/// Whether this member can be removed: the other healthy voters form a quorum, and no damage prevents it.
+/// Whether this member can be removed: the other healthy voters form a quorum, and `damage_forbids_removal` is false.
 pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
     let voters = voters(observed);
@@ -86,8 +84,9 @@ pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
         && !damage_forbids_removal(context, listed)
 }
 
-/// Whether this member must stay because another voter is corrupt. If this member is failing too, it only stays while
-/// the other's repair can still finish: otherwise two failing disks would block each other's replacement.
+/// Whether this member must stay because another voter is corrupt. If this member is failing too, it stays only while
+/// the corrupt voter can still be expected to repair itself. Otherwise, two failing disks would block each other's
+/// replacement.
 pub(crate) fn damage_forbids_removal(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
     let is_intact_copy = observation_of(observed, listed).is_some_and(|member| {
@@ -131,8 +130,6 @@ pub(crate) fn join_list(observed: &Observation) -> Vec<(String, String)> {
     members
 }
 
-// Leadership
-
 /// Picks the first of these members that is not the leader, falling back to the leader.
 pub(crate) fn leader_last<'a>(
     observed: &Observation,
@@ -167,8 +164,6 @@ pub(crate) fn transfer_leadership(context: &Context<'_>, from: u64) -> Option<Ac
     let to = pick_transferee(context, from).filter(|_| is_leader)?;
     Some(Action::MoveLeader { from, to })
 }
-
-// Individual members
 
 /// Whether the member needs a template update. False if restarting it would lose its data.
 pub(crate) fn is_outdated(observed: &Observation, member: &MemberObservation) -> bool {
@@ -249,7 +244,7 @@ pub(crate) fn is_pod_current(member: &MemberObservation) -> bool {
     member.desired_replicas == 0 || member.pod.as_ref().is_some_and(is_current)
 }
 
-/// Whether the member's volume claim was deleted. Kubernetes keeps the volume until the Pod terminates.
+/// Whether the member's PVC was deleted. Kubernetes keeps the volume until the Pod terminates.
 pub(crate) fn is_claim_terminating(member: &MemberObservation) -> bool {
     member.claim.as_ref().is_some_and(|claim| claim.is_deleting)
 }
@@ -258,7 +253,7 @@ pub(crate) fn has_lost_volume(member: &MemberObservation) -> bool {
     member.claim.as_ref().is_none_or(|claim| claim.is_lost)
 }
 
-/// Whether the claim is unbound and has a different storage class from the spec. A claim's class is immutable.
+/// Whether the PVC is unbound and has a different storage class from the spec. A PVC's class is immutable.
 pub(crate) fn is_pending_on_old_storage_class(
     context: &Context<'_>,
     member: &MemberObservation,
@@ -349,7 +344,7 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
     }
     // Kubernetes cannot create its Pod, and could not create a replacement's either.
     let pod = member.pod.as_ref()?;
-    // The readiness probe does a quorum read, so a ready member is only unreachable from the operator.
+    // The readiness probe does a quorum read, so a member with a ready Pod works, even if the operator cannot reach it.
     if pod.is_ready || is_down_and_outdated(context, member) || is_canary(context, member) {
         return None;
     }
@@ -412,8 +407,6 @@ pub(crate) fn is_on_lost_node(context: &Context<'_>, member: &MemberObservation)
             .and_then(|pod| pod.node_unresponsive_since)
             .is_some_and(|since| context.has_elapsed(since, context.unhealthy_after()))
 }
-
-// Replacements
 
 /// Returns the members whose replacement started within the last hour.
 fn recent_replacements<'a>(context: &'a Context<'_>) -> impl Iterator<Item = &'a str> {

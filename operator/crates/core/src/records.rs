@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BadTemplate {
-    /// Generation of the spec. It restarts at 1 if the object is recreated, so the hash is compared too.
+    /// Generation of the spec. It restarts at 1 if the MetaStoreCluster is recreated, so the hash is compared too.
     pub generation: i64,
     /// Hash of the template.
     pub template_hash: String,
@@ -25,8 +25,8 @@ impl BadTemplate {
     /// Minimum delay before a template from an operator upgrade is retried, in this or any other cluster.
     const RETRY_INTERVAL: SignedDuration = SignedDuration::from_hours(1);
 
-    /// Whether the operator should retry its template, in case the cause was transient, such as a registry outage.
-    /// Retries back off, because each one takes a member down for minutes.
+    /// Whether the operator should retry a template that came with an operator upgrade, in case the cause was
+    /// transient, such as a registry outage. Retries back off, because each one takes a member down for minutes.
     pub fn is_retry_due(&self, now: Timestamp) -> bool {
         let delay = self.last_failure.duration_since(self.first_failure);
         now.duration_since(self.last_failure) >= delay.max(Self::RETRY_INTERVAL)

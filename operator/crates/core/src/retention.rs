@@ -144,7 +144,7 @@ mod tests {
             backups(&["2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z", "2026-01-03T00:00:00Z"]);
         all[0].is_complete = false;
         all[2].is_complete = false;
-        // An older failure expires, while a newer one is kept for inspection.
+        // A failed backup expires if it is older than the newest complete backup. Otherwise it is kept for inspection.
         assert_eq!(expired(&all, &rules(0, 0, 0, 0, 0), &TimeZone::UTC), ["2026-01-01T00:00:00Z"]);
     }
 

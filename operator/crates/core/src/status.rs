@@ -91,7 +91,8 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
     let listed = list_entry_of(observed, member);
     let (state, message) = member_state(context, member);
     let previous = observed.previous_status.members.iter().find(|m| m.name == member.name);
-    // A member that has just been repaired is not ready yet, so its timer restarts.
+    // Keep `since` while a member moves between failing states. Reset it after a successful repair, so that the member
+    // has time to become ready before it is replaced.
     let still_fails = damage_reason(state).is_some()
         || (state == MemberState::Unhealthy && lacks_storage_report(member));
     let since = previous
@@ -229,8 +230,6 @@ fn operation(context: &Context<'_>, why: &Explanation) -> Option<OperationStatus
         started_at,
     })
 }
-
-// Conditions
 
 /// A condition without its timestamp: status, reason and message.
 struct ConditionDraft {
@@ -473,7 +472,7 @@ fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) ->
         .iter()
         .filter(|m| m.state == MemberState::Fenced || FAILING_STATES.contains(&m.state))
         .filter(|m| !is_restarting(&m.name) || damage_reason(m.state).is_some())
-        .map(with_message)
+        .map(format_name_and_message)
         .collect();
     if !down.is_empty() {
         let mut message = down.join("; ");
@@ -513,7 +512,7 @@ fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) ->
     ConditionDraft::new(false, reasons::AS_EXPECTED, "every member is healthy")
 }
 
-fn with_message(member: &MemberStatus) -> String {
+fn format_name_and_message(member: &MemberStatus) -> String {
     match &member.message {
         Some(message) => format!("{}: {message}", member.name),
         None => member.name.clone(),
@@ -594,7 +593,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
         return ConditionDraft::new(
             false,
             reason,
-            damaged.map(with_message).collect::<Vec<_>>().join("; "),
+            damaged.map(format_name_and_message).collect::<Vec<_>>().join("; "),
         );
     }
     let is_running = |m: &&MemberObservation| m.desired_replicas != 0;

@@ -41,7 +41,8 @@ pub struct Decision {
 pub(crate) struct Context<'a> {
     pub(crate) spec: &'a ClusterSpec,
     pub(crate) observed: &'a Observation,
-    /// Empty until the cluster has an identity. Rules after `bootstrap_cluster` can rely on it.
+    /// Empty until the cluster has an identity ConfigMap (the operator's persistent state). Rules after
+    /// `bootstrap_cluster` can rely on it.
     pub(crate) identity: &'a Identity,
     pub(crate) now: Timestamp,
     pub(crate) health: ClusterHealth,
@@ -184,7 +185,7 @@ impl Step {
         match self {
             Self::Act { action, why } if backed_off.iter().any(|old| action.is_retry_of(old)) => {
                 Self::Hold {
-                    // Don't block the rules that may still free a full store.
+                    // A failed PVC expansion must not block compaction, which may still clear a NOSPACE alarm.
                     scope: match action {
                         Action::ExpandVolume { .. } => Scope::Volumes,
                         // Keep managing the members until the restore can start.

@@ -12,7 +12,8 @@ use crate::rules::tasks::task_wait_reason;
 
 /// Whether this object duplicates a task that has already started, and so must not run.
 ///
-/// A task restored from a namespace backup is recognized by its annotation; one reapplied from Git, by its name.
+/// A task restored from a namespace backup is recognized by its annotation, which holds the original task's UID. A task
+/// reapplied from Git is recognized by its name, which is recorded in the identity ConfigMap.
 pub fn is_duplicate_task(task: &MetaStoreTask, identity: Option<&Identity>) -> bool {
     let metadata = &task.metadata;
     let annotated =
@@ -116,13 +117,14 @@ pub fn task_status_after(
         _ => (JobPhase::Running, None),
     };
     match step {
-        // Record the initial leader, so that a crash after the transfer does not cause a second one.
+        // Record the initial leader, so that an operator crash cannot cause a second leadership transfer.
         TaskStep::Begin if task.spec.move_leader.is_some() => {
             status.completed_members = observed.leader_name().into_iter().collect();
         }
         TaskStep::Defragment(member) => status.completed_members.push(member.clone()),
         TaskStep::FinishUndo { report, .. } => status.undo = Some(report.clone()),
-        // The backup may need the resource quota that the test restore uses. Record the result before deleting its Job.
+        // Record the test restore's result now, because its Job may be deleted next to free its share of the
+        // ResourceQuota for the backup Job.
         TaskStep::SafetyBackup => {
             let (kind, message) = (conditions::VERIFIED, "the test restore has succeeded".into());
             let generation = task.metadata.generation.unwrap_or(0);

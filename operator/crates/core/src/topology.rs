@@ -1,4 +1,4 @@
-//! Node topology: where members run, where new ones could run, and which volumes are stranded.
+//! Node topology: where members run, where new ones could run, and which PVs have no usable node.
 
 use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm, Taint, Toleration};
 use metastore_operator_api::Spread;

@@ -163,7 +163,8 @@ fn change_permissions(
         if matches!(same.as_slice(), [(_, known)] if known == access) {
             continue;
         }
-        // A grant only overwrites the first permission with the same key. Any other must be revoked and regranted.
+        // A grant only overwrites the first permission with the same key. To change a later permission with that key,
+        // revoke it and then grant it again.
         let first = current.iter().find(|((key, _), _)| *key == range.0);
         let is_replaced = same.len() == 1 && first.is_some_and(|(known, _)| known == *range);
         if !same.is_empty() && !is_replaced {

@@ -108,8 +108,8 @@ fn random_job_outcome(purpose: &str, random: &mut StdRng) -> JobState {
     })
 }
 
-/// A backup always finishes, so it cannot block its schedule. Once it expires, its artifact is deleted, and then
-/// the object.
+/// A backup always finishes, so it cannot block its schedule. Once it expires, its artifact is deleted, and then the
+/// `MetaStoreBackup`.
 #[test]
 fn every_backup_finishes_and_is_deleted_on_expiry() {
     for seed in metastore_mutations::seeds(RUNS).with_regressions(&[14299682808861080638]) {
@@ -203,7 +203,7 @@ fn artifact_suffix_reflects_compression_and_encryption() {
     }
 }
 
-/// The object is deleted and reapplied. The first object's artifact may be the only good backup.
+/// A `MetaStoreBackup` is deleted and reapplied. The original's artifact may be the only good backup.
 #[test]
 fn recreated_backup_does_not_overwrite_the_stored_artifact() {
     let again =

@@ -325,7 +325,7 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
     }
     assert!(may_roll(&mut rollouts, &a, &updated, later));
     assert!(may_roll(&mut rollouts, &b, &observed, later), "cluster a has finished its rollout");
-    // The new templates are bad: b must not get them.
+    // Cluster `a` has rolled back the new template, so cluster `b` must not get it.
     updated.rollback = Some(("OperatorRolledBack".into(), String::new()));
     updated.identity.as_mut().unwrap().bad_template =
         Some(BadTemplate { first_failure: later, last_failure: later, ..BadTemplate::default() });
@@ -403,7 +403,7 @@ fn root_password_is_synced_from_its_secret() {
     assert_eq!(decide(&spec, &observed, now()).action, Action::SetRootPassword);
     observed.login = LoginState::OnlyRoot;
     assert_eq!(decide(&spec, &observed, now()).action, Action::EnableAuth);
-    // Both Secrets were lost and have been regenerated.
+    // The password Secrets of root and of the operator's user were lost and have been regenerated.
     observed.login = LoginState::Rejected;
     observed.member_list = None;
     observed.root_secret_version = "5".into();
@@ -489,7 +489,7 @@ fn members_are_left_alone_while_the_operator_is_partitioned() {
     member.template_hash = "old".into();
     member.pod.as_mut().unwrap().template_hash = "old".into();
     assert!(is_wait(&decide(&spec, &observed, now())));
-    // Rotating by deleting all Secrets also deletes the operator's client certificate, which must be reissued.
+    // The user deleted all TLS Secrets to rotate them, so the operator must reissue its own client certificate.
     observed.stale_objects = vec!["Secret/c-client-tls".into()];
     let decision = decide(&spec, &observed, now());
     assert_eq!(decision.action, Action::ApplySharedObjects);
@@ -518,7 +518,7 @@ fn cluster_does_not_bootstrap_over_existing_volumes() {
         }
     };
     assert_advice(&observed);
-    // One claim has been relabeled, and only its member is running.
+    // One PVC has been relabeled, and only its member is running.
     observed.members = vec![member(1)];
     fail(&mut observed, 1);
     assert_advice(&observed);
@@ -743,7 +743,7 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
     assert!(is_wait(&decide(&spec, &observed, now())));
     spec.config.quota = None;
 
-    // The next step waits until all members have the size and quota of the previous one.
+    // The next expansion waits until the previous one has raised every member's PVC size and storage quota.
     observed.desired_storage_bytes = 11776 << 20;
     observed.quota_bytes = (11776 << 20) / 10 * 9;
     observed.desired_template_hash = "larger quota".into();
@@ -957,7 +957,7 @@ fn unschedulable_pod_has_a_longer_rollback_timeout() {
     }
 }
 
-/// A replacement would have the same image and the same ResourceQuota.
+/// A replacement would fail too, because it would have the same image and be subject to the same ResourceQuota.
 #[test]
 fn member_is_not_replaced_when_its_pod_cannot_start() {
     let (spec, mut observed) = healthy(3);
@@ -976,7 +976,7 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
     let mut conditions = decision.status.conditions.iter();
     let degraded = conditions.find(|c| c.type_ == conditions::DEGRADED).unwrap();
     assert!(degraded.message.contains("exceeded quota"), "{degraded:?}");
-    // The new spec may be what exceeds the quota.
+    // The new spec may be what exceeds the ResourceQuota.
     observed.serialized_template = "new".into();
     let decision = decide(&spec, &observed, now());
     assert_eq!(bad_template_of(&decision), None, "other members are serving with this template");
@@ -1062,7 +1062,7 @@ fn persistently_slow_member_is_replaced_by_adding_first() {
     assert_eq!(decide(&spec, &observed, now()).action, start_replacement, "the member is lagging");
 }
 
-/// A volume cannot change its storage class, and a deleted claim disappears with its Pod.
+/// A PVC is obsolete if it has the wrong storage class, which is immutable, or if it is being deleted.
 #[test]
 fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
     let replacing = |name: Option<&str>| {
@@ -1608,7 +1608,7 @@ fn uncreatable_member_is_removed_when_it_blocks_other_changes() {
 
 #[test]
 fn new_member_is_kept_while_its_node_may_recover() {
-    // The kubelet's deadline is still ahead, passed only a minute ago, or does not apply.
+    // The time from which the node counts as unresponsive is in the future, only a minute ago, or unset.
     let ahead = now().checked_add(Duration::from_secs(30)).unwrap();
     for node_unresponsive_since in [Some(ahead), Some(ago(60)), None] {
         for has_started in [false, true] {
@@ -1767,7 +1767,7 @@ fn bad_template_is_identified_by_generation_and_hash() {
     assert!(!is_retried(&desired), "a bad spec must be fixed by the user");
 }
 
-/// The image name has a typo, and the last known good spec predates the other changes.
+/// One spec update both breaks the Pod template and changes the auth, PVC retention and recovery settings.
 #[test]
 fn rollback_keeps_auth_and_volume_retention_settings() {
     let good = serde_json::to_string(&ClusterSpec::default()).unwrap();

@@ -147,7 +147,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         let value = serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
         file.entry(key.clone()).or_insert(value);
     }
-    // The server can read the limit from its cgroup, but not under a sandboxed container runtime.
+    // The server can read its memory limit from its cgroup, but not under a sandboxed container runtime.
     if let Some(bytes) = cluster.server_memory_limit() {
         file.entry("memory-budget-bytes".to_owned()).or_insert(bytes.into());
     }

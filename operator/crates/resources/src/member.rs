@@ -62,7 +62,8 @@ pub fn stateful_set(
 ) -> Result<StatefulSet, InvalidOverlay> {
     let mut hash = template_hash(cluster)?;
     if restore.is_some() {
-        // A different hash makes the member restart once more, dropping the backup's volume and credentials.
+        // A different hash makes the member restart after the restore, so that its Pod no longer has the backup store's
+        // PVC and credentials.
         hash.insert_str(0, names::RESTORING_HASH_PREFIX);
     }
     let mut template = member_pod(cluster, member)?;
@@ -117,7 +118,7 @@ pub fn member_template(cluster: &Cluster<'_>) -> Result<String, InvalidOverlay> 
     Ok(json!({"pod": member_pod(cluster, MEMBER_PLACEHOLDER)?, "config": config}).to_string())
 }
 
-/// Hashes the desired template and the quota. The hash is the same for all members.
+/// Hashes the desired template and the storage quota. The hash is the same for all members.
 ///
 /// # Errors
 ///
@@ -132,12 +133,14 @@ pub fn template_hash(cluster: &Cluster<'_>) -> Result<String, InvalidOverlay> {
 fn member_pod(cluster: &Cluster<'_>, member: &str) -> Result<PodTemplateSpec, InvalidOverlay> {
     match cluster.recorded_template("pod", member) {
         Some(pod) => Ok(pod),
-        None => pod_template(cluster, member),
+        None => pod_template_from_spec(cluster, member),
     }
 }
 
-/// Renders a member's Pod template from the spec.
-fn pod_template(cluster: &Cluster<'_>, member: &str) -> Result<PodTemplateSpec, InvalidOverlay> {
+fn pod_template_from_spec(
+    cluster: &Cluster<'_>,
+    member: &str,
+) -> Result<PodTemplateSpec, InvalidOverlay> {
     let pods = &cluster.spec.pods;
     let own_labels = cluster.member_labels(member);
     let mut template = PodTemplateSpec {

@@ -15,7 +15,7 @@ pub fn has_pod_monitor(cluster: &Cluster<'_>, capabilities: Capabilities) -> boo
 
 pub(crate) fn pod_monitors(cluster: &Cluster<'_>) -> Vec<Value> {
     let Cluster { name, namespace, .. } = cluster;
-    // etcd's dashboard and alerts select jobs with "etcd" in their name, and treat each job as one cluster.
+    // etcd's dashboard and alerts select scrape jobs with "etcd" in their name, and treat each job as one cluster.
     let job = format!("metastore-etcd/{namespace}/{name}");
     let mut monitors = vec![pod_monitor(cluster, name, cluster.selector(), &job)];
     if cluster.spec.history.is_some() {

@@ -31,7 +31,7 @@ pub fn shared_objects(
 ) -> Vec<Value> {
     let spec = cluster.spec;
     let mut objects = Vec::new();
-    // The default ServiceAccount is kept after a switch to a custom one, since members use it until they restart.
+    // If the spec later names a custom ServiceAccount, this one is not deleted: members use it until they restart.
     if spec.pods.service_account_name.is_empty() {
         objects.push(to_json(service_account(cluster)));
     }
@@ -185,7 +185,7 @@ pub(crate) fn metrics_rule(cluster: &Cluster<'_>) -> NetworkPolicyIngressRule {
     let namespaces = &cluster.spec.network_policy.metrics_namespaces;
     let mut from = allowed_clients(cluster).filter(|_| !namespaces.is_empty());
     if let Some(from) = &mut from {
-        from.extend(namespaces.iter().map(|name| namespace(name)));
+        from.extend(namespaces.iter().map(|name| pods_in_namespace(name)));
     }
     NetworkPolicyIngressRule { from, ports: Some(vec![tcp_port(names::METRICS_PORT)]) }
 }
@@ -217,8 +217,7 @@ fn pods(labels: StringMap) -> NetworkPolicyPeer {
     NetworkPolicyPeer { pod_selector: Some(label_selector(labels)), ..Default::default() }
 }
 
-/// All Pods of a namespace.
-fn namespace(name: &str) -> NetworkPolicyPeer {
+fn pods_in_namespace(name: &str) -> NetworkPolicyPeer {
     let selector = label_selector(string_map([("kubernetes.io/metadata.name", name)]));
     NetworkPolicyPeer { namespace_selector: Some(selector), ..Default::default() }
 }
@@ -236,7 +235,7 @@ fn allowed_clients(cluster: &Cluster<'_>) -> Option<Vec<NetworkPolicyPeer>> {
             label_selector(string_map([("app.kubernetes.io/name", "metastore-operator")]));
         from.push(NetworkPolicyPeer {
             pod_selector: Some(operator),
-            ..namespace(operator_namespace)
+            ..pods_in_namespace(operator_namespace)
         });
     }
     Some(from)

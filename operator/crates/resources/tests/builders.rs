@@ -272,7 +272,8 @@ fn backup_jobs() {
     insta::assert_snapshot!(text);
 }
 
-/// Verification only proves that a restore will work if both Pods have the same identity, resources and metadata.
+/// Verification only proves that a restore will work if the verify Pod and the restore Pod have the same
+/// ServiceAccount, resources and metadata.
 #[test]
 fn restore_pod_matches_the_backup_and_verify_jobs() {
     let store = BackupStore::default();

@@ -10,7 +10,6 @@ const DISCONNECT_RATE: u32 = 4;
 const LOST_RESPONSE_RATE: u32 = 6;
 const HANG_RATE: u32 = 1;
 
-/// A fault injected into one request.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
     /// Responds with this status code without processing the request.
@@ -23,11 +22,10 @@ pub(super) enum Fault {
     Hang,
 }
 
-/// Decides which requests fail.
 #[derive(Default)]
 pub(super) struct FaultInjector {
     random: Option<StdRng>,
-    /// The number of requests left until a simulated restart is over.
+    /// The number of requests that will still fail before the simulated API server restart is over.
     downtime_requests: u32,
     /// `(method, path substring, status code)`: rejects all matching requests. An empty method matches any.
     pub(super) always_reject: Option<(&'static str, &'static str, u16)>,

@@ -127,7 +127,7 @@ async fn operator_crashing_after_each_write_creates_one_undo_job() {
     assert_eq!(calls.iter().filter(|call| call.contains("jobs/")).count(), 1, "{calls:?}");
 }
 
-/// Recreates the object as a namespace restore would, and deletes all Jobs.
+/// Gives the object a new UID and resets its status, as restoring its namespace with Velero would. Deletes all Jobs.
 fn recreate(harness: &Harness, path: &str) -> Value {
     let mut world = harness.server.world.lock();
     world.objects.retain(|path, _| !path.starts_with("jobs/"));

@@ -8,7 +8,7 @@ use metastore_proto::etcdserverpb as pb;
 
 /// The most passes that a scenario may take, including crashes and faults.
 const MAX_SCENARIO_PASSES: usize = 400;
-/// Testing every crash point takes minutes, so they are sharded. Each run tests one shard, chosen by the seed.
+/// Testing all crash points takes minutes, so each run tests only one shard of them, chosen by the seed.
 const SHARDS: u64 = 24;
 
 /// The number of clusters simulated concurrently. They mostly wait for I/O.
@@ -146,7 +146,7 @@ const LIFECYCLE: &[Scenario] = &[
             spec(world)["replicas"] = json!(1);
         },
         is_done: |world| {
-            // Volumes retired by the restore remain.
+            // The earlier in-place restore kept the old members' PVCs and labelled them as retired. Do not count those.
             let is_retired =
                 |claim: &Value| !claim["metadata"]["labels"]["metastore.io/retired"].is_null();
             let claims = world.all("persistentvolumeclaims");

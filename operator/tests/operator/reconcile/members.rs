@@ -43,9 +43,8 @@ pub(super) struct ClusterState {
     pub(super) forbids_volume_expansion: bool,
     /// Whether the cluster has cut over from the etcd that it mirrored.
     pub(super) has_cut_over: bool,
-    /// Maps each claim that holds data to its member ID.
+    /// Maps each PVC that holds data to its member ID.
     pub(super) volumes: BTreeMap<String, u64>,
-    /// Invariant violations.
     pub(super) violations: Vec<String>,
 }
 

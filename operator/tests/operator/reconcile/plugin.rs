@@ -93,7 +93,7 @@ async fn the_plugin_shows_nodes_and_zones() {
     assert_eq!(row.split_whitespace().collect::<Vec<_>>()[2..5], ["Ready", "n1", "west"], "{text}");
 }
 
-/// Falling back to the current context could restart or restore the wrong cluster.
+/// If the plugin ignored `--context` and used the current context, it could restart or restore the wrong cluster.
 #[test]
 fn plugin_forwards_connection_flags_and_rejects_unknown_commands() {
     let directory = tempfile::tempdir().unwrap();

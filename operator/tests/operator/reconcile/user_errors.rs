@@ -98,7 +98,8 @@ async fn operator_regains_access_after_losing_its_user_or_a_password() {
     .await;
 }
 
-/// Whether both passwords match their Secrets, and no member still runs with the Pod template that resets them.
+/// Whether the passwords of root and of the operator's user match their Secrets, and no member still runs with the Pod
+/// template that resets the root password.
 fn passwords_match_secrets(world: &World) -> bool {
     let users = &world.state.auth.users;
     let password_matches = |secret: &str, user: &str| {
@@ -211,7 +212,7 @@ async fn unmanaged_service_is_not_adopted() {
     assert_eq!(accepted["reason"], "NameConflict", "{accepted}");
 }
 
-/// The operator would revert the Service while reconciling the other cluster.
+/// The operator would undo the redirect when it next reconciles the cluster that owns the Service.
 #[tokio::test]
 async fn service_of_another_managed_cluster_is_not_redirected() {
     fn service() -> Value {
@@ -266,7 +267,7 @@ async fn members_are_managed_while_the_spec_is_rejected() {
     .await;
 }
 
-/// For example, cert-manager's webhook ran on the same lost node as a member.
+/// This happens if a failed node hosted both a member and an admission webhook, such as cert-manager's.
 #[tokio::test]
 async fn members_are_replaced_while_a_webhook_is_down() {
     let harness = three_member_cluster().await;
@@ -402,7 +403,7 @@ async fn replacing_a_cert_manager_secret_keeps_its_type() {
     .await;
 }
 
-/// Otherwise, members that restart during the change could not reach their peers.
+/// If the peer certificates were replaced immediately, a member that restarts could not reach its peers.
 #[tokio::test]
 async fn members_keep_their_certificates_when_the_issuer_changes() {
     let harness = three_member_cluster().await;
@@ -473,7 +474,7 @@ fn delete_with_data(world: &mut World) {
     metadata["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
 }
 
-/// `c-ca` is also a common name for a cert-manager CA.
+/// The operator names its CA Secret `<cluster>-ca`, but a user may have given that name to a cert-manager CA.
 #[tokio::test]
 async fn only_operator_owned_secrets_are_deleted_with_the_data() {
     let harness = with_authentication().await;
@@ -523,7 +524,7 @@ async fn orphaned_members_are_adopted() {
     .await;
 }
 
-/// Kubernetes keeps deleted claims only while their Pods are running.
+/// Kubernetes keeps a deleted PVC only while a Pod uses it, so stopping the members would lose their data.
 #[tokio::test]
 async fn deleting_volume_claims_loses_no_data() {
     let harness = three_member_cluster().await;
@@ -666,7 +667,7 @@ async fn test_restore_completes_despite_a_sidecar() {
     }
 }
 
-/// The seed member rereads the backup after each failed start.
+/// The new cluster's first member reads the backup again after each failed start, so the backup must still exist.
 #[tokio::test]
 async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
     let harness = Harness::new(Server::default()).await;
@@ -769,7 +770,7 @@ async fn storage_class_change_replaces_members() {
     .await;
 }
 
-/// A quota larger than the volumes would let all disks fill up at once, without an alarm.
+/// If `quota-backend-bytes` exceeded the PVCs' capacity, all disks could fill up before a NOSPACE alarm is raised.
 #[tokio::test]
 async fn quota_tracks_actual_volume_capacity() {
     fn quotas(world: &World) -> Vec<u64> {

@@ -117,7 +117,7 @@ impl Services {
         }
     }
 
-    /// The limits and the key that identifies the client, or `None` if limits are disabled.
+    /// Returns the per-client limits and the key that identifies this client, or `None` if limits are disabled.
     pub fn limits_of(
         &self,
         headers: &HeaderMap,
@@ -139,7 +139,8 @@ impl Services {
     }
 }
 
-/// Write responses up to this size may exceed the client's byte limit. An HTTP/2 stream uses about as much memory.
+/// The response to a write is sent even if the client is over `--client-max-inflight-bytes`, provided that it is no
+/// larger than this. The HTTP/2 stream itself already uses about this much memory.
 const SMALL_RESPONSE_BYTES: usize = 4096;
 
 /// A unary call in flight.
@@ -158,7 +159,7 @@ pub struct Call {
     remote: Option<SocketAddr>,
     request: RequestExcerpt,
     started: Instant,
-    /// Boxed to keep calls without limits small.
+    /// Boxed, so that `Call` stays small when per-client limits are disabled.
     reservation: Option<Box<BytesReservation>>,
 }
 
@@ -322,7 +323,8 @@ impl Call {
 pub struct StreamCall {
     /// This member's services, for calls on the client's behalf.
     pub services: Services,
-    /// The caller's credentials. Always read, because authentication may be enabled mid-stream.
+    /// The caller's credentials. They are extracted even while authentication is disabled, because it may be enabled
+    /// while the stream is open.
     pub credentials: Credentials,
     /// The metadata of the request.
     pub headers: HeaderMap,
@@ -360,8 +362,9 @@ impl StreamCall {
         self.services.keyspace()
     }
 
-    /// Resolves to the error that must end the stream: the server is stopping, or the client requires a leader and
-    /// either there has been none for about three election timeouts or the mirror is stalled.
+    /// Resolves to the error that must end the stream. Every stream ends when the server stops. If the client requires
+    /// a leader, its stream also ends after about three election timeouts without a leader, or when mirroring from the
+    /// source cluster stalls.
     pub fn interrupted(&self) -> BoxFuture<'static, EtcdError> {
         let replication = &self.member().replication;
         let (drained, leaderless) = (replication.drained(), replication.leaderless());

@@ -1,4 +1,4 @@
-//! The Archiver service, through which the history archiver serves the web UI.
+//! The Archiver service. The history archiver calls it to receive the web UI's lookups and to report their results.
 
 use std::time::Duration;
 

@@ -29,7 +29,7 @@ struct TrackedWatch {
 }
 
 impl EarlyProgress {
-    /// Called after the client at `remote` has read `key` and got at most one pair.
+    /// Called after the client at `remote` has read `key` and the response held at most one key-value pair.
     pub fn after_read(&self, remote: SocketAddr, key: &[u8]) {
         self.notify_progress(remote, |watched| watched.starts_with(key));
     }

@@ -124,7 +124,7 @@ async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, Requ
     Ok(response)
 }
 
-/// Reads a few keys. Runs inline if their blocks are cached and the work is small, since a thread hop would cost more.
+/// Reads a few keys. A small read from the block cache runs inline, which is cheaper than switching to another thread.
 async fn read_inline(
     keyspace: &Arc<Keyspace>,
     request: &RangeRequest,
@@ -397,7 +397,6 @@ fn observe_range(started: Instant, success: bool) {
     METRICS.range_duration[usize::from(success)].observe(started.elapsed().as_secs_f64());
 }
 
-/// Runs a long read on the blocking pool.
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
 ) -> Result<T, RequestError> {
@@ -483,7 +482,7 @@ fn stream_range(
             if done {
                 return;
             }
-            // Double or halve the chunk size toward the maximum request size.
+            // Double or halve the keys per chunk, so that a chunk's encoded size approaches the maximum request size.
             if size < chunk_bytes / 2 {
                 chunk_keys = chunk_keys.saturating_mul(2);
             } else if size > chunk_bytes * 2 {

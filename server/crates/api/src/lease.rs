@@ -67,7 +67,7 @@ pub async fn time_to_live(
     let keyspace = call.keyspace();
     let mut response = keyspace.lease_time_to_live(&request).await?;
     if request.keys {
-        // Check the keys in the response itself, since the lease's keys may change concurrently.
+        // Check permissions on the keys in the response, because the lease's keys may have changed since the read.
         keyspace.check_leases_read(&[request.id], &response, &call.credentials).await?;
     }
     keyspace.complete_header(&mut response.header);

@@ -23,7 +23,7 @@ struct Method {
     serve: fn(Services, Request<RequestBody>, Option<SocketAddr>) -> ResponseFuture,
 }
 
-/// Each RPC boxes its own future. A shared future type would be as large as the largest, and futures get copied.
+/// Each RPC boxes its own future. With one shared future type, every call would copy the bytes of the largest future.
 macro_rules! methods {
     ($($kind:ident $rpc:ident $learner:path, $clients:ident => $handler:path;)*) => {
         static METHODS: &[Method] = &[

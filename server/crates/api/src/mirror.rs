@@ -14,10 +14,10 @@ use tonic::Status;
 
 use crate::admission::Call;
 
-/// The default limit for the write pause.
+/// The default limit on how long a cutover or rollback may pause writes.
 const DEFAULT_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Timeout for getting the source's revision. Clients wait 2 s for the status.
+/// Timeout for reading the source cluster's revision. Shorter than the 2 s that clients wait for the mirror status.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
 const NO_SOURCE: &str =
     "there is no cluster to mirror: this member was started without --mirror-endpoints";
@@ -80,7 +80,7 @@ pub async fn cutover(call: &Call, request: CutoverRequest) -> Result<CutoverResp
     Ok(CutoverResponse {
         header: Some(call.keyspace().header()),
         last_revision: result.last_revision,
-        pause_microseconds: microseconds(result.pause),
+        pause_microseconds: to_microseconds(result.pause),
     })
 }
 
@@ -91,7 +91,7 @@ pub async fn rollback(call: &Call, request: RollbackRequest) -> Result<RollbackR
     Ok(RollbackResponse {
         header: Some(call.keyspace().header()),
         last_revision: result.last_revision,
-        pause_microseconds: microseconds(result.pause),
+        pause_microseconds: to_microseconds(result.pause),
     })
 }
 
@@ -106,7 +106,7 @@ fn pause_max(milliseconds: u64) -> Duration {
     }
 }
 
-fn microseconds(time: Duration) -> u64 {
+fn to_microseconds(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 

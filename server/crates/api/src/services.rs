@@ -52,7 +52,6 @@ impl Services {
         &self.0.member
     }
 
-    /// The mirror, if `--mirror-endpoints` is set.
     pub(crate) fn mirror(&self) -> Option<&Arc<Mirror>> {
         self.0.mirror.as_ref()
     }

@@ -115,7 +115,7 @@ struct WatchBody {
     batch_delay: Option<Pin<Box<Sleep>>>,
 }
 
-/// Shares of the client's limits that a watch stream holds.
+/// What a watch stream has reserved against its client's limits on streams and watches.
 struct Reservations {
     watches: Reservation,
     _stream: Reservation,
@@ -156,7 +156,7 @@ impl WatchBody {
     }
 
     fn create(&mut self, create: WatchCreateRequest) {
-        // A negative start revision is rejected first and never becomes a watch.
+        // Reserve nothing for a request with a negative start revision, because it is always rejected.
         if let Some(reservations) = &mut self.reservations
             && create.start_revision >= 0
             && reservations.watches.grow(1).is_err()
@@ -287,7 +287,7 @@ impl HttpBody for WatchBody {
         }
         if !buffer.is_empty() {
             observe_frame(started.elapsed(), events);
-            // After a full frame, more is queued, so do not delay.
+            // A full frame suggests that more responses are queued, so delay the next frame only after a partial one.
             if let Some(batch_delay) = &mut this.batch_delay
                 && events > 0
                 && buffer.len() < FRAME_BYTES_MAX
@@ -314,7 +314,6 @@ impl HttpBody for WatchBody {
     }
 }
 
-/// Records the metrics for one frame.
 fn observe_frame(elapsed: Duration, events: usize) {
     let seconds = elapsed.as_secs_f64();
     if events == 0 {

@@ -292,7 +292,8 @@ impl AuthState {
             Request::Put(put) => self.check_put(identity, leases, put),
             Request::DeleteRange(delete) => Ok(self.check_delete(identity, delete)?),
             Request::Txn(txn) => self.check_txn(identity, leases, txn),
-            // An expired lease is revoked by the server.
+            // Only revocations by clients are checked. The server sets `expired_in_term` when it revokes an expired
+            // lease.
             Request::LeaseRevoke(revoke) if revoke.expired_in_term == 0 => {
                 self.check_lease_write(identity, leases, revoke.id)
             }

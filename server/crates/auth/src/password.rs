@@ -49,7 +49,7 @@ pub fn hash(password: &str, cost: BcryptCost, salt: [u8; 16]) -> Result<Bytes, R
     }
     let parts = bcrypt::hash_with_salt(password, cost.0, salt)
         .map_err(|error| RequestError::Unknown(format!("bcrypt: {error}")))?;
-    // etcd writes version 2a. The letter does not affect the hash.
+    // etcd writes bcrypt version `2a`. The version label does not affect the hash value.
     Ok(parts.format_for_version(bcrypt::Version::TwoA).into())
 }
 

@@ -33,7 +33,7 @@ pub fn client_config(roots: TrustStore, identity: CertifiedKey) -> Result<Client
     Ok(config)
 }
 
-/// Builds a verifier that checks the chain and host name with `verify`, and the handshake signature itself.
+/// Builds a verifier that calls `verify` to check the chain and host name, and also checks the handshake signature.
 pub fn server_verifier(
     verify: impl Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &str, UnixTime) -> Result<(), Error>
     + Send

@@ -80,7 +80,7 @@ pub fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, Pa
     let leaf =
         Certificate::from_der(leaf).map_err(|error| ParseError::Certificate(error.to_string()))?;
     let key = signing_key(key)?;
-    // Check that the key matches the certificate by signing, since not every library exposes the public key.
+    // Sign a test message to check that the key matches the certificate: not every key type exposes its public key.
     const TEST_MESSAGE: &[u8] = b"metastore";
     let schemes = crate::schemes();
     let signer = key.choose_scheme(&schemes);

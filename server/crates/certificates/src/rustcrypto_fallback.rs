@@ -156,7 +156,7 @@ impl fmt::Debug for FallbackKey {
 
 impl SigningKey for FallbackKey {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
-        // Every peer offers one of the first two. Longer digests may not fit in a 1024-bit signature.
+        // Prefer SHA-256, which every peer offers, because longer digests may not fit in a 1024-bit RSA signature.
         const RSA_SCHEMES: &[SignatureScheme] = &[
             SignatureScheme::RSA_PSS_SHA256,
             SignatureScheme::RSA_PKCS1_SHA256,

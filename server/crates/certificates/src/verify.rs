@@ -146,8 +146,8 @@ impl<'a> ChainBuilder<'a> {
 
     /// Whether each certificate of a chain is signed by the next one, which must be a valid issuer.
     ///
-    /// Verified from the root down: the peer may choose a key that is slow to verify with, so a key is only used once
-    /// a trusted one has signed it.
+    /// Signatures are checked from the root down, so a key is used only after a trusted key has signed it. Otherwise an
+    /// untrusted peer could stall this thread by sending keys that make verification slow.
     fn is_valid_chain(&mut self, chain: &[&Certificate]) -> bool {
         chain.windows(2).enumerate().rev().all(|(path_length, pair)| {
             let (child, issuer) = (pair[0], pair[1]);
@@ -289,7 +289,7 @@ mod tests {
             .map_err(|error| error.to_string())
     }
 
-    /// The peer chooses the keys it sends, and slow ones would stall all clients.
+    /// An untrusted peer could send keys that make signature verification slow, which would stall all clients.
     #[test]
     fn an_untrusted_key_is_never_used_for_verification() {
         let (_, trusted) = new_ca("trusted", None);

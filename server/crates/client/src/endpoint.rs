@@ -47,7 +47,7 @@ const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 /// How often a failed endpoint is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Receiving this much within a timeout counts as progress. Pings alone stay far below it.
+/// Receiving this many bytes within one idle timeout counts as progress. Keepalive pings alone add up to far fewer.
 const PROGRESS_BYTES_MIN: usize = 16 * 1024;
 
 /// Awaits `response` until a full `timeout` passes without progress. On a slow link, a response may be queued behind
@@ -71,9 +71,7 @@ pub async fn with_idle_timeout<T>(
 pub struct Endpoint {
     /// The endpoint as configured.
     pub name: String,
-    /// The parsed address.
     pub target: Target,
-    /// The gRPC connection.
     pub connection: Connection,
     /// Whether it is currently considered unresponsive.
     pub has_failed: AtomicBool,
@@ -220,7 +218,7 @@ impl Endpoint {
         tokio::pin!(response);
         let before = self.received_bytes();
         let completed = if is_lease_renewal {
-            // The lease would expire while its renewal waits behind large responses.
+            // Use a fixed timeout: large responses could keep extending an idle timeout until the lease expires.
             tokio::time::timeout(timeout, &mut response).await.ok()
         } else {
             with_idle_timeout(timeout, || self.received_bytes(), &mut response).await
@@ -245,11 +243,9 @@ fn is_lease_renewal(request: &Request<Body>, is_unary: bool) -> bool {
     is_unary && request.uri().path() == rpc::LEASE_KEEP_ALIVE.path()
 }
 
-/// Builds a gRPC request.
 pub fn request(path: &str, headers: &HeaderMap, body: Body) -> Request<Body> {
     let mut request = Request::new(body);
     *request.method_mut() = Method::POST;
-    // Paths are our own constants.
     *request.uri_mut() = path.parse().expect("the path of a gRPC method is a URI");
     *request.headers_mut() = headers.clone();
     let request_headers = request.headers_mut();

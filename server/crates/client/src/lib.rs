@@ -70,7 +70,7 @@ const API_VERSION: &str = "client-api-version";
 const FORWARDED_HEADERS: [&str; 5] =
     ["token", "authorization", REQUIRE_LEADER, API_VERSION, "grpc-timeout"];
 
-/// Request extension that records the chosen endpoint and its byte count at that time.
+/// Request extension that records the chosen endpoint, and how many bytes it had transferred when it was chosen.
 type ChosenEndpoint = Arc<ArcSwapOption<(Arc<Endpoint>, usize)>>;
 
 /// Selects the headers that a proxy forwards to the cluster.
@@ -226,7 +226,8 @@ impl Cluster {
         names.collect()
     }
 
-    /// Deprioritizes this endpoint, replacing any earlier choice. An empty name clears the choice.
+    /// Makes `name` the only deprioritized endpoint, which is tried after other healthy ones. An empty name selects
+    /// none.
     pub fn deprioritize(&self, name: &str) {
         for endpoint in self.0.endpoints.load().iter() {
             endpoint.is_deprioritized.store(endpoint.name == name, Ordering::Relaxed);
@@ -458,7 +459,7 @@ impl Cluster {
         let (mut parts, body) = request.into_parts();
         let messages = ReplayBuffer::new(body);
         async move {
-            // Without a token, the cluster would identify the user by the certificate.
+            // Log in first: without a token, the cluster would run the request as the client certificate's user.
             let may_log_in = self.0.options.credentials.is_some() && self.0.token.lock().is_none();
             if may_log_in && !*self.0.login.lock().await {
                 self.renew_token(&None).await?;
@@ -527,7 +528,8 @@ impl Cluster {
                 if requires_leader {
                     headers.insert(REQUIRE_LEADER, HeaderValue::from_static("true"));
                 }
-                // A stream may time out even on the last endpoint, because the caller reopens it.
+                // A unary call keeps waiting on the last endpoint. A stream may time out there, as its caller reopens
+                // it.
                 let can_fail_over = may_retry && (position + 1 < count || !is_unary);
                 let response =
                     endpoint.send_with_timeout(timeout, request, is_unary, messages, can_fail_over);
@@ -664,7 +666,7 @@ mod tests {
     type Behavior = fn(&Parts) -> Option<Status>;
 
     /// Starts a fake member that reads each request and responds as `behavior` says. Returns its endpoint.
-    async fn member(behavior: Behavior) -> String {
+    async fn start_fake_member(behavior: Behavior) -> String {
         serve(move |request| async move {
             let (parts, body) = request.into_parts();
             body.collect().await.expect("a request");
@@ -713,7 +715,7 @@ mod tests {
         };
         let endpoints: Vec<String> = members.iter().map(|name| (*name).clone()).collect();
         let cluster = Cluster::new(&endpoints, options).expect("endpoints");
-        // Connect first: on a busy machine, connecting may take longer than a request waits.
+        // Connect first: on a busy machine, connecting may take longer than the request's retry deadline.
         for endpoint in cluster.0.endpoints.load_full().iter() {
             while endpoint.name != CLOSED && endpoint.connection.open().await.is_err() {}
         }
@@ -722,8 +724,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_idempotent_requests_are_retried_when_lost() {
-        let healthy = member(|_| Some(Status::ok(""))).await;
-        let resetting = member(|_| None).await;
+        let healthy = start_fake_member(|_| Some(Status::ok(""))).await;
+        let resetting = start_fake_member(|_| None).await;
         let closed = CLOSED.to_owned();
         for (rpc, is_retried) in [(&rpc::RANGE, true), (&rpc::PUT, false)] {
             let response = call(&[&resetting, &healthy], rpc).await;
@@ -737,16 +739,16 @@ mod tests {
 
     #[tokio::test]
     async fn rejected_requests_fail_over() {
-        let healthy = member(|_| Some(Status::ok(""))).await;
-        let learner = member(|_| Some(EtcdError::NotSupportedForLearner.into())).await;
-        let leaderless = member(|parts| {
+        let healthy = start_fake_member(|_| Some(Status::ok(""))).await;
+        let learner = start_fake_member(|_| Some(EtcdError::NotSupportedForLearner.into())).await;
+        let leaderless = start_fake_member(|parts| {
             let is_rejected = parts.headers.contains_key(REQUIRE_LEADER);
             is_rejected.then(|| EtcdError::NoLeader.into())
         });
         let leaderless = leaderless.await;
         let response = call(&[&learner, &leaderless, &healthy], &rpc::PUT).await;
         assert!(response.is_ok(), "{response:?}");
-        let electing = member(|parts| {
+        let electing = start_fake_member(|parts| {
             let is_rejected = parts.headers.contains_key(REQUIRE_LEADER);
             Some(if is_rejected { EtcdError::NoLeader.into() } else { Status::ok("") })
         });
@@ -760,7 +762,7 @@ mod tests {
     #[tokio::test]
     async fn a_read_is_retried_after_a_server_side_timeout() {
         static READS: AtomicUsize = AtomicUsize::new(0);
-        let member = member(|parts| {
+        let member = start_fake_member(|parts| {
             if parts.uri.path() != rpc::RANGE.path() || READS.fetch_add(1, Ordering::Relaxed) > 0 {
                 return Some(Status::ok(""));
             }
@@ -797,7 +799,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_rejected_token_is_renewed() {
-        let member = member(|parts| {
+        let member = start_fake_member(|parts| {
             let token = parts.headers.get("token");
             let is_valid = token.is_some_and(|token| token == "new");
             if is_valid || parts.uri.path() == rpc::AUTHENTICATE.path() {
@@ -813,7 +815,7 @@ mod tests {
     /// Without a token, a member identifies the user by the certificate, and that user may have fewer permissions.
     #[tokio::test]
     async fn a_user_with_a_password_logs_in_before_the_first_request() {
-        let member = member(|parts| {
+        let member = start_fake_member(|parts| {
             let has_token = parts.headers.contains_key("token");
             if has_token || parts.uri.path() == rpc::AUTHENTICATE.path() {
                 Some(Status::ok(""))

@@ -44,7 +44,8 @@ const CHUNK_ENTRIES_MAX: usize = 256;
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 /// Chunks read ahead of the apply thread.
 const CHUNKS_IN_FLIGHT_MAX: usize = 4;
-/// Maximum entries applied inline on the Raft thread with over two CPUs. They cost about two context switches.
+/// Maximum entries applied inline on the Raft thread if the machine has more than two CPUs. Applying this many costs
+/// about as much as the two context switches needed to hand them to the apply thread.
 const INLINE_ENTRIES_MAX: usize = 8;
 /// Maximum virtual time for a simulated snapshot install. It exceeds the simulation's election timeout.
 const SIMULATED_INSTALL_MAX: Duration = Duration::from_millis(400);
@@ -253,7 +254,6 @@ impl ApplyExecutor {
     }
 }
 
-/// State of the apply thread.
 struct Applier {
     state_machine: Arc<dyn StateMachine>,
     watermark: Arc<AppliedWatermark>,
@@ -338,11 +338,12 @@ impl StateMachineAdapter {
         let thread = std::thread::Builder::new().name("apply".into()).spawn({
             let unfinished = unfinished.clone();
             move || {
-                // Parks immediately when idle. Channels that spin first cost 3% of the server's CPU time.
+                // This channel parks an idle thread at once. One that spins first would cost 3% of the server's CPU
+                // time.
                 while let Some((job, done)) = receiver.blocking_recv() {
                     let result = applier.run(job);
                     unfinished.fetch_sub(1, Ordering::Release);
-                    // The core may have stopped meanwhile.
+                    // Fails only if the Raft core has stopped.
                     let _ = done.send(result);
                 }
             }
@@ -353,7 +354,8 @@ impl StateMachineAdapter {
             unfinished,
             single_member: adapter.single_member.clone(),
             inline_entries_max: match cores {
-                // A second thread gains nothing when the client thread occupies the other core.
+                // With two CPUs, the thread that serves clients occupies the other one, so an apply thread gains
+                // nothing.
                 ..=2 => usize::MAX,
                 _ => INLINE_ENTRIES_MAX,
             },
@@ -394,12 +396,10 @@ impl StateMachineAdapter {
         self.single_member.clone()
     }
 
-    /// Whether a snapshot is being built.
     pub(crate) fn building_snapshot(&self) -> Arc<AtomicBool> {
         self.building_snapshot.clone()
     }
 
-    /// Submits a job and returns a receiver for its result.
     async fn submit(&self, job: Job) -> oneshot::Receiver<Result<(), StateMachineError>> {
         let (done, result) = oneshot::channel();
         match &self.execution {

@@ -1,7 +1,7 @@
 //! Backpressure on proposals when the disk or the followers fall behind.
 //!
-//! The log never blocks its caller, and stops the member if its queue grows too large. So proposals wait before they
-//! enter the Raft core, as in etcd: clients see higher latency, and eventually `request timed out`.
+//! Appending to the Raft log never blocks, and the member exits if the log's write queue grows too large. So proposals
+//! wait before they enter the Raft core. As in etcd, clients see higher latency, then `request timed out`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,7 +15,8 @@ use crate::options::ConsensusOptions;
 use crate::raft_types::{RaftVote, log_id};
 use crate::state_machine::LogPosition;
 
-/// Election timeouts without a commit before the leader steps down. Longer than the connect timeout, which is four.
+/// Election timeouts without a commit before the leader steps down. This exceeds the timeout for connecting to a peer,
+/// which is four election timeouts.
 const STALL_ELECTION_TIMEOUTS: u32 = 5;
 /// Election timeouts for which a leader refrains from campaigning after stepping down.
 const ELECTION_DELAY_TIMEOUTS: u32 = 3;
@@ -28,13 +29,13 @@ struct Stall {
     committed: Option<LogPosition>,
     /// Heartbeat intervals so far. Counting ticks excludes time during which the process was paused.
     ticks: u32,
-    /// Whether a quorum has acknowledged anything on an append connection.
+    /// Whether the leader lease was ever valid during the stall, which shows that a quorum responded on the append
+    /// connections.
     had_lease: bool,
     /// Each voter's replication failure count at the start of the stall.
     failures: BTreeMap<u64, u64>,
 }
 
-/// Tracks the current stall, if any.
 #[derive(Default)]
 pub(crate) struct CommitStallDetector(Option<Stall>);
 
@@ -96,7 +97,7 @@ pub(crate) async fn step_down(
     };
     tracing::warn!(term, "stepping down: a quorum responds to heartbeats, but appends fail");
     contact.delay_election(options.election_timeout * ELECTION_DELAY_TIMEOUTS);
-    // The vote is granted only if the candidate's log is at least as up to date as ours.
+    // Claim a last entry in the next term, because openraft only votes for a candidate whose log is up to date.
     let mut request = VoteRequest::new(RaftVote::new(term + 1, other), Some(log_id(term + 1, 0)));
     request.leadership_transfer = true;
     // Fails only when the core has stopped.

@@ -247,8 +247,8 @@ impl Consensus {
         }
     }
 
-    /// Requests a new snapshot, because the current one may pin files that the store has since rewritten. Returns
-    /// immediately: a follower may still be receiving the old one. Does nothing if there is no snapshot.
+    /// Requests a new snapshot, because the current one may pin files that the store has since rewritten. Does not
+    /// wait, since the build is deferred while a follower receives the current snapshot. Does nothing if there is none.
     pub fn replace_snapshot(&self) {
         let leadership = &self.inner.leadership;
         if leadership.snapshot_index().is_some() {
@@ -467,13 +467,15 @@ impl Consensus {
         self.quorum_read_index().await
     }
 
-    /// The read index fast path for a single-member cluster. Not used with learners, which may be ahead in applying.
+    /// The read index fast path for a single-member cluster. Not used if there are learners, because a learner may
+    /// apply an entry before the leader does.
     ///
     /// Writes are applied here before they are acknowledged, so the applied position is enough, provided it is in the
     /// current term. Entries of earlier terms may have been acknowledged before a restart.
     ///
-    /// The role is a cached copy, and a new voter could be elected and commit before it is refreshed. Also, a
-    /// just-removed voter may have acknowledged writes not yet applied here. So any membership change disables this.
+    /// Any membership change disables the fast path, for two reasons. The role is cached, and a new voter could become
+    /// leader and commit before the cache is refreshed. Also, a voter that was just removed may have acknowledged
+    /// writes that this member has not applied yet.
     fn sole_voter_read_index(&self) -> Option<ReadIndex> {
         let inner = &*self.inner;
         if inner.has_changed_membership.load(Ordering::SeqCst) {

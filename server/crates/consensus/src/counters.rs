@@ -9,7 +9,6 @@ use metastore_proto::MemberId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Monotonic counters.
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) entries_appended: AtomicU64,
@@ -106,7 +105,7 @@ impl PeerCounters {
         self.round_trip_micros.store(new.max(1), Ordering::Relaxed);
     }
 
-    /// Raises the estimate to at least `waited`, after a timeout.
+    /// Raises the smoothed round-trip time to at least `waited`, after a request has timed out.
     pub(crate) fn raise_round_trip(&self, waited: Duration) {
         let micros = waited.as_micros().min(u128::from(u64::MAX)) as u64;
         self.round_trip_micros.fetch_max(micros, Ordering::Relaxed);
@@ -124,7 +123,6 @@ impl Counters {
         self.peers.lock().entry(member).or_default().clone()
     }
 
-    /// Whether a snapshot is being sent to any peer.
     pub(crate) fn is_sending_snapshot(&self) -> bool {
         let peers = self.peers.lock();
         let mut sent = peers.values().map(|peer| &peer.snapshots_sent);

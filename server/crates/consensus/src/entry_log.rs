@@ -36,8 +36,8 @@ pub trait EntryLog: Send + Sync + 'static {
     fn is_only_on_disk(&self, _index: u64) -> bool {
         false
     }
-    /// Makes callers write, sync and run completions on their own thread. That is cheaper than the writer thread if
-    /// the caller has nothing else to do.
+    /// If enabled, writes, syncs and completion callbacks run on the calling thread. That is cheaper than handing them
+    /// to the log's writer thread if the caller has nothing else to do.
     fn set_inline_writes(&self, _inline_writes: bool) {}
     /// Bytes queued for writing.
     fn queued_bytes(&self) -> usize {

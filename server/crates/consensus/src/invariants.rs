@@ -162,7 +162,7 @@ impl EntryLog for Invariants {
                 vote.leader_id.term >= before.leader_id.term,
                 "the term goes back from {before} to {vote}: {BUG}"
             );
-            // Within a term, openraft's order lets only the elected leader replace a vote.
+            // By openraft's ordering of votes, a vote can change within a term only to that term's elected leader.
             invariant!(self, vote >= before, "the vote changes from {before} to {vote}: {BUG}");
         }
         self.hard_state.lock().vote = Some(vote);
@@ -286,7 +286,7 @@ impl StateMachine for Invariants {
             next_index(last) >= next_index(applied),
             "the snapshot at {last:?} is behind the applied {applied:?}: {BUG}"
         );
-        // At startup, the local snapshot may be behind the commit index. The log has the rest.
+        // Keep the higher commit index: at startup, the log may hold committed entries that follow the local snapshot.
         let mut state = self.hard_state.lock();
         let committed = state.committed;
         state.committed = committed.max(last);

@@ -204,8 +204,8 @@ impl Leadership {
         self.data.borrow_watched().snapshot.map(|log_id| log_id.index)
     }
 
-    /// Entries applied since the last snapshot. Both indexes come from the same openraft metrics. [`AppliedWatermark`]
-    /// advances earlier, and would trigger a new snapshot right after installing one.
+    /// Entries applied since the last snapshot. Both indexes come from openraft's metrics. [`AppliedWatermark`]
+    /// advances before those metrics do, so using it would trigger a new snapshot right after one is installed.
     pub(crate) fn entries_since_snapshot(&self) -> u64 {
         let data = self.data.borrow_watched();
         let count = |last: Option<LogId>| last.map_or(0, |last| last.index + 1);
@@ -221,7 +221,7 @@ impl Leadership {
         let leader = role.leader?;
         let age = if !role.is_leader {
             if leader == self.member {
-                // Stepped down, or restarted with the vote of its former term.
+                // The stored vote still names this member as leader, but it has since stepped down or restarted.
                 return None;
             }
             self.contact.age(leader, role.term)?

@@ -56,7 +56,7 @@ impl LogAdapter {
             .collect()
     }
 
-    /// Reads one batch. Disk reads go to a blocking thread, because the Raft thread sends heartbeats.
+    /// Reads one batch. Disk reads run on a blocking thread, so that they do not delay the Raft thread's heartbeats.
     async fn read_batch(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         if !self.log.is_only_on_disk(from) {
             return self.read(from, to, READ_BYTES_MAX);
@@ -113,8 +113,8 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
         let is_purged =
             |log: &dyn EntryLog| log.state().purged.is_some_and(|last| start <= last.index);
         match self.read_batch(start, end).await {
-            // Either a new leader truncated the log meanwhile, or a follower lost its log and no longer holds back the
-            // purge. openraft replaces this stream in both cases.
+            // Either a new leader truncated the local log during the read, or the entries were purged and the follower
+            // needs them again because it lost its log. In both cases, openraft replaces this replication stream.
             Err(error)
                 if error.kind() == io::ErrorKind::NotFound
                     && (was_on_disk || is_purged(&*self.log)) =>
@@ -182,7 +182,6 @@ fn next_after(batch: &[Entry], from: u64) -> u64 {
         + 1
 }
 
-/// Creates a completion callback and a future for its result.
 fn completion() -> (raft_log::Completion, impl Future<Output = io::Result<()>>) {
     let (sender, receiver) = oneshot::channel();
     let done: raft_log::Completion = Box::new(move |result| {

@@ -41,9 +41,9 @@ use crate::transport::server::PeerServer;
 use crate::transport::snapshot::SnapshotService;
 use crate::transport::{Connector, Listener, Peers};
 
-/// Lower bound on how long a peer connection may make no progress. Allows for one fsync on a slow disk.
+/// Minimum timeout for a peer connection that makes no progress. Allows for one fsync on a slow disk.
 const PROGRESS_TIMEOUT_MIN: Duration = Duration::from_millis(500);
-/// Cap on the consecutive failed elections that increase the backoff.
+/// The election backoff stops growing after this many consecutive failed elections.
 const FAILED_ELECTIONS_MAX: u64 = 4;
 /// Entries purged at a time, to avoid writing a purge record per entry.
 const PURGE_BATCH_MAX: u64 = 1000;
@@ -56,7 +56,7 @@ const APPEND_ENTRIES_MAX: u64 = 1024;
 /// openraft's snapshot timeout, as a last resort. The transport detects stalled transfers.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How often standby connections that were used or closed are replaced.
+/// How often to replace standby connections (spare peer connections opened in advance) that were used or closed.
 const STANDBY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Everything needed to start a node, except the runtime.
@@ -109,8 +109,9 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
     let config = Config {
         cluster_name: format!("{:x}", options.cluster_id),
         enable_tick: false,
-        // openraft uses this as the heartbeat timeout, with one heartbeat in flight. It ignores late responses, so a
-        // short timeout would cost an idle leader its lease. The transport drops broken connections sooner.
+        // openraft also uses this value as the response timeout of its single in-flight heartbeat. It ignores late
+        // responses, so a short timeout would make an idle leader lose its lease. A long timeout is harmless, because
+        // the transport detects broken connections sooner.
         heartbeat_interval: election * 9 / 10,
         heartbeat_min_interval: Some(suppression),
         election_timeout_min: election * 6 / 5,
@@ -187,7 +188,6 @@ async fn run_election_timer(
     }
 }
 
-/// Keeps standby connections to all other members.
 async fn maintain_standby_connections(dialer: Arc<Dialer>, leadership: Arc<Leadership>) {
     loop {
         let mut members: Vec<u64> = leadership.membership().nodes().map(|(id, _)| *id).collect();
@@ -393,7 +393,8 @@ impl Node {
     }
 }
 
-/// Fails if there is a gap between the store and the log. The member would silently skip those entries.
+/// Fails if entries are missing between the store's last entry and the log's first. The member would silently skip
+/// them.
 fn check_for_gap(
     state_machine: &dyn StateMachine,
     log: &dyn EntryLog,
@@ -567,9 +568,9 @@ impl PeriodicWork {
         });
     }
 
-    /// Check quorum. A leader that can send but not receive would keep its followers from electing a new one. So after
-    /// one election timeout without acknowledgements, it suspends heartbeats for three election timeouts. That leaves
-    /// one for a queued heartbeat to arrive, and two for the followers to time out.
+    /// Check quorum. A leader that can send but not receive would keep its followers from electing a new leader. So
+    /// after one election timeout without acknowledgements, it suspends heartbeats for three election timeouts: one
+    /// timeout for already queued heartbeats to arrive, and two more for the followers' election timers to fire.
     ///
     /// Returns whether to send a heartbeat. Counts heartbeats, not time, so a VM pause does not look like quorum loss.
     fn check_quorum(&mut self) -> bool {
@@ -628,8 +629,8 @@ impl PeriodicWork {
         }
     }
 
-    /// Whether half the log's size limit has been applied since the last snapshot: a few large entries can fill the
-    /// disk too. Uses the log's size, because a counter would reset on restart.
+    /// Whether over half of `log_bytes_max` has been logged since the last snapshot. A few large entries can fill the
+    /// disk before the entry count triggers a snapshot. Uses the log's size, because a counter would reset on restart.
     fn log_needs_snapshot(&self) -> bool {
         let purge_index = self.log.purge_index_for_size(self.options.log_bytes_max / 2);
         purge_index > self.leadership.snapshot_index() && purge_index <= self.applied.index()
@@ -659,7 +660,8 @@ impl PeriodicWork {
         }
     }
 
-    /// Pings the peers to find out whether this member was removed. Learners never campaign, so they rely on this.
+    /// Pings the peers to find out whether this member was removed from the cluster. A voter also finds out when it
+    /// campaigns, but a learner never campaigns.
     fn ping_if_isolated(&mut self) {
         self.peers.prune_removed();
         let Role { is_leader, .. } = self.leadership.role();

@@ -12,11 +12,11 @@ pub const SNAPSHOT_ENTRIES_DEFAULT: u64 = 10_000;
 /// Entries retained after a snapshot, so that a briefly absent follower can catch up from the log (etcd's
 /// `SnapshotCatchUpEntries`).
 pub const SNAPSHOT_CATCHUP_ENTRIES_DEFAULT: u64 = 5_000;
-/// Default of [`ConsensusOptions::log_bytes_max`]: eight segments.
+/// Default of [`ConsensusOptions::log_bytes_max`]: eight Raft log segments.
 const LOG_BYTES_MAX_DEFAULT: u64 = 512 << 20;
 
-/// Default of [`ConsensusOptions::in_flight_bytes_max`]. Far below the log's fatal queue limit, and more than a busy
-/// disk writes in 100 ms.
+/// Default of [`ConsensusOptions::in_flight_bytes_max`]. More than a busy disk writes in 100 ms, and far below the size
+/// of the Raft log's write queue at which the member exits.
 pub const IN_FLIGHT_BYTES_MAX_DEFAULT: usize = 64 << 20;
 
 /// Default of [`ConsensusOptions::snapshot_progress_timeout`].
@@ -43,8 +43,8 @@ pub struct ConsensusOptions {
     pub snapshot_log_bytes: u64,
     /// Entries retained in the log before the last snapshot; default 5 000.
     pub snapshot_catchup_entries: u64,
-    /// Log size above which fewer entries are retained; default 512 MiB. Applying half this size triggers a snapshot,
-    /// regardless of the entry count. Entries after the last snapshot are never purged.
+    /// Log size above which fewer than `snapshot_catchup_entries` are retained; default 512 MiB. Applying half this
+    /// size triggers a snapshot, regardless of the entry count. Entries after the last snapshot are never purged.
     pub log_bytes_max: u64,
     /// Backpressure limit; default 64 MiB. It applies separately to pending proposals, to the local disk queue, and to
     /// each follower's unacknowledged entries.

@@ -9,7 +9,6 @@ use crate::status::ReadIndex;
 /// Maximum readers queued for a round. Further readers wait for a slot and join a later round.
 pub(crate) const WAITERS_MAX: usize = 16_384;
 
-/// A waiting reader.
 pub(crate) type Waiter = completion::Sender<Result<ReadIndex, ReadIndexError>>;
 
 /// Registers readers for the next round. Clones share the same queue.

@@ -99,7 +99,7 @@ async fn round(context: &RoundContext) -> Result<ReadIndex, ReadIndexError> {
         // Allow for two hops: to the leader, and from there to a quorum.
         let timeout = 2 * context.timeout;
         let read = context.peers.read_index(leader, timeout).await?;
-        // Readers wait on the index alone, so check that the local committed log has not diverged from the leader's.
+        // Readers wait for the index without comparing terms, so check that our committed log matches the leader's.
         context.invariants.check_leader(read.term.0, read.index);
         read
     };

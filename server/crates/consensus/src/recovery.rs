@@ -4,7 +4,7 @@
 //! a committed entry, or give a deposed leader a quorum. So the member goes through two states:
 //!
 //! 1. [`Recovery::Unconfirmed`]: it rejects every request, and responds to appends with a nonce. The leader then
-//!    confirms its term with a quorum of the other voters, and sends the member its vote and last log position.
+//!    confirms its term with a quorum of the other voters, and sends its own vote and last log position to the member.
 //! 2. [`Recovery::CatchingUp`]: it accepts appends but does not campaign, and votes as if its log had that position.
 //!
 //! A member that discarded an intact log still knows its vote and last position, so it starts in the second state.
@@ -86,7 +86,8 @@ pub(crate) struct RecoveryGate {
     health: Arc<dyn StorageHealth>,
     log: Arc<dyn EntryLog>,
     fatal: Arc<FatalReporter>,
-    /// Ties a confirmation to this process. A confirmation from before a restart may not cover all lost entries.
+    /// Ties the leader's confirmation to this process, because one that was issued before this member restarted may not
+    /// cover all lost entries.
     nonce: u64,
     /// By this time, any election in which this member voted before restarting is over.
     confirmable_at: Instant,
@@ -132,7 +133,7 @@ impl RecoveryGate {
         }
     }
 
-    /// The response to an append while the member may not acknowledge it.
+    /// The response to every append while the member is in the [`Recovery::Unconfirmed`] state.
     pub(crate) fn rejection(&self) -> peer::append_response::Result {
         if Instant::now() < self.confirmable_at {
             return peer::append_response::Result::Failed("the member is recovering".into());
@@ -159,7 +160,7 @@ impl RecoveryGate {
         self.transition(Some(Recovery::Unconfirmed)).await;
     }
 
-    /// Adopts the vote of a confirmed leader.
+    /// Adopts the vote of a leader whose term a quorum has confirmed, and moves on to [`Recovery::CatchingUp`].
     pub(crate) async fn confirm(
         &self,
         raft: &RaftNode,

@@ -82,8 +82,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Returns an empty directory for an incoming snapshot.
     fn incoming_directory(&self) -> Result<PathBuf, StateMachineError>;
 
-    /// Reads a received snapshot in full, and checks that it has the announced position and membership. Called on a
-    /// blocking thread. The default relies on the transfer's checksums.
+    /// Reads a received snapshot in full, and checks that it has the position and membership that its sender announced.
+    /// Called on a blocking thread. The default relies on the transfer's checksums.
     ///
     /// # Errors
     /// A [`StateMachineError`] rejects the snapshot. It is not fatal.
@@ -96,8 +96,9 @@ pub trait StateMachine: Send + Sync + 'static {
     }
 
     /// Durably replaces the state with the verified and synced snapshot in `directory`, which came from
-    /// [`StateMachine::incoming_directory`]. Afterwards [`StateMachine::current_snapshot`] must be at least as recent,
-    /// because the log is purged next. Called on the apply thread, possibly while a snapshot is being built.
+    /// [`StateMachine::incoming_directory`]. Afterwards [`StateMachine::current_snapshot`] must be at least as recent
+    /// as the installed snapshot, because the log is purged next. Called on the apply thread, possibly while a snapshot
+    /// is being built.
     fn install_snapshot(
         &self,
         directory: &Path,

@@ -361,7 +361,8 @@ impl EngineDirectory {
         incoming: &Path,
         replaced: SharedEngine,
     ) -> Result<(SharedEngine, SnapshotFiles), EngineError> {
-        // Received snapshots are already verified. A local one, installed at startup if the store lags it, is not.
+        // Received snapshots are already verified. The member's own snapshot, which it installs at startup if the store
+        // is older than that snapshot, still has to be verified.
         if incoming != self.root.join("incoming") {
             self.verify(incoming, &mut |_| {})?;
         }

@@ -97,7 +97,8 @@ pub(crate) struct Repair {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct HealthRecord {
-    /// The peer URLs of the other voters, which cannot be read from a corrupt store.
+    /// The peer URLs of the other voters. They are copied here because a repair needs them when the store is
+    /// unreadable.
     pub peer_urls: Vec<String>,
     /// Whether the member was last started with `--wal-dir`.
     #[serde(rename = "is_log_elsewhere")]
@@ -204,7 +205,7 @@ impl Health {
 
     /// Records corruption, unless equally or more severe corruption is already recorded.
     pub fn report(&self, part: CorruptionKind, reason: &str) {
-        // Strip the generic advice from log and engine errors. `problem` adds its own.
+        // Strip the generic advice from log and engine errors. `Health::problem` adds more specific advice.
         let reason = reason.split("; unless it repairs itself").next().unwrap_or(reason);
         let mut is_new = false;
         self.update_best_effort(|record| {
@@ -274,8 +275,9 @@ impl Health {
         });
     }
 
-    /// Postpones a due store repair, and returns the peers to probe: one must be intact before the store is quarantined.
-    /// Until the repair is [scheduled](Health::schedule_repair) again, the next start retries the existing store.
+    /// Postpones a scheduled store repair, and returns the peer URLs to probe, because this member's store may be
+    /// quarantined only if a peer has intact storage. Until the repair is [scheduled](Health::schedule_repair) again,
+    /// the next start retries the existing store.
     pub fn postpone_store_repair(&self) -> Option<Vec<String>> {
         let record = self.record();
         let corruption = record.corruption.as_ref()?;
@@ -304,7 +306,8 @@ impl Health {
         })
     }
 
-    /// Records a clean scrub. Clears the corruption that was `known` when it started, unless a repair is already due.
+    /// Records a clean scrub. Clears the corruption that was `known` when the scrub started, unless a repair is already
+    /// scheduled.
     pub fn record_clean_scrub(&self, known: Option<&Corruption>) {
         self.update_best_effort(|record| {
             record.totals.scrubbed_at = now();
@@ -342,8 +345,8 @@ impl Health {
         }
         let repair = record.repair.as_ref()?;
         let advice = match repair.step {
-            RepairStep::CatchUp => "it needs a leader to catch up with",
-            _ => "it needs a leader that a quorum of the other members confirms",
+            RepairStep::CatchUp => "waiting to catch up with a leader",
+            _ => "waiting for a quorum of the other members to confirm the leader",
         };
         Some(format!("{REPAIRING}: {advice}; the cause: {}", repair.reason))
     }

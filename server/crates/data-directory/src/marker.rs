@@ -1,8 +1,8 @@
 //! Detects a data directory that was copied over another one.
 //!
 //! Such a copy overwrites files with the same name and keeps the rest, so the member could serve either store, or a
-//! mix. IDs cannot tell them apart, because a restore with the same flags has the same IDs. So each directory has one
-//! empty marker file that is renamed at every startup. A merged directory has two.
+//! mix. Member and cluster IDs cannot tell the two directories apart, because a restore with the same flags has the
+//! same IDs. So each directory has one empty marker file that is renamed at every startup. A merged directory has two.
 
 use std::fs::{self, File};
 use std::io;

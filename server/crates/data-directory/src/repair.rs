@@ -137,7 +137,7 @@ impl Storage<'_> {
         Ok(log)
     }
 
-    /// Records the loss so that the member does not vote. Must precede any write to the log.
+    /// Records that log entries were lost, so that the member does not vote. Must precede any write to the log.
     fn record_lost_entries(&self, reason: String) -> io::Result<()> {
         tracing::error!(reason, "detected storage corruption: acknowledged entries may be lost");
         self.engines.health().update(|record| {
@@ -175,7 +175,8 @@ impl Storage<'_> {
             return self.rebuild_locally(intact, part, &reason);
         }
         self.check_repairable(&reason, true)?;
-        // Unless a store repair is scheduled, repair only the log: the store is kept until a healthy leader is known.
+        // Unless a store repair is scheduled, repair only the log: the store must not be quarantined until a leader
+        // with intact storage is known.
         let part = if is_due { part } else { CorruptionKind::Log };
         let state = intact.map(|log| {
             log.close();
@@ -224,7 +225,7 @@ impl Storage<'_> {
         if !vote.is_empty() {
             let (done, saved) = mpsc::sync_channel(1);
             log.save_vote(vote.clone().into(), Box::new(move |result| drop(done.send(result))));
-            // A simulated log only writes when stepped.
+            // In a simulation, the log has no writer thread and writes only when `step` is called.
             log.step();
             saved.recv().map_err(io::Error::other)??;
         }

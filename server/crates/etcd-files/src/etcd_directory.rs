@@ -107,7 +107,8 @@ impl EtcdDirectory {
         let mut files: Vec<_> = logs.flat_map(etcd_log_files).collect();
         let database = self.database();
         if database.is_file() {
-            // etcd creates an empty database before it fails on the log placeholder.
+            // If etcd is started on a MetaStore directory, it can create an empty database before the placeholder WAL
+            // file (see `placeholders`) makes it exit.
             let is_empty = fs::metadata(&database).is_ok_and(|file| file.len() == 0)
                 || BoltFile::open(&database)
                     .is_ok_and(|file| matches!(consistent_index(&file), Ok(0)));

@@ -71,7 +71,7 @@ pub fn translate(
             // A new leader's no-op entry.
             NORMAL if data.is_empty() => peer::EntryPayload::default(),
             NORMAL => command_payload(translate_request(data, index, lease_ttl_min)?, member_list),
-            CONF_CHANGE => conf_change(data, index, member_list)?,
+            CONF_CHANGE => translate_conf_change(data, index, member_list)?,
             _ => return Err(unsupported_entry(index, "a joint consensus change")),
         };
         translated.push(LogEntry {
@@ -117,10 +117,10 @@ fn translate_request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Comm
     let request = EtcdRequest::read(data)
         .map_err(|error| unsupported_entry(index, &format!("damaged ({error})")))?;
     let has_no_effect = request.has_no_effect();
-    let auth_change = auth_request(&request, index)?;
+    let auth_change = translate_auth_request(&request, index)?;
     let header = request.header.unwrap_or_default();
     let translated = if let Some(request) = request.v2 {
-        v2_request(&request, index)?
+        translate_v2_request(&request, index)?
     } else if let Some(put) = request.put {
         Some(Request::Put(put))
     } else if let Some(delete) = request.delete_range {
@@ -172,7 +172,10 @@ fn translate_request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Comm
 }
 
 /// Translates a v2 request. Returns `None` for v2 keys, which MetaStore does not support.
-fn v2_request(request: &EtcdV2Request, index: u64) -> Result<Option<Request>, ImportError> {
+fn translate_v2_request(
+    request: &EtcdV2Request,
+    index: u64,
+) -> Result<Option<Request>, ImportError> {
     let damaged =
         |error: &dyn std::fmt::Display| unsupported_entry(index, &format!("damaged ({error})"));
     let path = request.path.strip_prefix("/0/").unwrap_or_default();
@@ -197,7 +200,10 @@ fn v2_request(request: &EtcdV2Request, index: u64) -> Result<Option<Request>, Im
     })))
 }
 
-fn auth_request(request: &EtcdRequest, index: u64) -> Result<Option<Request>, ImportError> {
+fn translate_auth_request(
+    request: &EtcdRequest,
+    index: u64,
+) -> Result<Option<Request>, ImportError> {
     let damaged =
         |error: &dyn std::fmt::Display| unsupported_entry(index, &format!("damaged ({error})"));
     let request_id = request.header.as_ref().map_or(0, |header| header.id);
@@ -243,7 +249,7 @@ fn auth_request(request: &EtcdRequest, index: u64) -> Result<Option<Request>, Im
     })
 }
 
-fn conf_change(
+fn translate_conf_change(
     data: Bytes,
     index: u64,
     member_list: &mut MemberList,

@@ -44,8 +44,8 @@ pub fn members_at(
     if replay_from > index || (log_range.contains(&replay_from) && log_range.contains(&index)) {
         return Ok(from_log);
     }
-    // The database came from another member and is ahead of the log. Take the membership from it, and the newer names
-    // and URLs from the log.
+    // The database came from another member and is ahead of the log. Take the membership from the database, and the
+    // newer names and URLs from the log.
     let mut member_list = read_members(database)?;
     for member in member_list.members.values_mut() {
         if let Some(from_log) = from_log.members.remove(&member.id()) {

@@ -66,7 +66,8 @@ pub struct NewMember {
     pub revision_bump: i64,
     /// What to do with authentication.
     pub auth: RestoredAuth,
-    /// The `meta` row with the mirror state, if the member mirrors the source cluster. Mirrors do not import alarms.
+    /// The `meta` row with the mirror state, if the member is to mirror the source etcd cluster for a live migration.
+    /// In that case, alarms are not imported.
     pub mirror_state: Option<(Bytes, Bytes)>,
 }
 

@@ -267,7 +267,6 @@ struct Element {
 /// A page that is being filled.
 struct TreePage {
     elements: Vec<Element>,
-    /// Keys and values.
     data: Vec<u8>,
     /// Length of the page so far.
     bytes: usize,
@@ -348,7 +347,8 @@ impl TreePage {
 /// One level of a tree.
 #[derive(Default)]
 struct Level {
-    /// A full branch page, held back until its successor is sure to have two children.
+    /// A full branch page, not yet written because the next page may need one of its children to reach the minimum of
+    /// two.
     held: Option<TreePage>,
     open: TreePage,
 }

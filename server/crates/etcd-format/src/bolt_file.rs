@@ -105,7 +105,7 @@ struct LeafElement<'a> {
 }
 
 impl BoltFile {
-    /// Opens a file and reads its bucket list. A trailing digest is allowed.
+    /// Opens a file and reads its bucket list. The file may end with the SHA-256 digest that etcd appends to snapshots.
     ///
     /// # Errors
     /// [`FileError::WrongFormat`] if it is not a bbolt file, [`FileError::Damaged`] if it is corrupt or truncated,
@@ -306,7 +306,7 @@ impl BoltFile {
                 }
                 for index in 0..usize::from(header.count) {
                     let element = HEADER_BYTES + index * ELEMENT_BYTES;
-                    // The key is checked when it reappears in the leaf.
+                    // Skip the branch element's key: `scan_leaf` checks the key order in the leaves.
                     let Some(child) = bytes.get(element + 8..element + 16) else {
                         return Err(self.damaged_page(page, "an element extends beyond its page"));
                     };

@@ -153,7 +153,7 @@ struct SnapshotFile {
     data: Option<Bytes>,
 }
 
-/// One of etcd's `.snap` files, which holds the membership at a log index. The keys are in the database.
+/// One of etcd's `.snap` files, which holds the membership at a log index. The key-value data is in bbolt instead.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EtcdSnapshot {
     /// The last entry that it covers.

@@ -97,7 +97,8 @@ fn files_of_every_shape_round_trip() {
 
 #[test]
 fn leaf_counts_around_a_branch_split_round_trip() {
-    // One row fills a leaf; 100 children fill a branch: the last branch may be left with one child.
+    // One row fills a leaf page and 100 children fill a branch page, so some of these counts could leave the last
+    // branch page with a single child.
     for count in (95..108).chain(195..210) {
         let contents = Contents::from([("a".to_owned(), numbered_rows(count, 20, 3000))]);
         assert_round_trip(&contents);
@@ -216,7 +217,7 @@ mod log {
         let end = intact.iter().rposition(|byte| *byte != 0).expect("records") + 1;
         // Drop most of the 64 MiB of preallocated space, so that each corrupted copy is quick to write.
         intact.truncate(end + 4096);
-        // Only a checksum can detect a change here.
+        // Only a checksum can detect a change inside an entry's payload.
         let payload = intact.windows(8).position(|part| part == b"{\"id\":7}").expect("a member");
         for at in (0..end).step_by(3).chain([payload]) {
             let mut bytes = intact.clone();

@@ -36,7 +36,7 @@ impl AccessRules {
             return None;
         }
         tracing::warn!(host, "rejected an HTTP request for a host that is not in --host-whitelist");
-        Some(http_response::error(StatusCode::MISDIRECTED_REQUEST, &unknown_host(&host)))
+        Some(http_response::error(StatusCode::MISDIRECTED_REQUEST, &unknown_host_message(&host)))
     }
 
     /// Rejects cross-origin writes and websockets. Browsers send some of them without a preflight request, and only hide
@@ -68,7 +68,7 @@ impl AccessRules {
         let Ok(origin) = origin.to_str() else {
             return allows(&self.origins, None);
         };
-        // `--cors` always has a port, but browsers omit the default one.
+        // An origin in `--cors` always includes a port, but browsers omit the default port from the `Origin` header.
         let port = if origin.starts_with("https:") { 443 } else { 80 };
         [origin, &format!("{origin}:{port}")]
             .into_iter()
@@ -124,7 +124,7 @@ fn strip_port(authority: &str) -> String {
     without_port.to_owned()
 }
 
-fn unknown_host(host: &str) -> String {
+fn unknown_host_message(host: &str) -> String {
     format!(
         "This member does not accept requests for the host {host:?}.\n\n\
          A malicious web page can point its own host name at this member, and then read and write the\n\

@@ -131,7 +131,7 @@ impl Ui {
 /// Whether to serve this request before the member is ready, so that the Overview page works during startup.
 pub fn is_served_before_ready<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
-    // The path is not cleaned yet: `/ui/../v3/` must not pass.
+    // The path has not been normalised yet, so take care that `/ui/../v3/` does not count as a file of the web UI.
     let is_file = path.strip_prefix(PREFIX).is_some_and(|file| !file.contains(['/', '%']));
     is_file || path == "/recent.json" || redirects_to_ui(request)
 }
@@ -143,7 +143,7 @@ fn redirects_to_ui<B>(request: &Request<B>) -> bool {
     request.uri().path() == "/ui" || (request.uri().path() == "/" && is_browser)
 }
 
-/// The location is relative, because a proxy may serve the member below a path prefix.
+/// Redirects to the web UI. The location is relative, because a proxy may serve the member below a path prefix.
 fn redirect() -> HttpResponse {
     let mut response = text(StatusCode::TEMPORARY_REDIRECT, "text/plain; charset=utf-8", "");
     let location = HeaderValue::from_static("ui/");

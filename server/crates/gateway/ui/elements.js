@@ -20,7 +20,7 @@ export function h(name, ...children) {
   return element;
 }
 
-// Avoids the browser's Intl formats: the first use of each costs milliseconds, and the first view needs three.
+// Numbers, times and dates are formatted by hand, because each Intl formatter would add milliseconds to the page load.
 const digits = (value) =>
   typeof value === "bigint" ? String(value) : value.toFixed(value < 10 ? 1 : 0).replace(".0", "");
 export const number = (value) => digits(value).replace(/\B(?=(\d{3})+$)/g, ",");

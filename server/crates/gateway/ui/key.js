@@ -15,13 +15,14 @@ const DIFF_CLASSES = { "+": ".added", "-": ".removed", " ": "" };
 const open = (parameters) => {
   location.hash = link(parameters);
 };
-// Notifies the lists that a key was created or deleted.
+// Notifies the prefix tree and the key list that a key was created or deleted.
 const refresh = () => document.dispatchEvent(new Event("refresh"));
 const revisionTime = (revision, timestamp) =>
   timestamp
     ? `${date(timestamp)} ${time(timestamp, false)}`
     : timeOf(Number(revision)) && time(timeOf(Number(revision)), false);
-// Calls a function of archive.js, if an archiver is connected. If it fails, the cluster's own data is still shown.
+// Calls a function of archive.js, if an archiver is connected. If the call fails, the cluster's own data is still
+// shown.
 const fromArchive = ({ status, signal, reportError }, name, ...rest) =>
   status.history && import("./archive.js").then((archived) => archived[name](...rest, signal)).catch(reportError);
 const leaseText = ({ lease }) => (lease === "0" ? "no lease" : `lease ${BigInt(lease).toString(16)}`);

@@ -33,7 +33,7 @@ export async function show({ main, parameters: initialParameters, signal, status
   let prefix = null;
   let names = [];
   let shownKey = null;
-  // While the prefix is empty, this callback redraws its pane once a key appears.
+  // Set while the selected prefix contains no keys. The callback redraws the detail pane when the first key appears.
   let onFirstKey = null;
   let latestRender = 0;
   let selection = new AbortController();
@@ -332,7 +332,7 @@ export async function show({ main, parameters: initialParameters, signal, status
     if (key !== shownKey) value.replaceChildren();
     shownKey = key;
     const newPrefix = parameters.get("prefix") ?? prefixOf(key ?? "");
-    // The part that a narrow screen shows.
+    // A narrow screen shows only one of the three panes.
     main.dataset.part = key ? "value" : newPrefix || parameters.has("find") ? "names" : "prefixes";
     if (newPrefix !== prefix) {
       prefix = newPrefix;

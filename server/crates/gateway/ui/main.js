@@ -4,7 +4,8 @@ import { logIn, logOut } from "./api.js";
 import { openDialog, h, table } from "./elements.js";
 import { update } from "./recent.js";
 
-// Each file exports `show(view)`. It may return a callback that is invoked when only the URL parameters change.
+// Each view's module exports `show(view)`, which may return a callback that is invoked when only the URL parameters
+// change.
 const VIEWS = {
   overview: ["Overview", () => import("./overview.js")],
   keys: ["Keys", () => import("./keys.js")],
@@ -334,7 +335,7 @@ window.addEventListener("hashchange", () => {
   const wasLoginDismissed = isLoginDismissed;
   isLoginDismissed = false;
   if (latest) openSafely();
-  // The Overview must not wait for the previous view's longer interval.
+  // The Overview must not wait for the previous view's longer polling interval.
   if (wasLoginDismissed || (latest && location.hash === "#/overview")) poll();
 });
 document.addEventListener("visibilitychange", () => {

@@ -40,7 +40,8 @@ export const memberLinks = (members) =>
     .filter(({ address }) => /^https?:/.test(address))
     .map(({ name, address }) => h("a", { href: `${address}/ui/` }, name));
 
-// Each rule returns its level, a headline, the effect on clients, and steps. The first rule that applies is the view's headline.
+// Each rule detects one problem, and returns its severity, a headline, the effect on clients, and the steps to fix it.
+// The first rule that applies provides the view's headline.
 // A rule states only what this member knows: it cannot tell a member that is down from a network partition.
 // The thresholds are those of the alerts in docs/monitoring/rules.yaml.
 const RULES = [
@@ -358,7 +359,7 @@ export async function show({ main, signal, status, isReadOnly }) {
     h("section.events", h("h3", "Events"), events),
   );
 
-  // Widths are read before anything is written: otherwise the browser computes the layout for each plot.
+  // `draw` measures the plot width before it changes the DOM, so that the browser does not reflow once per plot.
   let width = 0;
   let focus = 0;
   function draw() {

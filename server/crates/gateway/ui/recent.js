@@ -65,7 +65,7 @@ export function timeOf(revision) {
 
 // Returns the newest revision that is at least this old, or 0 if the samples do not reach that far back.
 export function revisionBefore(seconds) {
-  // The clocks of the members may differ.
+  // The members' clocks may differ, so a sample's age is relative to the newest sample of the same member.
   return Math.max(
     0,
     ...[...samples.values()].flatMap((measurements) => {

@@ -42,7 +42,7 @@ export const toVersion = (kv) =>
   };
 
 // Reads a key at a revision (0 for the latest). Returns null if it does not exist. `isStale` is set if the latest value
-// came from a serializable read. Past revisions are immutable, so they are always read that way.
+// came from a serializable read. Past revisions are immutable, so they always use a serializable read.
 export async function read(key, revision, signal) {
   const request = { key: encoded(key), revision: String(revision) };
   const linearizable =
@@ -143,7 +143,7 @@ export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, r
     : { key: toBase64(start.length ? start : Uint8Array.of(0)), range_end: toBase64(prefixEnd(start)) };
   let hasFailed = false;
   watching: while (!signal.aborted) {
-    // A browser opens at most six connections to a member, so a hidden tab releases its own.
+    // A browser opens at most six connections to a member, so a hidden tab closes its watch connection.
     const hidden = new AbortController();
     const onVisibilityChange = () => {
       if (document.hidden) hidden.abort();

@@ -4,7 +4,7 @@ import { asText, isSame } from "./bytes.js";
 import { size } from "./elements.js";
 import { content, inflate, isKubernetes, loadFields, toObject } from "./kubernetes.js";
 
-// Above this many pairs of lines, the diff is shown as one removed and one added block.
+// If the product of the old and new line counts exceeds this limit, the diff is one removed and one added block.
 const PAIRS_MAX = 2000000;
 const HEX_BYTES_MAX = 65536;
 // Indented JSON is not offered if it is this many times longer than the original.
@@ -184,7 +184,7 @@ function* leaves(value, path = "") {
   const areDistinct = new Set(names).size === names.length;
   for (const [at, [name, child]] of entries.entries())
     yield* leaves(child, `${path}.${areDistinct ? names[at] : name}`);
-  // Empty values count: an empty rule of a NetworkPolicy allows everything.
+  // Empty objects and lists are leaves too, because they can matter: an empty NetworkPolicy rule allows all traffic.
   if (!entries.length) yield [path, Array.isArray(value) ? "[]" : "{}"];
 }
 

@@ -33,7 +33,7 @@ const gapRow = (at, text) =>
 function busiest(rows) {
   const counts = new Map();
   for (const { keyPrefix } of rows) counts.set(keyPrefix, (counts.get(keyPrefix) ?? 0) + 1);
-  // Top-level keys.
+  // Ignore top-level keys, which have no prefix to report.
   counts.delete("");
   const top = [...counts]
     .sort(([, a], [, b]) => b - a)
@@ -128,7 +128,8 @@ export async function show({ main, parameters: initial, signal, reportError }) {
         .replace(/\/$/, ""),
     });
   }
-  // Turns pending changes into rows, the newest first, until the list is full. One row counts the rest.
+  // Turns pending changes into rows, the newest first, until the list is full. A final row reports how many changes
+  // were dropped.
   function takePending() {
     const rows = [];
     for (let shown = 0; pending.length && shown < ROWS_MAX - 1; shown += matches(rows.at(-1)))

@@ -65,7 +65,6 @@ impl RequestBody {
                 length += frame.data_ref().map_or(0, Bytes::len);
             }
         };
-        // On timeout, the rest of the body is left unread.
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain).await;
         length
     }

@@ -36,8 +36,8 @@ pub fn with_body(body: ResponseBody) -> Response<ResponseBody> {
 /// Reads the message of a unary call.
 ///
 /// # Errors
-/// `ResourceExhausted` above `bytes_max`, `Internal` for a bad flag, `Unknown` if truncated, `Cancelled` on disconnect.
-/// Return it to the client.
+/// `ResourceExhausted` above `bytes_max`, `Internal` for an invalid compression flag, `Unknown` if the message is
+/// truncated, `Cancelled` on disconnect. Return the status to the client.
 pub async fn read_message(mut body: RequestBody, bytes_max: usize) -> Result<Bytes, Status> {
     let mut received = BytesMut::new();
     let mut expected = None;
@@ -83,7 +83,8 @@ fn status_of(error: BoxError) -> Status {
 /// The length of the message starting at these bytes, or `None` if its prefix is incomplete.
 ///
 /// # Errors
-/// `ResourceExhausted` above `bytes_max`, or `Internal` for a compressed or unknown flag. Return it to the client.
+/// `ResourceExhausted` above `bytes_max`, or `Internal` if the compression flag is not 0. Return the status to the
+/// client.
 pub fn message_length(received: &[u8], bytes_max: usize) -> Result<Option<usize>, Status> {
     let Some((flag, length)) = frame::prefix(received) else {
         return Ok(None);
@@ -122,7 +123,7 @@ pub fn unknown_rpc(path: &str) -> Response<ResponseBody> {
 /// Decodes the message of a request.
 ///
 /// # Errors
-/// `Internal`, with grpc-go's wording, if the message is malformed. Return it to the client.
+/// `Internal`, with grpc-go's wording, if the message is malformed. Return the status to the client.
 pub fn decode<Req: Message + Default>(message: &Bytes) -> Result<Req, Status> {
     Req::decode(message.clone())
         .or_else(|_| decode_known_fields(message))

@@ -23,7 +23,7 @@ pub(crate) struct ChunkedBody {
     /// Bytes that were taken from the body and not handed over yet.
     rest: Bytes,
     chunk_bytes: usize,
-    /// Held until the response is complete: see [`super::http2::PingEnforcer`].
+    /// Counts the request as open until the response is complete: see [`super::http2::PingEnforcer`].
     _open_request: Option<Arc<()>>,
 }
 

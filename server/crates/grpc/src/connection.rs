@@ -34,13 +34,13 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Timeout for a connection's first bytes and for HTTP/1.1 request headers (etcd's `ReadHeaderTimeout`).
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
-/// Maximum decoded header size of an HTTP/2 request. Tokens are usually the largest headers. HPACK can expand
-/// thousands of times, so a limit is essential.
+/// Maximum decoded header size of an HTTP/2 request. Tokens are usually the largest headers. A limit is essential,
+/// because HPACK-encoded headers can grow thousands of times larger when they are decoded.
 const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
-/// etcd's default ping interval. At or above it, server pings are disabled: they cost a lock per request, and TCP
-/// keepalive detects dead connections much sooner.
+/// etcd's default ping interval. If `--grpc-keepalive-interval` is at least this long, the server sends no pings: they
+/// cost a lock per request, and TCP keepalive detects dead connections much sooner.
 const PING_INTERVAL_DEFAULT: Duration = Duration::from_secs(2 * 60 * 60);
-/// grpc-go's default, which etcd uses for `--grpc-keepalive-min-time=0`.
+/// grpc-go's default minimum interval between client pings, which etcd uses for `--grpc-keepalive-min-time=0`.
 const GRPC_PING_INTERVAL_MIN: Duration = Duration::from_secs(5 * 60);
 
 /// Handles the requests of connections.

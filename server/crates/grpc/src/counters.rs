@@ -149,8 +149,8 @@ impl CountedCall {
         }
     }
 
-    /// Runs the handler, inside the call's span if there is one. Pass a pinned reference, because this function's
-    /// future stores its argument twice.
+    /// Runs the handler, inside the call's span if there is one. Pass a pinned reference: this function's future
+    /// reserves space for its argument twice, which is costly for a large handler.
     pub async fn run<F: Future>(&self, handler: F) -> F::Output {
         match &self.span {
             None => handler.await,

@@ -18,7 +18,7 @@ const TIMEOUT_MIN: Duration = Duration::from_micros(10);
 pub fn rejection<B>(request: &Request<B>) -> Option<Response<ResponseBody>> {
     let timeout = match request.headers().get(TIMEOUT) {
         None => None,
-        Some(value) => match parse(value.as_bytes()) {
+        Some(value) => match parse_timeout(value.as_bytes()) {
             Ok(timeout) => Some(timeout),
             Err(status) => return Some(abort_response(StatusCode::BAD_REQUEST, status)),
         },
@@ -70,7 +70,7 @@ fn abort_response(code: StatusCode, status: Status) -> Response<ResponseBody> {
 }
 
 /// Parses a gRPC timeout: up to eight digits and a unit. Errors use grpc-go's texts.
-fn parse(value: &[u8]) -> Result<Duration, Status> {
+fn parse_timeout(value: &[u8]) -> Result<Duration, Status> {
     let text = String::from_utf8_lossy(value);
     let malformed = |reason: String| Status::internal(format!("malformed grpc-timeout: {reason}"));
     if value.len() < 2 {
@@ -121,7 +121,8 @@ mod tests {
             ("-1S", Err("strconv.ParseUint: parsing \"-1\": invalid syntax")),
             ("+1S", Err("strconv.ParseUint: parsing \"+1\": invalid syntax")),
         ] {
-            let parsed = parse(text.as_bytes()).map_err(|status| status.message().to_owned());
+            let parsed =
+                parse_timeout(text.as_bytes()).map_err(|status| status.message().to_owned());
             let expected = expected.map_err(|reason| format!("malformed grpc-timeout: {reason}"));
             assert_eq!(parsed, expected, "{text}");
         }

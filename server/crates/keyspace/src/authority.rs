@@ -7,8 +7,9 @@
 //! | lease renewal | goes to the leader | is forwarded |
 //! | background maintenance | goes through the log | is left to the source |
 //!
-//! Authority may change while a request is in the log, so the apply thread checks again (`state.rs`). It then returns
-//! [`CommandOutput::AuthorityChanged`], and the request is retried on the other cluster.
+//! The other cluster may become authoritative between the proposal of a request and its application, so the apply
+//! thread checks again (`state.rs`). In that case it returns [`CommandOutput::AuthorityChanged`], and the request is
+//! retried on the other cluster.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,7 +33,8 @@ use crate::auth::Credentials;
 use crate::mirror::is_handled_by_source;
 use crate::{CommandOutput, Keyspace};
 
-/// The delay before retrying a write that was rejected by the alarm raised for a cutover.
+/// The delay before retrying a write that the source cluster rejected during a cutover. A cutover makes this cluster
+/// authoritative, and raises the CORRUPT alarm on the source cluster to block writes there.
 const ALARM_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// A client of the source cluster.
@@ -77,7 +79,8 @@ impl Keyspace {
     ) -> Result<CommandOutput, RequestError> {
         loop {
             if !self.is_mirroring() || !is_handled_by_source(&request) {
-                // Keep a copy only if there is a source cluster, which may become authoritative mid-request.
+                // Clone the request for a retry only if there is a source cluster, which may become authoritative
+                // mid-request.
                 let retry = self.source.get().map(|_| request.clone());
                 request = match (self.propose_locally(request, credentials).await, retry) {
                     (Ok(CommandOutput::AuthorityChanged), Some(retry)) => retry,
@@ -117,7 +120,7 @@ impl Keyspace {
                     let state = self.auth().state();
                     state.check_command(identity.as_ref(), &*self.reader(), request)?;
                     let result = match self.source()?.execute(request.clone()).await {
-                        // The source rejected the write. If our own cutover raised the alarm, retry once it is over.
+                        // The source cluster has a CORRUPT alarm. If our cutover raised it, retry after the cutover.
                         Err(RequestError::Etcd(EtcdError::Corrupt)) => {
                             self.replication.linearize().await?;
                             let record = mirror.record().unwrap_or_default();
@@ -227,7 +230,7 @@ impl Keyspace {
             };
             tokio::select! {
                 output = output => if self.is_mirroring() == is_mirroring { return output },
-                // Authority has changed, so the cluster that we called may never respond.
+                // The cluster that we called is no longer authoritative, and may never respond.
                 () = self.state.mirror.until(|| self.is_mirroring() != is_mirroring) => {}
             }
         }
@@ -288,7 +291,8 @@ impl Keyspace {
     }
 }
 
-/// The lease, compaction and auth changes of a forwarded request. Watches do not report these, so they are replayed.
+/// Returns the lease, compaction and auth changes of a forwarded request. The watch on the source cluster does not
+/// report such changes, so they are replayed on this cluster.
 fn changes_to_replay(request: Request) -> Vec<MirrorBatch> {
     let mut batch = MirrorBatch::default();
     match request {
@@ -325,7 +329,9 @@ pub fn source_requests(request: Request) -> Vec<Request> {
     }
 }
 
-/// Whether the request created a revision. Lease revocations are ignored: they never count as direct writes.
+/// Whether the request created a revision. The mirror uses this to distinguish forwarded writes from writes that
+/// clients sent directly to the source cluster. It never counts lease revocations as direct writes, so they are ignored
+/// here.
 fn has_changed_keys(output: &CommandOutput) -> bool {
     match output {
         CommandOutput::Store(CommandResponse::Put(_)) => true,

@@ -71,7 +71,7 @@ impl Compaction {
         self.hashes.lock().get(&revision).copied()
     }
 
-    /// Cancels pending hashes before a snapshot is installed, because it may lack the revisions that they cover.
+    /// Cancels pending hashes before a snapshot is installed, because the snapshot may lack the revisions to be hashed.
     pub fn clear_queued_hashes(&self) {
         self.work.lock().unhashed.clear();
     }
@@ -140,7 +140,8 @@ impl Compaction {
             for step in 1_usize.. {
                 let step_started = Instant::now();
                 let reader = reader();
-                // Later compactions are neither hashed nor deleted in this step.
+                // Read the compact revision once, so that this step deletes no revisions for a newer compaction that
+                // has not been hashed yet.
                 let visible = reader.compact_revision();
                 let hashed = self.hash_up_to(&reader, visible);
                 let delete = || reader.collect_garbage_step_up_to(visible, step_revisions);

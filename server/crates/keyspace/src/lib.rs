@@ -55,7 +55,7 @@ use self::read_latency::ReadLatency;
 use self::space::QuotaUsage;
 pub use self::state::{Batch, State, StateOptions, WrittenBatch};
 
-/// The apply backlog up to which lease revocations are accepted with the `PriorityRequest` feature gate.
+/// With the `PriorityRequest` feature gate, lease revocations are accepted until this many entries await apply.
 const PRIORITY_BACKLOG_ENTRIES_MAX: u64 = 2 * APPLY_BACKLOG_ENTRIES_MAX;
 
 /// The result of applying a command.
@@ -74,7 +74,7 @@ pub enum CommandOutput {
     MirrorBatch(Result<(), MirrorError>),
     /// Whether a cutover step took effect.
     Cutover(bool),
-    /// Not applied: the authoritative cluster changed while the request was in the log.
+    /// Not applied: a cutover or rollback changed the authoritative cluster after the request was proposed.
     AuthorityChanged,
     /// The command was empty.
     Done,
@@ -211,7 +211,7 @@ impl Keyspace {
         &self.read_latency
     }
 
-    /// Sets the client of the source cluster. Only the first call has an effect.
+    /// Sets the client for the source cluster, which this keyspace mirrors. Only the first call has an effect.
     pub fn set_source(&self, source: Arc<dyn Source>) {
         let _ = self.source.set(source);
     }
@@ -321,7 +321,8 @@ impl Keyspace {
         }
     }
 
-    /// Raises the NOSPACE alarm for this member if `cost` would exceed its quota. Returns whether it is full.
+    /// Raises this member's NOSPACE alarm if `cost` more bytes would reach the storage quota. Returns whether the store
+    /// is full.
     ///
     /// The alarm blocks writes on the whole cluster, and a member that is replaying old entries may be over quota only
     /// temporarily. So this first catches up and finishes any pending compaction.

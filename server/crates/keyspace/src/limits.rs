@@ -168,7 +168,8 @@ impl ListBudget {
         }
     }
 
-    /// Waits until there is room for `keys` pairs. A read that exceeds the budget waits until it can run alone.
+    /// Waits until the budget has room for `keys` key-value pairs. A read that is larger than the budget reserves all
+    /// of it.
     pub async fn reserve(&self, keys: u64, bytes_per_key: u64) -> Option<ListReservation> {
         let estimate = self.bytes_per_key.load(Ordering::Relaxed);
         let bytes = keys.saturating_mul(estimate.max(bytes_per_key));
@@ -218,7 +219,6 @@ mod tests {
         drop(watches);
         assert!(limits.used.lock().is_empty());
         let _streams = limits.reserve(&one, Resource::Streams, 1000).expect("no limit");
-        // An oversized request is admitted if the client holds nothing else.
         let large = limits.reserve(&one, Resource::Bytes, 500).expect("nothing else is reserved");
         limits.reserve(&one, Resource::Bytes, 1).expect_err("over the limit");
         drop(large);
@@ -242,7 +242,6 @@ mod tests {
         let reservation = budget.reserve(32, 1).await.expect("within budget");
         assert_eq!(reservation.num_permits(), 10);
         drop(reservation);
-        // An oversized read takes the whole budget.
         let all = budget.reserve(1 << 40, 1).await.expect("within budget");
         assert_eq!(all.num_permits(), 100);
     }

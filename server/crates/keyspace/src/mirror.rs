@@ -1,4 +1,4 @@
-//! Mirroring and live migration: which cluster is authoritative.
+//! Tracks which cluster is authoritative (commits the writes) in a live migration: this one, or the source it mirrors.
 //!
 //! ```text
 //! MIRRORING    ⇄  CUTTING_OVER  ⇄  AUTHORITATIVE
@@ -48,7 +48,7 @@ pub fn initial_row(term: u64) -> (Bytes, Bytes) {
 /// The replicated mirroring state. Written by the apply thread, read by any thread.
 pub struct MirrorTracker {
     record: ArcSwap<Option<Record>>,
-    /// Whether the source is authoritative. Cached, so that checking costs a request one atomic load.
+    /// Whether the source cluster is authoritative. Cached from `record`, so that a request needs only one atomic load.
     is_mirroring: AtomicBool,
     /// Whether this cluster is authoritative and no rollback is in progress.
     is_authoritative: AtomicBool,
@@ -61,14 +61,14 @@ pub struct MirrorTracker {
     stall_detector: StallDetector,
     /// The last member that requested a leadership transfer because it can reach the source.
     candidate: watch::Sender<MemberId>,
-    /// The source endpoint that members should try last, or empty.
+    /// The source endpoint that members should try last because it is busy computing a hash. Empty if there is none.
     busy_endpoint: ArcSwap<String>,
     /// The last log index at startup. Health reports up to this index are stale, and are ignored.
     startup_index: Option<LogIndex>,
 }
 
 impl MirrorTracker {
-    /// Loads the stored record. `startup_index` is the last log index at startup.
+    /// Loads the persisted mirror state. `startup_index` is the last Raft log index at startup.
     ///
     /// # Errors
     /// [`EngineError`] if the read fails or the row is corrupt. The member must stop.
@@ -90,7 +90,7 @@ impl MirrorTracker {
         Ok(mirror)
     }
 
-    /// Reloads the record after a snapshot was installed.
+    /// Reloads the persisted mirror state after a snapshot was installed.
     ///
     /// # Errors
     /// [`EngineError`] if the read fails or the row is corrupt. The member must stop.
@@ -119,7 +119,7 @@ impl MirrorTracker {
         self.stall_detector.stall()
     }
 
-    /// Checks whether the leader's last report has expired. Call this periodically.
+    /// Marks the mirror as stalled if the leader's last health report has expired. Call this periodically.
     pub fn check_for_stall(&self) {
         let record = self.record.load();
         self.stall_detector.evaluate(record.as_ref().as_ref(), std::time::Instant::now());
@@ -177,7 +177,7 @@ impl MirrorTracker {
         self.until(|| self.is_authoritative()).await;
     }
 
-    /// Waits until a condition on the record holds.
+    /// Waits until `condition` holds, rechecking it whenever the mirror state changes.
     pub(crate) async fn until(&self, condition: impl Fn() -> bool + Send) {
         let mut changed = self.changed.subscribe();
         // Cannot fail: `self` owns the sender.
@@ -291,7 +291,7 @@ impl MirrorTracker {
             return false;
         }
         if step.step() == Step::Begin {
-            // Clients have already seen this term.
+            // Save the term that response headers have reported so far, so that clients never see a lower one.
             record.term = self.term(own_term);
             record.own_term = own_term.0;
             record.cutover_id = step.cutover_id;
@@ -312,7 +312,7 @@ impl MirrorTracker {
                 Stage::Authoritative => step.last_revision,
                 _ => 0,
             };
-            // Both clusters are in sync at this point.
+            // Both clusters are in sync at this point, so record a healthy report without waiting for the leader's.
             self.stall_detector.record_report(String::new(), std::time::Instant::now());
         }
         tracing::info!(
@@ -340,14 +340,14 @@ fn is_source_authoritative(record: &Record) -> bool {
     }
 }
 
-/// Whether the source handles this request while mirroring. Tokens are issued here, where the password is verified.
+/// Whether a mirror forwards this request to the source. A mirror verifies passwords and issues auth tokens itself.
 pub(crate) fn is_handled_by_source(request: &Request) -> bool {
     !matches!(request, Request::Authenticate(_) | Request::MirrorBatch(_) | Request::CutoverStep(_))
 }
 
 impl Keyspace {
-    /// Waits until the mirror is keeping up or this cluster is authoritative. A request forwarded during a stall could
-    /// not complete here.
+    /// Waits until the mirror is keeping up or this cluster is authoritative. A forwarded write completes only once it
+    /// has been mirrored back from the source, which a stall prevents.
     ///
     /// # Errors
     /// [`RequestError::Unavailable`] if the stall is permanent or outlasts the request timeout. Safe to retry.

@@ -1,6 +1,7 @@
 //! The storage quota (`--quota-backend-bytes`).
 //!
-//! It applies to the logical size, so a compaction frees quota without a defragmentation. Request costs match etcd's.
+//! The quota limits the store's logical size, so a compaction makes room without a defragmentation. A request's *cost*
+//! is the number of bytes that it is expected to add, estimated as in etcd.
 
 use metastore_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 

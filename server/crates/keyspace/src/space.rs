@@ -1,4 +1,4 @@
-//! Tracks quota usage. Checking it costs the hot path one relaxed load.
+//! Tracks how much of the storage quota is used. A request checks the usage with one relaxed atomic load.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -11,9 +11,10 @@ pub struct QuotaUsage {
     quota_bytes: Option<u64>,
     used_bytes: AtomicU64,
     over_quota: Notify,
-    /// Whether this member's disk is too full to hold its emergency space reserve.
+    /// Whether this member's disk is nearly full, with no preallocated reserve file left that could be deleted.
     pub disk_is_low: AtomicBool,
-    /// Whether this member's disk is low and no quorum has enough space. If so, the store must not grow.
+    /// Set if `disk_is_low` is set and the reachable voters with enough disk space do not form a quorum. This member
+    /// then rejects puts.
     pub quorum_lacks_space: AtomicBool,
 }
 
@@ -45,8 +46,8 @@ impl QuotaUsage {
         })
     }
 
-    /// Requests an alarm if the applied state has reached the quota. That can happen despite the admission check:
-    /// other members may have a larger quota, and concurrent requests are checked independently.
+    /// Requests the NOSPACE alarm if the store has reached the quota. This can happen although each request is checked
+    /// before it is proposed: other members may have a larger quota, and concurrent requests are checked independently.
     pub fn report_if_over_quota(&self) {
         if !self.has_room_for(0) {
             self.over_quota.notify_one();

@@ -287,12 +287,12 @@ impl<'a> Batch<'a> {
         // These changes were in flight when this cluster became authoritative.
         if !self.state.mirror.is_mirroring() {
             if self.state.mirror.is_authoritative() && !batch.granted_leases.is_empty() {
-                // The source has already acknowledged these grants to a client.
+                // Apply the lease grants anyway, because the source has already acknowledged them to a client.
                 let late_grants = MirrorBatch {
                     granted_leases: batch.granted_leases.clone(),
                     ..MirrorBatch::default()
                 };
-                // Cannot conflict, because no keys change.
+                // The batch changes no keys, so it cannot fail with a revision gap or a divergence.
                 let _ = self.applier.apply_mirrored(&late_grants)?;
             }
             return Ok(Ok(match batch.auth_change {

@@ -12,7 +12,7 @@ use crate::limits::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub i64);
 
-/// The maximum rate of expiries that a promotion schedules. The rest of the rate limit is left for normal expiry.
+/// A new leader schedules at most this many expiries per second, leaving the rest of the rate limit for other leases.
 const PROMOTION_REVOKES_PER_SECOND: usize = REVOKES_PER_SECOND as usize * 3 / 4;
 
 /// The burst size of the revoke rate limit. Matches etcd, which revokes one batch every 500 ms.
@@ -67,8 +67,8 @@ pub enum Renewal {
         /// The granted TTL in seconds, to return to the client.
         ttl: i64,
     },
-    /// The lease has a checkpoint, which a later leader would use. Propose a checkpoint of 0, and renew again once it
-    /// is applied.
+    /// Not renewed yet: a later leader would restore the lease's checkpointed TTL, and so undo the renewal. Propose a
+    /// checkpoint with a remaining TTL of 0, and renew again once that checkpoint is applied.
     ClearCheckpointFirst,
 }
 
@@ -225,7 +225,7 @@ impl ExpiryQueue {
         if lease.remaining_ttl > 0 {
             return Ok(Renewal::ClearCheckpointFirst);
         }
-        // A promotion may have granted more than one TTL. Never shorten that: TimeToLive may have reported it.
+        // `promote` may have set a deadline more than one TTL away. Keep it, because TimeToLive may have reported it.
         lease.deadline = lease.deadline.max(now + lease.time_to_live());
         Ok(Renewal::Renewed { ttl: lease.granted_ttl })
     }
@@ -247,7 +247,7 @@ impl ExpiryQueue {
         };
         if lease.retry_at.take().is_some() {
             self.pending -= 1;
-            // Invalidate the retry entry, so that there is still only one per lease.
+            // Invalidate the heap entry of the scheduled retry, so that the lease still has only one valid entry.
             lease.generation = self.next_generation;
             self.next_generation += 1;
             self.expiries.push(Reverse(Entry { at: now, id, generation: lease.generation }));
@@ -271,7 +271,7 @@ impl ExpiryQueue {
     ///
     /// Clustered deadlines are postponed so that they use at most three quarters of the revoke rate.
     pub fn promote(&mut self, now: Duration, extend: Duration) {
-        // The store ignores revokes of earlier terms.
+        // The store ignores expiry revocations from earlier Raft terms, so those leases can be renewed again.
         for lease in self.leases.values_mut() {
             lease.is_expired = false;
         }
@@ -627,7 +627,7 @@ mod tests {
         for window in deadlines.windows(PROMOTION_REVOKES_PER_SECOND + 1) {
             assert!(window[PROMOTION_REVOKES_PER_SECOND] - window[0] >= SECOND);
         }
-        // 10,000 / 750 = 13 full seconds after the first.
+        // At 750 expiries per second, the last of 10,000 leases expires 13 s after the first.
         assert_eq!(deadlines[9_999], seconds(61 + 13));
     }
 

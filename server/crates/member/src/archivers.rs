@@ -1,4 +1,5 @@
-//! The history archivers connected to this member. They report their status and look up keys for the web UI.
+//! The connected history archivers: processes that archive changes for point-in-time recovery. They report their status
+//! to this member, and look up archived keys for the web UI.
 
 use std::collections::HashMap;
 use std::time::Duration;

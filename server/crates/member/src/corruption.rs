@@ -8,8 +8,8 @@
 //! * on the leader after compactions (`CompactHashCheck`, `--compact-hash-check-time`): the alarm names the members
 //!   that differ from a quorum, or the whole cluster (member 0) if no quorum agrees.
 //!
-//! If none is enabled, each member checks itself against its peers instead. A member that differs from a quorum is
-//! rebuilt, without an alarm.
+//! If none of these is enabled, each member runs a *self-check* instead: it compares its own hash with the other
+//! voters'. A member that differs from a quorum is rebuilt, without an alarm.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -146,7 +146,6 @@ impl Member {
         Ok(())
     }
 
-    /// Compares the leader's hash with its peers'.
     async fn check_peer_hashes(&self) -> Result<(), RequestError> {
         let before = self.keyspace.hash_kv(0).await?;
         let peers = self.peer_hashes(before.hash_revision, NO_TIMEOUT).await;
@@ -168,7 +167,7 @@ impl Member {
         let started = tokio::time::Instant::now();
         let local = self.keyspace.hash_kv(0).await?;
         *hash_time = started.elapsed();
-        // Read after the hash, so that a member that has applied this index has the revision.
+        // Read the index after hashing, so that a peer that has applied this index also has the hashed revision.
         let applied_index = self.applied_index().saturating_sub(1);
         let voters = self.replication.consensus.voters();
         let others = voters.iter().filter(|id| **id != self.replication.member_id);
@@ -179,7 +178,8 @@ impl Member {
         Ok(evaluate_self_check(&local, self.keyspace.reader().revision(), &hashes, voters.len()))
     }
 
-    /// Compares hashes at the compact revision, if it is above `checked`. Returns that revision if conclusive.
+    /// Compares hashes at the compact revision, if that is later than revision `checked`. Returns the compact revision
+    /// if the comparison was conclusive.
     async fn check_last_compaction(&self, checked: i64) -> Result<Option<i64>, RequestError> {
         let revision = self.keyspace.reader().compact_revision();
         if revision <= checked || revision <= 0 {
@@ -275,7 +275,6 @@ fn first_corrupt_member(
     None
 }
 
-/// Result of comparing the hashes at one compaction.
 #[derive(Debug, PartialEq, Eq)]
 enum HashComparison {
     /// All members have the same data.
@@ -347,13 +346,15 @@ fn evaluate_self_check(
     voters: usize,
 ) -> SelfCheck {
     let at = local.hash_revision;
-    // Starts at 1 for this member, or at 0 if it is a learner.
+    // Counts the voters that have the local hash. It starts at 1 if this member is a voter, and at 0 for a learner.
     let mut equal = voters - peers.len();
     let mut differences = BTreeMap::<String, usize>::new();
     for peer in peers {
         let difference = match peer {
             Err(RequestError::Etcd(EtcdError::FutureRev)) => format!("have no revision {at}"),
-            Ok(peer) if peer.revision > revision => format!("are beyond its revision {revision}"),
+            Ok(peer) if peer.revision > revision => {
+                format!("are ahead of this member's revision {revision}")
+            }
             Ok(peer) if peer.compact_revision != local.compact_revision => continue,
             Ok(peer) if peer.hash != local.hash => {
                 format!("have the hash {} instead of {} at revision {at}", peer.hash, local.hash)

@@ -50,7 +50,7 @@ impl Member {
         );
         let engine = reader.engine();
         let engine_has_files = engine.is_persistent();
-        // Filling the disk would be fatal.
+        // Defragmenting temporarily needs a second copy of the data, and a member exits if its disk fills up.
         if engine_has_files
             && let Some(directory) = self.options.directories.first()
             && let Ok((free, _)) = free_and_reserve_bytes(directory)

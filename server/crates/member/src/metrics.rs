@@ -209,7 +209,6 @@ fn collect_store(member: &Member, families: &mut Families) -> Result<(), EngineE
     let reader = member.keyspace.reader();
     let size = reader.size()?;
     let counters = reader.counters();
-    // Status reports the same two sizes.
     for (name, value) in [
         ("etcd_mvcc_range_total", counters.ranges),
         ("etcd_mvcc_put_total", counters.puts),

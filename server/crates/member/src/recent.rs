@@ -22,7 +22,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use crate::Member;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Enough for 15 minutes.
+/// The number of samples that a member retains, which covers 15 minutes.
 const SAMPLES_MAX: usize = 181;
 /// Timeout for fetching a peer's samples. On timeout, the response omits them.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -44,7 +44,6 @@ fn cpu_seconds() -> f64 {
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
-/// Takes a sample every five seconds.
 pub(crate) async fn sample_periodically(member: Arc<Member>) {
     let id = member.replication.member_id;
     event(Level::Info, format!("{id:x} started"));
@@ -184,7 +183,7 @@ impl Member {
         } else if inactive_for.is_none() && !is_anonymous {
             let request = Bytes::copy_from_slice(&seconds.to_be_bytes());
             let consensus = &self.replication.consensus;
-            let call = PeerCall::MetricSamples as u32;
+            let call = PeerCall::RecentMetricsAndEvents as u32;
             let response = consensus.call_peer(record.id(), call, request, PEER_TIMEOUT);
             // Older versions do not support this call.
             response.await.ok().and_then(|response| serde_json::from_slice(&response).ok())

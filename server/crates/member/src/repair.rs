@@ -17,7 +17,8 @@ use crate::Member;
 
 /// How often the storage health record is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The retry delay, in election timeouts. It is long because a failed leadership transfer causes an election.
+/// Election timeouts between attempts to start a repair. Several, because a failed leadership transfer causes an
+/// election.
 const RETRY_ELECTION_TIMEOUTS: u32 = 3;
 
 /// Resolves when the member should restart to repair itself. Meanwhile, a corrupt leader transfers its leadership.
@@ -45,12 +46,12 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
 impl Member {
     fn record_peer_urls(&self) {
         let voters = self.replication.consensus.voters();
-        // A member that is catching up replays outdated memberships.
+        // Skip this during a recovery: while the member catches up, it replays outdated memberships.
         if !voters.is_empty() && self.health.recovery().is_none() {
             let member_list = self.member_list.current();
             let others = voters.iter().filter(|id| **id != self.replication.member_id);
             let records: Option<Vec<_>> = others.map(|id| member_list.members.get(id)).collect();
-            // The member list may lag behind the log.
+            // The applied member list may still lack a voter that is already in the Raft log.
             if let Some(records) = records {
                 let urls = records.into_iter().flat_map(|member| member.peer_urls.clone());
                 self.health.set_peer_urls(urls.collect());

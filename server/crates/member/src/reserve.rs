@@ -17,9 +17,10 @@ use crate::Member;
 use crate::status::DISK_IS_LOW;
 
 const FILE_NAME: &str = "reserve";
-/// Enough for a log segment and a memtable flush.
+/// The free disk space that a member needs to run: enough for a Raft log segment and a memtable flush.
 const HEADROOM_BYTES: u64 = 128 << 20;
-/// No reserve is created above this much free space, so that copies of the directory do not include it.
+/// With more free disk space than this, the reserve file is not created: it would only enlarge copies of the data
+/// directory.
 const SKIP_ABOVE_FREE_BYTES: u64 = 4 << 30;
 /// How often the free space is checked.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -58,7 +59,8 @@ fn replenish(member_directory: &Path) -> io::Result<bool> {
     Ok(free < bytes / 4 * 3)
 }
 
-/// Maintains the reserve, and rejects puts while the local disk is nearly full and no quorum has enough space.
+/// Maintains the reserve file. Makes this member reject puts while its own disk is nearly full, unless a quorum of
+/// voters still has enough disk space.
 pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
     let space = member.keyspace.space();
     let mut has_warned = false;

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use crate::Member;
 use crate::disk::file_bytes;
 
-/// How often the schedule is checked.
+/// How often the member checks whether a scrub is due.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum delay before retrying a failed scheduled scrub, unless `--scrub-interval` is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60 * 60);
@@ -31,7 +31,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Free space needed to run a repair, and to keep the quarantined files after it, in multiples of the old store's size.
 const REPAIR_SPACE_FACTOR: u64 = 2;
 const RETENTION_SPACE_FACTOR: u64 = 4;
-/// Per-row overhead, so that the rate limit also bounds the CPU time spent on small rows.
+/// Bytes charged to the rate limit for each row on top of its size, to also bound the CPU time spent on small rows.
 const ROW_COST_BYTES: usize = 64;
 /// Bytes read between sleeps. A request on the same CPU core may be delayed by a whole burst.
 const BURST_BYTES: usize = 16 * 1024;
@@ -175,7 +175,8 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
     else {
         return;
     };
-    // The incoming snapshot may need the space of the quarantined files. Keep them until the leader passes a scrub.
+    // The incoming snapshot may need the disk space of the quarantined files. Delete them only after the leader has
+    // passed a scrub, because they may otherwise be the best copy of the data.
     let mut needs_space = member.is_short_of_space(REPAIR_SPACE_FACTOR);
     let mut warned_at = tokio::time::Instant::now();
     while member.health.recovery().is_some() {

@@ -74,7 +74,7 @@ fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, CommandErr
     Err(CommandError::UnknownFields)
 }
 
-/// Decodes a command from the log.
+/// Decodes a command from the Raft log.
 ///
 /// # Errors
 /// Fails if the command is malformed, or needs a newer version.
@@ -128,8 +128,8 @@ impl Entry {
 
 /// How many of the entries can be applied and published as one batch.
 ///
-/// An auth change gets its own batch. Readers check permissions and then read keys, and both reads must be on the
-/// same side of the change.
+/// An auth change gets its own batch. A request reads first the permissions and then the keys, so it must not combine
+/// permissions from before the auth change with keys that were written after it.
 fn batch_len(entries: &[Entry]) -> usize {
     match entries.iter().position(Entry::changes_auth) {
         Some(0) => 1,
@@ -189,7 +189,6 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Applies entries as one atomic batch.
     fn apply_batch(
         &self,
         entries: Vec<Entry>,

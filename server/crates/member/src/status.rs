@@ -11,7 +11,8 @@ use metastore_replication::PeerCall;
 
 use crate::Member;
 
-/// An entry in `Status.errors`. Peers match on this text.
+/// Reported in `Status.errors` if the disk is nearly full and no reserve file (see [`crate::reserve`]) is left to
+/// delete. Peers match on this text, so it must not change between versions.
 pub(crate) const DISK_IS_LOW: &str = "the disk is nearly full, and has no reserve";
 
 impl Member {

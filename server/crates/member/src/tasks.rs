@@ -187,8 +187,8 @@ async fn begin_leadership(member: &Arc<Member>, term: Term, bootstrap: Option<Bo
     tokio::join!(abort_stale_rollback(member, term), promote_lessor);
 }
 
-/// Aborts a rollback that an earlier leader started, so this cluster stays authoritative. This needs no connection to
-/// the other cluster.
+/// Aborts a live migration rollback that an earlier leader started, so that this cluster stays authoritative. Aborting
+/// needs no connection to the rollback's target cluster.
 async fn abort_stale_rollback(member: &Member, term: Term) {
     let (replication, keyspace) = (&member.replication, &member.keyspace);
     while replication.term() == term && !replication.is_stopping() {
@@ -290,7 +290,7 @@ pub async fn set_root_password(member: &Member, password: &str) {
                 return;
             }
             Ok(false) => return,
-            // The password is too long, for example.
+            // Retrying cannot fix this kind of error, such as a password that is too long.
             Err(error @ RequestError::Unknown(_)) => {
                 tracing::error!(%error, "cannot set the root password");
                 return;

@@ -87,7 +87,7 @@ fn comparison_error(error: &dyn std::fmt::Display) -> ComparisonError {
     ComparisonError::Failed(error.to_string())
 }
 
-/// Generates a cutover id. It is also the alarm's member id, so it must not be 0, which means all members.
+/// Generates a cutover id. It doubles as the member id of the source's CORRUPT alarm, where 0 would mean all members.
 pub(crate) fn new_cutover_id() -> u64 {
     rand::random::<u64>().max(1)
 }
@@ -247,7 +247,7 @@ impl Mirror {
         let local = self.keyspace.hash_kv(revision).await;
         let local = local.map_err(|error| comparison_error(&error))?;
         let request = HashKvRequest { revision: local.hash_revision };
-        // A lagging member rejects a hash request for a revision it has not applied.
+        // Make the source member catch up with a linearizable read, because it cannot hash a revision that it lacks.
         let caught_up = self.source.header_at(endpoint).await;
         caught_up.map_err(|error| comparison_error(&error))?;
         let remote: HashKvResponse = self
@@ -323,7 +323,7 @@ impl Mirror {
         let result = match tokio::time::timeout(pause_max, steps).await {
             Ok(Ok(last_revision)) => Ok(last_revision),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("it took longer than {pause_max:?}")),
+            Err(_) => Err(format!("the write pause took longer than {pause_max:?}")),
         };
         let outcome = match result {
             Ok(last_revision) => Ok(last_revision),
@@ -333,7 +333,8 @@ impl Mirror {
                     Err(CutoverError::Aborted(reason))
                 }
                 Ok(true) => Err(CutoverError::Rejected(self.describe_authority())),
-                // Writes have resumed. Only a cutover records its revision; a rollback reports an upper bound.
+                // The switch completed, and writes have resumed. A rollback does not record its last revision, so
+                // report the current revision as an upper bound for it.
                 Ok(false) => match self.keyspace.mirror().record() {
                     Some(record) if record.last_revision > 0 => Ok(record.last_revision),
                     _ => Ok(self.keyspace.reader().revision()),
@@ -359,8 +360,8 @@ impl Mirror {
         // The source can no longer change, so this sync is final.
         self.sync_compactions().await?;
         self.sync_leases().await?;
-        // A script that disarms all alarms would unfence the source. A second mirror of the same source raises its own
-        // alarm.
+        // Check that our alarm is still the only one. A script that disarms all alarms would have unfenced the source,
+        // and a second alarm could mean that another mirror of the same source is cutting over.
         let raised = self.alarms(AlarmAction::Get, 0, AlarmType::None).await?;
         if !matches!(raised.alarms.as_slice(), [alarm] if alarm.member_id == cutover_id) {
             let reason = "another client has raised or disarmed an alarm".to_owned();
@@ -372,7 +373,9 @@ impl Mirror {
             return Err(IngestError::Rejected(reason));
         }
         if !self.step(Step::End, cutover_id, last_revision).await? {
-            return Err(IngestError::Rejected("the last revision did not arrive".to_owned()));
+            return Err(IngestError::Rejected(
+                "the mirror is not at the source's last revision".to_owned(),
+            ));
         }
         Ok(last_revision)
     }
@@ -381,7 +384,7 @@ impl Mirror {
     async fn finish_without_source(&self, cutover_id: u64) -> Result<i64, IngestError> {
         loop {
             let last_revision = self.keyspace.reader().revision();
-            // Fails while changes from the source are still being applied.
+            // END is ignored if another mirrored revision was applied in the meantime, so retry.
             if self.step(Step::End, cutover_id, last_revision).await? {
                 return Ok(last_revision);
             }

@@ -45,7 +45,7 @@ const QUEUED_RESPONSES_MAX: usize = 64;
 const BATCH_BYTES: usize = 1 << 20;
 /// How often the source's identity, compact revision and auth revision are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The lease sync interval, in ticks.
+/// Leases are synced from the source once in this many poll intervals.
 const LEASE_SYNC_TICKS: u32 = 10;
 /// The replication lag above which the mirror counts as behind.
 const LAG_MAX: Duration = Duration::from_secs(2);
@@ -60,7 +60,6 @@ const COMPARED_REVISIONS: i64 = 100;
 const RESEED_HINT: &str = "move all clients to the source cluster, delete the data directories of this one, and start \
     its first member again";
 
-/// Responses from the watch on all keys.
 type WatchResponses = mpsc::Receiver<Result<WatchResponse, Status>>;
 
 /// Why the leader cannot make progress.
@@ -176,7 +175,7 @@ impl Mirror {
             {
                 let offer =
                     MirrorBatch { candidate: replication.member_id.0, ..MirrorBatch::default() };
-                // Without a quorum, there is no leader to replace.
+                // Ignore errors: the offer is repeated after the next poll interval.
                 let _ = self.propose(offer).await;
             }
         }
@@ -509,7 +508,8 @@ impl Mirror {
         if self.is_auth_in_sync().await? {
             return Ok(());
         }
-        // A forwarded auth change is replayed here shortly after the source has applied it.
+        // Wait before downloading a snapshot: a forwarded auth change is replayed here soon after the source applies
+        // it.
         tokio::time::sleep(POLL_INTERVAL).await;
         if self.is_auth_in_sync().await? {
             return Ok(());
@@ -524,7 +524,8 @@ impl Mirror {
         };
         let _guard = self.auth_copy_lock.lock().await;
         let disk = rustix::fs::statvfs(&self.directory).map_err(|error| copy_error(&error))?;
-        // Leave room for the log and the store to grow: a member exits when its disk is full.
+        // Use at most half the free space, so that the Raft log and the store can grow: a full disk makes a member
+        // exit.
         let bytes_max = disk.f_bavail * disk.f_frsize / 2;
         let snapshot = self.source.save_snapshot(&self.directory, bytes_max);
         let snapshot = snapshot.await?;

@@ -58,7 +58,7 @@ pub struct Mirror {
     responses_received: AtomicU64,
     /// How many consecutive watches delivered nothing although the source had changes.
     idle_watch_timeouts: AtomicU32,
-    /// Whether changes are being applied.
+    /// Whether the leader is waiting for a batch of mirrored key changes to be applied.
     is_applying: AtomicBool,
     /// The revision up to which both histories matched at the last comparison, and when that comparison ran.
     last_comparison: Mutex<Option<(i64, Instant)>>,
@@ -77,7 +77,6 @@ impl Mirror {
         source: Arc<SourceCluster>,
         directory: PathBuf,
     ) -> Arc<Self> {
-        // Cannot fail: the source is only set here, at startup.
         keyspace.set_source(Arc::clone(&source) as _);
         // Remove a snapshot file left behind by a killed process.
         drop(SnapshotFile::of(&directory));

@@ -1,4 +1,4 @@
-//! Rolls back a live migration: hands authority to another cluster while clients keep running.
+//! Rolls back a live migration: makes another cluster (the *target*) authoritative while clients keep running.
 //!
 //! The target was restored from a snapshot of this cluster. Later changes are replayed on it, one transaction per
 //! revision, so that both have the same history. Then writes are paused, the last revisions are replayed, and this
@@ -37,7 +37,7 @@ use crate::{LEASE_CONCURRENCY, Mirror};
 
 /// Bytes of events to read at a time.
 const READ_BYTES: usize = 1 << 20;
-/// How many revisions the target may lag when writes are paused.
+/// Writes are paused only once the target cluster lags by at most this many revisions.
 const LAG_REVISIONS_MAX: i64 = 200;
 /// Replay is abandoned after this many rounds without reducing the lag.
 const STALLED_ROUNDS_MAX: u32 = 100;
@@ -45,7 +45,7 @@ const STALLED_ROUNDS_MAX: u32 = 100;
 const TXN_OPERATIONS_MAX: usize = 128;
 /// How often the target's leases are renewed: several times within etcd's minimum TTL.
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
-/// The TTL for a lease that was revoked here before the puts that refer to it were replayed.
+/// The TTL in seconds to grant on the target if a replayed put uses a lease that this cluster has since revoked.
 const REVOKED_LEASE_TTL: i64 = 600;
 
 /// The state of the target during replay.
@@ -219,7 +219,6 @@ impl<'a> Replay<'a> {
         Ok(self.mirror.keyspace.reader().revision() - self.revision)
     }
 
-    /// Replays one revision on the target.
     async fn replay_revision(&mut self, changes: RevisionEvents) -> Result<(), IngestError> {
         if let Some(lease) = self.revoked_lease(&changes).await? {
             let actual = self.revoke(lease).await?;

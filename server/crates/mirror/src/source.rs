@@ -195,7 +195,7 @@ impl SourceCluster {
     }
 
     async fn open_watch(&self, create: WatchCreateRequest) -> Result<ClusterWatch, RequestError> {
-        // Refresh the token with a unary call first: a rejected watch is indistinguishable from a broken one.
+        // Refresh the auth token with a unary call first: a watch with an expired token fails like a broken watch.
         self.header().await?;
         let watch = self.cluster.watch(&HeaderMap::new(), create).await;
         watch.map_err(|status| to_request_error(&status))
@@ -276,8 +276,8 @@ impl SourceCluster {
         Ok(snapshot)
     }
 
-    /// Gets the latest revision from a request that starts after this call. Concurrent callers share it, as with read
-    /// index.
+    /// Gets the source's latest revision from a request that is sent after this call. Concurrent callers share one
+    /// request, like the reads of one read index round.
     fn batched_revision(&self) -> RevisionRequest {
         let mut next = self.next_request.lock();
         if let Some(request) = &*next {
@@ -405,7 +405,7 @@ impl Source for SourceCluster {
             let mut response = self.execute_step(first).await?;
             for step in steps {
                 response = match self.execute_step(step).await {
-                    // This step had no effect, but earlier ones did.
+                    // `Unavailable` would tell the client that nothing was applied, but the earlier steps were.
                     Err(RequestError::Unavailable(_)) => {
                         return Err(EtcdError::TimeoutDueToConnectionLost.into());
                     }
@@ -459,7 +459,7 @@ fn to_request_error(status: &Status) -> RequestError {
             "the other cluster does not respond: {}",
             status.message()
         )),
-        // Report it like an etcd member that has lost its leader.
+        // Return the error that an etcd member returns when it loses the connection to its leader.
         None if is_member_unavailable(status) => {
             tracing::debug!(%status, "a call to the source cluster was lost");
             EtcdError::TimeoutDueToConnectionLost.into()

@@ -7,10 +7,10 @@ use std::time::Duration;
 use metastore_telemetry::metrics::process;
 use tokio::time::timeout;
 
-/// Descriptors that clients must leave free: etcd's 150 for the log and peers, plus 512 for the store. Capped at half
-/// the limit.
+/// File descriptors that client connections must leave free: 150 for the Raft log and peers, as in etcd, plus 512 for
+/// the store. At most half of the process's open file limit is reserved.
 const RESERVED_DESCRIPTORS: u64 = 150 + 512;
-/// How often a blocked listener checks again.
+/// How often a listener that has stopped accepting connections checks for free file descriptors.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a listener may be blocked before a warning is logged.
 const WARN_AFTER: Duration = Duration::from_secs(1);

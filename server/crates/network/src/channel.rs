@@ -183,7 +183,7 @@ mod tests {
         }
         assert_eq!(started.elapsed(), 4 * FAILOVER_DELAY);
         assert_eq!(count.load(Ordering::Relaxed), 1);
-        // It redials once the full timeout has passed.
+        // The connection redials once the first attempt has reached its timeout of 1 s.
         tokio::time::sleep(FAILOVER_DELAY).await;
         assert!(connection.open().await.is_err());
         assert_eq!(count.load(Ordering::Relaxed), 2);

@@ -40,8 +40,8 @@ pub async fn connect_to(address: &str) -> io::Result<TcpStream> {
     connect(&host, port, None).await
 }
 
-/// Like [`connect_to`], but honours `HTTPS_PROXY` and `NO_PROXY`. As in grpc-go, both also apply to plaintext,
-/// but never to loopback addresses.
+/// Like [`connect_to`], but honours `HTTPS_PROXY` and `NO_PROXY`. As in grpc-go, the proxy is also used for plaintext
+/// connections, but never for loopback addresses.
 ///
 /// # Errors
 /// `InvalidInput` if the address has no port. Errors from connecting or from the proxy are safe to retry.

@@ -61,7 +61,6 @@ pub(crate) fn open_failed(directory: &Path, error: &rocksdb::Error) -> EngineErr
     classify(&format!("the database in {} cannot be opened", directory.display()), text)
 }
 
-/// Wraps an I/O error with the action and path.
 pub(crate) fn io_failed(action: &str, path: &Path, source: std::io::Error) -> EngineError {
     EngineError::Io { context: format!("{action} {}", path.display()), source }
 }

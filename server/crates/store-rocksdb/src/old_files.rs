@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Bytes truncated per step.
 const STEP_BYTES: u64 = 4 << 20;
-/// The delay between steps, which lets the log sync.
+/// The delay between steps, which lets pending fsyncs of the Raft log complete.
 const STEP_DELAY: Duration = Duration::from_millis(5);
 
 /// The subdirectory for the hard links. RocksDB ignores it.
@@ -46,7 +46,7 @@ impl PinnedSstFiles {
                 && let Some(name) = path.file_name()
             {
                 match fs::hard_link(&path, self.0.join(name)) {
-                    // An automatic compaction has just removed it.
+                    // An automatic compaction has just removed the file.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     result => result?,
                 }

@@ -19,11 +19,11 @@ use crate::options::{DEFAULT, RocksDbSettings, family_names, write_options};
 const FORMAT: u32 = 3;
 /// Older formats may have this column family instead of the history index.
 const LEGACY_INDEX_FAMILY: &str = "history_index";
-/// Key of the format row, in the default column family.
+/// Key of the row that stores the format version, in the default column family.
 const FORMAT_KEY: &[u8] = b"metastore-rocksdb-format";
 /// Name prefixes of the files that RocksDB creates before `CURRENT`.
 const FILES_BEFORE_CURRENT: [&str; 5] = ["LOCK", "LOG", "IDENTITY", "MANIFEST-", "OPTIONS-"];
-/// Created by the file system, so it does not make a directory foreign.
+/// The file system creates this entry, so a directory that contains nothing else counts as empty.
 const LOST_AND_FOUND: &str = "lost+found";
 /// Verification reads one file per level at a time, and each open file holds its index in memory.
 const VERIFY_OPEN_FILES_MAX: i32 = 64;
@@ -85,7 +85,7 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
     }
 }
 
-/// Whether the directory contains a database. Fails if it contains anything else.
+/// Whether the directory contains a database. Fails if it has no `CURRENT` file but has data or unrelated files.
 fn has_database(directory: &Path) -> Result<bool, EngineError> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
@@ -253,7 +253,7 @@ pub(crate) fn write_format(db: &DB, directory: &Path) -> Result<(), EngineError>
 
 fn read_format(db: &DB, directory: &Path) -> Result<Option<u32>, EngineError> {
     let stored = db.get(FORMAT_KEY).map_err(|error| open_failed(directory, &error))?;
-    // Treat any other length as a newer format.
+    // Treat a value that is not 4 bytes long as a newer format.
     Ok(stored.map(|bytes| bytes.try_into().map_or(u32::MAX, u32::from_be_bytes)))
 }
 

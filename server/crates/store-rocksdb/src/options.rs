@@ -13,7 +13,6 @@ pub(crate) const REVISIONS: &str = "revisions";
 /// Required by RocksDB. Holds only the format row.
 pub(crate) const DEFAULT: &str = "default";
 
-/// The names of all column families.
 pub(crate) fn family_names() -> impl Iterator<Item = &'static str> {
     [DEFAULT, LATEST, REVISIONS].into_iter().chain(Table::ALL.map(Table::name))
 }
@@ -22,7 +21,7 @@ pub(crate) fn family_names() -> impl Iterator<Item = &'static str> {
 const MEMORY_BYTES_MIN: usize = 4 * MEBIBYTE;
 /// The share of the memory that memtables may use. The block cache gets whatever they leave.
 const MEMTABLE_SHARE_PERCENT: usize = 60;
-/// Larger memtables do not speed up writes, and make a restart replay more of the log.
+/// Larger memtables do not speed up writes, and make a restart replay more of the Raft log.
 const MEMTABLES_BYTES_MAX: usize = 48 * MEBIBYTE;
 /// One generation of memtables is flushed while the next fills. `latest` and `revisions` fill at about the same rate,
 /// so each memtable gets a quarter of the budget.
@@ -38,8 +37,9 @@ pub(crate) const LAST_LEVEL: i32 = 6;
 /// Blocks are small because a point read decompresses and caches a whole block for one row. A range request makes one
 /// point read in `revisions` for each value that is not inlined.
 const BLOCK_BYTES: usize = 4 * KIBIBYTE;
-/// Closes a block before a row that does not fit. By default that happens only if the block is nearly full, so reading
-/// a small value would decompress the large one after it. The crate has no setter for this option.
+/// Makes RocksDB start a new block whenever the next row does not fit in the current one. By default that happens only
+/// if the block is nearly full, so reading a small value would decompress the large one after it. The `rocksdb` crate
+/// has no setter for this option.
 const SEPARATE_LARGE_ROWS: &str = "block_based_table_factory={block_size_deviation=99}";
 /// A file is marked for compaction if this many of [`DELETION_WINDOW_ROWS`] consecutive rows are tombstones. MVCC
 /// compaction leaves long runs of them, which scans have to skip one by one.
@@ -52,13 +52,13 @@ const DELETION_WINDOW_ROWS: usize = 8192;
 const DELETION_RATIO: f64 = 0.5;
 /// The maximum input of one compaction, where RocksDB can split it. Bounds the temporary disk usage.
 const COMPACTION_BYTES_MAX: u64 = 512 * MEBIBYTE as u64;
-/// Start writeback after this many bytes, so that the log's fsync never waits for a backlog of dirty pages.
+/// Start writeback after this many bytes, so that an fsync of the Raft log never waits for a backlog of dirty pages.
 const BYTES_PER_SYNC: u64 = 256 * KIBIBYTE as u64;
 /// The I/O size of flushes and compactions. A put may have to wait for one such I/O, which takes 2.6 ms per MiB.
 const WRITE_BYTES: u64 = 128 * KIBIBYTE as u64;
 const READ_AHEAD_BYTES: usize = 128 * KIBIBYTE;
-/// The rate limiter's refill period. An fsync of the log may queue behind one period's writes, which was tens of MiB
-/// with RocksDB's default of 100 ms.
+/// The rate limiter's refill period. An fsync of the Raft log may queue behind one period's writes, which reach tens of
+/// MiB with RocksDB's default period of 100 ms.
 const RATE_REFILL_MICROSECONDS: i64 = 10_000;
 /// The size of each of the [`INFO_LOG_FILES`] files of RocksDB's info log.
 const INFO_LOG_FILE_BYTES: usize = 4 * MEBIBYTE;
@@ -156,7 +156,6 @@ impl RocksDbOptions {
 }
 
 impl RocksDbSettings {
-    /// Every column family with its options.
     pub(crate) fn column_families(&self) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
         let mut families = vec![
             ColumnFamilyDescriptor::new(DEFAULT, self.auxiliary_table()),
@@ -186,7 +185,8 @@ impl RocksDbSettings {
         options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_RATIO);
         options.set_memtable_whole_key_filtering(true);
         options.set_max_bytes_for_level_base(128 * MEBIBYTE as u64);
-        // Hot keys are overwritten within L0, so compacting it half as often halves the write amplification.
+        // Hot keys are overwritten within L0, so compacting L0 half as often as by default halves the write
+        // amplification.
         options.set_level_zero_file_num_compaction_trigger(8);
         options.set_target_file_size_base(32 * MEBIBYTE as u64);
         options.set_compaction_pri(CompactionPri::MinOverlappingRatio);
@@ -194,7 +194,8 @@ impl RocksDbSettings {
     }
 
     fn revisions(&self) -> Result<Options, rocksdb::Error> {
-        // No filter: only existing records are looked up, and since revisions ascend, a file's key range is enough.
+        // This table needs no Bloom filter. Only existing records are looked up, and since revisions ascend, the key
+        // ranges of the files show which file holds a record.
         let mut options =
             self.cf_options(&self.block_options()).get_options_from_string(SEPARATE_LARGE_ROWS)?;
         // Revisions ascend, so files move down by trivial moves and can be large.
@@ -206,7 +207,7 @@ impl RocksDbSettings {
     }
 
     fn history_index(&self) -> Options {
-        // No filter: its rows are found by seeks.
+        // The history index needs no Bloom filter, because it is read with seeks rather than point lookups.
         let mut options = self.cf_options(&self.block_options());
         // Each flush spans all keys, so each compaction rewrites the whole level below.
         options.set_level_zero_file_num_compaction_trigger(8);
@@ -225,8 +226,8 @@ impl RocksDbSettings {
         blocks.set_block_cache(&self.cache);
         blocks.set_block_size(BLOCK_BYTES);
         // Keep filters and indexes in the cache, so that they count towards the memory limit. Indexes are partitioned,
-        // since they grow with the data. Filters are not, since that adds a lookup per key and file (measurements for
-        // a missing key were inconclusive: -0.3 to +1.3 µs). Partition them once they outgrow the cache.
+        // since they grow with the data. Filters are not partitioned, since that would add a cache lookup per key and
+        // file. Partition the filters too if they outgrow the cache.
         blocks.set_cache_index_and_filter_blocks(true);
         blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
         blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);

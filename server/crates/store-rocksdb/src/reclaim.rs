@@ -22,8 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A scan that skips fewer entries is not worth recording.
 const SKIPPED_MIN: u64 = 256;
-/// The cost of a flush, in skipped entries. A range is compacted once scans have wasted as much work on it as the
-/// compaction costs, so that neither cost dominates.
+/// The flush before a compaction costs about as much as skipping this many entries in a scan. A range is compacted once
+/// scans have wasted as much work on it as the compaction costs, so that neither cost dominates.
 const FLUSH_COST: u64 = 500_000;
 /// A compaction rewrites this many bytes in the time that a scan takes to skip one entry.
 const BYTES_PER_SKIPPED_ENTRY: u64 = 16;
@@ -31,7 +31,7 @@ const BYTES_PER_SKIPPED_ENTRY: u64 = 16;
 const BULK_DELETION_ROWS: u64 = 1024;
 /// Each row of such a batch counts as this many skipped entries.
 const SKIPPED_PER_DELETED_ROW: u64 = 16;
-/// The number of ranges tracked. The one with the least waste is evicted.
+/// The maximum number of slow ranges tracked. Beyond it, the range with the fewest skipped entries is evicted.
 const SLOW_RANGES_MAX: usize = 64;
 
 /// Once a table's files exceed this multiple of the recent peak logical size, writes are throttled until its
@@ -86,7 +86,7 @@ struct SpaceUsage {
 
 impl SpaceUsage {
     /// Returns `None` if files of this size need no compaction. Otherwise returns how many bytes may be written
-    /// unthrottled while it runs.
+    /// unthrottled while the compaction runs.
     fn compaction_headroom(self, file_bytes: u64) -> Option<u64> {
         let Self { logical, peak, free, slack } = self;
         // Tolerate garbage up to the logical size, or less on a nearly full disk. The minimum is a quarter of the
@@ -99,7 +99,8 @@ impl SpaceUsage {
     }
 }
 
-/// Whether a compaction's output leaves room for the log and for flushes. Its input is only freed at the end.
+/// Whether a compaction's output leaves disk space for the Raft log and for flushes. The input files are only deleted
+/// when the compaction ends.
 const fn has_space_for_compaction(output_bytes: u64, free_bytes: u64) -> bool {
     output_bytes <= free_bytes / 4 * 3
 }
@@ -116,9 +117,9 @@ struct State {
     directory: PathBuf,
     slack_bytes: u64,
     slow_ranges: Mutex<Vec<SlowRange>>,
-    /// Unknown until the store reports it.
+    /// The store's logical size. Unset until the store first reports it.
     logical_bytes: OnceLock<AtomicU64>,
-    /// The largest logical size since all tables were last within their bound.
+    /// The largest logical size since all tables were last within their space limit.
     peak_bytes: AtomicU64,
     written_bytes: AtomicU64,
     /// The value of `written_bytes` at which writes are throttled.
@@ -181,7 +182,8 @@ impl Reclaimer {
         }
     }
 
-    /// Records a bulk deletion. A large one arrives in ascending chunks, so this extends the previous range.
+    /// Records a bulk deletion. A large deletion arrives as several batches in ascending key order, so a range that
+    /// closely follows another in time is merged with it.
     pub(crate) fn record_deletions(&self, mut new: SlowRange) {
         let previous = self.last_deletions.lock().replace((new.clone(), Instant::now()));
         if let Some((SlowRange { family, upper: Some(upper), .. }, time)) = previous
@@ -216,7 +218,8 @@ impl Reclaimer {
         self.state.peak_bytes.fetch_max(bytes, Ordering::Relaxed);
     }
 
-    /// Backpressure: delays a write of `bytes` while the files are far too large.
+    /// Backpressure: delays a write of `bytes` while an oversized table is being compacted and the compaction's
+    /// headroom is used up.
     ///
     /// # Errors
     /// [`EngineError`] if the background thread has failed. The member must stop.

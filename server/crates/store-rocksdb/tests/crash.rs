@@ -75,7 +75,7 @@ fn write_until_abort(directory: &Path, batches: u64) -> ! {
         if number % 1500 == 0 {
             engine.flush().expect("the flush succeeds");
             println!("flushed {number}");
-            std::io::stdout().flush().expect("read the parent");
+            std::io::stdout().flush().expect("stdout is flushed");
         }
     }
     // Destructors would flush.

@@ -10,11 +10,11 @@ use metastore_store::reference_model::{
     check_wrong_key_counts,
 };
 
-fn check(shape: KeyDistribution, runs: u64, steps: usize) {
+fn check(distribution: KeyDistribution, runs: u64, steps: usize) {
     for seed in seeds(runs) {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let engine = Arc::new(common::open(directory.path()));
-        check_engine(engine, seed, shape, steps);
+        check_engine(engine, seed, distribution, steps);
     }
 }
 

@@ -40,13 +40,14 @@ use crate::view::{ScanError, count_live};
 /// How many bytes of `prev_kv` a command preloads for watchers. Limited because the keys may not be watched at all. The
 /// watch hub loads the rest on demand.
 const PREVIOUS_BYTES_PER_COMMAND: usize = 1 << 20;
-/// Size limit of the recent key changes. A count query may scan them all under a lock, which takes about 1 ms.
+/// The size limit of the in-memory log of recent key creations and deletions. A count query may scan that whole log
+/// under a lock, which takes about 1 ms.
 const KEY_CHANGES_BYTES_MAX: usize = 8 << 20;
 
 /// Executes commands on the apply thread. Deterministic: the result depends only on the state and the command.
 pub struct Applier {
     shared: Arc<Shared>,
-    /// Includes uncommitted commands.
+    /// The store's revisions and size, including the effects of uncommitted commands.
     state: StoreState,
     pub(crate) overlay: Overlay,
     events: Vec<RevisionEvents>,
@@ -453,8 +454,9 @@ impl Applier {
         })
     }
 
-    /// Splits a block into blocks of [`BLOCK_KEYS`]. The rows are written with the next batch; until then, the stored
-    /// unsplit block is still correct. Returns false and changes nothing if the block's count is wrong.
+    /// Splits a block of the count index into blocks of [`BLOCK_KEYS`] keys. The rows are written with the next batch;
+    /// until then, the stored unsplit block is still correct. Returns false and changes nothing if the block's count is
+    /// wrong.
     fn split_block(&mut self, fence: Bytes) -> Result<bool, EngineError> {
         let (range, expected) = {
             let counts = self.shared.counts.read();
@@ -628,7 +630,7 @@ impl Applier {
         chunk: DeletionChunk,
         mut previous_pairs: Option<&mut Vec<EncodedKeyValue>>,
     ) -> Result<(), EngineError> {
-        // Deleting a single key costs no more memory than putting it.
+        // The deletion of a single key is never spilled, because it needs no more memory than a put.
         let may_spill = chunk.keys.len() > 1 && self.shared.engine.is_persistent();
         let mut spilled = WriteBatch::default();
         for (key, live) in chunk.keys {
@@ -755,8 +757,8 @@ impl Applier {
         while previous.main == main {
             previous = self.record_at(previous)?.1.previous;
         }
-        // Only a tombstone before `main` means that the key did not exist. One in the same transaction links to the
-        // version that it deleted.
+        // Only a tombstone before `main` means that the key did not exist. A tombstone in the same transaction links to
+        // the version that it deleted.
         if !previous.is_none() && self.record_at(previous)?.0 {
             return Ok(Revision::NONE);
         }
@@ -777,7 +779,7 @@ impl Applier {
         }
     }
 
-    /// Detaches a key from a lease that does not exist here. The stored pair keeps the lease id.
+    /// Detaches a key from a lease that does not exist in this store. The stored pair keeps the lease id.
     pub(crate) fn detach(&mut self, key: &[u8], lease: i64) {
         self.move_attachment(key, lease, 0);
     }

@@ -128,7 +128,8 @@ fn scan_window(
     if let Some(error) = failure {
         return Err(error.into());
     }
-    // Load the superseded records to get their sizes. Some may be gone, because a crash restarts the window.
+    // Load the superseded records to get their sizes. Some may already be deleted, because after a crash the collector
+    // scans the compaction window again from its start.
     superseded.sort_unstable();
     for revisions in superseded.chunks(LOADED_RECORDS_MAX) {
         let stored = shared.engine.multi_get_revisions(revisions)?;

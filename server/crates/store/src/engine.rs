@@ -102,7 +102,7 @@ impl EngineError {
     }
 }
 
-/// Corruption is retriable: another member has the data.
+/// Reports corruption as `Unavailable`, so that the client retries on another member, which still has the data.
 impl From<EngineError> for RequestError {
     fn from(error: EngineError) -> Self {
         if error.is_corruption() {

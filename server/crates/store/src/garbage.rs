@@ -19,9 +19,9 @@ pub(crate) struct GcState {
 
 /// The range of revisions that one compaction scans.
 pub(crate) struct CompactionWindow {
-    /// The last finished compaction.
+    /// The revision of the last finished compaction.
     pub from: i64,
-    /// The target revision.
+    /// The compact revision that this compaction advances to.
     pub to: i64,
     /// The record at which the next step begins.
     pub next: Revision,

@@ -42,7 +42,7 @@ pub(crate) fn hash_at(
         // There is nothing to hash. Do not scan: an encoded negative revision would sort last.
         return Ok(initial);
     }
-    let superseded = superseded(engine, revision, compacted, finished)?;
+    let superseded = find_superseded(engine, revision, compacted, finished)?;
     let mut filtered = initial;
     let mut unfiltered = initial;
     let mut any_live = superseded.live_after_compaction > 0
@@ -102,7 +102,7 @@ struct SupersededRecords {
     ends_with_tombstone: bool,
 }
 
-fn superseded(
+fn find_superseded(
     engine: &dyn Engine,
     revision: i64,
     compacted: i64,

@@ -13,12 +13,12 @@ use metastore_revision_model::{KeyRange, RangeEnd, RecordError};
 use crate::engine::{Direction, EngineError, RowParts, SharedEngine};
 use crate::key_changes::KeyChanges;
 
-/// Live keys in a block after a split. Small enough that the two partial scans of a count cost
-/// little more than their seeks, large enough that a million keys need 8000 blocks (600 KB).
+/// Live keys in a block after a split. Small enough that scanning the partly covered block at each end of a range costs
+/// little more than seeking to it, and large enough that a million keys need 8000 blocks (600 KB).
 pub(crate) const BLOCK_KEYS: u64 = 128;
 /// Live keys at which a block is split.
 pub(crate) const SPLIT_KEYS: u64 = 2 * BLOCK_KEYS;
-/// A block with fewer live keys is merged into its predecessor, if both fit in one.
+/// A block with fewer live keys is merged into its predecessor, if together they have at most [`BLOCK_KEYS`] keys.
 const MERGE_KEYS: u64 = BLOCK_KEYS / 4;
 
 /// The blocks of the committed state. A block begins at its fence key and ends before the next one;

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! A *pair* is an `mvccpb.KeyValue`. The `revisions` table has one *record* per change, and `latest` has the newest
-//! version of each live key. An engine only stores rows, so all engines have the same semantics.
+//! version of each live key. An engine only stores rows, so all engines have the same semantics. In this crate,
+//! *committed* means written to the engine by [`Applier::commit`], not committed by Raft.
 //!
 //! ```
 //! # use metastore_store::{MemoryEngine, StoreOptions, open};

@@ -97,7 +97,11 @@ impl MemoryEngine {
     }
 
     /// Calls `copy` with the lock held, then `emit` without it, until either returns false. `copy` gets a row limit.
-    fn chunks(&self, mut copy: impl FnMut(&Rows, usize) -> bool, mut emit: impl FnMut() -> bool) {
+    fn scan_in_chunks(
+        &self,
+        mut copy: impl FnMut(&Rows, usize) -> bool,
+        mut emit: impl FnMut() -> bool,
+    ) {
         let mut chunk_rows = CHUNK_ROWS_FIRST;
         loop {
             let more = copy(&self.rows.read(), chunk_rows);
@@ -140,7 +144,7 @@ impl Engine for MemoryEngine {
             RangeEnd::Before(end) => Bound::Excluded(end.clone()),
         };
         let chunk = std::cell::RefCell::new(Vec::new());
-        self.chunks(
+        self.scan_in_chunks(
             |rows, chunk_rows| {
                 let mut chunk = chunk.borrow_mut();
                 let in_range = rows.latest.range((start.clone(), end.clone()));
@@ -198,7 +202,7 @@ impl Engine for MemoryEngine {
         }
         let mut from = Bound::Included(from);
         let chunk = std::cell::RefCell::new(Vec::new());
-        self.chunks(
+        self.scan_in_chunks(
             |rows, chunk_rows| {
                 let mut chunk = chunk.borrow_mut();
                 let in_range = rows.revisions.range((from, Bound::Included(to)));
@@ -245,7 +249,7 @@ impl Engine for MemoryEngine {
         let mut end =
             upper.map_or(Bound::Unbounded, |upper| Bound::Excluded(Bytes::copy_from_slice(upper)));
         let chunk = std::cell::RefCell::new(Vec::new());
-        self.chunks(
+        self.scan_in_chunks(
             |rows, chunk_rows| {
                 let mut chunk = chunk.borrow_mut();
                 let in_range = rows.tables[table as usize].range((start.clone(), end.clone()));

@@ -19,8 +19,8 @@ pub(crate) struct Rows {
     pub views: BTreeSet<u64>,
     /// The sequence number of the most recent view.
     pub last_view: u64,
-    /// Records deleted while views were open, each with the latest view at that time. Only that view and older ones
-    /// still see them.
+    /// Records deleted while views were open, each with the sequence number of the newest view at its deletion. Only
+    /// that view and older ones still see them.
     pub deferred_deletes: HashMap<Revision, u64>,
 }
 
@@ -45,7 +45,8 @@ impl Rows {
         self.revisions.remove(&revision).map(|(_, record)| record)
     }
 
-    /// Returns the change in size. The pair's bytes are shared with the record and counted there.
+    /// Sets or deletes a row of `latest`, and returns the change in memory use. The pair's bytes are shared with the
+    /// record and counted there.
     pub fn set_latest(&mut self, key: Bytes, row: Option<LatestRow>) -> i64 {
         let Some(row) = row else {
             return match self.latest.remove(&key) {

@@ -28,8 +28,9 @@ impl Metadata {
         Self { revision, create_revision: 0, version: 0, lease: 0, tombstone: true }
     }
 
-    /// The `previous` link for a change at `main` to a key in state `before`. A deleted key has no row, so only a
-    /// tombstone from the same revision is known on every member and can be linked.
+    /// The `previous` link for a change at `main` to a key in state `before`. The link must be the same on every
+    /// member, so it points to a tombstone only within the same main revision. An older tombstone has no row in
+    /// `latest`, and only some members may still have it cached.
     pub fn predecessor(before: Option<Self>, main: i64) -> Revision {
         let known = before.filter(|before| !before.tombstone || before.revision.main == main);
         known.map_or(Revision::NONE, |before| before.revision)
@@ -48,8 +49,8 @@ impl From<&LatestRow> for Metadata {
     }
 }
 
-/// An approximate LRU cache with two generations. A hit moves the entry to the young generation. When it is full,
-/// the young generation replaces the old one, whose entries are evicted.
+/// An approximate LRU cache with two generations. A hit moves the entry to the young generation. When the young
+/// generation is full, it replaces the old one, whose entries are evicted.
 ///
 /// Entries are keyed by a 128-bit SipHash of the key, with a random seed per process. Compared with storing the key,
 /// this touches one cache line instead of three and needs a third of the memory. The chance of a collision among a

@@ -39,8 +39,9 @@ struct Change {
 }
 
 impl Applier {
-    /// Applies mirrored changes. Idempotent: already applied revisions are skipped. Returns each newly applied
-    /// revision with its first key. Omits revisions that only delete leased keys, which are presumed lease expiries.
+    /// Applies mirrored changes. Idempotent: already applied revisions are skipped. Returns each newly applied revision
+    /// with its first key. The returned list omits revisions that only delete leased keys, because those are presumed
+    /// to be lease expiries.
     ///
     /// # Errors
     /// [`EngineError`] is fatal for the member. On an inner [`MirrorError`], the preceding revisions have been applied.
@@ -145,7 +146,7 @@ impl Applier {
             };
             self.put(&mut write, &put)?;
             if pair.lease != 0 && self.lease(pair.lease).is_none() {
-                // The lease has expired, and the key's deletion will follow.
+                // The lease has already expired in the source cluster, so a later event will delete the key.
                 self.detach(&pair.key, pair.lease);
             }
         }

@@ -51,7 +51,6 @@ pub(crate) fn is_default_order(request: &RangeRequest) -> bool {
         || request.sort_target == SortTarget::Key as i32 && order == SortOrder::Ascend as i32
 }
 
-/// Whether any of the four revision filters is set.
 pub(crate) fn has_revision_filters(request: &RangeRequest) -> bool {
     request.min_mod_revision != 0
         || request.max_mod_revision != 0
@@ -122,7 +121,7 @@ enum Order {
     Key(Direction),
     /// Applies the limit in key order, then sorts. etcd does this for a sort target without a sort order.
     LimitThenSort,
-    /// All keys, sorted by the target.
+    /// Sorts all keys by the request's `sort_target`, then applies the limit.
     Target(SortDirection),
 }
 
@@ -182,7 +181,7 @@ fn collect(
     Ok(result)
 }
 
-/// Sorts the first `limit` + 1 keys by the target and truncates to `limit`. As in etcd, this drops the last key in
+/// Sorts the first `limit` + 1 keys by `sort_target` and truncates to `limit`. As in etcd, this drops the last key in
 /// sort order, not in key order.
 fn limit_then_sort(
     view: &impl View,
@@ -206,7 +205,7 @@ fn limit_then_sort(
     Ok(RangeResult::sorted(entries, more, count))
 }
 
-/// Sorts all keys by the target. With a limit, a top-k heap bounds memory by the response rather than the range.
+/// Sorts all keys by `sort_target`. With a limit, a top-k heap bounds memory by the response rather than the range.
 fn sort_then_limit(
     view: &impl View,
     range: &KeyRange,

@@ -55,7 +55,8 @@ impl From<ReadError> for RequestError {
     }
 }
 
-/// The size reported for an empty store. It must not be 0, because clients divide by it; etcd reports its empty pages.
+/// The size reported for an empty store. It must not be 0, because clients divide by it. etcd never reports 0, since
+/// even an empty bbolt file has a few pages.
 const EMPTY_STORE_BYTES: u64 = 4096;
 
 /// Serves reads from the committed state. Cheap to clone; any thread may use it.
@@ -82,7 +83,7 @@ pub struct RangeChunk {
 /// A range that is read in chunks, all at the same revision.
 pub struct RangeCursor {
     reader: Reader,
-    /// The remaining range, pinned to that revision.
+    /// The part of the range that is still unread, pinned to the stream's revision.
     request: RangeRequest,
     current: i64,
     streamed: i64,
@@ -661,7 +662,7 @@ impl RangeCursor {
         last: bool,
     ) -> Result<(range::RangeResult, i64), AttemptError> {
         let view = &*self.reader.shared;
-        // The count in the response is replaced below.
+        // Skip counting the whole range: `next_chunk` computes the total as the streamed plus the remaining keys.
         let result = range::execute(view, &self.request, revision, &mut |_| Ok(0))?;
         let mut remaining = 0;
         if last

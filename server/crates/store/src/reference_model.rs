@@ -214,7 +214,7 @@ impl ReferenceModel {
         }
     }
 
-    /// Computes HashKV as etcd does: over its database, filtered by its keep set.
+    /// Computes HashKV as etcd does: over its database, filtered by the set of revisions that `treeIndex.Keep` returns.
     pub fn hash_kv(&self, revision: i64) -> Result<u32, EtcdError> {
         if revision > 0 && revision < self.compacted {
             return Err(EtcdError::Compacted);

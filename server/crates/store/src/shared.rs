@@ -55,7 +55,7 @@ impl Default for StoreOptions {
 pub(crate) struct StoreState {
     /// Main revision of the last write.
     pub revision: i64,
-    /// The revision below which nothing can be read: the scheduled compaction.
+    /// The revision below which nothing can be read. Older records may still await garbage collection.
     pub compact_revision: i64,
     /// Bytes of all records that were ever written, and of the leases that exist.
     pub bytes_added: i64,
@@ -102,7 +102,7 @@ impl Shared {
         u64::try_from(added - removed).unwrap_or(0)
     }
 
-    /// Call this whenever the logical size changes.
+    /// Reports the logical size to the engine. Call this whenever that size changes.
     pub fn report_size(&self) {
         self.engine.set_logical_bytes(self.logical_bytes());
     }

@@ -127,7 +127,7 @@ pub(crate) fn read(
     let mut entries = 0;
     let mut table_rows = 0;
     loop {
-        let mut payload = reader.frame()?;
+        let mut payload = reader.read_frame()?;
         before_frame(&mut rows, payload.len());
         let parsed = match payload.first() {
             Some(&KIND_REVISIONS) => {
@@ -142,7 +142,7 @@ pub(crate) fn read(
                 payload.advance(1);
                 let counts = (decode_varint(&mut payload), decode_varint(&mut payload));
                 return match counts {
-                    (Ok(e), Ok(r)) if (e, r) == (entries, table_rows) => reader.end(rows),
+                    (Ok(e), Ok(r)) if (e, r) == (entries, table_rows) => reader.expect_eof(rows),
                     _ => Err(reader.damaged("frames are missing")),
                 };
             }
@@ -286,7 +286,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn frame(&mut self) -> Result<Bytes, EngineError> {
+    fn read_frame(&mut self) -> Result<Bytes, EngineError> {
         let mut header = [0; 8];
         self.read_exact(&mut header)?;
         let [a, b, c, d, checksum @ ..] = header;
@@ -302,7 +302,7 @@ impl Reader<'_> {
         Ok(payload.into())
     }
 
-    fn end(&mut self, rows: Rows) -> Result<Rows, EngineError> {
+    fn expect_eof(&mut self, rows: Rows) -> Result<Rows, EngineError> {
         let mut rest = [0];
         match self.file.read(&mut rest) {
             Ok(0) => Ok(rows),

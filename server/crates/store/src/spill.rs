@@ -1,11 +1,11 @@
 //! Spills large deletions to the engine before their batch commits, so that they need bounded memory.
 //!
-//! A short request can delete millions of keys. If that exhausted the memory, it would do so on every member, and
-//! again at each replay of the log.
+//! A short request can delete millions of keys. If that exhausted the memory, it would do so on every member, and again
+//! at each replay of the Raft log.
 //!
-//! Only deletions of committed versions are spilled. Readers stay at the published revision, and find those versions
-//! in the history index. A crash or a checkpoint can capture spilled deletions without their commit. [`roll_back`]
-//! undoes them when the store is opened, and the log then replays the command.
+//! Only deletions of committed versions are spilled. Readers stay at the published revision, and find those versions in
+//! the history index. A crash or a checkpoint can capture spilled deletions without their commit. [`roll_back`] undoes
+//! them when the store is opened, and the command is then replayed from the Raft log.
 
 use std::ops::ControlFlow;
 
@@ -19,7 +19,8 @@ use crate::history_index;
 use crate::metadata_cache::Metadata;
 use crate::view::ScanError;
 
-/// This row of `meta` exists while the engine has uncommitted deletions. Otherwise uncommitted records are corrupt.
+/// This row of `meta` exists while the engine has uncommitted deletions. If the row is absent, a record above the
+/// committed revision means that the store is corrupt.
 pub(crate) const SPILLED_ROW: Bytes = Bytes::from_static(b"store/spilled");
 
 /// Deletions are scanned, spilled and rolled back in chunks of about this much memory.
@@ -106,7 +107,7 @@ pub(crate) fn roll_back(engine: &dyn Engine, committed: i64) -> Result<(), Engin
         };
         bytes += deletion_bytes(&key);
         let KeyValueRef { create_revision, version, lease, .. } = encoding::fields(&key_value)?;
-        // Do not inline the pair: the disk may be nearly full, and the replay deletes the key again.
+        // Do not inline the pair: the disk may be nearly full, and replaying the Raft log deletes the key again.
         let (tombstone, key_value) = (false, None);
         let row =
             LatestRow { revision, create_revision, version, lease, previous, tombstone, key_value };

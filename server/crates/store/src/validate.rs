@@ -17,7 +17,7 @@ use crate::range::{has_revision_filters, is_default_order};
 /// The maximum lease TTL in seconds, as in etcd.
 pub const LEASE_TTL_MAX_SECONDS: i64 = 9_000_000_000;
 
-/// The maximum nesting depth of transactions. Deeper commands could not be decoded from the log: prost's recursion
+/// The maximum nesting depth of transactions. Deeper commands could not be decoded from the Raft log: prost's recursion
 /// limit is 100 messages, and each transaction takes two.
 const TXN_DEPTH_MAX: usize = 40;
 
@@ -98,7 +98,7 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), EtcdError> {
 /// [`EtcdError::TooManyOps`], [`EtcdError::DuplicateKey`], or the error of an invalid operation.
 pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), EtcdError> {
     check_operations(request, max_ops, TXN_DEPTH_MAX)?;
-    // Check overlaps after the limit, which bounds their cost.
+    // Check for overlapping keys only after enforcing `max_ops`, which bounds the cost of the overlap check.
     check_overlaps(&request.success)?;
     check_overlaps(&request.failure)?;
     Ok(())
@@ -289,7 +289,7 @@ mod tests {
         check(vec![delete_op("a", "c"), put_op("c")], Ok(()));
         check(vec![delete_op("a", "c"), delete_op("b", "d")], Ok(()));
         check(vec![delete_op("c", "a"), put_op("b")], Ok(()));
-        // etcd's check takes the end literally, and we accept what it accepts.
+        // etcd's check takes a `range_end` of "\0" literally, and we accept what it accepts.
         check(vec![delete_op("a", "\0"), put_op("b")], Ok(()));
         check(
             vec![delete_op("a", "c"), delete_op("e", "g"), delete_op("b", "f"), put_op("d")],

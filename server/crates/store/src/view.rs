@@ -218,7 +218,7 @@ impl ScanError {
 /// Data that a reader needs of each live key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NeededData {
-    /// Only that it exists.
+    /// Only whether the key exists.
     Existence,
     /// Versions, revisions, lease; no pair.
     Metadata,
@@ -485,7 +485,8 @@ fn undo_overwrites(
             None => return Err(ScanError::MissingRecord(row.previous)),
         }
     }
-    // An imported history may begin later than the creation of a key.
+    // Drop keys with no stored version at `revision`. This happens if an imported history begins after a key's
+    // creation.
     rows.retain(|(_, row)| !is_newer(row));
     Ok(())
 }

@@ -19,7 +19,7 @@ const KEYS: i64 = 2 * LIVE_KEYS;
 const TRANSACTIONS: i64 = 20_000;
 
 fn key(number: i64) -> String {
-    // The live window slides, so that blocks are split and merged while readers are counting.
+    // The range of live keys keeps moving, so that blocks of the count index are split and merged during reads.
     format!("key-{:05}", number.rem_euclid(KEYS))
 }
 

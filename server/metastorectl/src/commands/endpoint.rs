@@ -94,7 +94,7 @@ async fn check_health(endpoint: &str, options: &ClientOptions) -> EndpointHealth
     health.took = format_duration(i64::try_from(started.elapsed().as_nanos()).unwrap_or(i64::MAX));
     match read {
         Ok(_) => {}
-        // As in etcdctl, a permission error still counts as healthy.
+        // As in etcdctl, a permission error still counts as healthy, because the member processed the request.
         Err(failure) if failure.is(EtcdError::PermissionDenied) => {}
         Err(failure) => {
             health.error = failure.message;

@@ -186,7 +186,7 @@ fn parse_sort(target: &str, order: &str) -> Result<(i32, i32), Failure> {
             return Err(Failure::new(ExitCode::BadFeature, format!("bad sort target {target}")));
         }
     };
-    // As in clientv3: ascending keys are the default order.
+    // The server returns keys in ascending order by default, so, like clientv3, do not request a sort.
     if sort_target == SortTarget::Key && sort_order == SortOrder::Ascend {
         sort_order = SortOrder::None;
     }

@@ -54,7 +54,7 @@ fn parse_id(text: &str) -> Result<i64, Failure> {
     })
 }
 
-/// Returns the only argument. It must be a number, so a lossy conversion does no harm.
+/// Returns the only argument. It must be a number, so a lossy conversion to UTF-8 does no harm.
 fn only_argument<'a>(context: &'a Context, usage_error: &str) -> Result<Cow<'a, str>, Failure> {
     match context.arguments.positional.as_slice() {
         [argument] => Ok(argument.to_string_lossy()),
@@ -127,10 +127,10 @@ async fn keep_alive(context: Context) -> Result<(), Failure> {
         }
         return context.printer.lease_keep_alive(&response);
     }
-    // The TTL is not known yet. clientv3 uses the same timeout for the first renewal.
+    // The lease's TTL is unknown until the first response, so use clientv3's timeout for the first renewal instead.
     let ttl = context.options.dial.dial_timeout + Duration::from_secs(1);
-    let show = |response: &_| context.printer.lease_keep_alive(response);
-    renew_until_expired(&client, id, Instant::now(), ttl, show).await?;
+    let print_renewal = |response: &_| context.printer.lease_keep_alive(response);
+    renew_until_expired(&client, id, Instant::now(), ttl, print_renewal).await?;
     if context.printer.format == Format::Simple {
         print_line(format!("lease {id:016x} expired or revoked."));
     }
@@ -154,7 +154,7 @@ pub(super) async fn renew_until_expired(
         let renewal = async {
             loop {
                 let sent = Instant::now();
-                // If the member hangs, there is still time to renew on another one.
+                // Time out after half the TTL, so that if one member hangs, there is still time to try another.
                 match client.endpoints.renew_lease(id, ttl / 2).await {
                     Ok(response) => return (sent, response),
                     Err(_) => sleep(RETRY_INTERVAL).await,

@@ -139,7 +139,7 @@ async fn defrag(context: Context) -> Result<(), Failure> {
     if failed { Err(Failure::silent(1)) } else { Ok(()) }
 }
 
-/// `--command-timeout` does not apply: the duration depends on the amount of data.
+/// Scrubs each endpoint. `--command-timeout` does not limit a scrub, whose duration depends on the amount of data.
 async fn scrub(context: Context) -> Result<(), Failure> {
     let mut result = Ok(());
     for endpoint in endpoints(&context).await? {
@@ -221,7 +221,7 @@ async fn save_snapshot(context: Context) -> Result<(), Failure> {
     }
     let client = context.client().await?;
     let saving = save_stream(&client, Path::new(path));
-    // Only an explicit timeout applies: a large snapshot takes a long time.
+    // Apply `--command-timeout` only if the user has set it, because saving a large snapshot takes a long time.
     let version = if context.arguments.is_set("command-timeout") {
         tokio::time::timeout(client.command_timeout, saving)
             .await

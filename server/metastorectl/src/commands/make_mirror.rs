@@ -79,7 +79,7 @@ pub(super) const COMMANDS: &[Command] = &[command(
     |context| Box::pin(make_mirror(context)),
 )];
 
-/// The destination, and how keys are mapped to it.
+/// The destination cluster, and how keys are mapped to it.
 struct Mirror {
     destination: Client,
     prefix: Bytes,
@@ -145,7 +145,7 @@ impl Mirror {
         }
     }
 
-    /// Copies every key as of one revision, which it returns.
+    /// Copies all keys under the prefix as of the source cluster's current revision, and returns that revision.
     async fn copy_all(&self, source: &Client) -> Result<i64, Failure> {
         let (mut key, range_end) = self.range();
         let mut revision = 0;

@@ -11,7 +11,8 @@ use crate::failure::Failure;
 use crate::flags::{Kind, flag};
 use crate::output::json;
 
-/// How often to check whether a member can reach the rollback target. Well below etcd's minimum lease TTL of 2 s.
+/// How often to check whether a member can reach the etcd cluster to roll back to. The interval is well below etcd's
+/// minimum lease TTL of 2 s, so that leases do not expire in that cluster before the rollback.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -25,10 +26,15 @@ pub(super) const COMMANDS: &[Command] = &[
     command(
         &["cutover"],
         "",
-        "Make this cluster authoritative instead of the source. Briefly pauses writes",
+        "Make this cluster authoritative instead of the cluster that it mirrors. Briefly pauses writes",
         &[
-            flag("dry-run", Kind::Boolean, "false", "Only list the cutover blockers"),
-            flag("pause-max", Kind::Duration, "2s", "Abort if writes pause for longer"),
+            flag("dry-run", Kind::Boolean, "false", "Only list the problems that block a cutover"),
+            flag(
+                "pause-max",
+                Kind::Duration,
+                "2s",
+                "Abort if writes are paused for longer than this",
+            ),
             flag(
                 "accept-data-loss",
                 Kind::Boolean,
@@ -48,13 +54,18 @@ pub(super) const COMMANDS: &[Command] = &[
         &["rollback"],
         "",
         "Roll back to a new etcd restored from a snapshot of this cluster. Briefly pauses writes",
-        &[flag("pause-max", Kind::Duration, "2s", "Abort if writes pause for longer")],
+        &[flag(
+            "pause-max",
+            Kind::Duration,
+            "2s",
+            "Abort if writes are paused for longer than this",
+        )],
         |context| Box::pin(rollback(context)),
     ),
 ];
 
 /// Connects to the leader, even if it is not among `--endpoints`.
-async fn leader(context: &Context) -> Result<Client, Failure> {
+async fn connect_to_leader(context: &Context) -> Result<Client, Failure> {
     let client = context.client().await?;
     let status =
         client.with_timeout(client.maintenance().status(pb::StatusRequest::default())).await?;
@@ -72,7 +83,7 @@ async fn leader(context: &Context) -> Result<Client, Failure> {
 }
 
 async fn status(context: Context) -> Result<(), Failure> {
-    let client = leader(&context).await?;
+    let client = connect_to_leader(&context).await?;
     let response =
         client.with_timeout(client.mirror().mirror_status(MirrorStatusRequest::default())).await?;
     let revision = response.header.as_ref().map_or(0, |header| header.revision);
@@ -90,13 +101,13 @@ async fn status(context: Context) -> Result<(), Failure> {
     };
     if response.compared_revision > 0 {
         text += &format!(
-            "\nboth were equal up to revision {} when they were compared {} s ago",
+            "\nboth clusters were equal up to revision {} when they were compared {} s ago",
             response.compared_revision, response.compared_seconds_ago
         );
     }
     if response.direct_writes > 0 {
         text += &format!(
-            "\nclients still write to it directly: {} writes, the last one {} s ago, key {:?}",
+            "\nclients still write to the source cluster directly: {} writes, the last one {} s ago, key {:?}",
             response.direct_writes, response.direct_write_seconds_ago, response.direct_write_key
         );
     }
@@ -119,10 +130,10 @@ async fn status(context: Context) -> Result<(), Failure> {
 }
 
 async fn cutover(context: Context) -> Result<(), Failure> {
-    let client = leader(&context).await?;
+    let client = connect_to_leader(&context).await?;
     let accept_direct_writers = context.arguments.boolean("accept-direct-writers");
     if context.arguments.boolean("dry-run") {
-        // Comparing large histories takes longer than other commands.
+        // `--command-timeout` does not apply, because comparing the two clusters' key histories can take a long time.
         let request = MirrorStatusRequest { check: true, accept_direct_writers };
         let response = client.mirror().mirror_status(request).await?.into_inner();
         if !response.blockers.is_empty() {
@@ -137,7 +148,7 @@ async fn cutover(context: Context) -> Result<(), Failure> {
         accept_direct_writers,
     };
     let response = client.mirror().cutover(request).await?.into_inner();
-    let pause = pause_text(response.pause_microseconds);
+    let pause = format_pause(response.pause_microseconds);
     let json = json::response(response.header.as_ref())
         .number("lastRevision", response.last_revision)
         .text("pause", &pause)
@@ -150,7 +161,7 @@ async fn cutover(context: Context) -> Result<(), Failure> {
 }
 
 async fn rollback(context: Context) -> Result<(), Failure> {
-    let client = leader(&context).await?;
+    let client = connect_to_leader(&context).await?;
     let mut mirror = client.mirror();
     let status = mirror.mirror_status(MirrorStatusRequest::default());
     if client.with_timeout(status).await?.stage == mirror_stage::MIRRORING {
@@ -162,12 +173,15 @@ async fn rollback(context: Context) -> Result<(), Failure> {
         let url = member.client_ur_ls.first();
         let url =
             url.ok_or_else(|| Failure::error(format!("{} has no client URL", member.name)))?;
-        wait_for_source(&member.name, &Client::connect(&context.options.with_endpoint(url)).await?)
-            .await?;
+        wait_for_rollback_target(
+            &member.name,
+            &Client::connect(&context.options.with_endpoint(url)).await?,
+        )
+        .await?;
     }
     let request = RollbackRequest { pause_max_milliseconds: pause_max_milliseconds(&context) };
     let response = client.mirror().rollback(request).await?.into_inner();
-    let pause = pause_text(response.pause_microseconds);
+    let pause = format_pause(response.pause_microseconds);
     let json = json::response(response.header.as_ref())
         .number("lastRevision", response.last_revision)
         .text("pause", &pause)
@@ -179,9 +193,9 @@ async fn rollback(context: Context) -> Result<(), Failure> {
     context.printer.plain(&text, &response, json)
 }
 
-/// Waits until a member can reach the rollback target, which it needs in order to serve clients afterwards. Waiting
-/// lets the user start the target just before the rollback, so that the target's leases do not expire.
-async fn wait_for_source(name: &str, member: &Client) -> Result<(), Failure> {
+/// Waits until a member can reach the etcd cluster to roll back to. After the rollback, the member needs that cluster
+/// to serve clients. Waiting lets the user start etcd just before the rollback, so that its leases do not expire.
+async fn wait_for_rollback_target(name: &str, member: &Client) -> Result<(), Failure> {
     let mut has_warned = false;
     loop {
         let request = MirrorStatusRequest { check: true, ..MirrorStatusRequest::default() };
@@ -189,7 +203,7 @@ async fn wait_for_source(name: &str, member: &Client) -> Result<(), Failure> {
         if response.source_revision > 0 {
             return Ok(());
         }
-        // Other cutover blockers do not matter here.
+        // Of the problems that block a cutover, only those with `--mirror-endpoints` also block a rollback.
         if let Some(problem) =
             response.blockers.iter().find(|text| text.contains("--mirror-endpoints"))
         {
@@ -210,7 +224,7 @@ fn pause_max_milliseconds(context: &Context) -> u64 {
     u64::try_from(pause_max).unwrap_or(u64::MAX).max(1)
 }
 
-fn pause_text(microseconds: u64) -> String {
+fn format_pause(microseconds: u64) -> String {
     let pause = Duration::from_micros(microseconds).as_nanos();
     format_duration(i64::try_from(pause).unwrap_or(i64::MAX))
 }

@@ -186,7 +186,7 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
     flag("help", Kind::Boolean, "false", "Print help").short('h'),
 ];
 
-/// Valid only without a command.
+/// `--version`, which is valid only when no command is given.
 const VERSION_FLAG: FlagSpec = flag("version", Kind::Boolean, "false", "Print the version");
 
 /// Arguments and options of a command.
@@ -298,7 +298,7 @@ fn find(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
                 None => Ok(ParsedCommand::Help(path, rest)),
             };
         }
-        // The lossy text is only for matching. Arguments keep their bytes.
+        // The lossy UTF-8 conversion is only used to match names. The command receives the original bytes.
         let text = argument.to_string_lossy();
         if text.starts_with('-') && text.len() > 1 {
             rest.push(argument.clone());
@@ -346,7 +346,7 @@ fn match_subcommand(path: &[&str], argument: &str) -> Option<&'static str> {
 fn unknown_command(path: &[&str], argument: &str) -> Failure {
     let parent = [&["metastorectl"], path].concat().join(" ");
     let hint = match (path, argument) {
-        // etcdctl had these until 3.5.
+        // etcdctl had these two subcommands up to version 3.5, so users may still try them.
         (["snapshot"], "restore" | "status") => format!("use `metastoreutl snapshot {argument}`"),
         _ => match most_similar(argument, subcommands(path).into_iter()) {
             Some(similar) => format!("did you mean `{parent} {similar}`?"),

@@ -21,12 +21,12 @@ use crate::terminal::{print_line, write_stdout};
 use crate::watch::Watch;
 use crate::{keys, progress};
 
-/// The target size of a page. Its key limit adapts to the size of the values.
+/// The target size of one `Range` response (a page). The number of keys requested adapts to the size of the values.
 const PAGE_BYTES: usize = 4 << 20;
-/// A larger page is rejected unread, and requested again with a smaller limit.
+/// The client rejects a page above this size without decoding it, and repeats the request with a smaller key limit.
 const PAGE_BYTES_MAX: usize = 32 << 20;
 const PAGE_KEYS_MAX: usize = 2000;
-/// Above this number of groups, the smaller half is evicted.
+/// The maximum number of key groups that are tracked. Beyond it, the half with the least usage is evicted.
 const GROUPS_MAX: usize = 10_000;
 const GROUP_NAME_BYTES_MAX: usize = 256;
 /// The storage prefixes of Kubernetes and OpenShift.
@@ -219,7 +219,7 @@ async fn scan(client: &Client, range: (Bytes, Bytes), usage: &mut Usage) -> Resu
         let read = async {
             match kv.range(request).await {
                 Ok(response) => Ok(response.map(Some)),
-                // The page exceeds our limit or the server's.
+                // The page exceeds the message size limit of this client or of the server.
                 Err(status) if limit > 1 && is_too_large(&status) => Ok(tonic::Response::new(None)),
                 Err(status) => Err(status),
             }
@@ -244,7 +244,7 @@ fn is_too_large(status: &tonic::Status) -> bool {
     matches!(status.code(), tonic::Code::OutOfRange | tonic::Code::ResourceExhausted)
 }
 
-/// Counts the puts and deletions in a range for some time.
+/// Counts the puts and deletions in a key range during `duration`.
 async fn sample_writes(
     client: &Client,
     (key, range_end): (Bytes, Bytes),

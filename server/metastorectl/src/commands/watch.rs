@@ -56,7 +56,7 @@ struct WatchArguments {
 }
 
 /// Returns the key and the range end from the environment, if they are set.
-fn from_environment() -> Result<Vec<OsString>, Failure> {
+fn key_range_from_environment() -> Result<Vec<OsString>, Failure> {
     let read = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     match (read("ETCDCTL_WATCH_KEY"), read("ETCDCTL_WATCH_RANGE_END")) {
         (None, Some(end)) => Err(Failure::arguments(format!(
@@ -114,7 +114,7 @@ struct WatchStream {
 }
 
 const RESPONSE_QUEUE_CAPACITY: usize = 16;
-/// Backpressure: while this queue is full, no more lines are read.
+/// Backpressure: while the request queue is full, no more lines are read from stdin.
 const REQUEST_QUEUE_CAPACITY: usize = 16;
 
 impl WatchStream {
@@ -147,7 +147,7 @@ fn request(union: RequestUnion) -> pb::WatchRequest {
 }
 
 async fn watch(context: Context) -> Result<(), Failure> {
-    let environment = from_environment()?;
+    let environment = key_range_from_environment()?;
     let interactive = context.arguments.boolean("interactive");
     let first = if interactive { None } else { Some(parse(&context.arguments, &environment)?) };
     let client = context.client().await?;

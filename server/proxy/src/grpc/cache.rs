@@ -1,7 +1,7 @@
 //! An LRU cache of serializable reads, invalidated by writes through this proxy.
 //!
-//! As in etcd, a cached response may be arbitrarily stale, because the proxy does not see other writes. Serializable
-//! reads allow that. Unlike etcd's, this cache never stores a response that raced with a write.
+//! As in etcd, a cached response may be arbitrarily stale, because the proxy does not see writes that bypass it.
+//! Serializable reads allow that. Unlike etcd's cache, this one never stores a response that raced with a write.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -74,7 +74,7 @@ pub struct Cache {
 #[derive(Default)]
 struct State {
     entries: HashMap<Bytes, Entry>,
-    /// Keys in order of last use.
+    /// The keys of `entries`, in order of last use.
     lru: BTreeMap<u64, Bytes>,
     /// A counter that provides LRU timestamps and IDs for in-flight reads.
     clock: u64,
@@ -269,7 +269,7 @@ mod tests {
         cache.invalidate(&interval("a", ""));
         read.complete(&Bytes::from_static(b"old"));
         assert_eq!(cache.get(&requested), CacheResult::Miss);
-        // A read that failed leaves nothing behind.
+        // A failed read is removed from the in-flight reads.
         drop(cache.begin(requested));
         assert!(cache.state.lock().reads.is_empty());
     }

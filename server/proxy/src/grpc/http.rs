@@ -101,7 +101,7 @@ impl HttpProxy {
         };
         probe_read(self_client).await?;
         match tokio::time::timeout(WATCH_TIMEOUT, probe_watch(self_client)).await {
-            // Any response counts, even a rejection.
+            // Any response to the watch request counts as healthy, even a rejection.
             Ok(()) => Ok(()),
             Err(_) => Err(anyhow!("WATCH TIMEOUT")),
         }

@@ -46,7 +46,7 @@ impl KeyValueProxy {
         if request.key.is_empty() {
             return Err(EtcdError::EmptyKey.into());
         }
-        // Never serve one user's response to another.
+        // Authenticated requests bypass the cache, so that one user's response is never served to another.
         if !is_anonymous(headers) {
             return self.kv.range(headers, request, message).await;
         }

@@ -27,7 +27,7 @@ use tonic::Status;
 
 use super::namespace::Namespace;
 
-/// Delay between attempts, as in etcd.
+/// Delay before retrying a failed registration or a failed watch of the registrations, as in etcd.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How the proxy registers itself.
@@ -76,7 +76,7 @@ impl Registration {
     }
 }
 
-/// Tracks the proxies.
+/// Tracks the proxies that are registered under `--resolver-prefix`.
 pub struct Members {
     upstream: Cluster,
     namespace: Namespace,

@@ -76,8 +76,8 @@ impl Namespace {
         Ok(())
     }
 
-    /// Prefixes all keys of a transaction. Fails with `EmptyKey` if one is empty, which the prefix would otherwise
-    /// hide.
+    /// Prefixes all keys of a transaction. Fails with `EmptyKey` if a key is empty, because the cluster could not
+    /// detect an empty key once it has the prefix.
     pub fn txn(&self, request: &mut TxnRequest) -> Result<(), EtcdError> {
         for Compare { key, range_end, .. } in &mut request.compare {
             self.prefix_interval(key, range_end)?;

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::namespace::Namespace;
 
-/// Attempts per endpoint to get a recent enough revision, as in clientv3.
+/// Attempts per endpoint to read at a revision no lower than the highest one returned so far, as in clientv3.
 const ATTEMPTS_PER_ENDPOINT: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The same error message as clientv3's.
@@ -51,7 +51,8 @@ impl UpstreamKv {
     /// Reads a range. `message` is the encoded `request`.
     ///
     /// # Errors
-    /// The cluster's status, `Unavailable` if it is unreachable, or `Unknown` if no member is recent enough. Return it to the client.
+    /// The cluster's status, `Unavailable` if it is unreachable, or `Unknown` if no member has reached the highest
+    /// revision returned so far. Return the status to the client.
     pub async fn range(
         &self,
         headers: &HeaderMap,
@@ -86,7 +87,7 @@ impl UpstreamKv {
         Ok(encode(&response))
     }
 
-    /// Retries while the response is older than one returned before.
+    /// Reads a range. If reads must be monotonic, retries while the response's revision is below `highest_revision`.
     async fn monotonic_range(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let path = rpc::RANGE.path();
         let Some(highest) = &self.highest_revision else {

@@ -6,9 +6,10 @@
 //! client streams ─► receivers ─┘      (one group of broadcasts per `WatchKey`)
 //! ```
 //!
-//! A new watch always gets its own upstream watch first, so that the cluster authorizes it and picks its start
-//! revision. It is later merged into another broadcast with the same `WatchKey` that is at the same or an earlier
-//! revision. Each receiver (client watch) tracks its next revision, so it gets every event exactly once.
+//! A receiver is one watch of one client. A broadcast is one upstream watch together with its receivers. A new receiver
+//! always gets its own broadcast first, so that the cluster authorizes the watch and picks its start revision. That
+//! broadcast is later merged into another one with the same `WatchKey` that is at the same or an earlier revision. Each
+//! receiver tracks its next revision, so it gets every event exactly once.
 //!
 //! A lost upstream watch is transparently resumed after its last event. Only clients with the same credentials share a
 //! watch, so that none sees events through another's permissions.
@@ -45,7 +46,7 @@ use super::namespace::Namespace;
 
 /// Maximum size of a client message (grpc-go's default).
 pub const RECEIVE_BYTES_MAX: usize = 4 << 20;
-/// Responses queued per client, as in etcd. A slower client is disconnected and has to reconnect.
+/// The maximum number of responses queued per client, as in etcd. A client whose queue overflows is disconnected.
 const QUEUED_RESPONSES_MAX: usize = 1024;
 /// Delay before an upstream watch is reopened.
 const REOPEN_DELAY: Duration = Duration::from_millis(100);
@@ -115,7 +116,8 @@ struct Broadcast {
     /// The first revision not yet sent. 0 until the start revision is known.
     next_revision: i64,
     is_created: bool,
-    /// Whether the upstream watch has caught up. Until then, it may be canceled because its revision is compacted.
+    /// Whether the upstream watch has caught up. Until then, it may be canceled because its start revision is
+    /// compacted.
     is_synced: bool,
     receivers: HashMap<u64, Receiver>,
     _task: UpstreamTask,
@@ -137,7 +139,7 @@ impl Drop for UpstreamTask {
 struct Receiver {
     stream: Arc<ClientStream>,
     watch_id: i64,
-    /// Earlier events are skipped. 0 means the broadcast's start revision.
+    /// The first revision not yet sent to this receiver. 0 means the broadcast's start revision.
     next_revision: i64,
     wants_progress: bool,
     wants_fragments: bool,
@@ -279,7 +281,7 @@ impl WatchProxy {
             match request {
                 Some(Ok(request)) => self.handle(&headers, request, &stream).await,
                 Some(Err(status)) => return stream.fail(status),
-                // As in etcd's proxy, a client that has closed its side gets no more responses.
+                // As in etcd's proxy, a client that has half-closed its stream gets no more responses.
                 None => return stream.fail(Status::cancelled("context canceled")),
             }
         }
@@ -332,7 +334,7 @@ impl WatchProxy {
             last_header: None,
         };
         self.add(watch_key, receiver, create.start_revision);
-        // Also resolves if the receiver is removed.
+        // The wait also ends if the receiver is removed before the cluster responds.
         let _ = created.await;
     }
 
@@ -490,7 +492,7 @@ impl BroadcastGroup {
         removed
     }
 
-    /// Handles a lost watch. Returns the revision to resume from, or `None` if it cannot resume.
+    /// Handles a broken upstream watch. Returns the revision to resume from, or `None` if the watch cannot resume.
     fn on_upstream_lost(&mut self, id: u64, status: &Status) -> Option<i64> {
         let position = self.position(id)?;
         let broadcast = &mut self.broadcasts[position];
@@ -519,13 +521,13 @@ impl BroadcastGroup {
         None
     }
 
-    /// Sends a response to the receivers of a broadcast. Returns whether its watch is still needed.
+    /// Sends a response to the receivers of a broadcast. Returns whether its upstream watch is still needed.
     fn dispatch(&mut self, id: u64, response: WatchResponse, coalesced: &IntCounter) -> bool {
         let Some(position) = self.position(id) else {
             return false;
         };
         if response.canceled {
-            // A reopened watch uses its original token, which may have expired. Make the clients reconnect.
+            // A reopened watch uses its original auth token, which may have expired. Make the clients reconnect.
             let reason = Status::unavailable(strip_status_code(&response.cancel_reason));
             if self.broadcasts[position].is_created && needs_login(&reason) {
                 for receiver in self.broadcasts.swap_remove(position).receivers.values() {

@@ -28,10 +28,10 @@ struct Arguments {
     /// Run a subset, in about ten minutes.
     #[arg(long)]
     quick: bool,
-    /// Run all rows with shorter loads, in under 25 minutes.
+    /// Measure every row of the results table, but with shorter loads, in under 25 minutes.
     #[arg(long, conflicts_with = "quick")]
     short: bool,
-    /// Row names or name prefixes (such as `put`), comma-separated.
+    /// Rows of the results table to measure, as names or name prefixes (such as `put`), comma-separated.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Groups of rows, comma-separated.
@@ -82,7 +82,7 @@ async fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())
         .expect("the signal can be handled");
-    // Handle signals here, so that the measurement is dropped and stops its servers.
+    // Handle signals here, so that the `compare` future is dropped, which stops the servers that it started.
     let outcome = tokio::select! {
         outcome = compare(&arguments) => outcome,
         _ = tokio::signal::ctrl_c() => Err("interrupted".into()),
@@ -104,7 +104,8 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
         return Err(format!("{} is on tmpfs; use a real disk", arguments.data.display()).into());
     }
     fs::create_dir_all(&arguments.results)?;
-    let mut raw = File::create(arguments.results.join(format!("{}.jsonl", utc("%Y%m%dT%H%M%S"))))?;
+    let mut raw =
+        File::create(arguments.results.join(format!("{}.jsonl", format_utc_now("%Y%m%dT%H%M%S"))))?;
     let servers = [
         Server {
             name: "etcd".to_owned(),
@@ -128,7 +129,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
     for group in selected {
         for round in 0..rounds(arguments, group) {
             results.start_round();
-            // Skip etcd in the huge group, which exceeds its recommended maximum of 8 GiB.
+            // Skip etcd in the `huge` group, whose data exceeds etcd's recommended maximum of 8 GiB.
             let first = usize::from(group == Group::Huge);
             for (side, server) in servers.iter().enumerate().skip(first) {
                 let started = Instant::now();
@@ -169,7 +170,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
         let verdict = format!("{} of {checked} requirements missed.", missed.len());
         write_page(page, &format!("{}\n\n{tables}\n{verdict}", heading(arguments, &machine)))?;
     }
-    // A missed requirement is a finding, not a failure of the measurement.
+    // Exit with an error only if a measurement failed. A missed performance requirement is only reported.
     Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -222,7 +223,7 @@ fn heading(arguments: &Arguments, machine: &str) -> String {
          A ratio is MetaStore's result divided by etcd's in the same round; the table shows the median and \
          the range. CPU is the total of all members, per operation. ⚠ marks rows during \
          which other processes used the machine, with their CPU share.",
-        utc("%Y-%m-%d"),
+        format_utc_now("%Y-%m-%d"),
         command.trim(),
         rounds(arguments, Group::One),
         rounds(arguments, Group::Large),
@@ -267,7 +268,7 @@ fn median_fsync_latency(directory: &Path) -> Result<Duration, std::io::Error> {
 }
 
 /// The current time, formatted by `date`.
-fn utc(format: &str) -> String {
+fn format_utc_now(format: &str) -> String {
     let output = Command::new("date").arg("-u").arg(format!("+{format}")).output();
     output.map_or_else(
         |_| "at an unknown time".to_owned(),

@@ -15,7 +15,7 @@ use crate::client::frame;
 pub const KEY_BYTES: usize = 26;
 
 /// The pool of random bytes that values are sliced from. Values must be incompressible, or an engine that compresses
-/// would look unrealistically small. 1 MiB is far beyond the compression window.
+/// would use unrealistically little disk space. 1 MiB is far beyond the compression window.
 const VALUE_POOL_BYTES: usize = 1024 * 1024;
 
 /// The keys of a run: `prefix` and a number, zero-padded to `KEY_BYTES`.

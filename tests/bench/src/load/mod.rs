@@ -185,7 +185,7 @@ pub async fn run_for(options: &LoadOptions, duration: Duration) -> Result<LoadRe
     if options.operation == Operation::Fill {
         run_until(options, std::future::pending()).await
     } else {
-        // Create the sleep inside the block, because its timer starts on creation.
+        // A sleep's timer starts on creation. The async block defers that until the warm-up has ended.
         run_until(options, async { sleep(duration).await }).await
     }
 }

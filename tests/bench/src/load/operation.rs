@@ -54,7 +54,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Creates client number `client`.
+    /// Creates a worker. `client` is its index among the run's clients.
     pub fn new(
         options: &LoadOptions,
         client: usize,

@@ -34,7 +34,7 @@ struct FanOut {
     all_created: Notify,
     /// Events received across all watchers.
     delivered: AtomicU64,
-    /// The number of puts that may be sent before more events arrive.
+    /// One permit per put that may be sent. A permit is returned for each `watchers` events that are delivered.
     window: Semaphore,
 }
 

@@ -31,7 +31,7 @@ async fn new_fixtures_can_be_written() {
             let report = fixtures.run(&format!("metastoreutl inspect {engine}"));
             let report: Value = serde_json::from_str(&report).unwrap();
             let index = |name: &str| report[name].as_u64().unwrap();
-            assert!(index("firstIndex") > 1, "the log is not purged: {report}");
+            assert!(index("firstIndex") > 1, "the Raft log is not purged: {report}");
             assert!(index("index") > index("appliedIndex") + 30, "too few entries to replay: {report}");
             assert_data_dir_opens(&fixtures, engine).await;
         }
@@ -64,7 +64,7 @@ impl Fixtures {
             self.metastorectl(&member, command);
         }
         for round in 1..=2 {
-            // The first archiver merges its files, and the second one does not.
+            // Only the first round's archiver merges its change files, so the archive has merged and unmerged files.
             let merge_interval = if round == 1 { "1s" } else { "1h" };
             let archiver = has_archive.then(|| self.archiver(&member, merge_interval));
             self.wait_archived(&member, has_archive).await;

@@ -171,7 +171,7 @@ async fn lock_transcript(member: &Member) -> Vec<String> {
     clients.revoke(0x1002).await;
     lines.push(outcome(third.await.unwrap()));
 
-    // A waiter whose lease is revoked gets the error once it reaches the front of the queue.
+    // A waiter whose lease is revoked gets an error once it reaches the front of the queue.
     let fourth = clients.lock_in_background(b"name", 0x1004);
     clients.wait_for_waiters("name", 2).await;
     clients.revoke(0x1004).await;

@@ -99,7 +99,7 @@ pub fn describe_response(response: &HttpResponse, address: &str) -> String {
     format!("{head}\n{}", normalize(&masked_body(response), address))
 }
 
-/// Returns the response body. Masks the page for disallowed hosts, whose wording is our own.
+/// Returns the response body. Masks the error page for disallowed hosts, which MetaStore words differently.
 pub fn masked_body(response: &HttpResponse) -> String {
     match response.status {
         421 => "(the page for unknown hosts)".to_owned(),
@@ -393,7 +393,7 @@ async fn stream_transcript(member: &Member) -> Vec<String> {
         post("/v3/kv/deleterange", body).send(&member.address()).await;
     };
     transcript.extend(stream_lines(member, post("/v3/watch", create), 5, changes).await);
-    // From an earlier revision, with enum values by name.
+    // Watch from an earlier revision, and give enum values by name.
     let past = r#"{"createRequest":{"key":"YQ==","startRevision":"2","filters":["NODELETE"],"watch_id":"7","progress_notify":true}}"#;
     transcript.extend(stream_lines(member, post("/v3/watch", past), 2, async || {}).await);
     // Two watches in one body.
@@ -404,7 +404,6 @@ async fn stream_transcript(member: &Member) -> Vec<String> {
     let compacted = r#"{"create_request":{"key":"YQ==","start_revision":1}}"#;
     post("/v3/kv/compaction", r#"{"revision":4}"#).send(&member.address()).await;
     transcript.extend(stream_lines(member, post("/v3/watch", compacted), 2, async || {}).await);
-    // Observe an election.
     let election = r#"{"name":"c2VhdA=="}"#;
     post("/v3/lease/grant", r#"{"TTL":60,"ID":255}"#).send(&member.address()).await;
     let campaign = r#"{"name":"c2VhdA==","lease":"255","value":"PDE+"}"#;
@@ -642,7 +641,7 @@ async fn an_http2_error_waits_for_the_request_body() {
     .await;
 }
 
-/// etcd's gateway is a single gRPC client, with a single connection.
+/// etcd's gateway uses one gRPC connection, so all of its requests share that connection's stream limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn gateway_requests_share_one_stream_limit() {

@@ -106,7 +106,7 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
             "metastore_history_lag_seconds",
         );
 
-        // The undo rewinds from the live state, which needs no snapshot.
+        // Hide the snapshot. This undo does not need it, because it works backwards from the cluster's current state.
         let snapshot = &setup.files("000001/snapshots")[0];
         archiver.stop();
         fs::rename(snapshot, setup.path("snapshot")).unwrap();
@@ -144,7 +144,7 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         setup.start_archiver("wrong-key", &[]).wait_logged("use the right --age-key-file").await;
         setup.flags.clear();
         setup.assert_fails(&["log", "prefix=a/", &setup.from()], "use --age-key-file");
-        // An archiver that lacks the key must not continue in plaintext.
+        // An archiver that lacks the encryption key must not continue in plaintext.
         setup.start_archiver("no-key", &[]).wait_logged("use --age-key-file").await;
         assert!(setup.files("000002").is_empty());
     })
@@ -273,7 +273,7 @@ async fn the_time_that_an_archiver_reports_can_be_restored() {
         let setup = ArchiveFixture::new().await;
         let archiver = setup.start_synced_archiver(&[]).await;
         let revision = setup.put_archived("a", "").await;
-        // Without changes, the archive's end time advances only with heartbeats.
+        // While no key changes, the archive's end time advances only when the archiver writes `heartbeat.json`.
         for _ in 0..5 {
             sleep(Duration::from_millis(300)).await;
             let until = archiver.status()["until"].as_str().unwrap().to_owned();
@@ -298,7 +298,7 @@ async fn two_archivers_do_not_flap() {
         })
         .await;
         writer.abort();
-        // On a busy machine an archiver can be late, and the standby then takes over.
+        // On a busy machine the active archiver can upload late, so tolerate a few takeovers by the standby archiver.
         let activations = |archiver: &Archiver| archiver.log().matches("is now active").count();
         assert!(archivers.iter().map(activations).sum::<usize>() < FILES / 3);
     })
@@ -322,7 +322,7 @@ async fn changes_are_spooled_while_the_bucket_is_unreachable() {
         })
         .await;
         assert_contains(status["error"].as_str().unwrap(), "cannot write to the bucket");
-        // Only the spool has the changes now.
+        // After this compaction, the changes exist only in the archiver's spool directory.
         setup.compact(setup.revision().await).await;
         drop(archiver);
         setup.reconnect_bucket();
@@ -404,7 +404,7 @@ async fn a_time_during_archiver_downtime_is_rejected() {
         let setup = ArchiveFixture::new().await;
         setup.start_synced_archiver(&[]).await.stop();
         let revision = setup.put("a", "").await;
-        // Exceed the timestamp uncertainty that a restore by time tolerates.
+        // Keep the archiver down so long that it cannot date this write precisely enough for a restore by time.
         sleep(Duration::from_secs(3)).await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         let rejection = eventually("the archive covers the timestamp", TIMEOUT, || async {
@@ -527,7 +527,7 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
         setup.assert_fails(&verify, "Error: timeline 1 is missing revisions 3 to 3");
         assert_eq!(setup.export_at("2"), Ok(2));
 
-        // Only snapshots contain users, so adding a user triggers one.
+        // Only snapshots contain users, so adding a user makes the archiver take a snapshot.
         setup.ctl(&["user", "add", "ann:secret"]);
         eventually("there is a second snapshot", TIMEOUT, || async {
             setup.files("000001/snapshots").get(1).cloned().ok_or(String::new())
@@ -734,7 +734,7 @@ async fn a_wrong_key_loses_no_spooled_file_and_a_new_key_triggers_a_snapshot() {
             (spooled_files() > before + 1).then_some(()).ok_or(String::new())
         })
         .await;
-        // SIGKILL could truncate the last file.
+        // Stop gracefully, because SIGKILL could truncate the last spooled file.
         archiver.stop();
         setup.compact(revision).await;
         setup.reconnect_bucket();
@@ -816,7 +816,7 @@ async fn an_archiver_that_starts_with_its_clock_years_ahead_does_not_expire_the_
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
         setup.start_synced_archiver(&[]).await.stop();
-        // To the archiver, old snapshots are indistinguishable from a clock that is ahead.
+        // Backdate the snapshots. To the archiver, this is the same as its own clock being years ahead.
         let snapshot = setup.files("000001/snapshots").remove(0);
         let name = snapshot.file_name().unwrap().to_str().unwrap();
         let time = name.split('_').nth(1).unwrap();

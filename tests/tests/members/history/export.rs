@@ -51,7 +51,7 @@ async fn exports_match_the_history(binary: Binary, utility: &Path, target: Binar
         for _ in 0..random.random_range(1..40) {
             random_change(&setup, &mut random, &mut leases).await;
         }
-        // Some versions of etcd cannot hash the compact revision.
+        // Some versions of etcd cannot hash at the compact revision, so write a newer revision first.
         let revision = if round % 2 == 0 {
             setup.put("k/last", "").await
         } else {

@@ -145,7 +145,8 @@ async fn recreated_objects_are_kept_and_objects_deleted_again_are_repaired() {
     .await;
 }
 
-/// The ReplicaSet controller keeps expecting a Pod that the API server rejected. Deleting the ReplicaSet resets that.
+/// The ReplicaSet controller keeps waiting for a Pod whose creation the API server rejected. The undo deletes and
+/// rewrites the ReplicaSet, which resets the controller's expectations.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stalled_replica_set_is_rewritten() {
     with_test_timeout(async {

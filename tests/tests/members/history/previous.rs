@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 
 use super::*;
 
-/// Enough for several pages of the archiver's scan.
+/// Enough keys that the archiver needs several Range pages to fill its cache.
 const KEYS: u32 = 4000;
 
 /// The part of `history.proto` that has the events.

@@ -7,14 +7,14 @@ use serde_json::json;
 
 use super::*;
 
-const CLAIM: &str = "persistentvolumeclaims/shop/data";
-const VOLUME: &str = "persistentvolumes/disk";
+const PVC: &str = "persistentvolumeclaims/shop/data";
+const PV: &str = "persistentvolumes/disk";
 const WIDGETS: &str = "apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
 /// The Namespace `shop` in protobuf, deflated and framed in the storage format of Kubernetes 1.38.
 const COMPRESSED_NAMESPACE: &[u8] = b"\x00\x6b\x38\x73\x01\xaa\x06\x85\xff\x22\xcb\xb6\x28\x66\xe0\xe2\xe7\x62\x2a\x33\x14\xe2\xf4\x4b\xcc\x4d\x2d\x2e\x48\x4c\x4e\x15\xe2\xe6\xe2\xe4\x62\x29\xce\xc8\x2f\xd0\x62\x2c\x05\x00";
 
 fn volume(policy: &str, phase: &str) -> Value {
-    let claim = json!({"namespace": "shop", "name": "data", "uid": CLAIM});
+    let claim = json!({"namespace": "shop", "name": "data", "uid": PVC});
     json!({"spec": {"claimRef": claim, "persistentVolumeReclaimPolicy": policy}, "status": {"phase": phase}})
 }
 
@@ -44,9 +44,9 @@ impl ArchiveFixture {
         self.put(&format!("/registry/{path}"), &object.to_string()).await
     }
 
-    async fn store_claim(&self, policy: &str) -> i64 {
-        self.store(CLAIM, json!({"spec": {"volumeName": "disk"}})).await;
-        self.store(VOLUME, volume(policy, "Bound")).await
+    async fn store_pvc_and_pv(&self, policy: &str) -> i64 {
+        self.store(PVC, json!({"spec": {"volumeName": "disk"}})).await;
+        self.store(PV, volume(policy, "Bound")).await
     }
 
     async fn remove(&self, path: &str) -> i64 {
@@ -148,8 +148,8 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
         setup
             .store("services/specs/shop/balancer", json!({"metadata": {"finalizers": ["cloud"]}}))
             .await;
-        setup.store_claim("Delete").await;
-        setup.store(CLAIM, owned_by("statefulsets/shop/db")).await;
+        setup.store_pvc_and_pv("Delete").await;
+        setup.store(PVC, owned_by("statefulsets/shop/db")).await;
         let id = last - 2;
         assert_eq!(
             setup.incidents(&[]),
@@ -186,7 +186,7 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
         let text = setup.undo(&format!("{exact} --allow-delete=claims,finalizers"), 3);
         assert_contains(&text, "persistentvolumeclaim data: a controller would delete the data");
         assert_contains(&text, "delete     10  service balancer, configmap new-0");
-        assert!(setup.exists(CLAIM).await && setup.exists("statefulsets/shop/db").await);
+        assert!(setup.exists(PVC).await && setup.exists("statefulsets/shop/db").await);
     })
     .await;
 }
@@ -205,11 +205,9 @@ async fn custom_prefixes_secret_annotations_and_recreated_claims_are_handled_saf
         setup.remove("secrets/shop/c").await;
         assert!(!setup.run(&["show", "secret/c", "-n", "shop"]).contains("hunter2"));
 
-        let before = setup.store_claim("Retain").await;
-        setup.remove(CLAIM).await;
-        setup
-            .store(CLAIM, json!({"metadata": {"uid": "new"}, "spec": {"volumeName": "disk"}}))
-            .await;
+        let before = setup.store_pvc_and_pv("Retain").await;
+        setup.remove(PVC).await;
+        setup.store(PVC, json!({"metadata": {"uid": "new"}, "spec": {"volumeName": "disk"}})).await;
         setup.undo(&format!("pvc/data -n shop --at={before}"), 3);
     })
     .await;
@@ -219,21 +217,20 @@ async fn custom_prefixes_secret_annotations_and_recreated_claims_are_handled_saf
 async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop().await;
-        setup.store_claim("Delete").await;
+        setup.store_pvc_and_pv("Delete").await;
         setup.remove("").await;
         assert_contains(
             &setup.undo("prefix=/registry/persistentvolumes/", 3),
             "disk: their claims will not exist",
         );
-        assert!(!setup.exists(VOLUME).await);
+        assert!(!setup.exists(PV).await);
         let done = setup.undo("namespace/shop", 0);
         assert!(!done.contains("check"), "{done}");
         assert!(
-            setup.exists(VOLUME).await
-                && setup.mod_revision(VOLUME).await == setup.mod_revision(CLAIM).await
+            setup.exists(PV).await && setup.mod_revision(PV).await == setup.mod_revision(PVC).await
         );
 
-        // The printed revert command deletes neither the claim nor the volume, and works after a compaction.
+        // The printed revert command deletes neither the PVC nor the PV, and works after a compaction.
         setup.advance_and_compact().await;
         let revert = revert_target(&done);
         assert_contains(&setup.undo(revert, 3), "--allow-delete=volumes");
@@ -244,20 +241,20 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
         assert_eq!(setup.keys("/registry/").await.len(), 3);
 
         let before = setup.revision().await;
-        setup.store(VOLUME, volume("Retain", "Bound")).await;
+        setup.store(PV, volume("Retain", "Bound")).await;
         assert_contains(
             &setup.undo(&format!("pv/disk --overwrite --at={before}"), 3),
             "reclaim policy to Delete",
         );
-        setup.store(VOLUME, volume("Delete", "Bound")).await;
+        setup.store(PV, volume("Delete", "Bound")).await;
 
-        setup.remove(CLAIM).await;
-        setup.store(VOLUME, volume("Delete", "Released")).await;
-        setup.store(VOLUME, terminating(volume("Delete", "Released"))).await;
-        setup.remove(VOLUME).await;
+        setup.remove(PVC).await;
+        setup.store(PV, volume("Delete", "Released")).await;
+        setup.store(PV, terminating(volume("Delete", "Released"))).await;
+        setup.remove(PV).await;
         let text = setup.undo("pvc/data -n shop", 3);
         assert_contains(&text, "disk: a controller has deleted their data");
-        assert!(setup.exists(CLAIM).await && !setup.exists(VOLUME).await, "{text}");
+        assert!(setup.exists(PVC).await && !setup.exists(PV).await, "{text}");
     })
     .await;
 }
@@ -476,15 +473,15 @@ async fn one_command_in_many_namespaces_is_one_incident() {
     .await;
 }
 
-/// The garbage collector would delete the claim, and the PersistentVolume controller would then delete the data.
+/// The garbage collector would delete a PVC whose owner is gone, and the PV controller would then delete the data.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_and_its_volume_are_omitted_if_the_owner_is_deleted_during_the_undo() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop().await;
         setup.store("deployments/shop/operator", json!({})).await;
         setup.store("replicasets/shop/db", owned_by("deployments/shop/operator")).await;
-        setup.store_claim("Delete").await;
-        setup.store(CLAIM, owned_by("replicasets/shop/db")).await;
+        setup.store_pvc_and_pv("Delete").await;
+        setup.store(PVC, owned_by("replicasets/shop/db")).await;
         let id = setup.remove("").await;
         let mut undo =
             setup.command(&["undo", &format!("incident/{id}"), "--yes", "--recheck-after=0s"]);
@@ -496,21 +493,18 @@ async fn a_claim_and_its_volume_are_omitted_if_the_owner_is_deleted_during_the_u
         .await;
         let deleted = setup.remove("replicasets").await;
         let status = tokio::task::block_in_place(|| undo.0.wait()).unwrap();
-        // On a slow machine, the undo may write the claim before its owner is deleted.
-        match setup.mod_revision(CLAIM).await {
+        // On a slow machine, the undo may write the PVC before its owner is deleted.
+        match setup.mod_revision(PVC).await {
             Some(revision) => assert!(revision < deleted),
-            None => assert!(status.code() == Some(3) && !setup.exists(VOLUME).await),
+            None => assert!(status.code() == Some(3) && !setup.exists(PV).await),
         }
 
-        // A claim is restored if its owner is restored in the same transaction.
+        // A PVC is restored if its owner is restored in the same transaction.
         setup.store("statefulsets/shop/db", json!({})).await;
-        setup.store_claim("Delete").await;
-        setup.store(CLAIM, owned_by("statefulsets/shop/db")).await;
+        setup.store_pvc_and_pv("Delete").await;
+        setup.store(PVC, owned_by("statefulsets/shop/db")).await;
         setup.undo(&format!("incident/{}", setup.remove("").await), 0);
-        assert_eq!(
-            setup.mod_revision(VOLUME).await,
-            setup.mod_revision("statefulsets/shop/db").await
-        );
+        assert_eq!(setup.mod_revision(PV).await, setup.mod_revision("statefulsets/shop/db").await);
     })
     .await;
 }
@@ -519,11 +513,11 @@ async fn a_claim_and_its_volume_are_omitted_if_the_owner_is_deleted_during_the_u
 async fn a_released_volume_is_reported() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop().await;
-        let before = setup.store_claim("Delete").await;
-        setup.remove(CLAIM).await;
+        let before = setup.store_pvc_and_pv("Delete").await;
+        setup.remove(PVC).await;
         let arguments = format!("namespace/shop --at={before} --recheck-after=0s");
         let undo = PausedUndo::start(&setup, &arguments, "create");
-        setup.store(VOLUME, volume("Delete", "Released")).await;
+        setup.store(PV, volume("Delete", "Released")).await;
         assert_contains(&undo.finish(3), "disk: a controller has deleted their data");
         assert_contains(
             &setup.undo(&format!("namespace/shop --at={before}"), 3),
@@ -537,14 +531,14 @@ async fn a_released_volume_is_reported() {
 async fn a_volume_that_is_reclaimed_during_the_prompt_is_not_restored_without_its_data() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop().await;
-        let before = setup.store_claim("Delete").await;
-        setup.store(VOLUME, terminating(volume("Delete", "Bound"))).await;
-        setup.remove(CLAIM).await;
+        let before = setup.store_pvc_and_pv("Delete").await;
+        setup.store(PV, terminating(volume("Delete", "Bound"))).await;
+        setup.remove(PVC).await;
         let arguments = format!("namespace/shop --at={before} --recheck-after=0s");
         let undo = PausedUndo::start(&setup, &arguments, "create");
-        setup.remove(VOLUME).await;
+        setup.remove(PV).await;
         undo.finish(1);
-        assert!(!setup.exists(VOLUME).await);
+        assert!(!setup.exists(PV).await);
     })
     .await;
 }
@@ -552,10 +546,10 @@ async fn a_volume_that_is_reclaimed_during_the_prompt_is_not_restored_without_it
 #[tokio::test(flavor = "multi_thread")]
 async fn the_recheck_reports_a_lost_volume_and_does_not_rewrite_a_claim() {
     with_test_timeout(async {
-        for (path, status) in [(VOLUME, 3), (CLAIM, 1)] {
+        for (path, status) in [(PV, 3), (PVC, 1)] {
             let setup = ArchiveFixture::with_shop().await;
-            let before = setup.store_claim("Delete").await;
-            setup.remove(CLAIM).await;
+            let before = setup.store_pvc_and_pv("Delete").await;
+            setup.remove(PVC).await;
             let arguments = format!("namespace/shop --at={before} --yes --recheck-after=2s");
             let started = std::time::Instant::now();
             let undo = PausedUndo::start(&setup, &arguments, "wrote 1 key");
@@ -570,7 +564,7 @@ async fn the_recheck_reports_a_lost_volume_and_does_not_rewrite_a_claim() {
     .await;
 }
 
-/// If written later, the claim would lose the race against an empty one from the StatefulSet controller.
+/// If the undo wrote the StatefulSet first, its controller would create an empty PVC before the old PVC is restored.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_claims_of_an_owned_stateful_set_are_not_written_after_it() {
     with_test_timeout(async {
@@ -578,15 +572,15 @@ async fn the_claims_of_an_owned_stateful_set_are_not_written_after_it() {
         let set = "statefulsets/shop/db";
         setup.store("deployments/shop/operator", json!({})).await;
         setup.store(set, owned_by("deployments/shop/operator")).await;
-        setup.store_claim("Delete").await;
-        setup.store(CLAIM, owned_by(set)).await;
+        setup.store_pvc_and_pv("Delete").await;
+        setup.store(PVC, owned_by(set)).await;
         setup.undo(&format!("incident/{}", setup.remove("").await), 0);
-        for path in [CLAIM, VOLUME] {
+        for path in [PVC, PV] {
             assert_eq!(setup.mod_revision(path).await, setup.mod_revision(set).await);
         }
-        // An owner reference could make the garbage collector delete the claim, and with it the volume.
-        let (claim, _) = setup.keys(&format!("/registry/{CLAIM}")).await.pop_first().unwrap().1;
-        assert!(claim.contains(CLAIM) && !claim.contains("ownerReferences"), "{claim}");
+        // An owner reference could make the garbage collector delete the PVC, and with it the PV.
+        let (claim, _) = setup.keys(&format!("/registry/{PVC}")).await.pop_first().unwrap().1;
+        assert!(claim.contains(PVC) && !claim.contains("ownerReferences"), "{claim}");
     })
     .await;
 }
@@ -595,14 +589,14 @@ async fn the_claims_of_an_owned_stateful_set_are_not_written_after_it() {
 async fn dependents_are_not_written_if_the_write_of_their_owner_or_namespace_fails() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop().await;
-        setup.store_claim("Delete").await;
+        setup.store_pvc_and_pv("Delete").await;
         setup.store("namespaces/other", json!({})).await;
         let chain = ["deployments/other/a", "replicasets/other/b", "configmaps/other/c"];
         setup.store(chain[0], json!({})).await;
         for pair in chain.windows(2) {
             setup.store(pair[1], owned_by(pair[0])).await;
         }
-        // This object's diff fills the pipe, which blocks the undo between its plan and its writes.
+        // This object's diff fills the stdout pipe, which blocks the undo between its plan and its writes.
         setup.store("configmaps/other/large", json!({"data": vec!["x".repeat(300); 1000]})).await;
         let arguments =
             format!("incident/{} --yes --diff --recheck-after=0s", setup.remove("").await);
@@ -610,7 +604,7 @@ async fn dependents_are_not_written_if_the_write_of_their_owner_or_namespace_fai
         setup.store("namespaces/shop", terminating(json!({"metadata": {"uid": "new"}}))).await;
         setup.store(chain[0], json!({"metadata": {"uid": "new"}})).await;
         undo.finish(3);
-        for path in [CLAIM, VOLUME, chain[1], chain[2]] {
+        for path in [PVC, PV, chain[1], chain[2]] {
             assert!(!setup.exists(path).await, "{path}");
         }
         assert!(setup.exists("configmaps/other/large").await);
@@ -682,14 +676,14 @@ async fn a_slow_command_shows_progress() {
 async fn a_retained_volume_that_was_reclaimed_under_a_later_policy_is_omitted() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop().await;
-        let before = setup.store_claim("Retain").await;
-        setup.remove(CLAIM).await;
-        setup.store(VOLUME, volume("Retain", "Released")).await;
-        setup.store(VOLUME, volume("Delete", "Released")).await;
-        setup.remove(VOLUME).await;
+        let before = setup.store_pvc_and_pv("Retain").await;
+        setup.remove(PVC).await;
+        setup.store(PV, volume("Retain", "Released")).await;
+        setup.store(PV, volume("Delete", "Released")).await;
+        setup.remove(PV).await;
         let text = setup.undo(&format!("namespace/shop --at={before}"), 3);
         assert_contains(&text, "disk: a controller has deleted their data");
-        assert!(!setup.exists(VOLUME).await);
+        assert!(!setup.exists(PV).await);
     })
     .await;
 }
@@ -698,7 +692,7 @@ async fn a_retained_volume_that_was_reclaimed_under_a_later_policy_is_omitted() 
 async fn a_volume_whose_deletion_is_not_in_the_history_needs_a_flag() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop().await;
-        let before = setup.store_claim("Delete").await;
+        let before = setup.store_pvc_and_pv("Delete").await;
         let [early, late] = ["early.db", "late.db"].map(|name| setup.path(name));
         setup.ctl(&["snapshot", "save", &early]);
         setup.remove("persistentvolume").await;
@@ -708,9 +702,9 @@ async fn a_volume_whose_deletion_is_not_in_the_history_needs_a_flag() {
         let undo = |file: &str| format!("namespace/shop --at={before} --from={file}");
         setup.undo(&format!("{} --dry-run", undo(&late)), 0);
         assert_contains(&setup.undo(&undo(&early), 3), "disk: the history does not show");
-        assert!(!setup.exists(VOLUME).await);
+        assert!(!setup.exists(PV).await);
         setup.undo(&format!("{} --with-unchecked", undo(&early)), 0);
-        assert!(setup.exists(VOLUME).await);
+        assert!(setup.exists(PV).await);
     })
     .await;
 }

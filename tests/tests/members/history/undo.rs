@@ -20,7 +20,7 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
         let deleted = setup.delete_prefix("a/").await;
         setup.put("a/2", "new").await;
         setup.put("a/3", "new").await;
-        // A lease expiry is not the deletion that the user wants to undo.
+        // Revoking this lease causes the newest deletion, but the undo must still choose the earlier prefix deletion.
         setup.put_leased("a/lock", "", revoked).await;
         setup.revoke(revoked).await;
         let (before, untouched) = (setup.keys("a/").await, setup.revision().await);

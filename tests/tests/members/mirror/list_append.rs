@@ -38,7 +38,8 @@ async fn migrate_and_roll_back() {
     etcd.members[leader].resume();
     workload.wait_for_progress().await;
 
-    // A killed member has not reported its last forwarded writes, so they count as direct writes.
+    // A killed member has not reported its last forwarded writes, so the mirror attributes them to clients that write
+    // directly to etcd.
     let cutover = ["cutover", "--accept-direct-writers", "--pause-max=30s"];
     workload
         .at_full_load(switch_with_leader_kill(&mut cluster, &cutover, "has already cut over"))

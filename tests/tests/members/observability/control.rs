@@ -470,7 +470,6 @@ impl Cli {
     }
 }
 
-/// Replaces each `{ff}` with the byte 0xff.
 fn expand_ff(text: &str) -> Vec<u8> {
     let parts: Vec<_> = text.split("{ff}").map(str::as_bytes).collect();
     parts.join(&b'\xff')
@@ -599,7 +598,7 @@ async fn environment_variables_match_etcdctl() {
                 .unwrap();
             let output = wait(child);
             let printed = String::from_utf8_lossy(&output.stdout);
-            // Drop our extra line, and the timings.
+            // Drop the version line that only metastorectl prints, and the timings.
             let printed: String = printed
                 .lines()
                 .filter(|line| !line.starts_with("metastorectl"))
@@ -821,7 +820,7 @@ fn flags(help: &str) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Walks the commands of an etcd tool, and records the flags that ours lacks.
+/// Walks the commands of an etcd tool, and records the flags that its MetaStore counterpart lacks.
 fn compare_commands(etcd_tool: &Path, ours: &Path, command: &[String], missing: &mut Vec<String>) {
     let etcd_help = help(etcd_tool, command);
     let children: Vec<_> = subcommands(&etcd_help)
@@ -837,7 +836,7 @@ fn compare_commands(etcd_tool: &Path, ours: &Path, command: &[String], missing: 
         return;
     }
     let our_help = help(ours, command);
-    // Accepted but hidden, since they have no effect.
+    // Our tools accept these flags, but need not list them in the help text.
     let hidden = ["help", "timeout", "initial-memory-map-size"];
     for flag in flags(&etcd_help).difference(&flags(&our_help)) {
         // A flag is defined at the start of a line. Elsewhere it is only mentioned.

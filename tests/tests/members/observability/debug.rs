@@ -30,7 +30,7 @@ async fn debug_vars_and_profiles_are_served() {
     assert_eq!(profile.status, 200, "{}", profile.text());
     // The profile's string table names the sample unit.
     assert!(profile.text().contains("nanoseconds"));
-    // The member has allocated enough for at least one sample. Keep it busy, so that symbolization runs concurrently
+    // The member has allocated enough for a heap profile sample. Keep it busy, so that symbolization runs concurrently
     // with sampling.
     let client = member.client();
     let load = tokio::spawn(async move {

@@ -194,7 +194,7 @@ async fn sampled_spans_match_etcd() {
     kv.put(traced(put.clone(), true)).await.unwrap();
     let range = pb::RangeRequest { key: "traced".into(), limit: 7, ..Default::default() };
     kv.range(traced(range, true)).await.unwrap();
-    // Neither is sampled: one because of its parent's flag, the other because the sampling rate is 0.
+    // Neither put is sampled: the first has an unsampled parent span, and the second gets the default rate of 0.
     let key = |key: &'static str| pb::PutRequest { key: key.into(), ..put.clone() };
     kv.put(traced(key("unsampled"), false)).await.unwrap();
     kv.put(key("no-parent")).await.unwrap();

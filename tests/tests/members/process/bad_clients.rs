@@ -288,7 +288,8 @@ fn open_files(member: &Member) -> usize {
     std::fs::read_dir(format!("/proc/{process}/fd")).unwrap().count()
 }
 
-/// An idle connection holds a file descriptor for five minutes, and the member exits if the store cannot open a file.
+/// An idle client connection holds a file descriptor for five minutes, and the member exits if the store cannot open a
+/// file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_do_not_exhaust_file_descriptors() {
     const FILES_MAX: u32 = 400;

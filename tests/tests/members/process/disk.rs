@@ -54,7 +54,7 @@ fn non_private_paths(dir: &Path) -> Vec<(PathBuf, u32)> {
         .collect()
 }
 
-/// The WAL contains client data and token prefixes, so it must be private even outside the data directory.
+/// The WAL contains client data and auth token prefixes, so it must be private even outside the data directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_wal_directory_is_private() {
     with_test_timeout(async {
@@ -129,7 +129,7 @@ fn wal_files(data: &Path) -> Vec<PathBuf> {
 async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
     const WRITES: usize = 200;
     if server_under_test() == Binary::Etcd {
-        return; // etcd continues with what is left, or hangs.
+        return; // etcd continues with the intact part of its WAL, or hangs.
     }
     let mut member = Member::start(server_under_test()).await;
     let client = member.client();
@@ -339,7 +339,7 @@ async fn a_member_on_a_full_disk_restarts_deletes_and_compacts() {
         member.kill();
         member.restart().await;
 
-        // Clients cannot use up the remaining space.
+        // When the disk is nearly full, the member rejects puts, so that clients cannot use up the remaining space.
         fill(30 << 20).unwrap();
         let mut client = member.client();
         let timeout = Duration::from_secs(10);

@@ -16,7 +16,7 @@ const UNUSABLE_IN_ETCD: &[(&str, &[&str])] = &[
     ("max-learners", &["-1"]),
     ("corrupt-check-time", &["-1s"]),
     ("compact-hash-check-time", &["0", "-1s"]),
-    // MetaStore only: no request is this small.
+    // This flag exists only in MetaStore. Every request is larger than one byte.
     ("client-max-inflight-bytes", &["1"]),
 ];
 

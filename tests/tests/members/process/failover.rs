@@ -13,12 +13,12 @@ use metastore_tests::{
 use super::with_test_timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Members open their standby connections within this time.
+/// Time for members to open their standby connections, which they keep ready for a failover.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
 /// A write this large is forwarded on a separate connection.
 const LARGE_BYTES: usize = 100_000;
 
-async fn behind_relays(binary: Binary, flags: &[&str]) -> Cluster {
+async fn start_behind_relays(binary: Binary, flags: &[&str]) -> Cluster {
     let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
     let options =
         ClusterOptions { flags, link: Some(Link::default()), ..ClusterOptions::new(binary) };
@@ -54,7 +54,7 @@ async fn move_leader(cluster: &Cluster, to: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_needs_no_new_connection() {
     with_test_timeout(async {
-        let mut cluster = behind_relays(server_under_test(), &[]).await;
+        let mut cluster = start_behind_relays(server_under_test(), &[]).await;
         block_new_connections(&cluster.relays).await;
         // Transfer leadership more often than there are standby connections.
         for round in 0..9 {
@@ -110,7 +110,7 @@ async fn a_new_leader_mirrors_without_a_new_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_entries_reach_no_follower_steps_down() {
     with_test_timeout(async {
-        let cluster = behind_relays(Binary::MetaStore, &[]).await;
+        let cluster = start_behind_relays(Binary::MetaStore, &[]).await;
         let (leader, term) = cluster.leader_except(None).await;
         for relay in &cluster.relays {
             relay.set(Link { stalls_at_bytes: Some(1500), ..Link::default() });
@@ -130,7 +130,7 @@ async fn a_leader_whose_entries_reach_no_follower_steps_down() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_member_serves_only_when_it_has_caught_up() {
     with_test_timeout(async {
-        let mut cluster = behind_relays(server_under_test(), &[]).await;
+        let mut cluster = start_behind_relays(server_under_test(), &[]).await;
         let leader = cluster.leader().await;
         let lagging = (leader + 1) % 3;
         cluster.members[lagging].terminate().await;
@@ -165,7 +165,7 @@ async fn cluster_version_is_set_while_an_initial_member_is_down() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_catching_up_raises_no_alarm() {
     with_test_timeout(async {
-        let mut cluster = behind_relays(Binary::MetaStore, &[]).await;
+        let mut cluster = start_behind_relays(Binary::MetaStore, &[]).await;
         let leader = cluster.leader().await;
         let lagging = (leader + 1) % 3;
         cluster.members[lagging].terminate().await;

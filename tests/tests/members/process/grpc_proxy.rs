@@ -27,7 +27,6 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// The TTL of a proxy's registration.
 const TTL_SECONDS: &str = "3";
 
-/// A running proxy.
 pub struct Proxy {
     pub child: Child,
     pub address: String,
@@ -734,7 +733,6 @@ async fn the_proxy_fails_over_between_members() {
         let mut watch = open(&client, create).await;
         for lost in 0..3 {
             cluster.members[lost].kill();
-            // Requests fail over to a live member.
             let written = eventually("the remaining members serve writes", TIMEOUT, || async {
                 client.put("a", "2").await.map_err(|error| error.to_string())
             })
@@ -1050,7 +1048,7 @@ fn invalid_proxy_flags_are_rejected() {
 }
 
 /// Returns the flag names in the proxy's help text.
-fn flags_in(binary: Binary) -> BTreeSet<String> {
+fn proxy_flag_names(binary: Binary) -> BTreeSet<String> {
     let output =
         Command::new(binary.path()).args(["grpc-proxy", "start", "--help"]).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -1064,8 +1062,10 @@ fn flags_in(binary: Binary) -> BTreeSet<String> {
 #[test]
 #[ignore = "needs external tools"]
 fn every_flag_of_etcds_proxy_is_known() {
-    let missing: Vec<_> =
-        flags_in(Binary::Etcd).difference(&flags_in(Binary::MetaStore)).cloned().collect();
+    let missing: Vec<_> = proxy_flag_names(Binary::Etcd)
+        .difference(&proxy_flag_names(Binary::MetaStore))
+        .cloned()
+        .collect();
     // See docs/limitations.md.
     assert_eq!(missing, ["experimental-leasing-prefix"]);
 }

@@ -1,4 +1,4 @@
-//! Deletions that exceed their share of the memory budget, and are spilled to the store before they commit.
+//! Range deletions too large to buffer in memory, which are spilled to the store before they commit.
 
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::client::revision;

@@ -178,7 +178,8 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
     .await;
 }
 
-/// A new leader does not know the remaining TTLs right away. It must not report "no such lease", which clients trust.
+/// A new leader does not know the remaining TTLs right away. It must not report a lease as missing in the meantime,
+/// because clients would conclude that the lease has expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn time_to_live_never_reports_a_missing_lease_after_an_election() {
     with_test_timeout(async {

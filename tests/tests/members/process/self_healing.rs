@@ -364,7 +364,7 @@ async fn a_member_with_the_memory_engine_heals() {
             ("flipped bit in the snapshot", true, |member| {
                 files(&member.join("snapshot"), "memory").iter().for_each(|file| flip_middle(file));
             }),
-            // The first record after the header.
+            // The vote is the first record after the segment header.
             ("flipped bit in the vote", true, |member| flip(&newest_segment(member), 128 + 24)),
             ("zeroed block in the log, later entries follow", true, |member| {
                 edit(&newest_segment(member), |bytes| bytes[512..1024].fill(0));
@@ -404,7 +404,7 @@ async fn a_scrub_detects_corruption_in_cold_data() {
         let cluster = filled_cluster(&["--scrub-interval=1s"]).await;
         for (member, part) in cluster.members.iter().zip(["log", "store"]) {
             let filled_at = metastore_telemetry::recent::now();
-            // A scrub flushes the store.
+            // Wait for a scrub, because it flushes the store, which puts the cold value into an SST file.
             eventually("a scrub passes", TIMEOUT, || async {
                 let at = member.metric("metastore_scrub_last_success_timestamp_seconds");
                 (at > filled_at + 1.0).then_some(()).ok_or_else(String::new)
@@ -418,7 +418,8 @@ async fn a_scrub_detects_corruption_in_cold_data() {
     .await;
 }
 
-/// A write is stored on two members. The follower loses it, and must not elect the third while the leader is down.
+/// A write is stored only on the leader and one follower. That follower loses the write, and must not vote for the
+/// third member while the leader is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_truncated_log_does_not_vote() {
     with_test_timeout(async {
@@ -470,7 +471,8 @@ async fn a_stale_data_directory_catches_up() {
     .await;
 }
 
-/// A member restored from a stale data directory helps elect a leader that lacks a write. The old leader reports it.
+/// A member restored from a stale data directory helps elect a leader that lacks a write. The old leader, which has
+/// committed that write, must report the loss and exit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_exits_if_the_leader_lacks_a_committed_entry() {
     with_test_timeout(async {
@@ -718,7 +720,8 @@ async fn members_that_all_fail_to_start_keep_their_files() {
     .await;
 }
 
-/// The member still has its vote and last log position in memory, so it does not need a quorum of the others.
+/// The member still has its vote and last log position in memory, so it can repair its Raft log without waiting for a
+/// quorum of the other members to confirm the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_member_repairs_its_log_while_another_is_down() {
     with_test_timeout(async {
@@ -760,7 +763,8 @@ async fn wrong_options_are_not_mistaken_for_corruption() {
     .await;
 }
 
-/// Regression test: both commands used to leave a new, empty log behind, and the member then voted with it.
+/// Regression test: `metastoreutl inspect` and a failed `--force-new-cluster` used to replace a lost Raft log with an
+/// empty one. The member then voted as if it had lost no entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inspect_and_failed_force_new_cluster_do_not_mask_log_loss() {
     with_test_timeout(async {

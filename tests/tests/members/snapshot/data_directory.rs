@@ -43,7 +43,8 @@ fn assert_owner_only(path: &Path) {
     }
 }
 
-/// etcd's paths must exist, because k0s and RKE2 check for them, but a backup script must fail to copy the database.
+/// MetaStore creates placeholders at etcd's database and WAL paths, because k0s and RKE2 check that these exist.
+/// Copying the database placeholder must fail, so that a script cannot mistake the copy for a backup.
 fn assert_placeholders(data: &Path) {
     let database = data.join("member/snap/db");
     assert!(!database.metadata().unwrap().is_dir());

@@ -167,7 +167,7 @@ async fn an_interrupted_import_is_retried() {
         let builder = MemberBuilder::new(Binary::MetaStore);
         let data = dir.path("data");
         restore(&tool("etcdutl"), &file, &builder, &data, &[]);
-        // Simulate a crash between moving the files and writing identity.json.
+        // Simulate a crash between moving the imported files into place and writing identity.json.
         for part in ["importing/log", "store/0", "snapshot"] {
             std::fs::create_dir_all(data.join("member").join(part)).unwrap();
         }

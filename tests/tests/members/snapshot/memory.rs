@@ -106,7 +106,6 @@ async fn a_snapshot_uses_little_memory_and_does_not_block_writes() {
             messages += 1;
             if messages.is_multiple_of(256) {
                 peak = peak.max(resident_bytes(&member));
-                // The member keeps serving during the export.
                 client.put("meanwhile", "served").await.unwrap();
             }
         }

@@ -184,7 +184,7 @@ async fn list_members(client: &Client) -> Result<BTreeSet<ListedMember>, String>
         .collect())
 }
 
-/// The databases are still empty: members, attributes and the version exist only in the WAL.
+/// The databases are still empty: members, their attributes and the cluster version exist only in the WAL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn clusters_killed_soon_after_bootstrap_are_imported() {

@@ -141,7 +141,6 @@ async fn a_restore_can_reset_the_root_password() {
         let password = dir.path("password");
         std::fs::write(&password, "another\n").unwrap();
         let flag = format!("--root-password-file={}", password.display());
-        // Test both with and without existing users.
         for has_users in [true, false] {
             let before = Member::start(Binary::MetaStore).await;
             if has_users {

@@ -93,7 +93,8 @@ async fn invalid_tls_files_fail_the_start_with_the_reason() {
     }
 }
 
-/// A minimal image has no system CAs. The member still starts, and trusts no client unless a CA is configured.
+/// A minimal container image has no system CAs. The member still starts, and trusts no client unless a CA is
+/// configured.
 #[tokio::test]
 #[ignore = "needs external tools"]
 async fn system_cas_are_not_required() {

@@ -79,7 +79,8 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
         let started_at = started_at.max(member.template_applied_at);
         started_at.is_some_and(|at| !context.has_elapsed(at, RESTART_TIMEOUT))
     };
-    // The operator's certificate may still let it list members. A mirror uses the source cluster's passwords.
+    // Even if all passwords are rejected, the operator may be able to list members with its client certificate. That
+    // still counts as a lockout, except during a live migration, where the source cluster controls the passwords.
     let is_locked_out = observed.login == LoginState::Rejected
         && (observed.member_list.is_none() || !observed.is_mirroring());
     if !(is_locked_out || observed.member_list.is_none() && restarted.is_some_and(is_starting)) {

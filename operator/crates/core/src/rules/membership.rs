@@ -21,7 +21,7 @@ use crate::schedule::window_is_open;
 use crate::step::{Context, Scope, Step};
 use crate::topology::{can_rebalance, domains_with_quorum, has_spare_node, is_volume_stranded};
 
-/// With the default delay, this caps the backoff between rebalancing attempts at a week.
+/// With the default `rebalanceAfter`, this caps the backoff between rebalancing attempts at a week.
 const MAX_REBALANCE_DOUBLINGS: u32 = 10;
 /// Fallback if `slowAfter` is not a valid duration.
 const SLOW_AFTER: Duration = Duration::from_secs(1800);
@@ -35,7 +35,8 @@ pub(crate) fn add_voter(context: &Context<'_>) -> Option<Step> {
     }
     let change = IdentityChange::SetPendingMember(Some(observed.next_member_name.clone()));
     let why = format!("there are {members} members, and the spec requires {desired}");
-    // Omit the name: it changes on every pass until it is recorded, which would churn the status.
+    // Omit the new member's name from the operation: the name changes on every pass until it is recorded, which would
+    // churn the status.
     Some(
         Step::act(Action::UpdateIdentity(change), why)
             .cluster_operation(member_add_reason(context)),
@@ -57,7 +58,7 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
     let step = match (list_entry_named(observed, name), observed.member(name)) {
         // The servers reject a new member while a voter is down, so the voter must recover or be replaced first.
         (None, None) if is_needed && context.health != ClusterHealth::Healthy => return None,
-        // The leftover claim may have a different storage class, or hold a removed member's data.
+        // The leftover PVC may have a different storage class, or hold a removed member's data.
         (None, None) if observed.orphan_claims.contains(name) => {
             clear_pending("the new member has a volume claim from an earlier attempt")
         }
@@ -132,8 +133,8 @@ fn await_first_start(
 
 /// Deletes StatefulSets that belong to no member, and removes unstarted members that have no StatefulSet.
 ///
-/// The list comes from a linearizable read made after the StatefulSets were observed, so anything missing from it is
-/// not a member.
+/// The member list comes from a linearizable read made after the StatefulSets were observed, so anything missing from
+/// it is not a member.
 pub(crate) fn delete_orphans(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let list = observed.member_list.as_ref()?;
@@ -214,7 +215,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
 
 /// Removes a permanently failed voter; `add_voter` then adds a new one.
 ///
-/// Adding first would be rejected, because the servers count the new member as another one that is down. The remaining
+/// The failed voter is removed first, because the servers reject a new member while a voter is down. The remaining
 /// healthy voters must form a quorum, and `maxPerHour` limits the rate.
 pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
@@ -254,7 +255,7 @@ fn is_membership_stable(context: &Context<'_>) -> bool {
         && context.identity.pending.is_none()
 }
 
-/// Replaces members whose volume claims were deleted, one at a time. Kubernetes keeps such a volume until its Pod
+/// Replaces members whose PVCs were deleted, one at a time. Kubernetes keeps such a volume until its Pod
 /// terminates, so the new member is added first, while the data can still be copied.
 pub(crate) fn replace_for_deleted_claim(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
@@ -428,7 +429,7 @@ pub(crate) fn end_replacement(context: &Context<'_>) -> Option<Step> {
     has_left.then(|| Step::act(Action::UpdateIdentity(change), format!("{name} was replaced")))
 }
 
-/// Corrects a stale peer URL, as left behind when the cluster object is recreated over the same volumes with a
+/// Corrects a stale peer URL, as left behind when the MetaStoreCluster is recreated over the same volumes with a
 /// different `clusterDomain`. Restarting members connect to the URLs in the member list.
 pub(crate) fn update_peer_url(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;

@@ -14,8 +14,8 @@ use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Scope, Step};
 
 /// Recovers from permanent quorum loss, using the survivor that a user named. All other members are stopped first, so
-/// that none can contact the new cluster. They are only retired once the survivor is serving: its disk may turn out to
-/// be lost too, and the user may then name another one.
+/// that none can contact the new cluster. Their StatefulSets are deleted only once the survivor is serving, because the
+/// survivor's disk may turn out to be lost too, and the user may then name another member.
 pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let survivor = context.identity.recovering.as_ref()?;
@@ -31,7 +31,7 @@ pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
     } else {
         change_survivor(context, survivor)
             .or_else(|| stop_members(observed, Some(survivor)))
-            .unwrap_or_else(|| force_survivor(observed, survivor))
+            .unwrap_or_else(|| force_new_cluster_on_survivor(observed, survivor))
     };
     Some(step.member_operation(reasons::QUORUM_LOST, survivor))
 }
@@ -66,7 +66,7 @@ fn retire_members(observed: &Observation, survivor: Option<&str>) -> Option<Step
     if let Some(other) = non_survivors(observed, survivor).find(|m| !m.is_deleting) {
         let action = Action::DeleteMember {
             name: other.name.clone(),
-            // Ignore the retain policy: their data may be the only copy left.
+            // Keep the PVC regardless of the retain policy: it may hold the only copy of some writes.
             deletes_claim: false,
         };
         let why = format!("retiring {}; its volume is kept", other.name);
@@ -102,7 +102,7 @@ fn recovery_tasks(
     tasks.filter_map(|task| Some((task, task.spec.recover_quorum.as_ref()?)))
 }
 
-fn force_survivor(observed: &Observation, survivor: &str) -> Step {
+fn force_new_cluster_on_survivor(observed: &Observation, survivor: &str) -> Step {
     let Some(member) = observed.member(survivor) else {
         return Step::act(
             Action::create_member(survivor, StartMode::Run),
@@ -228,9 +228,9 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
     Some(format!("{better} is more up to date than {name}: it must be the survivor"))
 }
 
-/// Returns the member with the most committed entries if the survivor has fewer or is not responding, since recovering
-/// without it would lose data. Learners are skipped because they may be incomplete, and damaged members because no
-/// peer would be left to repair them.
+/// Returns the member with the highest commit index, if the requested survivor is behind it or is not responding.
+/// Recovering from the requested survivor could then lose data. Learners are skipped because they may be incomplete,
+/// and damaged members because no peer would be left to repair them.
 fn better_survivor<'a>(observed: &'a Observation, survivor: &MemberObservation) -> Option<&'a str> {
     let raft_index = |member: &MemberObservation| {
         let response = member.probe.response().filter(|response| !response.is_learner);
@@ -247,7 +247,7 @@ fn better_survivor<'a>(observed: &'a Observation, survivor: &MemberObservation) 
 /// that the source never accepts writes again.
 pub(crate) fn fence_corrupt_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    // A cutover raises this alarm in the source cluster and relies on it.
+    // During a live migration, alarms belong to the source cluster, where the cutover uses CORRUPT to block writes.
     if context.spec.recovery.alarms.corrupt == CorruptPolicy::Manual || observed.is_mirroring() {
         return None;
     }

@@ -16,14 +16,14 @@ use crate::step::{Context, Scope, Step};
 /// After this long, a quorum loss is no longer treated as transient.
 const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Restores a backup in place: test-restores it, takes a safety backup, retires all members, and bootstraps a new seed
-/// from the backup. `bootstrap_cluster` starts the seed, and `add_voter` adds the other members.
+/// Restores a backup in place: test-restores it, takes a safety backup, retires all members, and bootstraps a new first
+/// member (the seed) from the backup. `bootstrap_cluster` starts the seed, and `add_voter` adds the other members.
 ///
-/// Progress is recorded in the identity, so the operator can resume after a crash at any point. Until the seed is
-/// serving, another task may name a different backup.
+/// Progress is recorded in the `<cluster>-identity` ConfigMap, so the operator can resume after a crash at any point.
+/// Until the seed is serving, another task may name a different backup.
 pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    // If the identity is lost mid-restore, `create_identity` waits for manual intervention.
+    // If the identity ConfigMap is lost mid-restore, `create_identity` waits for manual intervention.
     observed.identity.as_ref()?;
     let step = match &context.identity.restore {
         Some(record) if record.is_clearing => retire_all_members(observed).unwrap_or_else(|| {
@@ -132,7 +132,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         cluster_id,
         storage_bytes: observed.desired_storage_bytes,
         source: source.clone(),
-        // The last observation may be stale, and clients may have written since.
+        // Add a margin, because clients may have written after the newest revision that the operator observed.
         min_revision: (newest + DEFAULT_BUMP_REVISION).max(record.map_or(0, |r| r.min_revision)),
         is_clearing: true,
     }));
@@ -160,7 +160,7 @@ fn is_task_unfinished(observed: &Observation, record: &RestoreRecord) -> bool {
     observed.tasks.iter().any(|task| task.name == record.task)
 }
 
-/// Finishes the task before clearing the record, since an unfinished task would start over.
+/// Finishes the task before clearing the `RestoreRecord`, since an unfinished task would start over.
 fn finish(observed: &Observation, record: &RestoreRecord) -> Step {
     let action = if is_task_unfinished(observed, record) {
         let artifact = record.source.display_name();

@@ -23,7 +23,8 @@ pub(crate) fn apply_objects(context: &Context<'_>) -> Option<Step> {
         .then(|| Step::hold(Scope::Cluster, "the certificates have not been issued yet"))
 }
 
-/// Bootstraps a new cluster only if no identity, StatefulSet or volume exists. Also recovers a lost identity.
+/// Bootstraps a new cluster only if it has no `<cluster>-identity` ConfigMap, StatefulSet or PVC. Also recreates that
+/// ConfigMap if it was lost.
 pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let Some(identity) = &observed.identity else {
@@ -104,7 +105,7 @@ fn unlabelled_claims_hint(observed: &Observation) -> Option<String> {
     })
 }
 
-/// Recreates the identity from the members, if they agree on the cluster id.
+/// Recreates the identity ConfigMap from the members, if they agree on the cluster id.
 fn adopt_identity(context: &Context<'_>) -> Step {
     let observed = context.observed;
     if observed.members.iter().any(|member| member.is_deleting) {
@@ -127,7 +128,7 @@ fn adopt_identity(context: &Context<'_>) -> Step {
                 let why = "the identity ConfigMap is missing: starting this member to read the cluster id";
                 return Step::act(Action::scale(&member.name, 1), why);
             }
-            // The running members cannot reach a quorum without the members on the unlabelled volumes.
+            // The running members cannot reach a quorum without the members on the unlabelled PVCs.
             if let Some(advice) = unlabelled_claims_hint(observed) {
                 return Step::idle(Scope::Cluster, advice);
             }
@@ -147,7 +148,7 @@ fn adopt_identity(context: &Context<'_>) -> Step {
     Step::hold(Scope::Cluster, why)
 }
 
-/// Starts the seed, and records the cluster id once it is serving.
+/// Starts the seed (the first member), and records the cluster id once it is serving.
 fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
     let observed = context.observed;
     let name = &seed.name;
@@ -205,7 +206,7 @@ pub(crate) fn prevent_rejoin(context: &Context<'_>) -> Option<Step> {
         .iter()
         .filter(|member| member.phase != MemberPhase::Running || member.recorded_id.is_none())
         .filter(|member| !member.is_deleting)
-        .find_map(|member| Some((member, started_id(observed, member)?)))?;
+        .find_map(|member| Some((member, started_member_id(observed, member)?)))?;
     let name = &member.name;
     Some(Step::act(
         Action::set_start_mode(name, StartMode::Run, Some(id)),
@@ -217,7 +218,7 @@ pub(crate) fn prevent_rejoin(context: &Context<'_>) -> Option<Step> {
 ///
 /// The member list shows this even if the member has lost its volume and will never respond again. Without a quorum to
 /// read the list, the member's own response is enough.
-fn started_id(observed: &Observation, member: &MemberObservation) -> Option<u64> {
+fn started_member_id(observed: &Observation, member: &MemberObservation) -> Option<u64> {
     let reported = member.probe.response().map(|response| response.member_id);
     let reported = reported.filter(|id| *id != 0);
     if observed.member_list.is_none() {

@@ -68,7 +68,7 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
     let should_compact = context.spec.config.compaction.retention != "0"
         && used_percent >= threshold
         && observed.alarm(AlarmKind::Nospace).is_none()
-        // An undo reads the history.
+        // An unfinished undo task needs the MVCC history that a compaction would discard.
         && !observed.tasks.iter().any(|task| task.spec.undo.is_some());
     let plan = |revision| Action::UpdateIdentity(IdentityChange::PlanCompaction(revision));
     let why = "the store is approaching its quota: compacting its history";
@@ -111,7 +111,8 @@ pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
     let Some(compacted_at) = identity.reclaim_started else {
         return act(compact, "the store is full: compacting its history");
     };
-    // Members report up to twice the size that the quota counts, so treat the usage at the alarm as 100%.
+    // The size that a member reports can be up to twice the size that it checks against the quota. The disarm threshold
+    // is therefore relative to the peak usage reported when the alarm was raised.
     let peak_usage_percent = identity.peak_usage_percent.clamp(100, 200);
     if quota_used_percent(observed) < peak_usage_percent * DISARM_BELOW_PERCENT / 100 {
         return act(Action::Disarm(*alarm), "the store is below its quota again");

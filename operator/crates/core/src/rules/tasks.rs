@@ -225,7 +225,7 @@ fn defragment(context: &Context<'_>, task: &TaskObservation) -> Step {
     }
 }
 
-/// Transfers leadership once. An empty `to` means any other member.
+/// Runs a `moveLeader` task. An empty `to` means any other member.
 fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Option<Step> {
     let observed = context.observed;
     let from = observed.leader_id()?;

@@ -25,8 +25,7 @@ fn cluster_on_nodes(zones: &[&str], nodes: [usize; 3]) -> (ClusterSpec, Observat
     (spec, observed)
 }
 
-/// Pins m2's volume to `nodes`.
-fn pin_volume(observed: &mut Observation, nodes: &[&str]) {
+fn pin_m2_volume(observed: &mut Observation, nodes: &[&str]) {
     let term = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": nodes}]});
     let affinity = from_value(json!({"nodeSelectorTerms": [term]})).unwrap();
     observed.members[1].claim.as_mut().unwrap().node_affinity = Some(affinity);
@@ -37,9 +36,9 @@ fn a_member_is_replaced_when_its_volume_cannot_leave_a_cordoned_node() {
     let (mut spec, mut observed) = cluster_on_nodes(&["a"; 4], [0, 1, 2]);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(60))];
     observed.nodes[1].is_cordoned = true;
-    pin_volume(&mut observed, &["n1", "n3"]);
+    pin_m2_volume(&mut observed, &["n1", "n3"]);
     assert!(is_wait(&decide(&spec, &observed, now())), "the Pod can move to n3");
-    pin_volume(&mut observed, &["n1"]);
+    pin_m2_volume(&mut observed, &["n1"]);
     let replace = Action::UpdateIdentity(IdentityChange::Relocate("m2".into()));
     assert_eq!(decide(&spec, &observed, now()).action, replace);
     spec.recovery.member_replacement.enabled = false;
@@ -53,7 +52,7 @@ fn a_member_is_replaced_when_its_volume_cannot_leave_a_cordoned_node() {
 fn drained_member_is_exempt_from_the_hourly_replacement_limit() {
     let (spec, mut observed) = cluster_on_nodes(&["a"; 4], [0, 1, 2]);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
-    pin_volume(&mut observed, &["n1"]);
+    pin_m2_volume(&mut observed, &["n1"]);
     fail(&mut observed, 2);
     observed.members[1].pod.as_mut().unwrap().node = None;
     unhealthy_for(&mut observed, "m2", 301);
@@ -116,7 +115,7 @@ fn rebalancing_needs_an_eligible_node_and_backs_off() {
 fn a_cordon_does_not_move_a_quorum_onto_one_node() {
     let (spec, mut observed) = cluster_on_nodes(&["a"; 3], [0, 1, 2]);
     observed.nodes[1].is_cordoned = true;
-    pin_volume(&mut observed, &["n1"]);
+    pin_m2_volume(&mut observed, &["n1"]);
     assert!(is_wait(&decide(&spec, &observed, now())));
 }
 
@@ -141,7 +140,7 @@ fn relocation_is_cancelled_on_uncordon_or_a_stuck_learner() {
     for is_stuck in [false, true] {
         let (spec, mut observed) = cluster_on_nodes(&["a"; 4], [0, 1, 2]);
         observed.nodes[1].is_cordoned = true;
-        pin_volume(&mut observed, &["n1"]);
+        pin_m2_volume(&mut observed, &["n1"]);
         let start = apply_next_change(&spec, &mut observed);
         add_pending_learner(&mut observed);
         assert!(is_wait(&decide(&spec, &observed, now())));

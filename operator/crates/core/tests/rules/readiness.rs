@@ -168,7 +168,7 @@ fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
     assert_eq!(kstatus(&decision.status), "Stalled InvalidSpec");
 }
 
-/// If they were recorded, a corrected task with the same name would be reported as ready without having run.
+/// If such tasks were recorded, a corrected task with the same name would be reported as ready without having run.
 #[test]
 fn unstarted_tasks_and_dry_runs_are_not_recorded_as_started() {
     let is_recorded = |dry_run, step| {

@@ -45,7 +45,7 @@ pub struct StatefulSet {
     pub lost_at: Option<Timestamp>,
 }
 
-/// A volume claim.
+/// A PVC.
 #[derive(Clone, Debug, Default)]
 pub struct Volume {
     /// The ID of the member whose data it holds, or `None` if it is empty.
@@ -84,8 +84,7 @@ pub struct World {
     safety_backup: Option<JobPhase>,
     /// The zero-based index of the API call after which the operator crashes, unless that call completes the action.
     pub crash_after: Option<u32>,
-    /// The number of operator crashes so far.
-    crashes: u32,
+    operator_crashes: u32,
     /// Members whose local volumes are on cordoned nodes.
     pub stranded: Vec<String>,
     pub trace: Vec<Rc<str>>,
@@ -117,7 +116,7 @@ impl World {
             test_restore: JobState::Missing,
             safety_backup: None,
             crash_after: None,
-            crashes: 0,
+            operator_crashes: 0,
             stranded: Vec::new(),
             trace: Vec::new(),
         }
@@ -796,7 +795,7 @@ impl World {
             Some(calls) if !should_crash => Some(calls - 1),
             _ => None,
         };
-        self.crashes += u32::from(should_crash);
+        self.operator_crashes += u32::from(should_crash);
         should_crash
     }
 
@@ -805,7 +804,7 @@ impl World {
         let mut other = self.clone();
         other.crash_after = Some(calls);
         other.step();
-        other.crashes > self.crashes
+        other.operator_crashes > self.operator_crashes
     }
 
     /// Steps without faults, and asserts that the desired state is reached and stable.

@@ -164,7 +164,6 @@ async fn run_checks<B>(
         }
         let result = check.run(member).await;
         count_check(kind, name, result.is_ok());
-        // Writing to a string cannot fail.
         let _ = match result {
             Ok(()) => writeln!(report, "[+]{name} ok"),
             Err(reason) => {

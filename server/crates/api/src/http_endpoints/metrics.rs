@@ -9,7 +9,8 @@ use metastore_member::Member;
 use metastore_store::EngineError;
 use metastore_telemetry::metrics::{self, Families, METRICS, runtimes};
 
-/// Handles a scrape. Renders on the blocking pool, because it queries the engine's size and may visit many streams.
+/// Handles a scrape on the blocking pool, because it queries the storage engine's size and may visit many watch
+/// streams.
 pub(super) async fn handle(member: Arc<Member>) -> HttpResponse {
     let in_flight = InFlight::start();
     let response = scrape(member).await;

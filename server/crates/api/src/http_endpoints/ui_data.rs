@@ -77,7 +77,7 @@ async fn recent<B>(member: &Member, request: &Request<B>) -> Result<Value, Reque
     };
     let seconds = String::from_utf8(parameter(request, "seconds")).ok();
     let seconds = seconds.and_then(|seconds| seconds.parse().ok());
-    // Without a limit, return everything the members have retained.
+    // Without the `seconds` parameter, return all the recent activity that the members have retained.
     let mut recent = member.cluster_overview(seconds.unwrap_or(u32::MAX), is_anonymous).await?;
     recent["is_anonymous"] = is_anonymous.into();
     recent["is_admin"] = member.keyspace.check_admin(&credentials).await.is_ok().into();
@@ -157,7 +157,7 @@ async fn scan<B>(
     let permit = SCAN_PERMITS.acquire().await.map_err(|_| EtcdError::Stopped)?;
     let reader = member.keyspace.reader();
     let wants_prefixes = request.uri().path() == PREFIXES_PATH;
-    // The web UI cancels its search on each keystroke, which drops this future and with it the receiver.
+    // The web UI cancels its search request on each keystroke. That drops `_receiver`, which stops the key search.
     let (sender, _receiver) = oneshot::channel::<()>();
     let work = tokio::task::spawn_blocking(move || {
         // Hold the permit here, since the scan may outlive the request.

@@ -91,7 +91,7 @@ enum Event {
     Aborted,
 }
 
-/// Pools the connection for this member's next term as leader, because dialing may fail by then.
+/// Pools the connection for this member's next term as leader, when a DNS or firewall failure may prevent dialing.
 impl Drop for AppendClient {
     fn drop(&mut self) {
         let timeout = self.link.progress_timeout();
@@ -183,7 +183,8 @@ impl AppendClient {
         let term = first.vote.leader_id.term;
         async_stream::stream! {
             let Connection { reader, writer } = &mut connection.connection;
-            // A large request takes a while on a slow link or disk. The follower sends keepalives meanwhile.
+            // A large request takes a while on a slow link or disk. The follower sends keepalives meanwhile, and each
+            // one restarts the progress timeout.
             let mut last_response_at = Instant::now();
             // Send time and payload size of each request in flight.
             let mut sent: VecDeque<(Instant, usize)> = VecDeque::new();

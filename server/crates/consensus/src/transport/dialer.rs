@@ -36,7 +36,7 @@ pub(crate) struct Timeouts {
     pub(crate) progress: Duration,
     /// The longest round trip at which members can still elect a leader.
     pub(crate) round_trip_max: Duration,
-    /// Timeout of a leadership transfer request. The target syncs its log before responding.
+    /// Timeout of a leadership transfer request. The transferee syncs its log before responding.
     pub(crate) transfer: Duration,
     /// Maximum time without progress in a snapshot transfer.
     pub(crate) snapshot_progress: Duration,
@@ -273,7 +273,7 @@ impl Dialer {
                     peer = format_args!("{member:x}"),
                     %address,
                     ?rejection,
-                    // etcd's wording, which the entrypoint of Bitnami's image waits for.
+                    // etcd's wording, which the entrypoint script of Bitnami's image searches the log for.
                     error = (rejection == peer::Rejection::Cluster).then_some("cluster ID mismatch"),
                     reason = welcome.reason,
                     our_cluster = format_args!("{:x}", self.identity.cluster_id),

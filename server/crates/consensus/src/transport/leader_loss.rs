@@ -1,10 +1,11 @@
 //! Fast failover: replaces a crashed leader without waiting for the election timeout.
 //!
 //! The kernel closes a dead process's connections immediately. A follower that loses its connection to the leader
-//! probes the leader's address, and "connection refused" means that the process has exited. It campaigns if a quorum
-//! agrees. So a leader is not replaced if only one member cannot reach it, or if it has reconnected.
+//! probes the leader's address, and "connection refused" means that the process has exited. The follower campaigns only
+//! if a quorum has detected the exit too. So a leader is not replaced if only one member cannot reach it, or if the
+//! leader has reconnected.
 //!
-//! A network failure does not refuse connections, so it is left to the election timeout.
+//! After a network failure, probes time out instead of being refused, so the normal election timeout applies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -94,7 +95,7 @@ impl LeaderLossDetector {
             let started = Instant::now();
             let quorum_confirms_leader_loss =
                 self.quorum_confirms_leader_loss(&voters, lost, term).await;
-            // Doubled, because the previous member may have had to reconnect for its request.
+            // Allow twice this member's polling time, because the member whose turn is earlier may have to reconnect.
             let turn = CAMPAIGN_STAGGER + 2 * started.elapsed();
             tokio::time::sleep(turn * rank as u32).await;
             if is_resolved() {

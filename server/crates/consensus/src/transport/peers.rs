@@ -202,7 +202,8 @@ impl Peers {
         let member = vote.leader_id.voted_for;
         let confirm = async |voter| {
             let link = self.link(voter);
-            // Bypass `PeerLink::control`: a voter with a slow disk should not lose its connection.
+            // Bypass `PeerLink::control`, which resets the connection on a timeout: the voter may just have a slow
+            // disk.
             let response = link.control.call(method, body.clone(), timeout).await;
             let response: peer::ConfirmLeaderResponse = control::decode(response.ok()?).ok()?;
             response.is_confirmed.then_some(voter)
@@ -232,7 +233,7 @@ impl Peers {
         timeout: Duration,
     ) -> Result<ReadIndex, ReadIndexError> {
         let link = self.link(leader);
-        // Bypass `PeerLink::control`: a distant or busy leader may be late, and reconnecting would only add delay.
+        // Bypass `PeerLink::control`, which resets the connection on a timeout: the leader may just be distant or busy.
         let response = link.control.call(method::READ_INDEX, Bytes::new(), timeout);
         match response.await {
             Ok(body) => control::decode(body)

@@ -28,7 +28,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const SEND_QUEUE_CAPACITY: usize = 1024;
 /// Request bytes that the server processes concurrently per connection. Beyond this, it stops reading.
 const CALL_BYTES_MAX: u32 = 64 << 20;
-/// Minimum bytes charged per call, to cover its task and response.
+/// Each call counts as at least this many bytes toward [`CALL_BYTES_MAX`], to cover the memory of its task and
+/// response.
 const CALL_BYTES_MIN: u32 = 16 << 10;
 /// A liveness check, handled by the transport itself.
 const PING: u32 = u32::MAX;
@@ -76,7 +77,7 @@ impl RpcClient {
         tokio::time::timeout(timeout, completed).await.unwrap_or(Err(PeerError::TimedOut))
     }
 
-    /// Closes a connection that seems dead, unless it was opened within the connect timeout.
+    /// Closes a connection that seems dead, unless the connection is younger than the connect timeout.
     pub(crate) fn reset(&self) {
         self.reset.notify_waiters();
     }
@@ -274,7 +275,7 @@ pub(crate) type CallHandler =
 /// The server side: handles calls until the connection closes.
 pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
     let Connection { mut reader, writer } = connection;
-    // Each response holds at least `CALL_BYTES_MIN` permits, which bounds their number.
+    // Each response holds at least `CALL_BYTES_MIN` permits, which bounds the number of queued responses.
     let (responses, receiver) = mpsc::channel((CALL_BYTES_MAX / CALL_BYTES_MIN) as usize);
     let mut writing = tokio::spawn(write_responses(writer, receiver));
     let permits = Arc::new(Semaphore::new(CALL_BYTES_MAX as usize));

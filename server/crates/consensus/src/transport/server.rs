@@ -45,7 +45,7 @@ pub(crate) struct PeerServer {
 impl PeerServer {
     /// Runs the accept loop for the lifetime of the runtime.
     pub(crate) async fn accept(self: Arc<Self>, mut listener: Box<dyn Listener>) {
-        // Dropping a sender cancels its negotiation.
+        // One channel sender per connection that is still negotiating. Dropping the sender cancels the negotiation.
         let mut negotiating = VecDeque::with_capacity(NEGOTIATIONS_MAX);
         loop {
             evict_negotiations(&mut *listener, &mut negotiating).await;
@@ -105,7 +105,7 @@ impl PeerServer {
                 sender = format_args!("{:x}", hello.sender),
                 their_cluster = format_args!("{:x}", hello.cluster_id),
                 our_cluster = format_args!("{:x}", self.dialer.identity.cluster_id),
-                // etcd's wording, which the entrypoint of Bitnami's image waits for.
+                // etcd's wording, which the entrypoint script of Bitnami's image searches the log for.
                 error = (rejection == peer::Rejection::Target)
                     .then_some("ignored streaming request; ID mismatch"),
                 reason,
@@ -207,7 +207,8 @@ impl PeerServer {
     }
 }
 
-/// Evicts old negotiations while the process is at its connection limit. They may belong to idle clients.
+/// While the process is at its connection limit, closes the oldest connections that have not completed the handshake,
+/// because they may belong to idle clients.
 async fn evict_negotiations(
     listener: &mut dyn Listener,
     negotiations: &mut VecDeque<oneshot::Sender<Infallible>>,

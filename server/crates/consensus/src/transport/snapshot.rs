@@ -1,6 +1,7 @@
 //! Snapshot transfer: streams the files of one directory in chunks.
 //!
-//! A transfer has only a progress timeout. The receiver sends keepalives while it writes and installs.
+//! A transfer has no overall deadline, and times out only if it makes no progress. The receiver sends keepalives while
+//! it writes and installs.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

@@ -16,10 +16,10 @@ use super::cluster::{
 
 /// The size limit of the log's write queue. Exceeding it is fatal.
 const QUEUE_BYTES_MAX: usize = 6 << 20;
-/// The backpressure limit.
+/// The bytes in flight at which consensus applies backpressure.
 const IN_FLIGHT_BYTES_MAX: usize = 512 << 10;
 const COMMAND_BYTES: usize = 256 << 10;
-/// Enough commands to exceed the fatal limit three times over.
+/// Enough commands to exceed [`QUEUE_BYTES_MAX`] three times over.
 const COMMANDS: usize = 3 * QUEUE_BYTES_MAX / COMMAND_BYTES;
 
 /// The real disk, with syncs that can be blocked.
@@ -102,8 +102,7 @@ impl DiskFile for BlockableFile {
     }
 }
 
-/// Starts three members with blockable disks.
-async fn cluster() -> (Cluster, Vec<BlockableDisk>) {
+async fn start_with_blockable_disks() -> (Cluster, Vec<BlockableDisk>) {
     let options = ConsensusOptions { in_flight_bytes_max: IN_FLIGHT_BYTES_MAX, ..test_options() };
     let mut cluster = Cluster::new(options.clone());
     let mut disks = Vec::new();
@@ -127,8 +126,7 @@ async fn cluster() -> (Cluster, Vec<BlockableDisk>) {
     (cluster, disks)
 }
 
-/// Proposes many commands concurrently on the leader.
-fn propose_all(
+fn propose_concurrently(
     cluster: &Cluster,
     leader: u64,
 ) -> Vec<tokio::task::JoinHandle<Result<(), ProposeError>>> {
@@ -145,17 +143,17 @@ fn propose_all(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_hangs_is_replaced() {
-    let (cluster, disks) = cluster().await;
+    let (cluster, disks) = start_with_blockable_disks().await;
     let leader = cluster.leader().await;
     disks[leader as usize - 1].set_blocked(true);
     // The followers form a quorum, so writes continue until the leader's disk queue is full.
-    let waiting = propose_all(&cluster, leader);
+    let waiting = propose_concurrently(&cluster, leader);
     let next = eventually("another member leads", || {
         let next = cluster.consensus(leader % 3 + 1).leader()?.0;
         (next != leader).then_some(next)
     })
     .await;
-    for proposal in propose_all(&cluster, next) {
+    for proposal in propose_concurrently(&cluster, next) {
         let result = with_timeout("the next leader responds", proposal).await;
         result.unwrap().unwrap();
     }
@@ -171,11 +169,11 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_with_a_blocked_disk_does_not_block_writes() {
-    let (cluster, disks) = cluster().await;
+    let (cluster, disks) = start_with_blockable_disks().await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
     disks[follower as usize - 1].set_blocked(true);
-    for proposal in propose_all(&cluster, leader) {
+    for proposal in propose_concurrently(&cluster, leader) {
         with_timeout("a write completes", proposal).await.unwrap().unwrap();
     }
     assert_eq!(*cluster.member(follower).handler_calls.fatal.lock(), None);

@@ -146,7 +146,6 @@ pub struct Member {
     pub handler_calls: Arc<HandlerCalls>,
 }
 
-/// A set of members on one test network.
 pub struct Cluster {
     pub directory: tempfile::TempDir,
     pub network: Arc<Network>,
@@ -292,8 +291,8 @@ impl Cluster {
         .await;
     }
 
-    /// Changes the membership, retrying while an earlier change is in progress, as the server does. The leader's state
-    /// can lag slightly behind its response to the client.
+    /// Changes the membership, retrying while an earlier change is in progress, as the server does. The leader can
+    /// report a change as in progress for a short time after it has responded to that change.
     pub async fn change(
         &self,
         leader: u64,

@@ -83,7 +83,7 @@ async fn a_dead_follower_is_retried_with_backoff() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let rate = (attempts(&cluster) - before) as f64 / started.elapsed().as_secs_f64();
-    // One heartbeat per 100 ms and one append per 500 ms, each counted twice: 24 per second.
+    // Expect 24 per second: 10 heartbeats and 2 appends, each counted both as a stream and as a connect failure.
     assert!(rate < 60.0, "{rate} attempts per second");
     assert_eq!(cluster.leader_among(vec![leader, follower % 3 + 1]).await, leader);
 }
@@ -224,7 +224,7 @@ async fn recovery_of_a_wiped_follower_requires_a_quorum_of_the_others() {
     let third = follower % 3 + 1;
     cluster.stop(third).await;
     cluster.start(follower);
-    // Much longer than the member waits before it asks for a confirmation.
+    // Much longer than the two election timeouts after which the wiped member asks the leader to confirm its term.
     tokio::time::sleep(4 * test_options().election_timeout).await;
     assert!(cluster.member(follower).state_machine.commands().is_empty());
     cluster.start(third);
@@ -234,7 +234,6 @@ async fn recovery_of_a_wiped_follower_requires_a_quorum_of_the_others() {
     assert_eq!(*cluster.member(leader).handler_calls.fatal.lock(), None);
 }
 
-/// A log with injectable failures.
 struct FailingLog {
     log: RaftLog,
     failed: Arc<AtomicBool>,
@@ -301,7 +300,7 @@ impl EntryLog for FailingLog {
     }
 }
 
-/// openraft's core calls `append`, the apply task `read`, and the heartbeat timer `write_commit_hints`.
+/// openraft's core calls `append`, the apply task calls `read`, and the heartbeat timer calls `write_commit_hints`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_a_consensus_task_is_fatal() {
     for method in ["append", "read", "write_commit_hints"] {

@@ -46,7 +46,7 @@ fn install(member: &Invariants, position: LogPosition) {
 
 /// Runs `act` on a member that has voted for member 1 in term 3. Its log has entries 0 to 4 of term 2, and its applied
 /// index is 1. Returns the fatal error, if any.
-fn outcome(stored_commit: Option<u64>, act: fn(&Invariants)) -> Option<String> {
+fn fatal_error_after(stored_commit: Option<u64>, act: fn(&Invariants)) -> Option<String> {
     let directory = tempfile::tempdir().unwrap();
     let identity = LogIdentity { cluster_id: CLUSTER, member_id: 1 };
     let options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
@@ -74,7 +74,7 @@ fn outcome(stored_commit: Option<u64>, act: fn(&Invariants)) -> Option<String> {
 /// Asserts that `act` stops a member whose commit index is 3.
 #[track_caller]
 fn assert_stops(expected: &str, act: fn(&Invariants)) {
-    let reason = outcome(Some(3), act).expect("the member stops");
+    let reason = fatal_error_after(Some(3), act).expect("the member stops");
     assert!(reason.contains(expected), "{reason}");
 }
 
@@ -115,8 +115,13 @@ fn purged_applied_commit_and_last_indexes_stay_ordered() {
 
 #[test]
 fn applied_entries_count_as_committed_if_the_commit_index_is_lost() {
-    assert_eq!(outcome(None, |member| member.truncate_after(Some(at(2, 1)), done())), None);
-    assert!(outcome(None, |member| member.truncate_after(Some(at(2, 0)), done())).is_some());
+    assert_eq!(
+        fatal_error_after(None, |member| member.truncate_after(Some(at(2, 1)), done())),
+        None
+    );
+    assert!(
+        fatal_error_after(None, |member| member.truncate_after(Some(at(2, 0)), done())).is_some()
+    );
 }
 
 #[test]
@@ -145,7 +150,7 @@ fn a_former_leader_restarts_between_snapshot_install_and_purge() {
 
 #[test]
 fn a_change_of_leader_violates_nothing() {
-    let reason = outcome(Some(3), |member| {
+    let reason = fatal_error_after(Some(3), |member| {
         // An append from a deposed leader arrives. Then member 2 wins term 3, in which this member voted for itself.
         member.check_leader(1, [at(1, 3)]);
         member.check_leader(3, [at(2, 3), at(3, 4)]);

@@ -11,7 +11,6 @@ use metastore_consensus::{BoxedStream, Connector, PeerAddress, TcpConnector};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The members' addresses, and which members are isolated.
 #[derive(Default)]
 pub struct Network {
     addresses: Mutex<BTreeMap<u64, PeerAddress>>,
@@ -50,7 +49,6 @@ impl Network {
     }
 }
 
-/// One member's connector.
 pub struct PartitionableConnector {
     pub network: Arc<Network>,
     pub member: u64,

@@ -127,7 +127,6 @@ impl PipeNetwork {
     }
 }
 
-/// One member's connector.
 struct PipeConnector(Arc<PipeNetwork>, u64);
 
 impl Connector for PipeConnector {
@@ -306,14 +305,14 @@ async fn the_leader_is_stable_on_high_latency_links() {
     }
 }
 
-/// As etcd's guide recommends for a round trip of 300 ms.
+/// Uses the timers that etcd's tuning guide recommends for a round trip of 300 ms.
 #[tokio::test(start_paused = true)]
 async fn the_leader_is_stable_with_timers_tuned_to_the_round_trip() {
     let latency = Duration::from_millis(150);
     assert_stable_leader(latency, Duration::from_millis(300), Duration::from_secs(3)).await;
 }
 
-/// Without writes, only heartbeats renew the lease, and their responses are slow, as on a satellite link or with
+/// Without writes, only heartbeats renew the leader lease, and their responses are slow, as on a satellite link or with
 /// bufferbloat.
 #[tokio::test(start_paused = true)]
 async fn a_distant_leader_accepts_writes_after_being_idle() {
@@ -376,7 +375,7 @@ async fn distant_members_do_not_keep_splitting_the_vote() {
 
 /// Measures how long the cluster is leaderless after its leader stops. `is_refusing` makes the leader's address refuse
 /// connections, as after a crash.
-async fn outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
+async fn measure_outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
     let directory = tempfile::tempdir().unwrap();
     let pipes = Arc::new(PipeNetwork { latency, ..PipeNetwork::default() });
     let network = Arc::default();
@@ -413,19 +412,20 @@ async fn outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
 #[tokio::test(start_paused = true)]
 async fn a_dead_leader_is_replaced_after_few_election_timeouts() {
     let seed = metastore_mutations::seed();
-    let outage = outage(seed, false, Duration::ZERO).await;
+    let outage = measure_outage(seed, false, Duration::ZERO).await;
     assert!(
         (Duration::from_millis(900)..Duration::from_millis(6000)).contains(&outage),
         "no leader for {outage:?}; random_seed = {seed}"
     );
 }
 
-/// The short startup timeout must not apply to a follower that has had a leader. Split votes may slow down a few runs.
+/// A member uses a shorter election timeout at startup, which must no longer apply once it has had a leader. Split
+/// votes may slow down a few runs.
 #[tokio::test(start_paused = true)]
 async fn the_first_failover_after_a_start_takes_one_election_timeout() {
     let mut outages = Vec::new();
     for seed in 0..9 {
-        outages.push(outage(seed, false, Duration::from_millis(1)).await);
+        outages.push(measure_outage(seed, false, Duration::from_millis(1)).await);
     }
     outages.sort();
     assert!(outages[4] < Duration::from_millis(1750), "{outages:?}");
@@ -435,8 +435,9 @@ async fn the_first_failover_after_a_start_takes_one_election_timeout() {
 async fn a_crashed_leader_is_replaced_immediately() {
     for round_trip in [0, 40, 120].map(Duration::from_millis) {
         let seed = metastore_mutations::seed();
-        let outage = outage(seed, true, round_trip / 2).await;
-        // A probe, a poll, a vote and a heartbeat. Each of the last three may need a new connection.
+        let outage = measure_outage(seed, true, round_trip / 2).await;
+        // A failover takes four exchanges: a probe of the leader's address, a poll of the other voters, a vote and a
+        // heartbeat. Each of the last three may need a new connection.
         let limit = Duration::from_millis(100) + 10 * round_trip;
         assert!(
             outage < limit,
@@ -479,7 +480,7 @@ async fn a_leader_with_an_open_connection_is_not_replaced() {
     }
 }
 
-/// For example, during a live migration of the leader's VM.
+/// Such a pause occurs, for example, during a live migration of the leader's VM.
 #[tokio::test(start_paused = true)]
 async fn a_pause_below_the_election_timeout_causes_no_election() {
     let seed = metastore_mutations::seed();
@@ -544,7 +545,8 @@ async fn a_leader_without_append_connections_steps_down() {
     members[&next.await.0].0.propose("second".into()).await.unwrap();
 }
 
-/// With one heartbeat in flight at a time, the last confirmation would be up to two round trips old.
+/// If the leader kept only one heartbeat in flight, the last acknowledged one would be up to two round trips old, which
+/// exceeds the election timeout here.
 #[tokio::test(start_paused = true)]
 async fn an_idle_leader_on_a_high_latency_link_never_reports_quorum_loss() {
     let directory = tempfile::tempdir().unwrap();
@@ -601,7 +603,8 @@ async fn a_large_write_on_a_slow_link_is_limited_only_by_bandwidth() {
     }
 }
 
-/// For example, a lease renewal while clients write large values through the same follower.
+/// The small call stands for a lease renewal that is forwarded while clients write large values through the same
+/// follower.
 #[tokio::test(start_paused = true)]
 async fn a_small_call_does_not_wait_for_large_ones() {
     const LARGE_CALLS: usize = 20;
@@ -626,7 +629,7 @@ async fn a_small_call_does_not_wait_for_large_ones() {
     let (large_calls, elapsed) = tokio::join!(large_calls, small_call);
     assert!(large_calls.iter().all(Result::is_ok), "{large_calls:?}");
     assert!(started.elapsed() > Duration::from_secs(9), "the large calls finished too soon");
-    assert!(elapsed < Duration::from_millis(100), "it took {elapsed:?}");
+    assert!(elapsed < Duration::from_millis(100), "the small call took {elapsed:?}");
 }
 
 /// Proposes twenty small writes per second until aborted.

@@ -27,9 +27,8 @@ pub struct TestStateMachine {
     snapshot: Mutex<Option<SnapshotFiles>>,
     next_directory: AtomicU64,
     pub installed: AtomicU64,
-    /// Whether to discard installed snapshots, as an earlier version did.
+    /// Whether an installed snapshot is left out of `current_snapshot`, so that the member has none to send.
     pub discards_installed: AtomicBool,
-    /// Whether gaps between applied indexes are allowed.
     pub gaps_allowed: AtomicBool,
     pub is_blocked: AtomicBool,
     /// The most entries passed to one `apply` call.

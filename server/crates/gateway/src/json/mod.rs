@@ -105,7 +105,7 @@ impl<S: LocalService> Gateway<S> {
             }
         };
         let deadline_exceeded = || Status::deadline_exceeded("context deadline exceeded");
-        let deadline = timeout(&parts.headers)?;
+        let deadline = parse_timeout(&parts.headers)?;
         if deadline.is_some_and(|limit| limit < TIMEOUT_MIN) {
             body.drain_if_small().await;
             return Err(deadline_exceeded());
@@ -130,8 +130,11 @@ impl<S: LocalService> Gateway<S> {
         if let Some(address) = parts.extensions.get::<ClientAddress>() {
             extensions.insert(*address);
         }
-        let caller =
-            InProcessClient::new(self.services.clone(), metadata(&parts.headers), extensions);
+        let caller = InProcessClient::new(
+            self.services.clone(),
+            extract_metadata(&parts.headers),
+            extensions,
+        );
         if route.rpc.call_type() == CallType::BidiStream {
             let permit = self.acquire_permit().await;
             let (requests, decode_error) = self.messages(route, body);
@@ -269,7 +272,7 @@ fn find_route(parts: &request::Parts) -> Result<&'static Route, Status> {
 }
 
 /// Parses `Grpc-Timeout`: digits and a unit.
-fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
+fn parse_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get(TIMEOUT_HEADER) else {
         return Ok(None);
     };
@@ -299,7 +302,7 @@ fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
 }
 
 /// Extracts gRPC metadata from the `Authorization` and `Grpc-Metadata-*` headers, stripping the prefix.
-fn metadata(headers: &HeaderMap) -> HeaderMap {
+fn extract_metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
         let is_printable = value.as_bytes().iter().all(|byte| matches!(byte, 0x20..=0x7e));
@@ -410,7 +413,6 @@ async fn stream_lines(
     permit: Option<OwnedSemaphorePermit>,
 ) -> Response<ResponseBody> {
     let decode_error = async move {
-        // There is no error without a request stream, or if it ended cleanly.
         match decode_error {
             Some(decode_error) => decode_error.await.ok(),
             None => None,

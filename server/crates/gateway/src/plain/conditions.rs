@@ -70,7 +70,7 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    /// Reads both headers.
+    /// Parses the `If-Match` and `If-None-Match` headers.
     ///
     /// # Errors
     /// 400 if a value is not an entity tag.

@@ -105,8 +105,11 @@ impl<S: LocalService> RequestContext<S> {
         })?;
         let current = created.header.map_or(0, |header| header.revision);
         // This event's ID lets a client resume even if it disconnects before the first change.
-        let ready =
-            event("ready", Some(last_revision.unwrap_or(current)), &json!({ "revision": current }));
+        let ready = format_event(
+            "ready",
+            Some(last_revision.unwrap_or(current)),
+            &json!({ "revision": current }),
+        );
         let chunks = async_stream::stream! {
             yield ready;
             loop {
@@ -159,7 +162,8 @@ impl<S: LocalService> RequestContext<S> {
     }
 }
 
-/// Only the last event of a revision has an ID, so a client that disconnects mid-revision gets all its events again.
+/// Encodes a watch response as server-sent events. Only the last event of a revision has an ID, so a client that
+/// disconnects mid-revision gets all its events again.
 fn encode_events(response: &WatchResponse) -> Result<Bytes, Problem> {
     let mut pairs = Vec::with_capacity(response.events.len());
     for event in &response.events {
@@ -175,16 +179,16 @@ fn encode_events(response: &WatchResponse) -> Result<Bytes, Problem> {
                 "key": key_encoding::encode(&pair.key),
                 "mod_revision": pair.mod_revision,
             });
-            event("delete", id, &deleted)
+            format_event("delete", id, &deleted)
         } else {
-            event("put", id, &kv_to_json(pair, true))
+            format_event("put", id, &kv_to_json(pair, true))
         };
         text.extend_from_slice(&chunk);
     }
     Ok(text.into())
 }
 
-fn event(name: &str, id: Option<i64>, data: &Value) -> Bytes {
+fn format_event(name: &str, id: Option<i64>, data: &Value) -> Bytes {
     let id = id.map_or_else(String::new, |id| format!("id: {id}\n"));
     format!("event: {name}\n{id}data: {data}\n\n").into()
 }

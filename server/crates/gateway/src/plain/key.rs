@@ -95,7 +95,6 @@ impl<S: LocalService> RequestContext<S> {
         };
         let headers = response.headers_mut();
         headers.insert(header::ETAG, entity_tag(state.revision()));
-        // Caches must revalidate the response.
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         set_revision(headers, state.store_revision);
         if let Some(seconds) = wait

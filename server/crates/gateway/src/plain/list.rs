@@ -18,7 +18,7 @@ use super::{HandlerResult, RequestContext, decode_pair, set_revision};
 
 const PAGE_ITEMS_DEFAULT: i64 = 100;
 const PAGE_ITEMS_MAX: i64 = 1000;
-/// The maximum page size with values, which may be 1.5 MiB each.
+/// The maximum number of keys on a page that includes values. The limit is lower because a value may be 1.5 MiB.
 const PAGE_VALUES_MAX: i64 = 100;
 
 impl<S: LocalService> RequestContext<S> {
@@ -132,7 +132,7 @@ fn next_page_url(prefix: &[u8], last: &[u8], revision: i64, limit: i64, values: 
     next
 }
 
-/// The key is percent-encoded, so appending it to `/kv/` gives its URL.
+/// Converts a key-value pair to JSON. The key is percent-encoded, so appending it to `/kv/` gives its URL.
 pub(super) fn kv_to_json(pair: &KeyValue, include_value: bool) -> Value {
     let mut item = json!({
         "key": key_encoding::encode(&pair.key),

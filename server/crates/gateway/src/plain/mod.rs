@@ -85,7 +85,7 @@ impl<S: LocalService> PlainApi<S> {
         Self { services, limits }
     }
 
-    /// Handles a request for a path that this API [`is_api_path`].
+    /// Handles a request whose path satisfies [`is_api_path`].
     pub async fn call(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
         let (parts, body) = request.into_parts();
         let context = RequestContext {
@@ -110,7 +110,7 @@ impl<S: LocalService> PlainApi<S> {
     }
 }
 
-/// Forwards the token. etcd accepts it with or without `Bearer`.
+/// Copies the `Authorization` header into gRPC metadata. As in etcd, the `Bearer` prefix of the token is optional.
 fn credentials(headers: &HeaderMap) -> HeaderMap {
     let mut credentials = HeaderMap::new();
     if let Some(token) = headers.get(header::AUTHORIZATION) {

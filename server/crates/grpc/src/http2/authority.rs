@@ -35,7 +35,7 @@ const LETTER_BITS_MIN: usize = 5;
 
 /// Replaces the `:authority` in a HEADERS payload if it is invalid.
 ///
-/// Empty values and a very few others cannot be replaced, and h2 rejects those requests.
+/// Some values cannot be replaced, such as empty or very long ones. h2 rejects those requests.
 pub(super) fn replace_invalid(flags: u8, payload: &mut [u8]) {
     let start = [PADDED, PRIORITY]
         .iter()
@@ -182,7 +182,8 @@ fn write_letters(encoded: &mut [u8], letters: usize, bits: usize) {
         return;
     };
     let longer_letters = bits % letters;
-    // Give up if the average code is longer than any letter's, which takes many special characters.
+    // Letters have codes of at most 8 bits, so they cannot replace a value whose codes are longer on average. Only a
+    // value with many special characters is affected.
     if bits.div_ceil(letters) >= LETTER_BITS_MIN + LETTERS.len() {
         return;
     }

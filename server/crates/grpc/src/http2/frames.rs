@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 pub(super) const HEADER_BYTES: usize = 9;
-/// The largest payload that hyper accepts. [`FrameQueue`] never waits for a larger one.
+/// The largest payload that hyper accepts. [`FrameQueue`] does not hold back a larger frame.
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 /// Size of a new buffer. Many small requests arrive in one read.
 const BUFFER_BYTES: usize = 32 * 1024;
@@ -51,7 +51,7 @@ impl FrameHeader {
     }
 }
 
-/// Buffered bytes in one direction.
+/// The buffered incoming or outgoing bytes of a connection.
 ///
 /// Bytes become ready once their frame header has been inspected. A HEADERS frame is held until it is complete,
 /// because it may need rewriting.

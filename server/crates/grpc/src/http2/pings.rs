@@ -36,7 +36,8 @@ impl PingEnforcer {
         Arc::downgrade(&self.open_requests)
     }
 
-    /// Records that headers or data were sent. The next ping is never too early, since it may be a BDP probe.
+    /// Records that headers or data were sent. The next ping does not count as a strike, because gRPC clients ping
+    /// after receiving data to estimate the bandwidth-delay product.
     pub(super) fn record_response(&mut self) {
         self.has_responded = true;
     }
@@ -96,7 +97,7 @@ mod tests {
         assert_eq!(pings_until_closed(&mut enforcer, INTERVAL), Some(3));
     }
 
-    /// The connection only checks at the end of a poll, which may have read thousands of pings.
+    /// The connection checks the ping limit only at the end of a poll, which may have read thousands of pings.
     #[test]
     fn a_response_does_not_undo_an_exceeded_limit() {
         let mut enforcer = PingEnforcer::new(INTERVAL);

@@ -1,6 +1,7 @@
 //! Authentication on this member: users, roles, tokens, and client identities.
 //!
-//! The rules are in `metastore-auth`. This module adds what is not deterministic: clocks, salts and random tokens.
+//! The deterministic auth logic is in `metastore-auth`. This module adds what is not deterministic: clocks, salts and
+//! random tokens.
 
 mod credentials;
 mod requests;
@@ -32,8 +33,8 @@ pub struct AuthManager {
     bcrypt_cost: BcryptCost,
     /// Allows one password hash per core at a time, so that logins cannot exhaust the blocking pool that reads need.
     hashing: Arc<Semaphore>,
-    /// The last log index at startup. Entries up to it may be replays and issue no tokens, because a restart
-    /// invalidates all tokens.
+    /// The last log index at startup. Entries up to this index issue no simple tokens when they are applied. Otherwise,
+    /// replaying the log would revive the tokens that the restart invalidated.
     startup_index: Option<LogIndex>,
     started: Instant,
 }
@@ -91,7 +92,8 @@ impl AuthManager {
     pub fn load(&self, reader: &Reader) -> Result<(), EngineError> {
         let new = AuthState::load(reader.scan_rows(Table::Auth, b"")?)?;
         if let TokenProvider::Simple(tokens) = &self.tokens {
-            // A snapshot skips commands, so invalidate the tokens of users who were deleted or changed their password.
+            // Installing a snapshot skips the commands that would have invalidated tokens, so invalidate the tokens of
+            // users who were deleted or changed their password.
             let old = self.state();
             tokens.retain_users(|name| tokens_stay_valid(name, &old, &new));
         }
@@ -252,7 +254,7 @@ impl AuthBatch {
         self.state.check_command(identity.as_ref(), leases, request)
     }
 
-    /// Replaces all users and roles with those of the source cluster.
+    /// Replaces all users and roles with those of the source cluster that this cluster mirrors.
     ///
     /// # Errors
     /// [`EngineError`] if the read fails or a row is corrupt. The member must stop.

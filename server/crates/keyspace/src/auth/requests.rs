@@ -83,7 +83,7 @@ impl AuthManager {
     }
 
     /// Creates the token for an Authenticate response.
-    fn token(
+    fn create_token(
         &self,
         name: &str,
         prefix: &str,
@@ -220,7 +220,7 @@ impl Keyspace {
                 AuthenticateCommand { name: name.to_owned(), simple_token_prefix: prefix.clone() };
             let applied =
                 self.propose_auth(Request::Authenticate(command), &Credentials::None).await?;
-            let token = self.auth().token(name, &prefix, &applied)?;
+            let token = self.auth().create_token(name, &prefix, &applied)?;
             // The password may have changed between the check and the commit.
             if checked_revision == self.auth().revision() {
                 return Ok((token, applied.revision));
@@ -229,7 +229,7 @@ impl Keyspace {
         }
     }
 
-    /// Adds a user. The password is hashed first, so it never reaches the log.
+    /// Adds a user. The password is hashed first, so it never reaches the Raft log.
     ///
     /// # Errors
     /// `user name is empty`, `user name already exists`, `permission denied`, or a proposal error.
@@ -308,7 +308,8 @@ mod tests {
 
     use super::*;
 
-    /// Otherwise a client could occupy all cores by starting logins and cancelling them at once.
+    /// If cancelling released the permit, a client could occupy all cores by starting logins and cancelling them at
+    /// once.
     #[tokio::test]
     async fn cancelled_logins_hold_their_permits() {
         let auth = AuthManager::new(TokenProvider::None, 4, None);

@@ -73,7 +73,7 @@ pub fn remaining(
 /// stops promising TTLs that it cannot honor.
 fn leader_term(consensus: &Consensus) -> Result<Term, LeaseError> {
     if consensus.is_leader() {
-        // Read the term after the role. If it advanced in between, the lease manager returns `NotPrimary`.
+        // Read the term after the role. If the term advanced in between, the lease manager returns `NotPrimary`.
         Ok(consensus.term())
     } else {
         Err(LeaseError::NotPrimary)
@@ -92,7 +92,7 @@ pub async fn revoke_due(
     let mut proposed = 0;
     let mut revoked = 0;
     while proposed < limit {
-        // The queue caps the number of revocations in flight.
+        // The expiry queue caps the number of revocations in flight.
         let due = leases.due(term, limit - proposed);
         if due.is_empty() {
             break;
@@ -123,7 +123,7 @@ async fn revoke_expired(
     let proposal = consensus.propose_in_term(Bytes::from(command.encode_to_vec()), term);
     let committed = matches!(tokio::time::timeout(timeout, proposal).await, Ok(Ok(_)));
     if !committed {
-        // The outcome is unknown. The queue offers the lease again if it still exists.
+        // The outcome is unknown. The expiry queue returns the lease again if it still exists.
         leases.revoke_failed(id);
     }
     committed

@@ -53,7 +53,7 @@ impl LeaderOnlyHandler<LeaseTtlRequest> for Keyspace {
             || leadership::remaining(&self.replication.consensus, &self.state.leases, id);
         let mut lease = remaining();
         if lease == Err(LeaseError::NotFound) {
-            // A newer leader may have granted it.
+            // A newer leader may have granted the lease.
             self.replication.catch_up_with_leader().await?;
             lease = remaining();
         }
@@ -84,7 +84,7 @@ impl Keyspace {
             let changed = leases.changed();
             match leadership::renew(&self.replication.consensus, leases, LeaseId(id)) {
                 Ok(Renewal::Renewed { ttl }) => return Ok(ttl),
-                // Otherwise a later leader would use the checkpoint and expire the lease early.
+                // Clear the checkpointed remaining TTL, or a later leader would use it and expire the lease early.
                 Ok(Renewal::ClearCheckpointFirst) => self.clear_checkpoint(id).await?,
                 Err(LeaseError::NotPrimary) => return Err(LeaderCallError::NotLeader),
                 // Wait until the lease is revoked or the leadership changes.

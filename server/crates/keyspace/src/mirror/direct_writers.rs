@@ -1,7 +1,7 @@
 //! Detects direct writers: clients that bypass this cluster and write to the source. They would fail after a cutover.
 //!
-//! Every change on the source is mirrored here, and each member reports through the log which ones it forwarded. A
-//! change that no member claims came from a direct writer.
+//! Every revision of the source is mirrored here. Each member *claims* the revisions of the writes that it forwarded,
+//! by reporting them through the Raft log. A revision that no member claims came from a direct writer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -90,7 +90,7 @@ mod tests {
         let start = Instant::now();
         let second = |number| start + Duration::from_secs(number);
         let mut direct_writers = DirectWriteDetector::default();
-        // One is claimed before it arrives, one after.
+        // Revision 2 is claimed before it is mirrored, and revision 3 afterwards.
         direct_writers.record(&[], &[2], second(0));
         direct_writers.record(&mirrored(2), &[], second(0));
         direct_writers.record(&mirrored(3), &[], second(0));

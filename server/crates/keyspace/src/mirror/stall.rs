@@ -54,7 +54,7 @@ impl StallDetector {
         *report = Some(LeaderReport { at: now, valid_until: now + ttl, problem });
     }
 
-    /// Re-evaluates the stall. Call this periodically, and whenever the record or the report changes.
+    /// Decides whether the mirror is stalled. Call this periodically, and on each new mirror state or health report.
     pub(super) fn evaluate(&self, record: Option<&Record>, now: Instant) {
         let detected = record.filter(|record| is_source_authoritative(record)).and_then(|record| {
             let is_permanent = !record.permanent_error.is_empty();

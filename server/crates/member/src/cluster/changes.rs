@@ -24,7 +24,7 @@ use prost::Message;
 
 use crate::Member;
 
-/// How long a peer must have been connected to count towards a membership change: etcd's `HealthInterval`.
+/// How long a peer must have been connected before the quorum checks count it as healthy: etcd's `HealthInterval`.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// How often to check whether a new member has become a voter.
 const VOTER_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -143,7 +143,7 @@ impl Member {
                 && self.replication.sleep(VOTER_POLL_INTERVAL).await
             {}
         };
-        // If it is not promoted in time, the transfer below fails.
+        // If `target` is not promoted in time, the leadership transfer below fails.
         let _ = tokio::time::timeout(timeout, is_voter).await;
         match self.replication.consensus.transfer_leader(target, timeout).await {
             Ok(()) => Ok(()),
@@ -196,7 +196,7 @@ impl Member {
         match (applied, response) {
             (Some(Ok(members)), _) => Ok(members),
             (Some(Err(error)), _) => Err(error.into()),
-            // The change arrived in a snapshot.
+            // This member received the change as part of a Raft snapshot, so there is no local apply result.
             (None, Ok(())) => Ok(self.member_list.list()),
             (None, Err(error)) => {
                 let applied = self.replication.consensus.applied_term();
@@ -361,7 +361,7 @@ impl Member {
         let inactive = id != self.replication.member_id
             && self.replication.peer_health.active_for(id).is_none();
         if inactive {
-            // It is already down, so the current quorum does not depend on it.
+            // The member to remove is already down, so the current quorum does not depend on it.
             return Ok(());
         }
         let voters = self.voter_ids();

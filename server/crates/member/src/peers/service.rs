@@ -55,7 +55,6 @@ impl PeerService {
     }
 }
 
-/// Handles a leader-only request.
 async fn handle_as_leader<Req: LeaderOnlyRequest>(
     handler: &impl LeaderOnlyHandler<Req>,
     body: Bytes,
@@ -107,7 +106,7 @@ async fn dispatch(
         }
         PeerCall::Propose => {
             let (term, command) = decode_proposal(body)?;
-            // An entry that cannot be applied would make every member crash-loop.
+            // Validate before proposing: a committed entry that cannot be applied would make every member crash-loop.
             if decode_command(command.clone())?.request.is_none() {
                 return Err("this version does not support the command".into());
             }

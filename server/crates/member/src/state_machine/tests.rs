@@ -80,7 +80,7 @@ impl Member {
     fn restart(self) -> Self {
         let Self { dir, kind, machine } = self;
         drop(Arc::into_inner(machine).expect("no other reference to the state machine"));
-        // A real restart would have killed the removal thread.
+        // Wait for the thread that deletes a replaced store. Only a real process restart would kill it.
         eventually("the replaced store is removed", || {
             let store = fs::read_dir(dir.path().join("store")).unwrap();
             let is_directory = |entry: &fs::DirEntry| entry.path().is_dir();
@@ -153,7 +153,7 @@ impl Member {
 #[test]
 fn an_entry_with_an_unknown_field_stops_the_member() {
     let member = Member::new(EngineKind::Memory);
-    // An empty field 500.
+    // The protobuf encoding of field number 500, with a length of 0.
     const UNKNOWN: [u8; 3] = [0xa2, 0x1f, 0x00];
     let put = Command {
         request: Some(Request::Put(PutRequest {
@@ -313,7 +313,7 @@ fn a_mutated_command_is_rejected_or_applied() {
     let corpus = commands();
     let corpus: Vec<&[u8]> = corpus.iter().map(Vec::as_slice).collect();
     let mut members = std::iter::repeat_with(|| Member::new(EngineKind::Memory))
-        // Use fresh members: most commands are rejected once auth is enabled.
+        // Switch to a new member every 200 commands, because most commands are rejected once one has enabled auth.
         .flat_map(|member| std::iter::repeat_n(Rc::new(member), 200));
     metastore_mutations::mutated(&corpus, &[], |bytes| {
         if let Ok(command) = decode_command(Bytes::copy_from_slice(bytes)) {
@@ -456,7 +456,7 @@ fn snapshot_can_be_replaced_at_the_same_index() {
         let member = Member::new(kind);
         member.put(5);
         let first = member.machine.build_snapshot().unwrap();
-        // As after a defragmentation.
+        // Build a second snapshot without applying any entry, as a defragmentation does.
         let second = member.machine.build_snapshot().unwrap();
         assert_eq!(first.applied, second.applied);
         assert!(first.directory.exists(), "the first snapshot is still referenced");

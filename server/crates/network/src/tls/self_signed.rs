@@ -88,7 +88,6 @@ fn is_valid_now(cert_file: &Path) -> bool {
         .is_some_and(|certificate| certificate.is_valid_at(UnixTime::now()))
 }
 
-/// Generates a PEM certificate and key.
 fn create_pem(hosts: &[String], not_after: SystemTime) -> Result<(String, String), rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();

@@ -25,8 +25,8 @@ const BATCH_COMMANDS_MAX: u64 = 6;
 ///
 /// # Panics
 /// At the first difference.
-pub fn check_engine(engine: SharedEngine, seed: u64, shape: KeyDistribution, steps: usize) {
-    let mut random = RandomCommands::new(seed, shape);
+pub fn check_engine(engine: SharedEngine, seed: u64, distribution: KeyDistribution, steps: usize) {
+    let mut random = RandomCommands::new(seed, distribution);
     // The cache is sometimes too small, and sometimes disabled.
     let options = StoreOptions {
         metadata_cache_bytes: [0, 3000, 32 << 20][random.below(3) as usize],
@@ -381,9 +381,9 @@ impl Run {
     fn check_range(&mut self) {
         let request = self.random.range_request(self.model.revision());
         let expected = self.model.range(&request);
-        let response = etcd_error(self.reader.range(&request));
+        let response = client_result(self.reader.range(&request));
         assert_eq!(response, expected, "{request:?}");
-        if let Some(response) = etcd_error(self.reader.try_range(&request)).transpose() {
+        if let Some(response) = client_result(self.reader.try_range(&request)).transpose() {
             assert_eq!(response, expected, "{request:?} with a budget");
         }
     }
@@ -400,7 +400,7 @@ impl Run {
             ..RangeRequest::default()
         };
         let expected = self.model.range(&request);
-        let mut cursor = match etcd_error(self.reader.range_stream_start(&request)) {
+        let mut cursor = match client_result(self.reader.range_stream_start(&request)) {
             Ok(cursor) => cursor,
             Err(error) => {
                 assert_eq!(Err(error), expected, "{request:?}");
@@ -441,9 +441,9 @@ impl Run {
         };
         request = TxnRequest { success: ranges(), failure: ranges(), ..request };
         let expected = self.model.read_only_txn(&request);
-        let response = etcd_error(self.reader.read_only_txn(&request));
+        let response = client_result(self.reader.read_only_txn(&request));
         assert_eq!(response, expected, "{request:?}");
-        if let Some(response) = etcd_error(self.reader.try_read_only_txn(&request)).transpose() {
+        if let Some(response) = client_result(self.reader.try_read_only_txn(&request)).transpose() {
             assert_eq!(response, expected, "{request:?} with a budget");
         }
     }
@@ -451,7 +451,7 @@ impl Run {
     fn check_hash(&mut self) {
         let revision = self.random.revision_near(self.model.revision());
         let expected = self.model.hash_kv(revision);
-        let response = etcd_error(self.reader.hash_kv(revision));
+        let response = client_result(self.reader.hash_kv(revision));
         assert_eq!(response.map(|response| response.hash), expected, "HashKV({revision})");
         if let Ok(response) = response {
             assert_eq!(response.revision, self.model.revision());
@@ -467,10 +467,10 @@ impl Run {
         let everything = |_: &[u8]| true;
         let scan = self.reader.events(from, i64::MAX, max_bytes, &everything, with_previous);
         if from.max(0) < self.model.compact_revision() {
-            assert!(etcd_error(scan).is_err());
+            assert!(client_result(scan).is_err());
             return;
         }
-        let mut scan = etcd_error(scan).expect("nothing is compacted");
+        let mut scan = client_result(scan).expect("nothing is compacted");
         let mut batches = Vec::new();
         loop {
             batches.append(&mut scan.batches);
@@ -534,7 +534,7 @@ impl Run {
 }
 
 /// The client's view of a result. An engine error fails the test.
-fn etcd_error<T>(
+fn client_result<T>(
     result: Result<T, ReadError>,
 ) -> Result<T, metastore_proto::error_text::EtcdError> {
     match result {

@@ -26,13 +26,13 @@ pub enum KeyDistribution {
 /// A deterministic generator of commands and reads.
 pub struct RandomCommands {
     state: u64,
-    shape: KeyDistribution,
+    distribution: KeyDistribution,
 }
 
 impl RandomCommands {
     /// Creates a generator from `seed`.
-    pub fn new(seed: u64, shape: KeyDistribution) -> Self {
-        Self { state: seed, shape }
+    pub fn new(seed: u64, distribution: KeyDistribution) -> Self {
+        Self { state: seed, distribution }
     }
 
     /// A number below `bound`, which must not be 0. Uses SplitMix64, which is good enough to find bugs.
@@ -71,7 +71,7 @@ impl RandomCommands {
 
     fn request(&mut self, revision: i64) -> Request {
         let kind = self.below(100);
-        match (self.shape, kind) {
+        match (self.distribution, kind) {
             (KeyDistribution::Wide, 0..40) => return Request::Txn(self.bulk_put()),
             (KeyDistribution::Wide, 40..50) => return Request::DeleteRange(self.delete()),
             _ => {}
@@ -194,7 +194,7 @@ impl RandomCommands {
         let (key, range_end) = self.range();
         let mut request = RangeRequest { key, range_end, ..RangeRequest::default() };
         if self.one_in(2) {
-            request.limit = match self.shape {
+            request.limit = match self.distribution {
                 KeyDistribution::Narrow => self.below(8) as i64 - 1,
                 KeyDistribution::Wide => self.below(2000) as i64,
             };
@@ -252,7 +252,7 @@ impl RandomCommands {
 
     /// A random key.
     pub fn key(&mut self) -> Bytes {
-        match self.shape {
+        match self.distribution {
             KeyDistribution::Wide => {
                 let number = self.below(4200);
                 wide_key(number)

@@ -31,7 +31,7 @@ type Config struct {
 	UnsafeNoFsync                         bool
 	QuotaBackendBytes                     int64
 	WatchProgressNotifyInterval           time.Duration
-	// Unused: a child process cannot log to it.
+	// Unused: a child process cannot write to the test's in-process logger.
 	ZapLoggerBuilder *zap.Logger
 }
 
