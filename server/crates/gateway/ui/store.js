@@ -54,7 +54,9 @@ export async function read(key, revision, signal) {
       },
     ));
   const { header, kvs } = linearizable || (await call("kv/range", { ...request, serializable: true }, signal));
-  return kvs?.[0] ? { ...toVersion(kvs[0]), storeRevision: BigInt(header.revision), isStale: !revision && !linearizable } : null;
+  return kvs?.[0]
+    ? { ...toVersion(kvs[0]), storeRevision: BigInt(header.revision), isStale: !revision && !linearizable }
+    : null;
 }
 
 // Returns a deleted key's last version and its deletion revision (`deleted`), or null if no deletion is in the history.

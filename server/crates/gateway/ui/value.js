@@ -74,7 +74,8 @@ function decode(bytes) {
   }
 }
 
-export const isKubernetesObject = (object) => [object?.kind, object?.metadata?.name].every((text) => typeof text === "string");
+export const isKubernetesObject = (object) =>
+  [object?.kind, object?.metadata?.name].every((text) => typeof text === "string");
 
 function yamlScalar(value, indent) {
   if (typeof value !== "string") return String(value);
@@ -155,7 +156,8 @@ export function formatsOf(bytes) {
   const object = parse(bytes);
   const plain = asText(bytes);
   const formats = [];
-  if (isKubernetesObject(object)) formats.push(["YAML", () => yaml(sanitize(object))], ["Full YAML", () => yaml(object)]);
+  if (isKubernetesObject(object))
+    formats.push(["YAML", () => yaml(sanitize(object))], ["Full YAML", () => yaml(object)]);
   if (object && plain !== null) {
     try {
       const json = indented(plain);
@@ -202,7 +204,10 @@ export function changes(before, after) {
   return [...new Set([...from.keys(), ...to.keys()])]
     .filter((path) => from.get(path) !== to.get(path))
     .sort((a, b) => isEmpty(a) - isEmpty(b))
-    .map((path) => [path, ...[from, to].map((fields) => (isHidden(path) && fields.has(path) ? "••••" : fields.get(path)))]);
+    .map((path) => [
+      path,
+      ...[from, to].map((fields) => (isHidden(path) && fields.has(path) ? "••••" : fields.get(path))),
+    ]);
 }
 
 // Returns a one-line summary of a change.

@@ -221,7 +221,8 @@ export async function show({ main, parameters: initial, signal, reportError }) {
         : update.slice(-PENDING_MAX).map((event) => ({ ...event, at: timeOf(Number(event.after.revision)) }));
       await prepare(...events.flatMap(({ before, after }) => [before?.bytes, after?.bytes]));
       pending.push(...events);
-      dropped += (isCompacted ? 0 : update.length - events.length) + pending.splice(0, pending.length - PENDING_MAX).length;
+      dropped +=
+        (isCompacted ? 0 : update.length - events.length) + pending.splice(0, pending.length - PENDING_MAX).length;
       if (!body.childElementCount) render();
     }
   }
