@@ -86,7 +86,8 @@ impl Load {
         Self::start_with_watchers(endpoints.clone(), endpoints, options)
     }
 
-    /// Like [`start`](Self::start), with separate endpoints for the watchers. These must support progress requests.
+    /// Like [`start`](Self::start), with separate endpoints for the watchers. The watchers' endpoints must support
+    /// progress requests.
     pub fn start_with_watchers(
         endpoints: Vec<String>,
         watch_endpoints: Vec<String>,

@@ -27,7 +27,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 const READY_TEXT: &str = "ready to serve client requests";
 /// Number of log lines printed when a test fails.
 const LOG_TAIL_LINES: usize = 80;
-/// Below the kernel's ephemeral port range, so that no client can take a port before the server binds it.
+/// The ports for test servers. They are below the kernel's ephemeral port range, so that no client can take a port
+/// before the server binds it.
 const PORTS: Range<u16> = 10_000..32_000;
 /// Ports that a test process reserves at once.
 const PORT_BLOCK: u16 = 100;
@@ -39,15 +40,16 @@ pub fn free_port() -> u16 {
     loop {
         match reserved.next() {
             None => *reserved = reserve_ports(),
-            // Probe by connecting, not binding: a process that another test is spawning would briefly inherit the
-            // socket.
+            // Probe by connecting, not binding: a process that another test is spawning could inherit a bound socket,
+            // and briefly keep the port in use.
             Some(port) if TcpStream::connect(("127.0.0.1", port)).is_err() => return port,
             Some(_) => {}
         }
     }
 }
 
-/// Reserves a block of ports for the lifetime of this test process. The lock is an abstract Unix socket.
+/// Reserves a block of ports for the lifetime of this test process. Binding an abstract Unix socket that is named after
+/// the block keeps other test processes from reserving it.
 fn reserve_ports() -> Range<u16> {
     for first in PORTS.step_by(PORT_BLOCK.into()) {
         let name = SocketAddr::from_abstract_name(format!("metastore-test-ports-{first}"));

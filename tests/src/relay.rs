@@ -14,13 +14,14 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::member::free_port;
 
-/// Read size. A slow link delivers a chunk once its last byte would have arrived.
+/// The number of bytes that the relay reads at once. A slow link delivers a chunk once its last byte would have
+/// arrived.
 const CHUNK_BYTES: usize = 16 * 1024;
 /// Maximum number of chunks in flight.
 const CHUNKS_MAX: usize = 4096;
 /// Socket receive buffer. By default the kernel buffers megabytes, which would delay everything sent later.
 const RECEIVE_BUFFER_BYTES: u32 = 64 * 1024;
-/// Timers can fire this late. The bandwidth calculation compensates for it.
+/// How late a timer may fire. The bandwidth calculation compensates for this delay.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
 
 /// Properties of one direction of a link.
@@ -30,7 +31,7 @@ pub struct Direction {
     pub latency: Duration,
     /// Bandwidth per connection. `None` is unlimited.
     pub bytes_per_second: Option<u32>,
-    /// Holds back all data while both ends keep the connection open. The data is delivered once this is cleared.
+    /// Holds back all data without closing the connection. The data is delivered once this flag is cleared.
     pub is_blackholed: bool,
 }
 

@@ -27,7 +27,7 @@
 //! * COMPARE: `ver|create|mod|val|lease RANGE =|!=|<|> OPERAND`; `tN` and `rN` give the target and result
 //!   as raw enum values; the operand `nothing` omits the operand.
 //! * RANGE: `a` one key, `a..b` the range `[a, b)`, `a..` all keys from a, `a*` a prefix, `*` everything.
-//! * KEY, VALUE: text; `''` is empty, `\xHH` one byte, `a~N` N times the letter a.
+//! * KEY, VALUE: text; `''` is empty, `\xHH` one byte, `a~N` the letter a repeated N times.
 //! * R: a revision; `@+2` is two after the revision at which the script began. ID: a number, or
 //!   `self` for the responding member.
 

@@ -130,7 +130,8 @@ fn check(
     }
 }
 
-/// Waits until a downgrade has lowered the cluster version. A timer does that, so the next step would race with it.
+/// Waits until a downgrade has lowered the cluster version. The server lowers the version on a timer, which would
+/// otherwise race with the script's next step.
 async fn wait_for_lower_version(client: &Client, version: String) {
     let validate = pb::DowngradeRequest { action: DowngradeAction::Validate.into(), version };
     crate::eventually("the cluster version is lowered", RESPONSE_TIMEOUT, || async {
@@ -201,13 +202,19 @@ impl Store {
     async fn execute(&mut self, step: Step) -> String {
         let mut client = self.client.clone();
         match step {
-            Step::Range(request) => describe_result(client.kv.range(request).await, range_response),
-            Step::RangeStream(request) => range_stream(client, request).await,
-            Step::Put(request) => describe_result(client.kv.put(request).await, put_response),
-            Step::Delete(request) => {
-                describe_result(client.kv.delete_range(request).await, delete_response)
+            Step::Range(request) => {
+                describe_result(client.kv.range(request).await, describe_range_response)
             }
-            Step::Txn(request) => describe_result(client.kv.txn(request).await, txn_response),
+            Step::RangeStream(request) => range_stream(client, request).await,
+            Step::Put(request) => {
+                describe_result(client.kv.put(request).await, describe_put_response)
+            }
+            Step::Delete(request) => {
+                describe_result(client.kv.delete_range(request).await, describe_delete_response)
+            }
+            Step::Txn(request) => {
+                describe_result(client.kv.txn(request).await, describe_txn_response)
+            }
             Step::Compact(request) => {
                 let response = client.kv.compact(request).await;
                 if response.is_ok() {
@@ -233,9 +240,10 @@ impl Store {
                     header(response.header)
                 })
             }
-            Step::TimeToLive(request) => {
-                describe_result(client.lease.lease_time_to_live(request).await, time_to_live)
-            }
+            Step::TimeToLive(request) => describe_result(
+                client.lease.lease_time_to_live(request).await,
+                describe_time_to_live,
+            ),
             Step::Leases => describe_result(
                 client.lease.lease_leases(pb::LeaseLeasesRequest {}).await,
                 |response| {
@@ -257,7 +265,7 @@ impl Store {
             }
             Step::Status => describe_result(
                 client.maintenance.status(pb::StatusRequest::default()).await,
-                status_response,
+                describe_status_response,
             ),
             Step::Watch { stream, request } => self.watch(stream, request).await,
             Step::Cancel { stream, id } => {
@@ -466,7 +474,7 @@ impl WatchStream {
                 *last = 0;
             }
             if response.created || response.canceled || response.events.is_empty() {
-                lines.push(watch_control(response));
+                lines.push(describe_watch_control(response));
             }
             for (index, event) in response.events.iter().enumerate() {
                 let pair = event.kv.as_ref().map(decode).unwrap_or_default();
@@ -506,7 +514,8 @@ impl Drop for WatchStream {
 }
 
 /// Waits for a compaction's background work, which changes whether HashKV counts a tombstone at the compact revision.
-/// The work is done once the pre-compaction hash has been stored.
+/// When the work is done, HashKV at `revision` returns the hash that the compaction stored, which carries the previous
+/// compact revision.
 async fn wait_for_compaction(client: &Client, revision: i64) {
     crate::eventually("a compaction is done", RESPONSE_TIMEOUT, || async {
         match client.hash_kv(revision).await {
@@ -517,7 +526,7 @@ async fn wait_for_compaction(client: &Client, revision: i64) {
     .await;
 }
 
-fn watch_control(response: &pb::WatchResponse) -> String {
+fn describe_watch_control(response: &pb::WatchResponse) -> String {
     format!(
         "{}{}{} {} compact={} {}",
         if response.created { "created" } else { "" },
@@ -599,7 +608,7 @@ fn key_values(pairs: &[EncodedKeyValue]) -> String {
     format!("[{}]", pairs.iter().map(key_value).collect::<Vec<_>>().join(", "))
 }
 
-fn range_response(response: pb::RangeResponse) -> String {
+fn describe_range_response(response: pb::RangeResponse) -> String {
     format!(
         "{} count={} more={} {}",
         header(response.header),
@@ -631,15 +640,15 @@ async fn range_stream(mut client: Client, request: pb::RangeRequest) -> String {
         merged.more = part.more;
         merged.kvs.extend(part.kvs);
     }
-    text + &range_response(merged)
+    text + &describe_range_response(merged)
 }
 
-fn put_response(response: pb::PutResponse) -> String {
+fn describe_put_response(response: pb::PutResponse) -> String {
     let previous = response.prev_kv.as_ref().map_or_else(|| "-".into(), key_value);
     format!("{} prev={previous}", header(response.header))
 }
 
-fn delete_response(response: pb::DeleteRangeResponse) -> String {
+fn describe_delete_response(response: pb::DeleteRangeResponse) -> String {
     format!(
         "{} deleted={} {}",
         header(response.header),
@@ -648,16 +657,18 @@ fn delete_response(response: pb::DeleteRangeResponse) -> String {
     )
 }
 
-fn txn_response(response: pb::TxnResponse) -> String {
+fn describe_txn_response(response: pb::TxnResponse) -> String {
     let operations: Vec<_> = response
         .responses
         .into_iter()
         .map(|operation| match operation.response {
             None => "nothing".into(),
-            Some(OperationResponse::ResponseRange(response)) => range_response(response),
-            Some(OperationResponse::ResponsePut(response)) => put_response(response),
-            Some(OperationResponse::ResponseDeleteRange(response)) => delete_response(response),
-            Some(OperationResponse::ResponseTxn(response)) => txn_response(response),
+            Some(OperationResponse::ResponseRange(response)) => describe_range_response(response),
+            Some(OperationResponse::ResponsePut(response)) => describe_put_response(response),
+            Some(OperationResponse::ResponseDeleteRange(response)) => {
+                describe_delete_response(response)
+            }
+            Some(OperationResponse::ResponseTxn(response)) => describe_txn_response(response),
         })
         .collect();
     format!(
@@ -668,7 +679,7 @@ fn txn_response(response: pb::TxnResponse) -> String {
     )
 }
 
-fn time_to_live(response: pb::LeaseTimeToLiveResponse) -> String {
+fn describe_time_to_live(response: pb::LeaseTimeToLiveResponse) -> String {
     let age = response.granted_ttl - response.ttl;
     let remaining = if response.granted_ttl > 0 && (0..=REMAINING_TOLERANCE_SECONDS).contains(&age)
     {
@@ -725,7 +736,7 @@ fn errors(errors: &[String], member_id: u64) -> Vec<String> {
     errors
 }
 
-fn status_response(response: pb::StatusResponse) -> String {
+fn describe_status_response(response: pb::StatusResponse) -> String {
     let member_id = response.header.map_or(0, |header| header.member_id);
     format!(
         "{} version={} leader_is_self={} learner={} errors={:?} storage={} quota={} \

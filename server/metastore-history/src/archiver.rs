@@ -56,11 +56,11 @@ pub struct Flags {
     shorten_retention: bool,
     /// Time between uploads, at least 100ms. If all members are lost, so are the last interval's changes and any upload
     /// in flight
-    #[arg(long, default_value = "5s", value_parser = interval, value_name = "DURATION")]
+    #[arg(long, default_value = "5s", value_parser = parse_interval, value_name = "DURATION")]
     interval: Duration,
     /// How often small files are merged. A snapshot is taken every 24 merge intervals, or up to once per interval under heavy
     /// writes
-    #[arg(long, default_value = "1h", value_parser = interval, value_name = "DURATION")]
+    #[arg(long, default_value = "1h", value_parser = parse_interval, value_name = "DURATION")]
     merge_interval: Duration,
     /// Directory that buffers changes while the bucket is unreachable. It also needs room for one snapshot [default: a directory in
     /// ~/.local/state/metastore-history]
@@ -84,7 +84,7 @@ pub struct Flags {
     log_format: String,
 }
 
-fn interval(text: &str) -> Result<Duration, String> {
+fn parse_interval(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(100)..=Duration::from_secs(24 * 3600);
     Some(text::duration(text)?)
         .filter(|duration| allowed.contains(duration))
@@ -116,7 +116,7 @@ pub async fn run(
         "json" => log.json().flatten_event(true).init(),
         _ => log.with_ansi(std::io::stderr().is_terminal()).init(),
     }
-    // The files contain Secrets, and the directory may exist already with wider permissions.
+    // Make new files private: they contain Kubernetes Secrets, and their directory may be readable by other users.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let location = Location::parse(&flags.to)?;
     if location.service == Service::Directory {

@@ -23,7 +23,9 @@ impl AuditLog {
     /// Reads the audit log at `path`. Returns an empty log for `None`.
     pub fn read(path: Option<&Path>) -> anyhow::Result<Self> {
         let Some(path) = path else { return Ok(Self::default()) };
-        requests(path).map(Self).with_context(|| format!("cannot read {}", path.display()))
+        load_write_requests(path)
+            .map(Self)
+            .with_context(|| format!("cannot read {}", path.display()))
     }
 
     /// Finds the write request for this object (or its collection) closest to `time_ms`, and returns its user.
@@ -80,7 +82,7 @@ struct AuditStatus {
     code: u16,
 }
 
-fn requests(path: &Path) -> anyhow::Result<Requests> {
+fn load_write_requests(path: &Path) -> anyhow::Result<Requests> {
     let mut audit = Requests::new();
     for line in BufReader::new(std::fs::File::open(path)?).split(b'\n') {
         // The last line may be incomplete while the log is being written.

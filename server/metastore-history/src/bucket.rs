@@ -158,12 +158,12 @@ impl Bucket {
     }
 
     /// Reads a small file. `None` if it is missing or damaged.
-    async fn json<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<Option<T>> {
+    async fn read_json<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<Option<T>> {
         Ok(self.fetch(name).await?.and_then(|content| serde_json::from_slice(&content).ok()))
     }
 
     pub async fn timeline_start(&self, timeline: u32) -> anyhow::Result<Option<TimelineStart>> {
-        self.json(&format!("{timeline:06}/timeline.json")).await
+        self.read_json(&format!("{timeline:06}/timeline.json")).await
     }
 
     /// Starts a timeline, unless its number is taken. Returns whether it was created.
@@ -177,7 +177,7 @@ impl Bucket {
     }
 
     pub async fn heartbeat(&self, timeline: u32) -> anyhow::Result<Option<Heartbeat>> {
-        self.json(&format!("{timeline:06}/heartbeat.json")).await
+        self.read_json(&format!("{timeline:06}/heartbeat.json")).await
     }
 
     pub async fn write_heartbeat(&self, timeline: u32, heartbeat: Heartbeat) -> anyhow::Result<()> {

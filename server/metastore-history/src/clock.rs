@@ -1,4 +1,5 @@
-//! Maps revisions to times. etcd records no commit times, so without an archive they are estimated from objects.
+//! Maps revisions to times. etcd records no commit times, so without an archive they are estimated from the timestamps
+//! in Kubernetes objects.
 
 use crate::format::Event;
 use crate::kubernetes::Registry;
@@ -36,7 +37,8 @@ impl RevisionClock {
             self.time_ms = None;
             return RevisionTime { revision, time_ms: known_ms, is_estimate: false };
         }
-        // A revision with several keys is not from the API server, so its timestamps are old.
+        // The API server writes one key per revision. A revision with several keys comes from another writer, such as
+        // `undo`, so the timestamps in its objects do not show when it was committed.
         if let [event] = events {
             self.time_ms = self.time_ms.max(self.newest_timestamp(event));
         }
@@ -51,7 +53,7 @@ impl RevisionClock {
                     * 1000,
             )
         });
-        // The `deletionTimestamp` of a Pod is the end of its grace period.
+        // Ignore a Pod's `deletionTimestamp`: it is the end of the grace period, not the time of the write.
         let deleted_ms = object.deletion_ms().filter(|_| object.name.resource != "pods");
         let managed = object.managers().iter().map(|manager| Some(manager.time?.milliseconds()));
         let times = [renewed, deleted_ms, object.created_ms().filter(|_| event.pair.version == 1)];

@@ -36,7 +36,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const EMPTY_REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between a watch's progress requests.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
-/// Page sizes of scans without and with values. A member counts all keys of the range for each page.
+/// Page sizes of scans without and with values. They are large, because each page makes the member count the range.
 const KEYS_PAGE: i64 = 20_000;
 const VALUES_PAGE: i64 = 1000;
 /// Above this many keys, a range scan replaces point reads.
@@ -259,7 +259,8 @@ impl Cluster {
         Ok((lease.ttl >= 0 && lease.granted_ttl > 0).then_some(lease.granted_ttl))
     }
 
-    /// Marks node ports as allocated, or the API server could reassign them before its repair loop next runs.
+    /// Marks node ports as allocated in the API server's bitmap. Otherwise, the API server could assign them to another
+    /// Service before its repair loop next runs.
     pub async fn reserve_node_ports(
         &self,
         registry: &Registry,

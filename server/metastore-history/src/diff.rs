@@ -25,7 +25,8 @@ fn is_secret(registry: &Registry, pair: &KeyValue) -> bool {
     registry.name(&pair.key).is_some_and(|name| name.resource == "secrets")
 }
 
-/// Prints Kubernetes objects as JSON and other values verbatim. If there are several, raw values get a key header.
+/// Prints Kubernetes objects as JSON and other values verbatim. If there are several pairs, each verbatim value is
+/// preceded by its key.
 pub fn show(registry: &Registry, pairs: &[&KeyValue], show_secrets: bool) -> anyhow::Result<()> {
     let mut output = std::io::stdout().lock();
     let mut unreadable = Vec::new();
@@ -57,7 +58,7 @@ fn render(registry: &Registry, pair: &KeyValue, show_secrets: bool) -> Option<Ve
     for (name, field) in json.as_object_mut().into_iter().flatten().filter(|_| is_masked) {
         match &name[..] {
             "apiVersion" | "kind" | "type" | "immutable" => {}
-            // kubectl and other tools keep a copy of the object in an annotation.
+            // Mask annotations too, because kubectl and other tools keep a copy of the Secret in one.
             "metadata" => field
                 .get_mut("annotations")
                 .and_then(Value::as_object_mut)
@@ -107,7 +108,7 @@ pub fn lines(
             }
             None => drop(leaves.insert("value".into(), printable(&pair.value))),
         }
-        // Controllers rewrite the status, and the annotation repeats the other fields.
+        // Omit the status, which controllers rewrite, and the last-applied annotation, which repeats other fields.
         leaves.retain(|path, _| {
             path.split(['.', '[']).nth(1) != Some("status") && !path.ends_with(LAST_APPLIED)
         });

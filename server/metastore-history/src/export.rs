@@ -82,7 +82,7 @@ pub async fn run(flags: Flags, bucket: &Bucket, scratch_dir: &Path) -> anyhow::R
         move || step.lock().clone()
     });
     let mut timelines = Timeline::open_selected(bucket, flags.timeline).await?;
-    // The cluster may have been lost before the archiver took the first snapshot of a new timeline.
+    // Skip new timelines that have no snapshot: the cluster may have been lost before the archiver could take one.
     while flags.at.is_none()
         && timelines.len() > 1
         && let Some(last) = timelines.pop_if(|last| last.snapshots.is_empty())

@@ -105,7 +105,7 @@ impl PrevKvBudget {
         self.bytes += event.previous.as_ref().map_or(0, Message::encoded_len);
         if self.bytes > PREVIOUS_BYTES_MAX && event.is_deletion {
             event.previous = None;
-            // A slice would keep the whole response in memory.
+            // Copy the key, because a slice of the watch response would keep the whole response in memory.
             event.pair = KeyValue {
                 key: bytes::Bytes::copy_from_slice(&event.pair.key),
                 mod_revision: self.revision,

@@ -41,18 +41,17 @@ pub struct Change {
     pub kind: String,
     /// Whether this is normal churn. A routine change can join an incident, but cannot start or extend one.
     pub is_routine: bool,
-    /// The key whose deletion has caused this one: an owner, a Namespace, a CRD or a claim.
+    /// The key whose deletion caused this deletion: an owner, a Namespace, a CRD or a PVC.
     pub cause: Option<Bytes>,
     /// The mod revision of the key before the change, if it is known.
     pub previous_revision: Option<i64>,
     /// Helm's release record, before Helm marked it as `uninstalling`.
     pub helm_release: Option<KeyValue>,
-    /// The fingerprint after an edit.
+    /// The [`Registry::fingerprint`] of the value that an edit wrote.
     pub edit_fingerprint: Option<u64>,
     /// Whether the deleted key was created again.
     pub is_recreated: bool,
-    /// A hash of the deleted value.
-    deleted: u64,
+    deleted_value_hash: u64,
 }
 
 /// A series of related deletions, or of related edits. Its id is its first revision.
@@ -171,7 +170,8 @@ enum Link {
     /// A namespace in which any object was deleted, also by a cascade.
     AffectedNamespace(String),
     Application(String),
-    /// The resource of a deletion, or the writer of an edit: one command can cover many namespaces.
+    /// The resource (for a deletion) or the field manager (for an edit). This links the changes of one command that
+    /// spans many namespaces.
     Command(String),
     ClusterScoped,
     AnyObject,
@@ -315,7 +315,7 @@ impl Detector {
         let object = before.as_ref().or(after.as_ref());
         let name =
             registry.name(&event.pair.key).filter(|_| object.is_some() || event.lacks_previous());
-        // Plain keys have no timestamps that would keep an estimate current.
+        // Times are estimated from timestamps in Kubernetes objects, so the estimate may be stale for other keys.
         if name.is_none() && when.is_estimate {
             when.time_ms = None;
         }
@@ -330,7 +330,7 @@ impl Detector {
             helm_release: None,
             edit_fingerprint: None,
             is_recreated: false,
-            deleted: event.previous.as_ref().map_or(0, |pair| hash(&pair.value)),
+            deleted_value_hash: event.previous.as_ref().map_or(0, |pair| hash(&pair.value)),
         };
         let (lookup_links, published_links) = Default::default();
         let mut candidate = Candidate { key, change, by: None, lookup_links, published_links };
@@ -343,7 +343,7 @@ impl Detector {
             candidate.link(Link::Revision(when.revision), 0);
         }
         match name {
-            // The API server changes one key per revision.
+            // The API server changes only one key per revision, so a batch must come from another client.
             Some(_) if is_batch => candidate.by = Some("a direct write to the store".into()),
             Some(name)
                 if !is_edit && self.classify_deletion(&mut candidate, name, object, version) => {}
@@ -383,7 +383,8 @@ impl Detector {
         };
         let (key, when) = (&candidate.key, candidate.change.when);
         if let Some(object) = after {
-            // `helm rollback` reverts an upgrade. Reverting the records would leave it pending.
+            // Ignore edits of Helm's release records: reverting them would leave the release in a pending state. Users
+            // revert an upgrade with `helm rollback` instead.
             if object.name.name.starts_with(HELM_RELEASE) {
                 // A record is created, marked as deployed, and then as superseded or uninstalling.
                 let is_uninstalling = if object.is_readable() {
@@ -433,7 +434,9 @@ impl Detector {
             .deleted
             .get(key)
             .and_then(|index| self.incidents[self.resolve(*index)].as_ref().ok());
-        incident.and_then(|incident| incident.changes.get(key)).map_or(0, |change| change.deleted)
+        incident
+            .and_then(|incident| incident.changes.get(key))
+            .map_or(0, |change| change.deleted_value_hash)
     }
 
     /// Finds the cause of a deletion. Returns true for cascades and controller churn, which are not grouped by time.
@@ -456,7 +459,7 @@ impl Detector {
             };
             candidate.change.is_routine = release.is_none() && !is_deployed;
             if let Some((_, deployed)) = release {
-                candidate.change.deleted = hash(&deployed.value);
+                candidate.change.deleted_value_hash = hash(&deployed.value);
                 (candidate.change.helm_release, candidate.by) =
                     (Some(deployed), Some("helm".into()));
             }
@@ -511,7 +514,8 @@ impl Detector {
             && let Some(change) = incident.changes.get_mut(&pair.key)
         {
             change.is_recreated = true;
-            incident.is_closed |= !change.is_routine && change.deleted == hash(&pair.value);
+            incident.is_closed |=
+                !change.is_routine && change.deleted_value_hash == hash(&pair.value);
         }
     }
 
@@ -543,7 +547,8 @@ impl Detector {
             .filter_map(|(link, gap_ms)| self.anchor(is_edit, link, when, *gap_ms));
         let mut linked: BTreeSet<_> =
             anchors.map(|earlier| self.resolve(earlier.incident)).collect();
-        // Controllers recreate objects while a deletion is in progress. Any other repeat is a new incident.
+        // An incident can delete an object twice, because controllers recreate objects during a deletion. In all other
+        // cases, a second change of the same key starts a new incident.
         linked.retain(|index| {
             let Ok(incident) = &mut self.incidents[*index] else { return false };
             let is_repeat =
@@ -627,7 +632,7 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
             candidate.link(Link::Application(application.to_owned()), gap_ms);
         }
     }
-    // Only timing links a plain manifest to its CRDs and ClusterRoles.
+    // Without an application label, only timing links a CRD or ClusterRole to the other objects of its manifest.
     let has_application =
         candidate.lookup_links.iter().any(|(link, _)| matches!(link, Link::Application(_)));
     if !has_application && (name.resource == CRDS || name.resource.starts_with("clusterrole")) {

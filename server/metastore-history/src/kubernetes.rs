@@ -31,7 +31,8 @@ pub const SERVICES: &str = "services/specs";
 pub const RANGE_ALLOCATIONS: &str = "ranges";
 pub const CLAIMS: &str = "persistentvolumeclaims";
 pub const VOLUMES: &str = "persistentvolumes";
-/// A VolumeSnapshot is a claim on a VolumeSnapshotContent, and the same rules apply to both pairs.
+/// A VolumeSnapshot binds to a VolumeSnapshotContent as a PVC binds to a PV, and the same rules apply to both pairs. In
+/// this crate, *claim* means a PVC or VolumeSnapshot, and *volume* means a PV or VolumeSnapshotContent.
 pub const SNAPSHOT_CLAIMS: &str = "snapshot.storage.k8s.io/volumesnapshots";
 pub const SNAPSHOT_VOLUMES: &str = "snapshot.storage.k8s.io/volumesnapshotcontents";
 /// The name prefix of the API servers' identity Leases.
@@ -161,7 +162,7 @@ impl Registry {
         self.object(pair)?.json()["spec"]["holderIdentity"].as_str().map(str::to_owned)
     }
 
-    /// Returns the volume that a claim is bound to.
+    /// Returns the key of the PV that a PVC is bound to, or of a VolumeSnapshot's VolumeSnapshotContent.
     pub fn volume_of(&self, claim: &Object) -> Option<Bytes> {
         let (resource, path) = match claim.name.resource {
             CLAIMS => (VOLUMES, "/spec/volumeName"),
@@ -172,7 +173,7 @@ impl Registry {
         Some(self.key(resource, claim.pointer(path)?.as_str().filter(|name| !name.is_empty())?))
     }
 
-    /// Returns the state of a volume. `None` if it is another resource, or unreadable.
+    /// Returns the state of a PV or VolumeSnapshotContent. `None` if the object has another kind or cannot be decoded.
     pub fn volume(&self, object: &Object) -> Option<Volume> {
         let (claims, reference, policy) = match object.name.resource {
             VOLUMES => (CLAIMS, "claimRef", "persistentVolumeReclaimPolicy"),
@@ -196,9 +197,9 @@ impl Registry {
     }
 }
 
-/// The fields of a volume that decide whether a controller deletes its data.
+/// The fields of a PV or VolumeSnapshotContent that decide whether a controller deletes its data.
 pub struct Volume {
-    /// The key and the UID of the claim.
+    /// The key and the UID of the bound PVC or VolumeSnapshot.
     pub claim: Option<(Bytes, String)>,
     /// Whether the data is deleted when the claim is gone.
     pub deletes_data: bool,
@@ -347,7 +348,7 @@ impl Object<'_> {
         }
     }
 
-    /// Whether this is an APIService that the API server creates and deletes with its groups.
+    /// Whether this is an APIService that the API server creates and deletes automatically for an API group it serves.
     pub fn is_automanaged(&self) -> bool {
         self.name.resource == "apiregistration.k8s.io/apiservices"
             && self.json()["metadata"]["labels"]["kube-aggregator.kubernetes.io/automanaged"]

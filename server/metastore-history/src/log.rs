@@ -48,7 +48,8 @@ struct Printer<'a> {
     lines: usize,
     clock: RevisionClock,
     since_ms: i64,
-    /// The UIDs of the objects that were deleted or are terminating. The API server never clears a `deletionTimestamp`.
+    /// The UIDs of the objects that were deleted or are terminating. The API server never clears a `deletionTimestamp`,
+    /// so if such an object becomes live again, it was written directly to the store.
     deleted: HashSet<String>,
 }
 

@@ -296,7 +296,8 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         Command::Undo { keys, mut flags } => {
             flags.revert_flags = revert_flags;
             let (selection, cluster) = (&keys.selection()?, &Cluster::new(&endpoints, options?)?);
-            // Fails early for wrong endpoints or credentials. The keys of a revert are not known yet.
+            // Fail early on wrong endpoints or credentials. `revert=` skips this check, because the check reads a
+            // selected key, and the keys to revert are not known yet.
             if !matches!(selection.subject, Subject::Revert(_)) {
                 cluster.header(&selection.probe_key()).await?;
             }

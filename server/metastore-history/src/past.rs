@@ -21,15 +21,15 @@ use crate::text::{HOUR_MS, RestorePoint, SECOND_MS, now_ms, printable};
 
 /// A search begins this many revisions before an incident, so that it sees the incident's start.
 pub const MARGIN_REVISIONS: i64 = 10_000;
-/// Another incident within this window before the latest one makes the target of an undo ambiguous.
+/// If another incident ended this shortly before the latest one began, it is unclear which one the user wants to undo.
 const AMBIGUITY_WINDOW_MS: i64 = HOUR_MS;
 /// An incident with a change this recent may still be in progress.
 const IN_PROGRESS_WINDOW_MS: i64 = 5 * SECOND_MS;
 const MAX_CANDIDATES_SHOWN: usize = 10;
 
-/// The target of an undo.
+/// The state that an undo restores.
 pub struct PastState {
-    /// The user's selection, narrowed to an incident and extended with the volumes bound to selected claims.
+    /// The user's selection, narrowed to an incident and extended with the PVs that are bound to selected PVCs.
     pub selection: Selection,
     pub revision: i64,
     pub timeline: Option<u32>,
@@ -40,7 +40,7 @@ pub struct PastState {
     pub state: State,
     /// The Leases of the API servers at the restore point.
     pub api_servers: State,
-    /// Whether those Leases are gone, and the history shows that no other API server has started since.
+    /// Whether all API server Leases were deleted, and the history shows no API server start since the restore point.
     pub has_same_api_servers: bool,
     /// The keys whose edits are reverted, each with its fingerprint after the edit. `None` if the key was deleted.
     pub edited: HashMap<Bytes, Option<u64>>,
@@ -123,7 +123,7 @@ impl RestorePointSearch<'_> {
             }
             (Subject::Revert(writes), ..) => self.before_undo(writes).await?,
             (Subject::Incident(id), ..) => self.before_incident_id(*id).await?,
-            (_, Some(point), _) => self.at(selection.clone(), point).await?,
+            (_, Some(point), _) => self.read_at(selection.clone(), point).await?,
             (_, None, Source::Snapshot(snapshot)) => {
                 self.read_from_snapshot(snapshot.revision).await?
             }
@@ -139,8 +139,12 @@ impl RestorePointSearch<'_> {
         Ok(past)
     }
 
-    /// Reads a selection, the volumes of its claims, and the Leases of the API servers.
-    async fn at(&self, selection: Selection, point: RestorePoint) -> anyhow::Result<PastState> {
+    /// Reads the selected keys, the PVs bound to selected PVCs, and the API servers' identity Leases at `point`.
+    async fn read_at(
+        &self,
+        selection: Selection,
+        point: RestorePoint,
+    ) -> anyhow::Result<PastState> {
         let registry = &self.selection.registry;
         let leases = registry.key("leases", API_SERVER_LEASES);
         let mut wider = selection.clone();
@@ -169,7 +173,7 @@ impl RestorePointSearch<'_> {
     /// Reads a snapshot at its latest revision or, if the selection was already deleted, just before that deletion.
     /// Fails if any other incident affected the selection, because the user must decide whether to undo it.
     async fn read_from_snapshot(&self, newest: i64) -> anyhow::Result<PastState> {
-        let past = self.at(self.selection.clone(), RestorePoint::Revision(newest)).await?;
+        let past = self.read_at(self.selection.clone(), RestorePoint::Revision(newest)).await?;
         let is_deleted = match self.selection.root() {
             Some(root) => {
                 past.state.get(root).is_none_or(|pair| self.selection.registry.is_terminating(pair))
@@ -192,7 +196,7 @@ impl RestorePointSearch<'_> {
                 Ok(past)
             }
             Ok(PastState { revision, cause, .. }) => bail!(
-                "the snapshot may be from after the accident, so nothing was written: {}. --at={revision} goes back to before that; {hint}",
+                "the snapshot may be from after the incident, so nothing was written: {}. --at={revision} goes back to before that; {hint}",
                 cause.unwrap_or_default()
             ),
         }
@@ -302,7 +306,7 @@ impl RestorePointSearch<'_> {
         if !last_change.state.is_empty() && !selection.has_objects() {
             return Ok(last_change);
         }
-        match self.at(selection.clone(), RestorePoint::Revision(last_change.revision)).await {
+        match self.read_at(selection.clone(), RestorePoint::Revision(last_change.revision)).await {
             Ok(past) => Ok(PastState {
                 cause: last_change.cause,
                 time_ms: last_change.time_ms,
@@ -435,7 +439,7 @@ impl RestorePointSearch<'_> {
 
         let cause = self.summary(incident);
         let mut past = self
-            .at(chosen, RestorePoint::Revision(incident.id() - 1))
+            .read_at(chosen, RestorePoint::Revision(incident.id() - 1))
             .await
             .with_context(|| cause.clone())?;
         let changes: Vec<_> =
@@ -443,7 +447,7 @@ impl RestorePointSearch<'_> {
         if changes.iter().any(|(_, change)| {
             change.previous_revision.is_none_or(|revision| revision >= incident.id())
         }) {
-            // A volume is released before it is deleted, and must be restored as it was while bound.
+            // A PV becomes `Released` before it is deleted, but must be restored as it was while `Bound`.
             let is_released = |event: &Event| {
                 registry
                     .object(&event.pair)
@@ -552,7 +556,7 @@ impl RestorePointSearch<'_> {
     /// Finds out whether controllers have deleted the data of the volumes that the undo would restore.
     async fn trace_volumes(&self, past: &mut PastState) -> anyhow::Result<()> {
         let (cluster, registry) = (self.reader.cluster, &self.selection.registry);
-        // Any volume may have had the policy `Delete` since the restore point.
+        // Check every PV, because its reclaim policy may have been changed to `Delete` after the restore point.
         let is_volume = |key: &&Bytes| registry.name(key).is_some_and(|name| name.is_volume());
         let keys: Vec<_> = past.state.keys().filter(is_volume).cloned().collect();
         let reads = stream::iter(keys).map(|key| cluster.get(key, 0));
@@ -597,8 +601,8 @@ impl RestorePointSearch<'_> {
         Ok(())
     }
 
-    /// Checks the history for API server starts since the restore point. Only needed if their identity Leases were
-    /// deleted, since those cannot be recreated until `kube-system` exists again.
+    /// Checks the history for API server starts since the restore point. Normally the current identity Leases show such
+    /// starts. This check covers the case where all those Leases are gone, for example with `kube-system`.
     async fn trace_api_servers(&self, past: &mut PastState) -> anyhow::Result<()> {
         let registry = &self.selection.registry;
         let known: HashSet<_> =
@@ -606,14 +610,14 @@ impl RestorePointSearch<'_> {
         if known.is_empty() || past.may_be_other_cluster {
             return Ok(());
         }
-        let (range, mut is_wiped) =
+        let (range, mut has_no_leases) =
             (prefix_range(&registry.key("leases", API_SERVER_LEASES)), true);
         let stop = |_| {
-            is_wiped = false;
+            has_no_leases = false;
             false
         };
         self.reader.cluster.scan(&range, 0, true, stop).await?;
-        if is_wiped {
+        if has_no_leases {
             let mut are_known = true;
             let collect = |events: &[Event]| {
                 let mut puts = events.iter().filter(|event| !event.is_deletion);

@@ -148,13 +148,14 @@ pub struct Write {
     pub wave: usize,
     /// The key of the root owner. Writes that share it form a *family*, which is written in one transaction if it fits.
     pub family: Bytes,
-    /// Whether this write must share a transaction with the previous one, as a volume does with its claim.
+    /// Whether this write must share a transaction with the previous one, as a PV does with its PVC.
     pub is_in_previous_unit: bool,
-    /// Other keys that must still have these mod revisions, such as the claim of a volume.
+    /// Other keys that must still have these mod revisions, such as the PVC that a PV is bound to.
     pub guards: Vec<(Bytes, i64)>,
     /// The owners, the Namespace and the CRD, if the plan writes them. If one of those writes fails, so does this one.
     pub prerequisites: Vec<Bytes>,
-    /// The key and the UID of a claim's owner, if the plan creates it. Without that owner the claim would be deleted with its data.
+    /// For a PVC, the key and the UID of its owner, if the plan creates that owner. If the owner were missing, the
+    /// garbage collector would delete the PVC, and its data could be lost.
     pub owner: Option<(Bytes, Option<String>)>,
     /// Whether the object has an owner or is unreadable, so that the garbage collector may delete it.
     pub may_have_owner: bool,
@@ -280,7 +281,7 @@ pub async fn plan(
             Some(Err(reason)) => plan.skipped.entry(reason).or_default().push(item(past, pair)),
         }
     }
-    // Leaving out one object can make others unsafe: its dependents, its volume, the objects in its namespace.
+    // Skipping one object can make other writes unsafe: an owner's dependents, a PVC's PV, or a Namespace's objects.
     loop {
         let mut rejected = planner.unsafe_writes(&writes).await?;
         if rejected.is_empty() {
@@ -357,7 +358,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Whether an object passes `--only`, `--without` and `--selector`. A volume is selected with its claim.
+    /// Whether an object passes `--only`, `--without` and `--selector`. A PV is selected together with its PVC.
     fn is_selected(&self, object: &Object) -> bool {
         let Options { only, without, selector, .. } = self.options;
         let is_named = |list: &[String]| list.iter().any(|word| object.matches_resource(word));
@@ -455,7 +456,8 @@ impl Planner<'_> {
                 reason
             })));
         }
-        // The API server repairs its bitmaps. An old one would free addresses that are in use.
+        // Restoring an old allocation bitmap would free cluster IPs or node ports that are in use. The API server
+        // repairs the current bitmaps itself.
         if live.is_some() && object.is_some_and(|object| object.name.resource == RANGE_ALLOCATIONS)
         {
             return Ok(None);
@@ -489,7 +491,7 @@ impl Planner<'_> {
             }
             Action::Replace
                 if is_same_content
-                    // A volume stays bound to the UID of the old claim.
+                    // A recreated PVC is not equivalent, because the PV stays bound to the old PVC's UID.
                     && !is_storage
                     && !is_terminating(&existing)
                     && (is_default || !options.exact && !past.is_revert()) =>

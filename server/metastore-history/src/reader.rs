@@ -26,7 +26,7 @@ const DELAY_MAX_MS: i64 = 10 * SECOND_MS;
 /// How many of the cluster's first keys are compared with a snapshot file.
 const COMPARED_KEYS: usize = 1000;
 
-/// How the cluster relates to the end of a source.
+/// How the live cluster's history relates to the last revision of an archive or snapshot file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Continuity {
     /// The cluster's history contains the source's last revision.
@@ -320,7 +320,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads an archive. The cluster is the quickest source for the revisions that it still has.
+    /// Reads the selected keys from an archive, or from the live cluster if it still has the revision, which is faster.
     async fn read_from_archive(
         &self,
         timelines: &[Timeline],
@@ -350,7 +350,7 @@ impl<'a> Reader<'a> {
             };
             let is_cheaper = timeline.snapshot_for(revision, None).map_or(u64::MAX, forward_bytes)
                 > timeline.bytes_between(revision, end);
-            // If this fails, the snapshot is used instead.
+            // If rewinding fails, fall back to replaying the changes on top of an archived snapshot.
             if is_cheaper
                 && revision <= end
                 && let Ok(Some(state)) = self.rewind(timeline, selection, revision, end).await

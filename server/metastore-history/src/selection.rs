@@ -15,7 +15,7 @@ use crate::text::printable;
 pub type State = BTreeMap<Bytes, KeyValue>;
 
 pub fn apply(state: &mut State, event: &Event) {
-    // Copy the pair, because a slice would keep the whole file in memory.
+    // Copy the pair, because a slice would keep the whole decoded archive file in memory.
     let pair = deep_copy(&event.pair);
     if event.is_deletion {
         state.remove(&pair.key)
@@ -45,7 +45,7 @@ pub enum Subject {
     Revert(String),
 }
 
-/// A set of keys.
+/// The keys that the positional argument and `--namespace` select.
 #[derive(Clone, Debug)]
 pub struct Selection {
     /// The argument, for messages.

@@ -25,7 +25,7 @@ pub struct Status {
     pub timelines: Vec<TimelineStatus>,
 }
 
-/// The state of one timeline.
+/// The state of one timeline, which is a part of the archive without a gap.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TimelineStatus {

@@ -16,7 +16,7 @@ use crate::text::{RestorePoint, SECOND_MS, latest_plausible, time};
 const MAX_CONCURRENT_FETCHES: usize = 8;
 /// How many extra unmerged files to read before the start revision: the files of two archivers can overlap.
 const OVERLAP_FILES: usize = 2;
-/// How many times a reader lists the files. An archiver may merge listed files before they are read.
+/// How many times a reader lists the files, since an archiver may merge and delete listed files before they are read.
 const LIST_ATTEMPTS_MAX: usize = 3;
 /// The time of a change is only known as an interval. If a restore point falls inside that interval, the change is
 /// excluded; but if the interval is longer than this limit, the restore point is rejected.
@@ -193,8 +193,8 @@ impl Timeline {
     }
 
     /// Whether the cluster's history differs from this timeline just before `revision`; false if the comparison fails.
-    /// Matching positions are not proof: after a restore, the same write (e.g. an unlock) can recur at the same
-    /// revision.
+    /// Comparing only `revision` is not enough: after a snapshot restore, the same write (e.g. an unlock) can recur at
+    /// the same revision.
     pub async fn has_diverged(&self, cluster: &Cluster, revision: i64) -> bool {
         let compare = async {
             let after = self.oldest_revision().max(revision - COMPARED_REVISIONS);
@@ -318,7 +318,7 @@ impl Timeline {
 
     /// Returns the revision that was current at `time_ms`, which must not be later than `end`.
     pub async fn revision_at(&self, time_ms: i64, end: &TimelineEnd) -> anyhow::Result<i64> {
-        // A damaged file before this snapshot does not matter.
+        // Start at the last snapshot taken by `time_ms`, so that damage in earlier files cannot fail the search.
         let snapshot = self.snapshots.iter().rfind(|snapshot| snapshot.time_ms <= time_ms);
         let mut low = snapshot.map_or(0, |snapshot| snapshot.revision).max(self.oldest_revision());
         let mut high = end.position.revision;

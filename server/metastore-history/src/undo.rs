@@ -93,8 +93,8 @@ pub struct Flags {
     /// The revision of a dry run that the user has confirmed. Keys that clients have written since are not changed or deleted
     #[arg(long, hide = true)]
     planned_at: Option<i64>,
-    /// The command name to print in the "to revert it" hint. If set, the hint lists revisions instead of a saved file,
-    /// because the file would be lost when the Pod exits
+    /// The command name to print in the "to revert it" hint, for an undo that runs in a Pod. If set, the hint lists
+    /// revisions instead of a saved file, because the file would be lost when that Pod exits
     #[arg(long, hide = true)]
     command_name: Option<String>,
     /// The common flags that the "to revert it" line must repeat.
@@ -163,7 +163,7 @@ pub async fn preview(
     let mut can_undo = false;
     match undo.plan(&flags.options).await {
         Ok((plan, _)) => {
-            undo.show(&plan, false);
+            undo.print_plan(&plan, false);
             // The web UI can only write the selected key, and cannot check guards on other keys.
             can_undo = matches!(&plan.writes[..], [write] if write.guards.is_empty() && selection.contains(&write.key));
             if !can_undo && !plan.writes.is_empty() {
@@ -208,7 +208,7 @@ pub async fn run(
         && !past.is_revert();
     anyhow::ensure!(
         !is_end_of_snapshot || create + change + delete + not_written > 0,
-        "the snapshot's newest revision has nothing to restore; if it was taken after the accident, find the accident's revision with `incidents` or `log`, and use --at"
+        "the snapshot's newest revision has nothing to restore; if it was taken after the incident, find the accident's revision with `incidents` or `log`, and use --at"
     );
     Ok(undo.report)
 }
@@ -253,11 +253,11 @@ impl<'a> Undo<'a> {
                 conflicts.push(write.item.clone());
             }
         }
-        self.show(&plan, !terminating.is_empty());
+        self.print_plan(&plan, !terminating.is_empty());
         self.report.planned_at = header.revision;
         // Kubernetes objects depend on each other, so applying only part of the plan may be unsafe.
         if !conflicts.is_empty() && plan.writes.iter().any(|write| !write.item.kind.is_empty()) {
-            self.row("failed", &conflicts, true, WRITTEN_SINCE);
+            self.print_row("failed", &conflicts, true, WRITTEN_SINCE);
             bail!("nothing was written; repeat the undo to see a new plan");
         }
         plan.writes.retain(|write| !conflicts.contains(&write.item));
@@ -350,7 +350,7 @@ impl<'a> Undo<'a> {
             new.writes.into_iter().map(|write| (write.key.clone(), write)).collect();
         let (mut failed, mut has_objects) = (Failures::new(), false);
         for write in std::mem::take(&mut plan.writes) {
-            // Terminating objects may change, except volumes: once a volume is deleted, its data may be gone.
+            // Tolerate changes to terminating objects, except for PVs: once a PV is deleted, its data may be gone.
             let is_terminating = write.action == Action::Create
                 && write.current.is_some()
                 && !self.is_volume(&write)
@@ -435,7 +435,7 @@ impl<'a> Undo<'a> {
         self.print_line(&format!("to revert it, run: {command} {}", words.join(" ")));
     }
 
-    fn show(&mut self, plan: &Plan, is_being_deleted: bool) {
+    fn print_plan(&mut self, plan: &Plan, is_being_deleted: bool) {
         let past = self.past;
         let revision = past.revision;
         let headline = match &past.cause {
@@ -452,7 +452,7 @@ impl<'a> Undo<'a> {
         let [create, change, replace, delete] = verbs.map(|(action, verb)| {
             let writes = plan.writes.iter().filter(|write| write.action == action);
             let items: Vec<_> = writes.map(|write| write.item.clone()).collect();
-            self.row(verb, &items, action != Action::Create, "");
+            self.print_row(verb, &items, action != Action::Create, "");
             items.len()
         });
         let (mut leave, mut not_written) = (0, 0);
@@ -461,7 +461,7 @@ impl<'a> Undo<'a> {
                 if reason.is_loss { ("omit", &mut not_written) } else { ("leave", &mut leave) };
             *count += items.len();
             self.reported.extend(items.iter().filter(|_| reason.is_loss).cloned());
-            self.row(
+            self.print_row(
                 verb,
                 items,
                 ![TRANSIENT, FILTERED_OUT, DIFFERS, RECREATED].contains(reason),
@@ -527,7 +527,7 @@ impl<'a> Undo<'a> {
     }
 
     /// Prints one row of the plan. Many objects are summarized as counts per kind, unless `list_names` is set.
-    fn row(&mut self, verb: &str, items: &[Item], list_names: bool, reason: &str) {
+    fn print_row(&mut self, verb: &str, items: &[Item], list_names: bool, reason: &str) {
         if items.is_empty() {
             return;
         }
@@ -569,7 +569,7 @@ impl<'a> Undo<'a> {
         for attempt in 1.. {
             if !terminating.is_empty() {
                 self.wait_for_deletion_passes(terminating).await?;
-                // Delete stalled ReplicaSets. The new plan then recreates them along with the other objects.
+                // Delete ReplicaSets that no longer replace their Pods. The new plan then recreates them.
                 let current = self.cluster.current_state(&self.past.selection).await?;
                 let stalled = self.stalled_replica_sets(&current, terminating);
                 self.save(&stalled)?;
@@ -578,7 +578,7 @@ impl<'a> Undo<'a> {
                 }
                 let new = self.plan(&self.flags.options).await?.0;
                 (writes, late_skips) = (new.writes, new.skipped);
-                // A volume that has vanished during the pass was reclaimed.
+                // A PV that disappeared during the deletion pass has lost its data, unless its policy was `Retain`.
                 let registry = &self.past.selection.registry;
                 let is_reclaimed = |write: &mut Write| {
                     let planned = confirmed.get(&write.key).and_then(|old| old.current.as_ref());
@@ -603,7 +603,7 @@ impl<'a> Undo<'a> {
                 );
             }
             let failed = self.write(&writes, &mut done).await?;
-            // The controller can write the status of a container between the plan and the write.
+            // Retry if a controller updated the status of a Namespace or CRD between planning and writing.
             let is_pending = |key: &Bytes| {
                 writes.iter().any(|write| write.key == key)
                     && !done.iter().any(|write| write.key == key)
@@ -624,8 +624,9 @@ impl<'a> Undo<'a> {
         Ok(done)
     }
 
-    /// Waits until the controller of each terminating container has finished one pass over its objects. A pass cannot be interrupted,
-    /// and ends with an update of the container. Meanwhile the `deletionTimestamp` keeps other controllers from recreating the deleted objects.
+    /// Waits until the controller of each terminating Namespace or CRD has finished one deletion pass over its objects.
+    /// A pass cannot be interrupted, and ends with an update of the Namespace or CRD. During the wait, the
+    /// `deletionTimestamp` keeps other controllers from recreating the deleted objects.
     async fn wait_for_deletion_passes(&self, terminating: &BTreeSet<Bytes>) -> anyhow::Result<()> {
         let (cluster, past, selection) = (self.cluster, self.past, &self.past.selection);
         let _progress = ProgressLines::of("Waiting for the controller to pause");
@@ -715,7 +716,7 @@ impl<'a> Undo<'a> {
                 } else {
                     ("check", "its Deployment has recreated it with a new UID")
                 };
-                self.row(verb, &[creation.item], true, reason);
+                self.print_row(verb, &[creation.item], true, reason);
             }
         }
         Ok(())
@@ -773,7 +774,7 @@ impl<'a> Undo<'a> {
                 .extend(terminating.iter().filter_map(|key| self.finalizer_repair(&current, key)));
             let items: Vec<_> = plan.writes.iter().map(|write| write.item.clone()).collect();
             if !items.is_empty() && repairs < MAX_REPAIRS {
-                self.row("repair", &items, true, "");
+                self.print_row("repair", &items, true, "");
                 let failed = self.write(&plan.writes, &mut done).await?;
                 self.report_failures(failed);
                 continue;
@@ -785,7 +786,12 @@ impl<'a> Undo<'a> {
                 .flatten();
             let recreated: Vec<_> =
                 recreated.filter(|item| created.values().any(|other| other == item)).collect();
-            self.row("check", &recreated, true, "controllers have recreated them with new UIDs");
+            self.print_row(
+                "check",
+                &recreated,
+                true,
+                "controllers have recreated them with new UIDs",
+            );
             let is_lost = |key: &Bytes| {
                 is_gone(key) && registry.name(key).is_some_and(|name| !name.is_transient())
             };
@@ -822,7 +828,7 @@ impl<'a> Undo<'a> {
     fn report_failures(&mut self, failed: Failures) {
         for (reason, items) in failed {
             self.report.not_written += items.len();
-            self.row("failed", &items, true, &reason);
+            self.print_row("failed", &items, true, &reason);
             self.reported.extend(items);
         }
     }
@@ -875,11 +881,16 @@ impl<'a> Undo<'a> {
                                 if self.reported.remove(&write.item) {
                                     self.report.not_written -= 1;
                                     let item = std::slice::from_ref(&write.item);
-                                    self.row("create", item, true, "they now pass the checks");
+                                    self.print_row(
+                                        "create",
+                                        item,
+                                        true,
+                                        "they now pass the checks",
+                                    );
                                 }
                             } else if self.is_regenerated(write).await? {
                                 let item = std::slice::from_ref(&write.item);
-                                self.row(
+                                self.print_row(
                                     "leave",
                                     item,
                                     true,
@@ -992,7 +1003,7 @@ impl<'a> Undo<'a> {
         let group = |units: &[&[Write]]| {
             operation(nested(units.iter().map(|unit| operation(conditional_txn(unit))).collect()))
         };
-        // A single unit is sent without nesting, so that it can use the member's full limits.
+        // A single unit is sent without nesting, because nesting counts toward the server's transaction limits.
         let request = match units[..] {
             [unit] => conditional_txn(unit),
             _ => nested(units.chunks(GROUP_KEYS).map(group).collect()),

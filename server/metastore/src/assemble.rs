@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use crate::memory_budget::MemoryBudget;
 
-/// Bytes that gRPC adds to the largest request; etcd's `grpcOverheadBytes`.
+/// The allowance for gRPC overhead on top of `--max-request-bytes`; etcd's `grpcOverheadBytes`.
 const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 const MEBIBYTE: u64 = 1 << 20;
 /// Log bytes between snapshots, unless `--snapshot-count` is set. The memory engine replays this much in under a
@@ -52,7 +52,7 @@ pub fn lease_ttl_min(config: &Config) -> i64 {
     metastore_lease::minimum_ttl_seconds(config.heartbeat_interval, config.election_timeout)
 }
 
-/// The Raft log may use 1/16 of its volume, or 1/4 while a follower is lagging.
+/// The Raft log may use 1/16 of its file system, or 1/4 while a follower is lagging.
 const LOG_VOLUME_DIVISOR: u64 = 16;
 
 /// Builds the Raft options.

@@ -94,7 +94,8 @@ pub async fn resolve_identity(
     }
 }
 
-/// The member that seeds a new mirror, or `None` if this member is joining an existing one.
+/// Returns this member if it is the first member of a new mirror cluster, which copies the source cluster's data.
+/// Returns `None` if this member is joining an existing cluster.
 ///
 /// # Errors
 /// [`BootstrapError::Configuration`] unless `--initial-cluster` lists exactly this member. Fix the option.

@@ -44,12 +44,12 @@ pub fn generate_certificates(config: &mut Config) -> Result<(), TlsError> {
         ("peer", &mut config.peer_tls, peer_hosts),
         ("client", &mut config.client_tls, client_hosts),
     ] {
-        generate(side, settings, &directory.join(side), &hosts, years)?;
+        generate_if_auto_tls(side, settings, &directory.join(side), &hosts, years)?;
     }
     Ok(())
 }
 
-fn generate(
+fn generate_if_auto_tls(
     side: &str,
     settings: &mut TlsSettings,
     directory: &Path,
@@ -145,8 +145,8 @@ pub fn bind_peers(config: &Config) -> Result<Vec<PeerSocket>, RunError> {
         .collect()
 }
 
-/// Closes incoming peer connections for as long as this is polled. Used until the member has its id, because members
-/// that start together query each other and must not wait.
+/// Closes incoming peer connections for as long as this future is polled. Used before Raft starts: members that start
+/// together query each other's peer ports, and would otherwise wait for those requests to time out.
 pub async fn refuse_connections(sockets: &[PeerSocket]) -> Infallible {
     // This fails if file descriptors run out. Peers then wait instead of being refused, which is harmless.
     let _ = futures::future::join_all(sockets.iter().map(|peer| peer.socket.refuse_connections()))
@@ -254,7 +254,7 @@ impl ClientSocket {
         Ok(true)
     }
 
-    /// Unbinds the address.
+    /// Closes the socket, so that the source cluster can bind the address again.
     pub fn unbind(&mut self) {
         self.socket = None;
     }

@@ -11,7 +11,7 @@ const BYTES_MIN: u64 = 64 * MEBIBYTE;
 /// With a budget this small, freed memory that the allocator retains can get the member OOM-killed.
 const LOW_MEMORY_BYTES_MAX: u64 = 256 * MEBIBYTE;
 
-/// The shares of the budget, in bytes. The rest is for requests in flight, the log, and the allocator.
+/// The shares of the budget, in bytes. The rest is for requests in flight, the Raft log, and allocator overhead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
     /// RocksDB's memtables and block cache.
@@ -34,7 +34,7 @@ impl MemoryBudget {
         // RocksDB maps memory for its cache up front, and aborts if that fails.
         let machine = rustix::system::sysinfo();
         let total = machine.totalram.saturating_mul(machine.mem_unit.into());
-        // An autoscaler may have lowered the limit since the operator set the option.
+        // An autoscaler may have lowered the cgroup limit since the operator set `--memory-budget-bytes`.
         let limit = cgroup_limit(Path::new("/"));
         let bytes = Some(bytes.min(limit.unwrap_or(total))).filter(|bytes| *bytes > 0);
         Self::of(bytes.or(limit).unwrap_or(DEFAULT_BYTES))

@@ -1,4 +1,4 @@
-//! Sets up mirroring from the configuration.
+//! Sets up mirroring for a live migration. The *source* is the cluster whose data this cluster replicates.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -163,7 +163,7 @@ pub async fn wait_for_missing_source(keyspace: &Keyspace, source: &Source) -> St
     }
 }
 
-/// Seeds a new cluster from the source.
+/// Initializes a new cluster's data directory from a snapshot of the source cluster.
 ///
 /// # Errors
 /// [`RunError::Fatal`] if the snapshot cannot be downloaded or imported. The next start retries.

@@ -25,7 +25,7 @@ use metastore_network::tls::PeerCertificate;
 const CERTIFICATE_IGNORED: &str = "CommonName of client sending a request against gateway will be \
     ignored and not used as expected";
 
-/// How long a request waits for the member to catch up. This is etcd's request timeout.
+/// How long a request waits for a starting member to become ready. This is etcd's default request timeout.
 const READY_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The services that a member offers to clients.

@@ -1,7 +1,7 @@
 //! The startup and shutdown sequence of a member.
 //!
 //! ```text
-//! prepare_process ─► BoundSockets::open ─► identify ─► MemberData::open ─► join ─► serve ─► wait_for_exit ─► drain ─► stop
+//! prepare_process ─► BoundSockets::open ─► resolve_identity ─► MemberData::open ─► join ─► serve ─► wait_for_exit ─► drain ─► stop
 //! ```
 //!
 //! Each step returns what the next one needs, so the compiler enforces their order.
@@ -63,8 +63,8 @@ const PEER_HTTP_BACKLOG: usize = 256;
 /// sets the version after one second.
 const CLUSTER_VERSION_WAIT_MAX: Duration = Duration::from_secs(2);
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Timeout for the final flush, which only speeds up the next start. Time left over from the leadership transfer is
-/// added.
+/// Timeout for flushing the storage engine at shutdown, which only speeds up the next start. Any unused part of the
+/// leadership transfer's timeout is added to this timeout.
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a member until it is stopped.
@@ -92,7 +92,8 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     let directory = prepare_data_directory(&config)?;
     marker::check_not_merged(&directory, config.wal_dir.as_deref())?;
     let sockets = BoundSockets::open(&mut config)?;
-    // Only after binding the ports, so that a duplicate process cannot free a running member's reserved disk space.
+    // The member reserves disk space in a file. Release that space only after binding the ports, so that a duplicate
+    // process cannot release the space of a running member.
     reserve::release_if_needed(&directory);
     // RocksDB's file modes can only be set through the umask. Set it late, so that sockets and logs stay accessible.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
@@ -102,7 +103,8 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         return Ok(());
     };
     let health = assemble::health(&config, &identity)?;
-    // Repair only once a peer is intact. If all members are corrupt (a bug, a shared disk), their files must be kept.
+    // Start the repair only after a peer reports intact storage. If all members are corrupt (through a bug or a shared
+    // disk), there is no copy to repair from, so their files must stay in place.
     if !config.force_new_cluster
         && let Some(peer_urls) = health.postpone_store_repair()
     {
@@ -531,7 +533,8 @@ fn serve(
     tokio::spawn(async move {
         // As in etcd, a member is not ready until it has published its name and client URLs.
         tasks::publish(Arc::clone(&member)).await;
-        // etcd catches up implicitly, because it publishes through Raft at every start. Here the wait is explicit.
+        // Wait until this member has caught up with the leader. etcd needs no such step, because it publishes its
+        // attributes through Raft at every start.
         if !tasks::catch_up(&member).await {
             return;
         }
@@ -661,7 +664,7 @@ fn log_shutdown(config: &Config, text: &'static str) {
 /// Transfers leadership to the most up-to-date voter, preferring the longest connected, and flushes the engine.
 async fn stop_gracefully(member: &Member, election_timeout: Duration) {
     let started = Instant::now();
-    // A longer attempt would cost clients more than an ordinary election.
+    // A longer leadership transfer would block clients for more time than an ordinary election.
     let transfer_timeout = election_timeout * 7 / 10;
     let replication = &member.replication;
     if replication.is_leader() {

@@ -18,7 +18,7 @@ use crate::SimulationPlan;
 use crate::clients::{Shared, invoke, invoke_with_timeout};
 use crate::member::{Endpoint, peer_url};
 
-/// IDs are never reused, so this limits how many members a simulation can add.
+/// The highest member ID. IDs are never reused, so this limits how many members a simulation can add.
 pub(crate) const MEMBER_ID_MAX: u64 = 16;
 /// Maximum delay between changes, in milliseconds.
 const DELAY_MAX: u64 = 700;
@@ -103,7 +103,7 @@ impl Administrator {
                 }
             }
             6..8 => self.remove(target).await,
-            // The newest member has installed a snapshot, but has not built one yet.
+            // Make the newest voter the leader, so that it has to send a snapshot that it installed and did not build.
             8 => self.move_leader(voters.last().copied().unwrap_or(target)).await,
             _ => self.move_leader(target).await,
         }
@@ -131,7 +131,7 @@ impl Administrator {
         }
     }
 
-    /// Picks a member to call. During faults, it may be a process that never joined.
+    /// Picks a member to call. While faults are injected, it may pick a process that never joined the cluster.
     fn endpoint(&mut self) -> Endpoint {
         let is_healed = self.shared.changes.stop.load(Ordering::Relaxed);
         let healthy = self.members.iter().filter(|_| is_healed);
@@ -162,7 +162,7 @@ impl Administrator {
             peer_urls: vec![peer_url(id)],
             ..MemberRecord::default()
         };
-        // Start the member regardless: the change may commit even if the call fails.
+        // Start the new member whatever the response is, because the change may commit even if the call fails.
         let cluster = members.members.keys().map(|id| id.0).chain([id]).collect();
         self.shared.changes.pending_starts.lock().push((id, cluster));
         let retry_errors = [EtcdError::MemberExist, EtcdError::PeerURLExist];
@@ -184,7 +184,8 @@ impl Administrator {
         self.change(Change::Remove(id), &[EtcdError::MemberNotFound]).await;
     }
 
-    /// Sends a membership change to one member. `retry_errors` fail the run unless the change was sent before.
+    /// Sends a membership change to one member. `retry_errors` are the errors that only a repeated request may get, so
+    /// the simulation fails if the first request for a change gets one.
     async fn change(&mut self, change: Change, retry_errors: &[EtcdError]) {
         let is_first = !self.requested.contains(&change);
         self.requested.push(change.clone());

@@ -33,8 +33,9 @@ const KEYS: u32 = 4;
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The first client's write timeout. It outlasts most partitions, so that members get to resend writes.
 const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(4);
-/// Clients with this ID or higher keep using a member while it responds. The other clients soon block on a partitioned
-/// member, and without write load no member would fall far behind.
+/// Clients with this ID or higher keep using a member while it responds. The other clients pick a random member for
+/// each request, so they soon block on a partitioned member. The sticky clients keep writing meanwhile, which makes the
+/// partitioned member fall far behind.
 const FIRST_STICKY_CLIENT: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// Maximum delay between operations, in milliseconds.
@@ -52,7 +53,6 @@ pub(crate) struct Shared {
     pub(crate) slowest_write: AtomicU64,
     pub(crate) operations: Mutex<Vec<RecordedOp>>,
     pub(crate) watches: Mutex<Vec<WatchRecord>>,
-    /// Membership changes.
     pub(crate) changes: MembershipChanges,
     /// Whether permissions are still being changed.
     pub(crate) changing_permissions: AtomicBool,

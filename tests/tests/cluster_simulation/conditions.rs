@@ -1,6 +1,7 @@
 //! Baseline network and disk conditions, before any faults.
 //!
-//! A tick is a millisecond, and timers are scaled to 0.3 of their defaults. So 150 ms here correspond to 500 ms.
+//! A tick is a millisecond. The simulation shortens the Raft timeouts to 30% of their defaults, so a latency of 150 ms
+//! here equals 500 ms with the defaults.
 
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -37,7 +38,7 @@ impl Conditions {
     /// A single data center, where sending a snapshot takes about one election timeout.
     pub(crate) const LOW_BANDWIDTH: Self = Self { bytes_per_tick: 300.0, ..Self::IDEAL };
 
-    /// Corresponds to 400 ms round trips and 500 ms syncs with default timers.
+    /// High latency and slow disks. With the default Raft timeouts, this equals 400 ms round trips and 500 ms syncs.
     pub(crate) const WORST: Self = Self { base_latency: 60, sync_ticks: 150, ..Self::IDEAL };
 
     /// The maximum latency, with fast disks.
@@ -75,7 +76,7 @@ impl Conditions {
         2 * round_trip + 4 * (self.sync_ticks + 5) + retransmissions + 20
     }
 
-    /// Like [`Self::write_ticks_max`], after an idle period. The leader may first have to renew its lease.
+    /// Like [`Self::write_ticks_max`], after an idle period. The leader may first have to renew its leader lease.
     pub(crate) fn first_write_ticks_max(&self) -> u64 {
         self.write_ticks_max() + self.base_latency
     }

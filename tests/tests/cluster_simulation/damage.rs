@@ -1,6 +1,6 @@
 //! Storage corruption, and the scenarios that inject it.
 //!
-//! Only a minority of the members is ever damaged, and the membership is fixed until they have healed.
+//! Only a minority of the members is ever damaged, and the membership is fixed until the damaged members are repaired.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,8 @@ use crate::{
     Event, FAULTS, PROGRESS_WRITES, SETTLING_TICKS, SLOW_DISKS, Simulation, SimulationPlan,
 };
 
-/// How often one member may be damaged per run. More would hit the repair rate limit.
+/// How often one member may be damaged per run. The server limits how often a member repairs its storage, and further
+/// damage would exceed that limit.
 const DAMAGES_MAX: usize = 2;
 const BLOCK_BYTES: usize = 512;
 
@@ -43,7 +44,8 @@ impl Damage {
         Self::Metadata,
     ];
 
-    /// Whether the damage may affect the log's last write. After a power failure, that would pass for a torn write.
+    /// Whether the damage may affect the log's last write. Such damage is never combined with a power failure, because
+    /// the member could not distinguish it from a torn write.
     const fn may_hit_the_tail(self) -> bool {
         matches!(self, Self::FlippedBitInLog | Self::ZeroedEndOfLog | Self::NewestSegmentDeleted)
     }
@@ -57,7 +59,7 @@ fn files_recursive(directory: &Path) -> Vec<PathBuf> {
 /// Flips a bit in every file with this name. Old copies may remain, because they are deleted in the background.
 fn flip_bit(directory: &Path, name: &str, salt: usize) {
     for path in files_recursive(directory).into_iter().filter(|path| path.ends_with(name)) {
-        // Skip the snapshot's version, or the member would stop and ask for an upgrade.
+        // Leave the snapshot's format version intact, or the member would stop and ask for an upgrade.
         let skipped = if name.ends_with(".snapshot") { 8 } else { 0 };
         if let Some(mut bytes) = fs::read(&path).ok().filter(|bytes| bytes.len() > skipped) {
             let offset = skipped + salt % (bytes.len() - skipped);
@@ -161,7 +163,7 @@ impl Simulation {
         self.members.get_mut(&id).unwrap()
     }
 
-    /// Stops one of the designated victims, and damages its files.
+    /// Stops one of the members in `corruption_targets`, and damages its files.
     pub(crate) fn damage_a_member(&mut self) {
         let Some(&id) = self.corruption_targets.choose(&mut self.random) else {
             return;
@@ -254,7 +256,10 @@ pub(crate) fn follower_loses_committed_write(
 }
 
 /// Runs [`follower_loses_committed_write`]. `choice` selects a kind of damage, or a restore from a stale backup.
-pub(crate) fn loss_with_any_damage(seed: u64, choice: u64) -> Result<String, String> {
+pub(crate) fn follower_loses_write_to_storage_fault(
+    seed: u64,
+    choice: u64,
+) -> Result<String, String> {
     follower_loses_committed_write(
         seed,
         Damage::ALL.get(choice as usize % (Damage::ALL.len() + 1)).copied(),

@@ -1,6 +1,7 @@
 //! Raft's cross-member safety properties, checked on every event that could violate them.
 //!
-//! Clients only notice a violation if further faults hit within milliseconds. These checks do not depend on such luck.
+//! A violation only becomes visible to clients if further faults follow within milliseconds, which is rare. These
+//! checks therefore inspect the members directly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ use crate::replay;
 pub(crate) struct Invariants {
     /// The highest term in which each member has persisted a vote.
     written_terms: Mutex<BTreeMap<u64, u64>>,
-    /// For each member whose log was damaged, the term of the last vote it has persisted since.
+    /// For each member whose log was damaged, the term of the last vote that it persisted after the damage.
     terms_after_damage: Mutex<BTreeMap<u64, u64>>,
     /// Members that have written a vote in a new term since this list was last drained.
     pub(crate) new_votes: Mutex<Vec<u64>>,
@@ -26,7 +27,7 @@ pub(crate) struct Invariants {
 }
 
 impl Invariants {
-    /// A member's term never decreases, even after a power failure.
+    /// Records a persisted vote. Asserts that the member's term never decreases, even after a power failure.
     pub(crate) fn vote_written(&self, member: u64, term: u64) {
         let mut terms = self.written_terms.lock();
         let highest = terms.entry(member).or_default();
@@ -43,7 +44,7 @@ impl Invariants {
         }
     }
 
-    /// Allows a member's term to decrease once.
+    /// Allows a member's term to decrease once, because damage to its log may have destroyed its vote.
     pub(crate) fn vote_may_be_lost(&self, member: u64) {
         self.terms_after_damage.lock().insert(member, 0);
     }
@@ -75,7 +76,7 @@ impl Invariants {
         let first = applied.entry(index).or_insert_with(|| (term, command.clone()));
         assert!(
             *first == (term, command),
-            "member {member} applies entry {index} of term {term}, but another one of term {} was applied there",
+            "member {member} applies entry {index} of term {term}, but an entry of term {} was applied at that index",
             first.0
         );
     }

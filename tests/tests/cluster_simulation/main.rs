@@ -4,14 +4,14 @@
 //! partitions, crashes, power failures, pauses and membership changes. Clients may only notice higher latency: their
 //! histories must be linearizable, their watches complete, and their leases must not expire early.
 //!
-//! Members run the server's real code. Disks, network and clocks are simulated, and clients call a member where gRPC
-//! would. Each member has its own runtime, so that it can be killed or paused at any time.
+//! Members run the server's real code. Disks, network and clocks are simulated, and clients bypass gRPC and call a
+//! member's functions directly. Each member has its own runtime, so that it can be killed or paused at any time.
 //!
 //! Logs are purged early, so that new and lagging members need snapshots. Those members are then made leader, so that
 //! they have to forward the snapshot they received.
 //!
-//! A seed replays exactly, and a failure prints the command for it. Add `RUST_LOG=info` for the members' logs. `make simulate`
-//! explores fresh seeds.
+//! A seed replays exactly, and a failure prints the command that replays it. Add `RUST_LOG=info` for the members' logs.
+//! `make simulate` explores fresh seeds.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -67,7 +67,8 @@ const REGRESSION_SEEDS: &[u64] = &[
     1573,
     // A failed disk was reported as a violation of Raft's invariants.
     170_501_993_838_227,
-    // False positive: the store of a member was damaged while it was recovering its vote.
+    // False positive: the simulation damaged the store of a member that was still recovering the Raft vote it had lost
+    // to earlier damage.
     89_453_949_115_933,
     // False positive: the simulation did not record that a member had created its log.
     16_439_274_025_669,
@@ -83,7 +84,8 @@ const REGRESSION_SEEDS: &[u64] = &[
 const DEFAULT_DURATION: Duration = Duration::from_secs(10 * 60);
 /// The seed modulo this number selects the scenario, see [`run_scenario`].
 const SCENARIOS: u64 = 9;
-/// Maximum number of runs to detect a log that skips fsync. Each run has a better than even chance.
+/// The simulation must detect a Raft log that skips fsync within this many runs. Each run detects that bug with a
+/// probability above 50%.
 const NO_SYNC_RUNS_MAX: u64 = 40;
 const CLIENTS: u32 = 5;
 const WATCHERS: u32 = 2;
@@ -95,19 +97,19 @@ const FAULTS_START: u64 = 1_000;
 const FAULTS_END: u64 = 10_000;
 /// A healed cluster must recover and converge within this time.
 const RECOVERY_TICKS_MAX: u64 = 30_000;
-/// Time to settle after the last change in membership or conditions. Three seconds correspond to ten with default
-/// timers.
+/// Time to settle after the last change in membership or conditions. The simulation shortens the Raft timeouts, so 3 s
+/// here equals 10 s with the defaults.
 const SETTLING_TICKS: u64 = 3_000;
-/// How long the steady state is then observed.
+/// How long the steady state is observed after the cluster has settled.
 const STEADY_TICKS: u64 = 2_000;
-/// How long the workload pauses. Much longer than the leader lease.
+/// How long the clients pause to leave the cluster idle. The pause is much longer than the leader lease.
 const IDLE_TICKS: u64 = 1_000;
 /// Number of acknowledged writes that counts as progress.
 const PROGRESS_WRITES: u64 = 20;
 /// The timeout of a leadership transfer, and the time allowed for recovering from one.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 const TRANSFER_RECOVERY_TICKS: u64 = 4_000;
-/// How long a member that receives a snapshot is watched.
+/// How long a client keeps a watch open on a member that has started to receive a snapshot.
 const SNAPSHOT_WATCH_DURATION: Duration = Duration::from_secs(1);
 
 /// An event scheduled for a tick.
@@ -128,7 +130,7 @@ pub(crate) struct SimulationPlan {
     pub(crate) initial_members: u64,
     /// Whether there are random faults.
     pub(crate) has_faults: bool,
-    /// Whether the membership changes during those faults.
+    /// Whether the membership changes while random faults are injected.
     pub(crate) changes_members: bool,
     /// How many members are added at the end. Before each addition, the newest voter is made leader.
     pub(crate) final_additions: u64,
@@ -274,7 +276,7 @@ impl Simulation {
         self.apply_membership_changes();
         self.upgrade_stopped_members();
         self.restart_for_repairs();
-        self.target_rare_windows();
+        self.react_to_snapshots_and_votes();
         match self.failures.lock().first() {
             Some(failure) => Err(failure.clone()),
             None => Ok(()),
@@ -344,7 +346,7 @@ impl Simulation {
 
     /// Starts watchers and injects faults in windows that random timing rarely hits: during a snapshot transfer, and
     /// right after a vote is persisted.
-    fn target_rare_windows(&mut self) {
+    fn react_to_snapshots_and_votes(&mut self) {
         let has_faults = self.has_faults && self.tick < FAULTS_END;
         let receivers = std::mem::take(&mut *self.snapshots.receivers.lock());
         for member in receivers {
@@ -432,7 +434,8 @@ impl Simulation {
             Event::Crash { member, kind } => {
                 self.record(format!("crash {member}: {kind:?}"));
                 self.members.get_mut(&member).unwrap().crash(kind);
-                // A quick restart rejoins the election or write that was in progress.
+                // Sometimes restart quickly, so that the member returns while an election or write is still in
+                // progress.
                 let delay_max = if self.random.random_bool(0.25) { 20 } else { 1_500 };
                 self.schedule(1, delay_max, Event::Start { member });
             }
@@ -499,7 +502,7 @@ impl Simulation {
                 self.propose_new_command(id);
             }
             8 => {
-                // Slow disks first, so that many writes are in flight.
+                // Slow down the disks first, so that many writes are in flight when the power fails.
                 self.record("all disks become slow, and then all members lose power".into());
                 let after = self.random.random_range(1..=200);
                 for member in up {
@@ -551,7 +554,7 @@ impl Simulation {
         // Power usually fails mid-write, so the process sees I/O errors before it dies.
         let operations = self.random.random_range(1..=6);
         self.members[&id].disk.lose_power_at_operation(operations);
-        self.record(format!("power of {id} fails in {operations} operations"));
+        self.record(format!("power of {id} fails in {operations} disk operations"));
         self.schedule(1, 40, Event::Crash { member: id, kind: Crash::PowerLost });
     }
 
@@ -634,7 +637,7 @@ impl Simulation {
         leaders.into_iter().flatten().next().ok_or_else(|| "no member knows a leader".to_owned())
     }
 
-    /// Commits enough no-ops to purge the entries that an absent member needs.
+    /// Commits no-ops until the leader has purged the log entries that a stopped or partitioned follower needs.
     fn purge_log(&mut self, leader: u64) -> Result<(), String> {
         let committed = self.spawn_on(leader, |member| {
             Box::pin(async move {
@@ -702,7 +705,7 @@ impl Simulation {
     fn stop_and_check(&mut self) -> Result<String, String> {
         self.shared.changes.stop.store(true, Ordering::Relaxed);
         self.shared.stop.store(true, Ordering::Relaxed);
-        // All other references are held by clients.
+        // Each client holds a reference to `shared`, so a count of 1 means that all clients have exited.
         self.step_until("the clients exit and their watches catch up", |sim| {
             Arc::strong_count(&sim.shared) == 1
         })?;
@@ -937,16 +940,18 @@ fn all_events(member: &Server) -> Vec<Change> {
 fn run_scenario(seed: u64) -> Result<String, String> {
     match seed % SCENARIOS {
         0 => transfers_during_snapshots(seed),
-        5 if seed % ROCKSDB_ONE_IN == 1 => response_lost_in_a_snapshot(seed),
+        5 if seed % ROCKSDB_ONE_IN == 1 => snapshot_includes_unacknowledged_write(seed),
         1 | 4 | 7 => damage::damage_with_faults(seed),
-        2 if seed % 5 < 2 => damage::loss_with_any_damage(seed, seed / 45 + seed % 5),
+        2 if seed % 5 < 2 => {
+            damage::follower_loses_write_to_storage_fault(seed, seed / 45 + seed % 5)
+        }
         2 if seed % 5 == 2 => damage::corrupt_leader_snapshot(seed),
         _ => Simulation::new(seed, FAULTS).run(),
     }
 }
 
-/// Transfers leadership while a lagging follower is receiving a snapshot. The target is first that follower, then the
-/// other follower, and finally a paused member.
+/// Transfers leadership while a lagging follower is receiving a snapshot. The transfer's target is first that follower,
+/// then the other follower, and finally a paused member.
 fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, LOW_BANDWIDTH);
     for round in 0..3 {
@@ -985,7 +990,7 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
 }
 
 /// A follower forwards a write and misses the response. A later leader sends it a snapshot that includes the write.
-fn response_lost_in_a_snapshot(seed: u64) -> Result<String, String> {
+fn snapshot_includes_unacknowledged_write(seed: u64) -> Result<String, String> {
     let mut simulation =
         Simulation::new(seed, SimulationPlan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS });
     let leader = simulation.wait_for_leader()?;
@@ -1072,7 +1077,8 @@ fn a_cluster_with_faults_stays_linearizable_and_loses_nothing() {
     check(metastore_tests::seeds(RUNS).with_regressions(REGRESSION_SEEDS), run_scenario);
 }
 
-/// The trace covers every peer message, fault, applied entry, operation and watch response, with timestamps.
+/// Compares the trace hashes of two runs with the same seed. The trace covers every peer message, fault, applied entry,
+/// operation and watch response, with timestamps.
 #[test]
 fn a_seed_replays_exactly() {
     let scenario: Scenario = |seed| Simulation::new(seed, FAULTS).run();
@@ -1102,10 +1108,11 @@ fn a_member_that_lost_a_write_does_not_vote_for_a_leader_without_it() {
 
 #[test]
 fn a_write_whose_response_is_lost_in_a_snapshot_is_not_resent() {
-    check([metastore_tests::seed()], response_lost_in_a_snapshot);
+    check([metastore_tests::seed()], snapshot_includes_unacknowledged_write);
 }
 
-/// Each new member gets a snapshot, because the log was purged. It then becomes leader and sends one to the next.
+/// Each new member gets a snapshot, because the log was purged. It then becomes leader and sends a snapshot to the next
+/// new member.
 #[test]
 fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
     check([metastore_tests::seed()], |seed| {
@@ -1137,7 +1144,7 @@ fn election_succeeds_with_high_latency_and_slow_disks() {
     });
 }
 
-/// Connecting and voting together take longer than the vote timeout.
+/// At this latency, opening a peer connection and then requesting a vote takes longer than the vote request's timeout.
 #[test]
 fn election_succeeds_with_high_latency_over_new_connections() {
     check([metastore_tests::seed()], |seed| {
@@ -1219,9 +1226,9 @@ fn simulation_detects_missing_log_fsync() {
             Simulation::new(seed, SimulationPlan { skips_sync: true, ..FAULTS }).run()
         });
         println!("seed {}: {}", run.seed, run.verdict());
-        // A run that crashed or hung has found nothing.
+        // A run that crashed or hung does not count as detecting the missing fsync.
         let verdict = run.verdict();
         !run.passed && verdict.starts_with("trace ") && !verdict.contains("is stuck")
     });
-    assert!(detected, "SEED={first}: {NO_SYNC_RUNS_MAX} runs found nothing");
+    assert!(detected, "SEED={first}: {NO_SYNC_RUNS_MAX} runs did not detect the missing fsync");
 }

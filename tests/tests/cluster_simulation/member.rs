@@ -45,12 +45,14 @@ const CLUSTER: u64 = 0x51;
 const LOG_DIRECTORY: &str = "/log";
 /// Prefix of storage errors that a restart cannot repair.
 const OPEN_FAILED: &str = "cannot open the storage";
-/// Shorter than in production, so that more happens in a simulated second.
+/// The Raft timeouts are shorter than in production, so that more happens in a simulated second.
 const HEARTBEAT_MS: u64 = 30;
 const ELECTION_TIMEOUT_MS: u64 = 300;
-/// Low, so that lagging members need a snapshot, as do new ones in most runs.
+/// The range of `--snapshot-count` for initial members. The values are low, so that lagging members need a snapshot, as
+/// do new members in most runs.
 const SNAPSHOT_ENTRIES: std::ops::RangeInclusive<u64> = 40..=400;
-/// High, so that a member that joined and became leader has only the snapshot it received.
+/// The `--snapshot-count` of members that join later. The value is high, so that such a member becomes leader before it
+/// builds a snapshot, and has to send the snapshot that it received.
 const JOINER_SNAPSHOT_ENTRIES: u64 = 1_000;
 const CATCHUP_ENTRIES: u64 = 20;
 /// After this many entries, an initial member has purged the log entries that a stopped follower needs.
@@ -116,9 +118,8 @@ pub(crate) struct Environment {
     pub(crate) lease_expiries: Arc<LeaseExpiries>,
     pub(crate) snapshots: Arc<SnapshotCounts>,
     pub(crate) invariants: Arc<Invariants>,
-    /// The engine of all members.
     pub(crate) engine: &'static str,
-    /// Whether logs acknowledge without syncing, a bug that the simulation must catch.
+    /// Whether Raft logs acknowledge writes without syncing them, a bug that the simulation must catch.
     pub(crate) skips_sync: bool,
     pub(crate) conditions: Conditions,
 }
@@ -129,7 +130,7 @@ pub(crate) struct Member {
     pub(crate) disk: SimulatedDisk,
     /// Extra disk latency, in milliseconds.
     disk_delay: Arc<AtomicU64>,
-    /// Set when a crash of this process has been scheduled, so that its errors are expected.
+    /// Set when a crash of this process has been scheduled, in which case its errors do not fail the simulation.
     pub(crate) crash_pending: Arc<AtomicBool>,
     pub(crate) paused_until: u64,
     pub(crate) version: Arc<Version>,

@@ -123,7 +123,6 @@ impl Network {
         }
     }
 
-    /// Creates a one-way partition from `from` to `to`.
     pub(crate) fn partition(&self, from: u64, to: u64) {
         self.state.lock().partitions.insert((from, to));
     }

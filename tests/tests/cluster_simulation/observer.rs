@@ -25,14 +25,13 @@ const REFERENCE_BYTES: usize = 60_000;
 #[derive(Default)]
 pub(crate) struct SnapshotCounts {
     pub(crate) installed: AtomicU64,
-    /// How often a leader fetched a snapshot for sending that it had installed rather than built.
+    /// How often a leader prepared to send a snapshot that it had received from another member.
     pub(crate) forwarded: AtomicU64,
     /// Members that have started receiving a snapshot since this list was last drained.
     pub(crate) receivers: Mutex<Vec<u64>>,
     references: AtomicU64,
 }
 
-/// The state machine of one process.
 pub(crate) struct RecordingStateMachine {
     member: u64,
     inner: Arc<MemberStateMachine>,
@@ -76,7 +75,8 @@ impl RecordingStateMachine {
     /// Returns the snapshot that is to be sent.
     ///
     /// RocksDB's files contain timestamps, and background compactions change their number. Sending them would make
-    /// network timing nondeterministic, so they are sent by reference. Memory engine snapshots are sent as they are.
+    /// network timing nondeterministic, so a fixed-size placeholder is sent that tells the receiver where to copy the
+    /// files from. Memory engine snapshots are sent as they are.
     fn prepare_for_sending(&self, snapshot: SnapshotFiles) -> io::Result<SnapshotFiles> {
         if self.environment.engine == "memory" {
             return Ok(snapshot);

@@ -1,6 +1,7 @@
-//! Grants and revokes permissions during faults, while a guest uses them through any member.
+//! Grants and revokes permissions during faults, while the user `guest` reads and writes keys through random members.
 //!
-//! Each round has a key of its own, so a change whose outcome is unknown cannot affect a later round.
+//! Each round grants and then revokes the permission for a new key, so a change whose outcome is unknown cannot affect
+//! a later round.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -75,7 +76,7 @@ impl Permissions {
             ..Default::default()
         };
         let grant = pb::AuthRoleGrantPermissionRequest { name: GUEST.into(), perm: Some(perm) };
-        // Not retried: the first attempt could be applied after the revocation.
+        // Do not retry the grant, because its first attempt could be applied after the revocation.
         let Some(Ok(_)) = self.propose(Request::AuthRoleGrantPermission(grant)).await else {
             return;
         };
@@ -122,7 +123,8 @@ impl Permissions {
         futures::future::join_all((0..PROBES).map(|_| self.access_as_guest(key, access))).await;
     }
 
-    /// Reads or writes the key as the guest. Forbidden writes go unrecorded, so applying one fails the history check.
+    /// Reads or writes the key as the guest. Writes that must be denied are left out of the history, so the history
+    /// check fails if a member applies one.
     async fn access_as_guest(&self, key: &str, access: Access) {
         let guest = Credentials::CommonName(GUEST.into());
         let endpoint = self.shared.random_endpoint(&mut self.random.lock());

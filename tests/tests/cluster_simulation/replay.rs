@@ -117,7 +117,8 @@ fn run_in_process(seed: u64, scenario: Scenario) -> ! {
     // tokio would otherwise swallow a task's panic.
     panic::set_hook(Box::new(|info| {
         let message = info.to_string();
-        // This panic is expected after an injected disk failure. In other cases, the member's error fails the run.
+        // This panic is expected after an injected disk failure. Ignoring it is safe: if no failure was injected, the
+        // member also returns an error, which fails the run.
         if !message.contains("cannot append to the log") {
             finish(Err(message));
         }

@@ -81,7 +81,8 @@ impl Contents {
     }
 }
 
-/// A member's data directory. Each process gets a new path, so that leftover threads of the previous one do no harm.
+/// A member's data directory. Each process gets a new path, so that leftover threads of the previous process cannot
+/// modify the new process's files.
 pub(crate) struct StoreDisk {
     parent: PathBuf,
     generation: u64,

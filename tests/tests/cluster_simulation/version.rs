@@ -1,4 +1,5 @@
-//! Simulates mixed versions. The older one is this code, and the newer one adds a field to commands.
+//! Simulates mixed versions. The older version is the current server, and the simulated newer version adds a field to
+//! commands.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

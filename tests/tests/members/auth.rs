@@ -23,7 +23,7 @@ use session::Session;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Steps that take longer are logged.
 const SLOW_STEP_THRESHOLD: Duration = Duration::from_secs(2);
-/// The minimum bcrypt cost, because the tests log in often.
+/// Selects the minimum bcrypt cost, because the tests log in often.
 const FAST_BCRYPT: &str = "--bcrypt-cost=4";
 
 /// The servers being compared. The first is etcd, the reference.
@@ -55,8 +55,8 @@ impl Stores {
         members
     }
 
-    /// Starts servers that require client certificates, with a client for each common name. Callers without a `cn-`
-    /// prefix use the first certificate.
+    /// Starts servers that require client certificates, with a client for each common name. Script lines whose caller
+    /// has no `cn-` prefix use the first certificate.
     async fn start_with_certificates(names: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let issuer = TestCa::new("test CA");

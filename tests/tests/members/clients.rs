@@ -188,7 +188,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("put p/1 1", ""),
     ("put p/2 2", ""),
     ("del p/1 p/3 -w fields", ""),
-    // Must come before server-chosen lease IDs make the histories diverge.
+    // Compare the hashes before granting a lease: each server picks its own lease IDs, which affect the hash.
     ("endpoint hashkv", ""),
     ("endpoint hashkv --rev=5 -w json", ""),
     ("lease grant 100", ""),
@@ -235,7 +235,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("lock name echo{space}held", ""),
     ("get --prefix name --count-only -w fields", ""),
     ("unknown-command", ""),
-    // Must be last: after this, a timer can lower the cluster version at any time.
+    // This command must be last. Once a downgrade is enabled, a timer can lower the cluster version at any time.
     ("downgrade enable 3.6.0", ""),
 ];
 
@@ -249,7 +249,6 @@ async fn etcdctl_output_matches_etcd() {
     let mut report = String::new();
     for (line, input) in COMMANDS {
         let (expected, actual) = (expected.run(line, input), actual.run(line, input));
-        // Some commands need further normalization.
         let comparable = |text: &str| match line.split(' ').next() {
             Some("endpoint") if line.contains("status") => status_fields(text),
             // etcd returns a lease's keys in Go map order.
@@ -600,7 +599,7 @@ async fn etcdctl_check_perf_runs_without_errors() {
     })
     .await
     .unwrap();
-    // Ignore its throughput and latency verdicts, since other tests share the CPU. `make bench` measures those.
+    // Ignore etcdctl's performance verdicts, since other tests share the CPU. `make bench` measures performance.
     assert!(output.contains(": Throughput ") && !output.contains("too many errors"), "{output}");
 }
 

@@ -45,7 +45,7 @@ fn options() -> ClusterOptions {
     ClusterOptions::new(server_under_test())
 }
 
-async fn term(member: &Member) -> u64 {
+async fn raft_term(member: &Member) -> u64 {
     member.client().status().await.unwrap().raft_term
 }
 
@@ -81,12 +81,12 @@ async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u
     .await;
     let leader = &cluster.members[cluster.leader().await];
     let client = leader.client();
-    let (before, end) = (term(leader).await, Instant::now() + TIME);
+    let (before, end) = (raft_term(leader).await, Instant::now() + TIME);
     let (puts, reads) = tokio::join!(
         measure_latencies(end, || client.put("key", "value")),
         measure_latencies(end, || client.get("key")),
     );
-    let elections = term(leader).await - before;
+    let elections = raft_term(leader).await - before;
     let median =
         |latencies: &[Duration]| latencies.get(latencies.len() / 2).copied().unwrap_or(TIME);
     let (put, read) = (median(&puts), median(&reads));
@@ -165,7 +165,7 @@ async fn short_leader_pauses_cause_no_election() {
             Cluster::start_with_options(ClusterOptions { flags, ..options() }, 3).await;
         let leader = cluster.leader().await;
         let client = cluster.members[(leader + 1) % 3].client();
-        let before = term(&cluster.members[leader]).await;
+        let before = raft_term(&cluster.members[leader]).await;
         let end = Instant::now() + PAUSES * 2 * pause;
         let pauses = async {
             for _ in 0..PAUSES {
@@ -177,7 +177,7 @@ async fn short_leader_pauses_cause_no_election() {
         };
         let (puts, ()) =
             tokio::join!(measure_latencies(end, || client.put("key", "value")), pauses);
-        let elections = term(&cluster.members[leader]).await - before;
+        let elections = raft_term(&cluster.members[leader]).await - before;
         let row = format!("{PAUSES} leader pauses of {}", milliseconds(pause));
         report(format!("{row}, new leaders"), elections);
         report(format!("{row}, longest put"), milliseconds(puts[puts.len() - 1]));

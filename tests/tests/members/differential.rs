@@ -36,7 +36,7 @@ const RANDOM_STEPS: usize = 60;
 /// Default number of random scripts per run.
 const RANDOM_SCRIPTS: u64 = 20;
 const REGRESSION_SEEDS: &[u64] = &[661473519096471112, 15514599809643399690];
-/// Timeout for a table or a random script.
+/// Timeout for a table of test cases or a random script.
 const TEST_TIMEOUT: Duration = Duration::from_secs(400);
 /// A test stops after this many differences.
 const DIFFERENCES_MAX: usize = 60;

@@ -4,8 +4,8 @@ use jiff::{SignedDuration, Timestamp};
 use metastore_operator_api::RestoreSource;
 use serde::{Deserialize, Serialize};
 
-/// A template that was rolled back. It is retried when the spec or the template changes, and periodically if it came
-/// with an operator upgrade.
+/// A Pod template that was rolled back. The rollout is retried when the spec or the template changes. If an operator
+/// upgrade introduced the template, the rollout is also retried periodically.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BadTemplate {

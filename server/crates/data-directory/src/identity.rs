@@ -38,7 +38,7 @@ pub struct Identity {
     /// The member ID.
     #[serde(with = "StoredId")]
     pub member_id: MemberId,
-    /// Whether this is a founding member, which bootstraps the cluster from `seeds`.
+    /// Whether this is an initial member, which bootstraps the cluster from `seeds`.
     #[serde(rename = "forms_cluster")]
     pub should_bootstrap: bool,
     /// Whether the log has been created. If so, missing log files mean that acknowledged entries were lost.

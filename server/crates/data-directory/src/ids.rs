@@ -6,7 +6,7 @@
 use metastore_proto::MemberId;
 use sha1::{Digest, Sha1};
 
-/// The ID of a founding member: a hash of its sorted peer URLs and `--initial-cluster-token`.
+/// The ID of an initial member: a hash of its sorted peer URLs and `--initial-cluster-token`.
 #[must_use]
 pub fn member_id<U: ToString>(peer_urls: &[U], token: &str) -> MemberId {
     let urls: Vec<_> = peer_urls.iter().map(ToString::to_string).collect();
@@ -35,7 +35,7 @@ fn hash_member_id(peer_urls: &[String], token: &str, unix_seconds: Option<i64>) 
     MemberId(first_eight_bytes(&hash.finalize()))
 }
 
-/// The cluster ID: a hash of the sorted IDs of the founding members.
+/// The cluster ID: a hash of the sorted IDs of the initial members.
 #[must_use]
 pub fn cluster_id(member_ids: impl IntoIterator<Item = MemberId>) -> u64 {
     let mut ids: Vec<MemberId> = member_ids.into_iter().collect();

@@ -1,5 +1,5 @@
-//! Compression and encryption of stored snapshots. An artifact's suffixes give its format: `.zst` for Zstandard, then
-//! `.age` for age encryption. Both can be read with standard tools.
+//! Compression and encryption of artifacts (snapshots in an object store). The name's suffixes give the format: `.zst`
+//! for Zstandard, then `.age` for age encryption. Both can be read with standard tools.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};

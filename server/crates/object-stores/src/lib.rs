@@ -14,7 +14,8 @@ use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ObjectStore};
 
-/// Rely on a read timeout. By default, `object_store` limits a whole request to 30 s, too short for a large download.
+/// By default, `object_store` limits a whole request to 30 s, which is too short for a large download. These settings
+/// raise that limit, and detect stalled connections with a read timeout instead.
 const TIMEOUTS: [(ClientConfigKey, &str); 2] =
     [(ClientConfigKey::Timeout, "24h"), (ClientConfigKey::ReadTimeout, "60s")];
 

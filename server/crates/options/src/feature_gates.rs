@@ -84,7 +84,7 @@ pub const FEATURE_GATES: &[FeatureGate] = &[
         "PriorityRequest",
         true,
         false,
-        "lease revocations are only rejected at twice the backlog limit of other requests",
+        "an overloaded member still accepts lease revocations, until its backlog is twice the normal limit",
     ),
     gate(
         "SetMemberLocalAddr",

@@ -79,7 +79,6 @@ fn apply_section(
     Ok(())
 }
 
-/// Whether the path is a nested section.
 fn is_section(path: &str) -> bool {
     let prefix = format!("{}.", path.to_ascii_lowercase());
     OPTIONS.iter().any(|option| option.file_path().starts_with(&prefix))
@@ -225,8 +224,8 @@ fn unsigned(json: &Json) -> Option<u64> {
     json.as_u64().or_else(|| signed(json).and_then(|number| u64::try_from(number).ok()))
 }
 
-/// YAML reads `name: off` as a boolean and `name: 010` as a number. Converting those back would change the
-/// name, so they are rejected, as in etcd.
+/// YAML reads `name: off` as a boolean and `name: 010` as a number. Converting such a value back to a string would
+/// change its spelling, so only strings are accepted, as in etcd.
 fn text_of(json: &Json) -> Option<String> {
     json.as_str().map(str::to_owned)
 }

@@ -255,7 +255,8 @@ fn compaction_batch_limit(revisions: i64) -> usize {
     }
 }
 
-/// Defaults to half the cores, because each client thread causes over a core's worth of Raft and storage work.
+/// Defaults to half the cores, because the requests of one busy client thread need more than one additional core for
+/// Raft and storage.
 fn client_threads(threads: usize) -> usize {
     match threads {
         0 => std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)),

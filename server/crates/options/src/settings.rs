@@ -62,12 +62,14 @@ impl Settings {
                 let value = if keeps_default {
                     option.default_value()
                 } else if text.is_empty() && option.name == "log-outputs" {
-                    // A single empty name, as Go's `strings.Split` returns.
+                    // As with Go's `strings.Split`, an empty string yields one empty element. Validation rejects it
+                    // later.
                     Value::List(vec![String::new()])
                 } else if option.name == FEATURE_GATES_OPTION {
                     Value::Gates(FeatureGates::from(self.value(option.name)).merge(text)?)
                 } else if option.name == "v2-deprecation" {
-                    // Not a `Kind::Choice`: etcd uses a different error text here, and accepts anything in the file.
+                    // Not a `Kind::Choice`: etcd has a different error message for this flag, and accepts any value in
+                    // the configuration file.
                     if let Some(stage) = text.split(',').find(|stage| !V2_STAGES.contains(stage)) {
                         return Err(ValueError::V2Stage(stage.to_owned()));
                     }
@@ -111,7 +113,6 @@ impl Settings {
         })
     }
 
-    /// The values of all options.
     pub(super) fn options(&self) -> Options {
         Options::new(|option| self.value(option.name))
     }

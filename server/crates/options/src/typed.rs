@@ -118,8 +118,10 @@ impl Config {
             }
             "v2-deprecation" => find(name).expect("the option is in OPTIONS").default.to_owned(),
             "compaction-batch-limit" => self.compaction_batch_limit.to_string(),
-            "compaction-sleep-interval" => go_duration(self.compaction_sleep_interval),
-            "watch-progress-notify-interval" => go_duration(self.watch_progress_notify_interval),
+            "compaction-sleep-interval" => format_go_duration(self.compaction_sleep_interval),
+            "watch-progress-notify-interval" => {
+                format_go_duration(self.watch_progress_notify_interval)
+            }
             "client-threads" => self.client_threads.to_string(),
             _ => self.settings.value(name).to_string(),
         }
@@ -162,7 +164,7 @@ impl Config {
     }
 }
 
-/// Numbers and booleans have no quotes, as in etcd's log.
+/// Converts an option's value to a JSON log field. Numbers and booleans have no quotes, as in etcd's log.
 fn json_value(name: &str, value: String) -> serde_json::Value {
     match find(name).map(|option| option.kind) {
         Some(Kind::Boolean | Kind::Unsigned | Kind::Unsigned32 | Kind::Signed) => {
@@ -172,7 +174,7 @@ fn json_value(name: &str, value: String) -> serde_json::Value {
     }
 }
 
-fn go_duration(time: Duration) -> String {
+fn format_go_duration(time: Duration) -> String {
     metastore_proto::format_duration(i64::try_from(time.as_nanos()).unwrap_or(i64::MAX))
 }
 

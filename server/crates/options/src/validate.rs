@@ -50,7 +50,7 @@ pub(super) fn check(
 ) -> Result<Config, ConfigError> {
     let mut options = settings.options();
     if !settings.is_set("snapshot-count") {
-        // Let the engine decide when to snapshot.
+        // Without an explicit count, the snapshot policy depends on the storage engine.
         options.snapshot_count = None;
     }
     if !has_file && options.discovery_fallback == "proxy" {
@@ -91,7 +91,7 @@ fn check_log(options: &Options) -> Result<LogOptions, ConfigError> {
         }
     }
     let outputs = &options.log_outputs;
-    // An empty flag value is a single empty name, whereas an empty list in the file keeps the default.
+    // `--log-outputs=` yields one empty path, which is invalid. An empty list in the configuration file means stderr.
     if outputs.iter().any(String::is_empty) {
         return Err(ConfigError::invalid("open sink \"\": open : no such file or directory"));
     }
@@ -194,8 +194,8 @@ fn default_of(name: &str) -> &'static str {
 
 /// The address of the interface that holds the default route.
 ///
-/// Connecting a UDP socket only selects a route and sends nothing. The target is in TEST-NET-1 (RFC 5737), so it
-/// matches the default route.
+/// Connecting a UDP socket only selects a route and sends nothing. The destination address is in TEST-NET-1 (RFC 5737),
+/// so it matches the default route.
 fn default_route_address() -> Option<IpAddr> {
     let socket = UdpSocket::bind(("0.0.0.0", 0)).ok()?;
     socket.connect(("192.0.2.1", 9)).ok()?;

@@ -202,8 +202,8 @@ pub enum Engine {
     Memory,
 }
 
-/// Converts values to field types. An option's kind and type are in the same table row, so a mismatch is a bug that
-/// panics on every startup.
+/// Converts values to field types. An option's kind and type are declared in the same row of `options!`, so a mismatch
+/// is a bug that panics on every startup.
 macro_rules! read_values {
     ($($type:ty: $pattern:pat => $result:expr;)*) => {
         $(impl From<Value> for $type {

@@ -33,7 +33,6 @@ impl EntryCache {
         Self { limit_bytes, ..Self::default() }
     }
 
-    /// The first cached index, if any.
     pub fn first(&self) -> Option<u64> {
         self.entries.front().map(|entry| entry.index)
     }

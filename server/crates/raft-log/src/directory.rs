@@ -11,7 +11,6 @@ use crate::segment::{
 };
 use crate::types::LogIdentity;
 
-/// Zeros are written in chunks of this size.
 const ZERO_CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Background zeroing syncs after this many chunks, so that a log sync never queues behind more than a few MiB.
@@ -33,7 +32,7 @@ impl LogDirectory {
         self.file_path(&segment_name(sequence))
     }
 
-    /// Preallocates a zeroed spare segment. Background callers pass `stop` as a cancellation flag.
+    /// Creates the spare: a zeroed file that will become the next segment. Setting `stop` cancels a background call.
     pub fn preallocate_spare(&self, bytes: u64, stop: Option<&AtomicBool>) -> Result<(), LogError> {
         let unfinished = self.file_path(UNFINISHED_SPARE_NAME);
         let file = self.disk.create(&unfinished).map_err(LogError::io("create", &unfinished))?;
@@ -74,10 +73,10 @@ impl LogDirectory {
         self.sync()
     }
 
-    /// Turns the spare into a segment. The header and state are synced before the rename.
+    /// Turns the spare into a segment. `header` and `records` are written and synced before the file is renamed.
     ///
-    /// `records` encodes that state: the vote and the purge and commit positions. The spare is recreated if it is
-    /// missing or has the wrong size.
+    /// `records` encodes the current vote and the purge and commit positions. The spare is recreated if it is missing
+    /// or has the wrong size.
     pub fn start_segment(
         &self,
         header: &SegmentHeader,

@@ -29,7 +29,7 @@ pub trait Disk: Send + Sync {
     /// process exits.
     ///
     /// # Errors
-    /// `WouldBlock` if another process holds it. Do not use the directory.
+    /// `WouldBlock` if another process holds the lock. Do not use the directory that the lock protects.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
 }
 
@@ -54,7 +54,6 @@ pub trait DiskFile: Send + Sync {
 
 /// The log contains all client data and parts of auth tokens, so only its owner may read it, as in etcd.
 const DIRECTORY_MODE: u32 = 0o700;
-/// See [`DIRECTORY_MODE`].
 const FILE_MODE: u32 = 0o600;
 
 /// The real file system.

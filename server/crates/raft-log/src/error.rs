@@ -141,7 +141,6 @@ impl LogError {
     }
 }
 
-/// Advice for common errors.
 fn hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 /// Bytes between index points, which bounds how much a read has to skip.
 const POINT_SPACING_BYTES: u64 = 64 * 1024;
 
-/// The location of one entry.
+/// An element of the sparse index: the segment and offset at which one log entry is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IndexPoint {
     pub index: u64,
@@ -56,7 +56,7 @@ impl SparseIndex {
         self.points.get(before).map(|point| point.index)
     }
 
-    /// The point to read `index` from, and the index of the next point.
+    /// The point to read `index` from, and the log index at which the next point starts.
     pub fn find(&self, index: u64) -> Option<(IndexPoint, Option<u64>)> {
         let after = self.points.partition_point(|point| point.index <= index);
         let point = *self.points.get(after.checked_sub(1)?)?;

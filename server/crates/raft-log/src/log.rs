@@ -155,15 +155,15 @@ impl RaftLog {
     }
 
     /// Makes callers write, sync and run completions themselves instead of waking the writer thread. That saves two
-    /// context switches per group, but blocks the caller. Only affects a log opened with [`RaftLog::open`].
+    /// context switches per group commit, but blocks the caller. Only affects a log opened with [`RaftLog::open`].
     pub fn set_inline_writes(&self, inline_writes: bool) {
         if let WriterMode::Thread(thread) = &self.handle.writer_mode {
             thread.inline_writes.store(inline_writes, Ordering::Relaxed);
         }
     }
 
-    /// Writes any [`RaftLog::save_committed`] hints still waiting to piggyback on a request. Call it periodically on a
-    /// log with a writer thread. Cheap if there are none.
+    /// Wakes the writer thread to write the commit positions that [`RaftLog::save_committed`] has queued. Call it
+    /// periodically, because they are otherwise only written with the next request. Cheap if nothing is queued.
     pub fn write_commit_hints(&self) {
         let shared = &self.handle.shared;
         let mut inner = shared.inner.lock();
@@ -199,7 +199,7 @@ impl RaftLog {
             };
             let is_deleted = (directory.disk.open(&segment.path))
                 .is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-            // A purge removes a segment from the list before it removes the file.
+            // A purge removes a segment from `segments` before it deletes the file, so a listed file must exist.
             if is_deleted && inner.lock().segments.contains_key(&sequence) {
                 return Err(LogError::corrupt(&segment.path, 0, "the file was deleted"));
             }
@@ -262,8 +262,8 @@ impl RaftLog {
     /// Saves the commit position as a hint. It is written with the next request or by [`RaftLog::write_commit_hints`], but
     /// not synced, so a crash may restore an older one.
     ///
-    /// Because it is written after the preceding entries were synced, it also proves on recovery that they were
-    /// durable (see [`crate::record`]).
+    /// If the hint is written after the preceding entries were synced, it also proves to recovery that those entries
+    /// were durable (see [`crate::record`]).
     pub fn save_committed(&self, committed: LogPosition) {
         self.submit(WriteTiming::Deferred, None, |inner, _| {
             inner.state.committed = Some(committed);
@@ -271,8 +271,8 @@ impl RaftLog {
         });
     }
 
-    /// Removes all entries after `last_kept`, or all entries for `None`. Does nothing at or beyond the end. `done`
-    /// gets `InvalidInput` if the position is before the last purged entry.
+    /// Removes all entries after `last_kept`, or all entries for `None`. Does nothing if no entry follows `last_kept`.
+    /// `done` gets `InvalidInput` if the position is before the last purged entry.
     pub fn truncate_after(&self, last_kept: Option<LogPosition>, done: Completion) {
         self.submit(WriteTiming::Immediate, Some(done), |inner, _| {
             let next = next_index(last_kept);
@@ -399,8 +399,8 @@ impl RaftLog {
         }
     }
 
-    /// Flushes the queue, stops the writer thread and releases the lock. All later calls fail. Must not be called from
-    /// a completion callback.
+    /// Flushes the queue, stops the writer thread and releases the directory lock. All later calls fail. Must not be
+    /// called from a completion callback.
     pub fn close(&self) {
         self.handle.close();
     }
@@ -446,12 +446,12 @@ impl RaftLog {
         if let Err(failure) = inner.check_usable() {
             return Err((done, failure.to_io()));
         }
-        let request_seq = inner.last_ticket + 1;
+        let request_seq = inner.last_request_number + 1;
         let (request, bytes) = match prepare(&mut inner, request_seq) {
             Ok(accepted) => accepted,
             Err(error) => return Err((done, error)),
         };
-        inner.last_ticket = request_seq;
+        inner.last_request_number = request_seq;
         let bytes = bytes + REQUEST_OVERHEAD_BYTES;
         let queued_bytes = shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         inner.queue.push(Operation { request_seq, request, done, bytes });
@@ -560,7 +560,7 @@ fn open_parts(
             segments: recovered.segments.clone(),
             synced_end: end,
             queue: Vec::new(),
-            last_ticket: 0,
+            last_request_number: 0,
             writer_parked: false,
             closing: false,
             failure: None,

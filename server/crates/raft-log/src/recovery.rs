@@ -35,7 +35,6 @@ enum ReplayError {
     BadTruncation(Option<LogPosition>, Option<u64>),
 }
 
-/// Segments are read in chunks of this size.
 const RECOVERY_CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Maximum size of the first segment.
@@ -68,8 +67,8 @@ pub(crate) fn recover(directory: &LogDirectory, segment_bytes: u64) -> Result<Re
         check_no_foreign_files(directory, &names)?;
         return create_log(directory, segment_bytes, spare_ready);
     }
-    // A crash may have resurrected some purged segments, so use only the contiguous suffix. `Replay::finish` checks
-    // that it holds the whole log.
+    // A crash may have undone the deletion of some purged segments, so use only the segments after the last gap in the
+    // sequence numbers. `Replay::finish` checks that they hold the whole log.
     let is_gap = |pair: &[u64]| pair[0] + 1 != pair[1];
     let suffix_start = sequences.windows(2).rposition(is_gap).map_or(0, |at| at + 1);
     let leftovers: Vec<u64> = sequences.drain(..suffix_start).collect();
@@ -254,7 +253,8 @@ impl Replay {
         reader: &mut RecordReader<'_>,
     ) -> Result<(), LogError> {
         let damaged = self.offset;
-        // Each group has at least one record, which bounds the groups per segment. Numbers out of range are stale.
+        // Each group has at least one record, which bounds the groups per segment. A record whose group number is
+        // outside this range is stale, for example from before the file was recycled.
         let groups_max = segment.bytes / RECORD_HEADER_BYTES as u64 + 1;
         let groups = self.group..=self.group.saturating_add(groups_max);
         let mut torn_end = damaged;

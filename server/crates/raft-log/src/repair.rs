@@ -11,7 +11,6 @@ use crate::types::LogIdentity;
 /// Prefix of the subdirectories that hold quarantined files.
 pub const QUARANTINE_PREFIX: &str = "damaged-";
 
-/// Segments are verified in reads of this size.
 const VERIFY_CHUNK_BYTES: usize = 128 * 1024;
 
 /// Whether `directory` contains any log segments.

@@ -44,13 +44,13 @@ const MAGIC: &[u8; 8] = b"MSRAFTLG";
 const CRC_OFFSET: usize = HEADER_BYTES as usize - 4;
 const NO_INDEX: u64 = u64::MAX;
 
-/// Bytes written when a segment is started: the header, the state, and zero padding.
+/// Bytes written when a segment is started: the header, the vote, purge and commit records, and zero padding.
 ///
-/// The padding matters if a crash undid the rename and the file is reused with the same sequence number. Only this
-/// range can hold valid records from the first attempt.
+/// If a crash undoes the rename from `spare` to the segment's name, the file is reused with the same sequence number,
+/// so the records written before the crash still have valid checksums. The padding erases them.
 pub(crate) const HEAD_BYTES: usize = 8192;
 
-/// Maximum vote size. A vote is two numbers and a flag, and the limit keeps the segment head small.
+/// Maximum vote size. A vote is two numbers and a flag, and the limit lets it fit into `HEAD_BYTES`.
 pub(crate) const VOTE_BYTES_MAX: usize = 4096;
 
 const _: () = assert!(

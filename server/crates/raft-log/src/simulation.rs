@@ -1,9 +1,9 @@
 //! An in-memory disk that simulates power loss, full disks and bit rot.
 //!
 //! It keeps every version of each 512-byte sector written since the last successful sync. After a power loss, the
-//! caller picks one version per sector, so writes can be lost, torn or reordered. Of the directory operations since
-//! the last [`Disk::sync_directory`], a prefix survives. As on Linux, a failed sync leaves its sectors unsynced even
-//! if a later sync succeeds, until they are written again.
+//! caller picks one version per sector, so writes can be lost, torn or reordered. The caller also picks how many of the
+//! directory operations since the last [`Disk::sync_directory`] survive, oldest first. As on Linux, a failed sync
+//! leaves its sectors unsynced even if a later sync succeeds, until they are written again.
 //!
 //! The simulation is deterministic: the caller makes every choice.
 

@@ -58,7 +58,8 @@ impl SyncedEnd {
         let checksum = crc32c::crc32c(&bytes[..16]);
         bytes[16..].copy_from_slice(&checksum.to_le_bytes());
         self.file.write_at(&bytes, 0).map_err(LogError::io("write", &self.path))?;
-        // The caller has handled the lost tail. Sync, so that a power failure cannot restore the old record.
+        // If the old position was past the end of the log, `RaftLog::has_lost_tail` has already reported the loss.
+        // Sync, so that a power failure cannot restore that position and cause a second report.
         if std::mem::take(&mut self.is_ahead) {
             self.file.sync_data().map_err(LogError::io("sync", &self.path))?;
         }

@@ -77,8 +77,8 @@ pub(crate) fn is_valid_next_index(last: Option<LogPosition>, index: u64) -> bool
 /// Called exactly once: with `Ok` when this and all earlier requests are durable, or with `Err` if the request is
 /// invalid or the log has failed.
 ///
-/// It runs on the writer thread, or on the caller's if the request is rejected immediately. It must be quick. A panic
-/// fails the log.
+/// It runs on the writer thread, or on the caller's if the request is rejected immediately. It must be quick. If it
+/// panics on the writer thread, all later requests fail.
 pub type Completion = Box<dyn FnOnce(std::io::Result<()>) + Send>;
 
 /// The member that owns a log. Opening another member's log fails.
@@ -122,8 +122,8 @@ pub struct LogOptions {
     pub cache_bytes: usize,
     /// Maximum bytes queued for writing; default 512 MiB.
     ///
-    /// The log never blocks its caller, so exceeding this fails it permanently: a disk this far behind has stopped
-    /// working. Callers should apply backpressure well below it, using
+    /// The log never blocks its caller, so exceeding this limit puts the log in a permanent error state: a disk this
+    /// far behind has stopped working. Callers should apply backpressure well below the limit, using
     /// [`RaftLog::queued_bytes`](crate::RaftLog::queued_bytes).
     pub queue_bytes_max: usize,
     /// Skips fsync on appends (`--unsafe-no-fsync`); default false. A machine crash can then lose acknowledged data.

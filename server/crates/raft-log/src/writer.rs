@@ -74,7 +74,7 @@ pub(crate) struct Writer {
     completions: VecDeque<Completion>,
     index_changes: Vec<IndexChange>,
     spacing: PointSpacing,
-    written_ticket: u64,
+    written_request_seq: u64,
     written_bytes: usize,
     must_sync: bool,
     must_retire: bool,
@@ -98,17 +98,18 @@ struct SpareSegmentThread {
     thread: JoinHandle<Result<(), LogError>>,
 }
 
-/// Maximum growth factor between segments, so that a slow disk can zero the next before the active one is full.
+/// A segment is at most this many times as large as the previous one, so that a slow disk can finish zeroing the next
+/// segment before the active segment is full.
 const SEGMENT_GROWTH: u64 = 4;
 
 /// Bytes of a removed segment to free per step.
 const FREE_STEP_BYTES: u64 = 4 << 20;
-/// Delay between steps, which lets log syncs through.
+/// Delay between the steps of freeing a segment, during which the disk can serve the log's syncs.
 const FREE_STEP_DELAY: Duration = Duration::from_millis(5);
 
 /// Frees an unlinked segment gradually, because freeing it at once would delay other syncs. If a reader still holds
 /// it, it is freed when that reader drops it.
-fn free(segment: Arc<Segment>) {
+fn free_gradually(segment: Arc<Segment>) {
     let Ok(segment) = Arc::try_unwrap(segment) else {
         return;
     };
@@ -126,7 +127,7 @@ fn free(segment: Arc<Segment>) {
 pub(crate) fn run(shared: &Shared, writer: &Mutex<Option<Writer>>) {
     let result = panic::catch_unwind(AssertUnwindSafe(|| {
         loop {
-            let closing = wait(shared);
+            let closing = wait_for_work(shared);
             let step = match &mut *writer.lock() {
                 Some(writer) => writer.step(),
                 None => return,
@@ -154,7 +155,7 @@ pub(crate) fn run(shared: &Shared, writer: &Mutex<Option<Writer>>) {
 }
 
 /// Waits for work. Returns whether the log is closing.
-fn wait(shared: &Shared) -> bool {
+fn wait_for_work(shared: &Shared) -> bool {
     let mut inner = shared.inner.lock();
     while inner.queue.is_empty() && !inner.closing && inner.failure.is_none() {
         inner.writer_parked = true;
@@ -194,7 +195,7 @@ impl Writer {
             completions: VecDeque::new(),
             index_changes: Vec::new(),
             spacing: recovered.spacing,
-            written_ticket: 0,
+            written_request_seq: 0,
             written_bytes: 0,
             must_sync: false,
             must_retire: false,
@@ -231,10 +232,10 @@ impl Writer {
     pub fn finish(&mut self) {
         if let Some(spare) = self.spare_thread.take() {
             spare.stop.store(true, Ordering::Relaxed);
-            // Ignore errors: they recur when a spare is needed.
+            // Ignore errors: a missing spare segment is created when it is needed.
             let _ = spare.thread.join();
         }
-        // The next open removes any leftovers.
+        // Ignore errors: segment files that remain are removed after the log is reopened.
         let _ = self.finish_removal(true);
         let failed = self.shared.inner.lock().failure.is_some();
         if !failed
@@ -289,7 +290,7 @@ impl Writer {
                 return Err(error);
             }
             self.completions.extend(done);
-            self.written_ticket = request_seq;
+            self.written_request_seq = request_seq;
             self.written_bytes += bytes;
             if self.buffer.len() >= GROUP_BYTES_MAX {
                 self.flush()?;
@@ -437,7 +438,7 @@ impl Writer {
                 IndexChange::Purge { first, .. } => inner.index.purge(first),
             }
         }
-        inner.cache.mark_written(self.written_ticket);
+        inner.cache.mark_written(self.written_request_seq);
         self.shared.queued_bytes.fetch_sub(self.written_bytes, Ordering::Relaxed);
         self.written_bytes = 0;
     }
@@ -467,7 +468,7 @@ impl Writer {
         if self.dirty {
             self.sync()?;
         }
-        self.collect_spare(true);
+        self.join_spare_thread(true);
         // Do not overwrite a recycled file until its rename is durable.
         let recycles = self.removal.as_ref().is_some_and(|removal| removal.recycles);
         self.finish_removal(recycles)?;
@@ -501,7 +502,7 @@ impl Writer {
         bytes_max.min(SEGMENT_GROWTH * self.segment.bytes)
     }
 
-    /// Encodes the state records that make older segments redundant.
+    /// Encodes the vote and the purge and commit positions for a new segment, so that older segments can be deleted.
     fn encode_state(&self, header: &SegmentHeader) -> Vec<u8> {
         let frame = RecordFraming {
             seed: header.sequence as u32,
@@ -540,7 +541,7 @@ impl Writer {
         if retired.is_empty() {
             return Ok(());
         }
-        self.collect_spare(false);
+        self.join_spare_thread(false);
         let mut removed = Vec::new();
         let mut recycles = false;
         for segment in retired {
@@ -566,7 +567,7 @@ impl Writer {
         let remover = thread::Builder::new().name("raft-log-remove".to_owned()).spawn(move || {
             // The receiver is gone if the log has been closed.
             let _ = durable.send(directory.sync());
-            removed.into_iter().for_each(free);
+            removed.into_iter().for_each(free_gradually);
         });
         match remover {
             Ok(_) => {
@@ -599,7 +600,7 @@ impl Writer {
         Ok(true)
     }
 
-    /// Starts zeroing the next segment once this one is half full, so that a small log never pays for it.
+    /// Starts zeroing the next segment once the active one is half full, so that a small log needs only one file.
     fn prepare_spare(&mut self) {
         let is_needed = self.background_threads
             && !self.spare_ready
@@ -624,8 +625,8 @@ impl Writer {
         }
     }
 
-    /// Collects the spare if it is ready, blocking for it if `wait` is set.
-    fn collect_spare(&mut self, wait: bool) {
+    /// Joins the thread that zeroes the spare segment, if it has finished. With `wait`, blocks until it finishes.
+    fn join_spare_thread(&mut self, wait: bool) {
         if let Some(spare) = self.spare_thread.take_if(|spare| wait || spare.thread.is_finished()) {
             match spare.thread.join() {
                 Ok(Ok(())) => self.spare_ready = true,

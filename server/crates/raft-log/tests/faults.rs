@@ -132,7 +132,7 @@ fn a_flipped_bit_in_acknowledged_data_is_detected() {
 fn damage_at_the_very_end_is_truncated_as_a_torn_write() {
     let (disk, model) = disk_with_log(10);
     let offsets = record_offsets(&disk.content(&segment(1)).unwrap());
-    // Without the hint nothing proves that the last entry was acknowledged.
+    // Corrupt both the last entry and the commit hint after it, which would prove that the entry had been synced.
     for offset in &offsets[offsets.len() - 3..offsets.len() - 1] {
         disk.flip_bit(&segment(1), *offset as u64, 0);
     }
@@ -361,7 +361,7 @@ fn invalid_requests_are_rejected_and_change_nothing() {
     complete(|done| log.purge(LogPosition { term: 1, index: 2 }, done)).unwrap();
     rejected(&|done| log.truncate_after(Some(LogPosition { term: 1, index: 1 }), done));
     rejected(&|done| log.truncate_after(None, done));
-    // None of this has failed the log.
+    // The log is still usable after the rejected requests.
     complete(|done| log.append(vec![entry(3, 1)], done)).unwrap();
 }
 
@@ -461,7 +461,7 @@ const SECOND_PROCESS_DIRECTORY: &str = "RAFT_LOG_SECOND_PROCESS_DIRECTORY";
 fn a_second_process_is_rejected() {
     let open =
         |path: &std::path::Path| RaftLog::open(Arc::new(RealDisk), path, IDENTITY, options());
-    // This is the second process.
+    // The test runs itself again as a child process, which takes this branch.
     if let Ok(path) = std::env::var(SECOND_PROCESS_DIRECTORY) {
         let error = open(path.as_ref()).err().expect("the log is locked");
         assert!(matches!(error, LogError::Locked { .. }), "{error}");

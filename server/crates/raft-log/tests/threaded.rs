@@ -128,7 +128,7 @@ fn readers_run_concurrently_with_the_writer() {
     });
 }
 
-/// The real disk, except that segment removals block until the gate is opened.
+/// The real disk, except that segment removals block until `open_gate` is called.
 #[derive(Default)]
 struct SlowRemovals {
     open: Mutex<bool>,
@@ -195,7 +195,7 @@ fn writes_do_not_wait_for_removed_segments() {
     let written = receiver.recv_timeout(Duration::from_secs(60));
     disk.open_gate();
     written.expect("the append does not wait for the removal").unwrap();
-    // Write enough to rotate, which waits for recycled segments and removes the leftovers.
+    // Write enough to start new segments, so that the writer finishes the first removal and runs the deferred one.
     for index in 1001..2000 {
         let (completion, receiver) = completion_channel();
         log.append(vec![entry(index)], completion);

@@ -78,7 +78,7 @@ fn acknowledged_changes_survive_power_failures() {
     });
 }
 
-/// Replays one script with a power failure at each of its operations in turn.
+/// Repeats the same sequence of requests, each time with a power failure at a different disk operation.
 #[test]
 fn a_power_failure_at_any_operation_loses_no_acknowledged_change() {
     with_seeds(2, |random| {

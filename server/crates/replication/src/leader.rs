@@ -71,7 +71,7 @@ impl Replication {
             let response = tokio::select! {
                 biased;
                 response = response => response,
-                // Do not wait for the timeout of a paused or partitioned leader.
+                // A call to a paused or partitioned leader hangs until it times out, so abandon it on a leader change.
                 () = self.leadership_changed(leadership) => Err(LeaderCallError::NotLeader),
             };
             match response {

@@ -124,7 +124,7 @@ impl Replication {
         self.consensus.term()
     }
 
-    /// The leader, if there has been recent contact. Cheap.
+    /// The leader, if this member has recently been in contact with one. Cheap.
     pub fn leader(&self) -> Option<MemberId> {
         self.status.borrow().leader
     }
@@ -162,7 +162,7 @@ impl Replication {
         }
     }
 
-    /// Checks for a leader until shutdown, on behalf of all callers of [`Self::leaderless`].
+    /// Checks for a leader once per election timeout until shutdown. [`Self::leaderless`] waits on the result.
     pub async fn monitor_leader(self: Arc<Self>) {
         let mut misses = 0;
         while self.sleep(self.options.election_timeout).await {

@@ -1,8 +1,8 @@
 //! Peer health probing.
 //!
 //! etcd keeps a connection between every pair of members, and uses its age to decide whether a membership change is
-//! safe. In Raft only the leader talks to all peers, so a new leader would consider the cluster unhealthy for five
-//! seconds. Members therefore ping each other.
+//! safe. In Raft only the leader talks to all peers, so a new leader would reject membership changes until its
+//! connections were five seconds old. To avoid that delay, all members ping each other.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use super::{PeerCall, PeerResponse, Replication};
 
 /// Interval between pings.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// A peer that misses this timeout, or the election timeout if longer, counts as disconnected.
+/// A peer counts as disconnected if a ping takes longer than both this timeout and the election timeout.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between warnings about an unresponsive peer: etcd's `statusErrorInterval`.
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
@@ -134,7 +134,7 @@ pub async fn run(replication: Arc<Replication>) {
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             () = replication.peer_health.inactive_peer_pinged.notified() => {}
-            // The Raft membership changes before the member list does.
+            // Watch the Raft configuration, because a new member appears there before it appears in `MemberList`.
             Ok(_) = status.wait_for(|status| members_of(status) != members) => {}
         }
     }

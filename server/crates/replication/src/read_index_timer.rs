@@ -33,7 +33,7 @@ impl ReadIndexTimer {
         });
     }
 
-    /// Stops the timer after a confirmed read. Cheap if it is not running.
+    /// Stops the timer when a read gets its read index or the leader changes. Cheap if the timer is not running.
     pub fn end(&self) {
         if self.running.load(Ordering::Relaxed) {
             self.ended.notify_waiters();

@@ -167,7 +167,8 @@ impl Replication {
     /// resent.
     ///
     /// Terms never decrease along the log, so once an entry of a later term is applied, no more entries of `sent.term`
-    /// can follow. Installing a snapshot does not count: the snapshot may already include the command.
+    /// can follow. A later term that is reached by installing a snapshot does not prove that the command was dropped,
+    /// because the snapshot may include the command.
     async fn wait_applied_or_dropped<T>(
         &self,
         sent: AppliedTerm,

@@ -1,4 +1,4 @@
-//! The two stored forms of a change: a history record and a key's latest row.
+//! The two stored forms of a change: a record in the `revisions` table and a row in the `latest` table.
 
 use bytes::{Buf, BufMut, Bytes};
 use metastore_proto::{EncodedKeyValue, varint_len};
@@ -39,7 +39,7 @@ pub struct RevisionRecord {
 pub struct LatestRow {
     /// Revision of the last change.
     pub revision: Revision,
-    /// Main revision of the creation; 0 for a tombstone.
+    /// The main revision at which the key was created; 0 for a tombstone.
     pub create_revision: i64,
     /// The number of puts since the key was created; 0 for a tombstone.
     pub version: i64,

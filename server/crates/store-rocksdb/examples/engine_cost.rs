@@ -68,7 +68,6 @@ struct Bench {
 }
 
 impl Bench {
-    /// Loads ascending keys in batches of 128.
     fn load(&mut self) -> Result<(), EngineError> {
         let keys = self.keys;
         measure("load, batch 128", keys, || {

@@ -28,12 +28,12 @@ use crate::reclaim::{Reclaimer, SlowRange, skipped_entries};
 
 /// The number of rows in a scan segment. Each segment uses a new iterator.
 ///
-/// An iterator pins the memtables and SST files that existed when it was created, so a slow export would keep obsolete
-/// files on disk. The next iterator sees a newer state, which the trait allows. Only the first segment fills the block
-/// cache, so that a large scan does not evict the blocks of other reads.
+/// An iterator pins the memtables and SST files that existed when it was created, so a single iterator for a slow scan
+/// would keep obsolete files on disk. The next iterator sees a newer state, which [`Engine`] allows. Only the first
+/// segment fills the block cache, so that a large scan does not evict the blocks of other reads.
 const SCAN_SEGMENT_ROWS: usize = 10_000;
 
-/// A limited scan checks its skip count once per this many rows.
+/// How many rows a [`ScanMode::Limited`] scan visits between checks of how many entries RocksDB has skipped.
 const SKIPPED_CHECK_ROWS: usize = 16;
 
 /// A record's overhead in a write batch, across both tables: keys, tags, lengths and metadata varints.
@@ -110,7 +110,7 @@ impl RocksDbEngine {
     /// on an I/O error. Retrying does not help; the message tells the administrator what to do.
     pub fn open(directory: &Path, options: &RocksDbOptions) -> Result<Self, EngineError> {
         let translated = options.to_settings();
-        // Do this first: on a full disk, opening may have no room for its own files.
+        // Free this space first: on a full disk, RocksDB could not create the files that it needs to open the database.
         PinnedSstFiles::remove_leftovers(directory)
             .map_err(|error| io_failed("removing replaced files in", directory, error))?;
         let db = Arc::new(open::open(directory, &translated)?);
@@ -221,7 +221,7 @@ impl RocksDbEngine {
             .collect()
     }
 
-    /// Visits the rows of a column family in `lower..upper`. Returns false if a limited scan gave up.
+    /// Visits the rows of a column family in `lower..upper`. Returns false if the scan aborted at its skip limit.
     fn scan(
         &self,
         mode: ScanMode<'_>,
@@ -231,7 +231,7 @@ impl RocksDbEngine {
         direction: Direction,
         visit: &mut RawVisitor<'_>,
     ) -> Result<bool, EngineError> {
-        // An export reads each block once, so caching it is useless.
+        // Snapshot scans export the store and read each block only once, so they do not fill the block cache.
         let mut fill_cache = !matches!(mode, ScanMode::At(_));
         while upper.as_ref().is_none_or(|upper| lower < *upper) {
             let bounds = (&lower[..], upper.as_deref());
@@ -297,7 +297,7 @@ impl RocksDbEngine {
             if visited == SCAN_SEGMENT_ROWS {
                 break SegmentEnd::Full(key.to_vec());
             }
-            // RocksDB's limit applies per step, not to the whole scan.
+            // RocksDB applies `max_skippable_internal_keys` to each iterator step, so check the total here.
             if let ScanMode::Limited(skipped_max) = mode
                 && visited.is_multiple_of(SKIPPED_CHECK_ROWS)
                 && skipped() > skipped_max + visited as u64
@@ -309,7 +309,8 @@ impl RocksDbEngine {
                 Direction::Backward => iterator.prev(),
             }
         };
-        // Do not report snapshot scans: a compaction cannot remove what the snapshot pins.
+        // The reclaimer compacts key ranges in which scans skip many entries. Do not report snapshot scans to it,
+        // because a compaction cannot remove the entries that a snapshot pins.
         if !matches!(mode, ScanMode::At(_)) {
             let covered = match (iterator.key(), direction) {
                 (None, _) => (lower, upper),
@@ -386,7 +387,6 @@ impl RocksDbEngine {
         Ok(entries > rows + rows / 20)
     }
 
-    /// Converts a batch to RocksDB's format.
     fn to_rocksdb_batch(&self, batch: WriteBatch) -> rocksdb::WriteBatch {
         let WriteBatch { latest, put_revisions, delete_revisions, rows } = batch;
         // Each new key-value pair may be written twice: to `revisions` and inline to `latest`.
@@ -602,15 +602,15 @@ impl Engine for RocksDbEngine {
         self.flush()?;
         let mut options = CompactOptions::default();
         // Let automatic compactions continue, so that writes do not stall behind a defragmentation. Compact each table
-        // as a whole: upper-level files span all keys, so each subrange would rewrite all the lower levels.
+        // as a whole: upper-level files span all keys, so compacting any subrange would rewrite all the lower levels.
         options.set_exclusive_manual_compaction(false);
         for name in family_names() {
             if !self.has_garbage(name)? {
                 continue;
             }
             let family = self.family(name);
-            // Without hard link support, the old files are freed as RocksDB deletes them. Release them after each
-            // table, because holding them all would double the disk usage.
+            // Hard-link the SST files so that the replaced ones can be freed gradually. If linking fails, they are
+            // freed as RocksDB deletes them. Release the links after each table, to avoid doubling the disk usage.
             let old_files = PinnedSstFiles::hold(&self.directory).ok();
             // The bottommost level has nothing to reclaim, unless a trivial move brought tombstones there.
             for last_level in

@@ -1,7 +1,7 @@
 //! A sampling heap profiler with pprof output.
 //!
 //! As in Go, about one allocation is sampled per 512 KiB that a thread allocates, and the results are scaled up. Until
-//! [`start`] is called, the overhead is one load per allocation.
+//! [`start`] is called, the overhead is one atomic load per allocation.
 //!
 //! Only Rust allocations are seen. RocksDB bypasses the Rust allocator, and its usage is in `/metrics`.
 //!
@@ -22,7 +22,7 @@ use super::profile::{InternTables, messages};
 const SAMPLE_BYTES: u64 = 512 << 10;
 /// Maximum frames per stack, as in Go.
 const FRAMES_MAX: usize = 64;
-/// Maximum distinct stacks. Later ones are lumped together to keep the profile small.
+/// The maximum number of distinct stacks. Further stacks share one entry, to keep the profile small.
 const STACKS_MAX: usize = 16 << 10;
 /// The size of [`FILTER`]. A 4 GiB heap has about 8000 live samples, so false positives are rare.
 const FILTER_SLOTS: usize = 1 << 18;
@@ -35,9 +35,7 @@ static FILTER: [AtomicU8; FILTER_SLOTS] = [const { AtomicU8::new(0) }; FILTER_SL
 static SAMPLES: Mutex<Option<Samples>> = Mutex::new(None);
 
 thread_local! {
-    /// Bytes until the thread's next sample.
     static BYTES_UNTIL_SAMPLE: Cell<u64> = const { Cell::new(SAMPLE_BYTES) };
-    /// The thread's random number state.
     static RANDOM: Cell<u64> = const { Cell::new(0) };
     /// Reentrancy guard: set while the thread is working on the samples.
     static IN_PROFILER: Cell<bool> = const { Cell::new(false) };
@@ -109,7 +107,7 @@ struct Samples {
     live: HashMap<usize, (u64, usize)>,
 }
 
-/// The samples of one stack, scaled.
+/// The allocations of one stack, estimated from its samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct StackTotals {
     allocated: Weight,

@@ -136,7 +136,6 @@ impl RotatingFile {
     }
 }
 
-/// The log's backup files.
 struct LogFiles {
     path: PathBuf,
     options: RotationOptions,
@@ -253,7 +252,7 @@ mod tests {
         let line = vec![b'x'; 700 * 1024];
         for _ in 0..5 {
             file.write(&line).expect("there is room");
-            // The names contain milliseconds.
+            // Backup names have millisecond resolution, so wait until the next name differs.
             std::thread::sleep(Duration::from_millis(5));
         }
         file.files.clean_up();

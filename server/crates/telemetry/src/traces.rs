@@ -1,7 +1,7 @@
 //! OpenTelemetry request tracing: `--enable-distributed-tracing`.
 //!
 //! Each RPC has a span that follows OpenTelemetry's gRPC conventions, and a child span that has etcd's name and
-//! attributes. While tracing is disabled, the cost is one relaxed load.
+//! attributes. While tracing is disabled, the cost is one relaxed atomic load.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};

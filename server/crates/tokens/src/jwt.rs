@@ -25,7 +25,6 @@ const DEFAULT_TTL: Duration = Duration::from_secs(5 * 60);
 /// As in etcd, other options are ignored with a warning.
 const KNOWN_OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
 
-/// The supported signing methods.
 const METHODS: [(&str, Method); 13] = {
     use SignatureScheme as S;
     const RSA: AlgorithmIdentifier = alg_id::RSA_ENCRYPTION;
@@ -51,9 +50,7 @@ const METHODS: [(&str, Method); 13] = {
 
 #[derive(Clone, Copy)]
 enum Method {
-    /// The private key signs, and the public key verifies.
     Asymmetric { scheme: SignatureScheme, key: AlgorithmIdentifier },
-    /// HMAC with a shared secret.
     Hmac(hmac::Algorithm),
 }
 

@@ -14,8 +14,8 @@ use crate::history::{History, HistoryError};
 use crate::index::RangeIndex;
 use crate::selector::Selector;
 
-/// Up to this many revisions from the ring are processed without releasing the lock, so that new changes cannot
-/// indefinitely prevent a watcher from syncing.
+/// Up to this many revisions from the ring buffer are processed without releasing the hub's lock. Otherwise, new
+/// changes could arrive during every batch, and the watcher would never become synced.
 const LOCKED_REVISIONS_MAX: usize = 64;
 
 /// The maximum number of revisions scanned per turn, so that a watcher on rarely changing keys cannot starve others.
@@ -30,10 +30,10 @@ struct CatchUpPlan {
     next: i64,
     /// The last revision to read. Later ones are delivered live.
     to: i64,
-    /// The limit for all groups together. A single larger revision may exceed it.
+    /// The size limit for the encoded events of all groups together. A single large revision may exceed it.
     bytes_max: usize,
     bytes: usize,
-    /// There is no room for the next revision.
+    /// Whether the next revision would exceed `bytes_max`.
     full: bool,
     source: ChangeSource,
     watchers: Vec<PlanWatcher>,
@@ -41,7 +41,6 @@ struct CatchUpPlan {
     index: RangeIndex<usize>,
 }
 
-/// Where the next batch is read from.
 enum ChangeSource {
     Ring { revisions: Vec<Arc<RevisionEvents>>, next: i64 },
     Store { to: i64, bytes_max: usize },

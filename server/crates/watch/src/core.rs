@@ -40,19 +40,18 @@ pub(crate) const RESPONSE_REVISIONS_MAX: usize = 1000;
 /// per revision to a synced watcher, and clients that read a response after each write rely on that.
 const UNBATCHED_REVISIONS_MAX: usize = 16;
 
-/// The total budget for oversized catch-up responses that clients have not read yet. Beyond it, responses are small,
-/// so that stalled clients cannot exhaust memory.
+/// The memory budget for large catch-up responses that clients have not read yet. While the budget is exceeded,
+/// catch-up responses get the smaller size limit of live responses, so that stalled clients cannot exhaust memory.
 const LARGE_CHUNK_BYTES_MAX: usize = 64 << 20;
 
-/// Periodic progress notifications are skipped above this backlog, because the client is not reading.
+/// A stream with more queued bytes than this gets no periodic progress notifications, since its client is not reading.
 const PROGRESS_BACKLOG_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) type StreamId = u64;
 
-/// A watcher's delivery state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WatcherState {
-    /// Receives changes live. `position` is its index in the group's members. Becomes `Paused` if its stream is full,
+    /// Receives changes live. `position` is its index in `Group::members`. Becomes `Paused` if its stream is full,
     /// or `Queued` if the inbox overflows.
     Synced { position: usize },
     /// Waiting to read the history from `next` on.
@@ -94,7 +93,6 @@ struct SyncedWatcher {
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) selector: Selector,
-    /// The synced watchers.
     members: Vec<SyncedWatcher>,
     /// The number of watchers, synced or not. The group is removed with the last one.
     watchers: usize,
@@ -126,7 +124,7 @@ pub(crate) struct Core {
     pub(crate) watchers: SlotMap<WatcherKey, Watcher>,
     pub(crate) groups: SlotMap<GroupKey, Group>,
     group_of: HashMap<Selector, GroupKey>,
-    /// Groups with synced members.
+    /// The groups that have synced watchers, by key range.
     index: RangeIndex<GroupKey>,
     streams: HashMap<StreamId, StreamState>,
     next_stream: StreamId,
@@ -423,7 +421,8 @@ impl Core {
         let taken = self.inbox.take(self.dispatched_revision, bytes_max, RESPONSE_REVISIONS_MAX);
         let made_progress = !taken.revisions.is_empty() || taken.resume_at.is_some();
         let first = self.dispatched_revision + 1;
-        // The store omits unwatched events of a large deletion, but a watcher may have been created since.
+        // The store omits the events of a large deletion if no watcher covers its range. A watcher that was created
+        // after that check must read those events from the history.
         for omitted in taken.revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
             self.unsync_where(|selector| selector.overlaps(omitted));
         }
@@ -737,7 +736,6 @@ impl Core {
         self.synced
     }
 
-    /// The bytes queued across all streams.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.streams.values().map(|stream| stream.queue.bytes()).sum()
     }
@@ -773,8 +771,8 @@ pub(crate) struct EventEncoder<'a> {
 }
 
 impl<'a> EventEncoder<'a> {
-    /// Set `compact_revision` for events from the history, so that all members respond alike regardless of their
-    /// garbage collection progress.
+    /// Pass `compact_revision` for events from the history. Compacted previous values are then omitted even if they are
+    /// still on disk, so that the response does not depend on the member's garbage collection progress.
     pub(crate) fn new(event: &'a StoredEvent, compact_revision: Option<i64>) -> Self {
         Self {
             event,

@@ -25,7 +25,6 @@ struct InboxState {
     bytes: usize,
     /// Without watchers, all changes are dropped.
     watchers: usize,
-    /// The number of watchers that accept batching.
     batched_watchers: usize,
     /// The first revision dropped on overflow. Later ones are dropped until the hub notices, so `pending` has no gaps.
     first_dropped_revision: Option<i64>,
@@ -33,7 +32,6 @@ struct InboxState {
     hub_is_waiting: bool,
 }
 
-/// Changes taken from the inbox.
 #[derive(Debug, Default)]
 pub(crate) struct TakenChanges {
     pub(crate) revisions: Vec<RevisionEvents>,
@@ -126,8 +124,8 @@ impl Inbox {
         self.state.lock().published
     }
 
-    /// Registers a watcher. Returns the published revision and whether this is the first watcher, in which case
-    /// earlier changes were dropped and the hub must start at that revision.
+    /// Registers a watcher. Returns the published revision and whether this is the first watcher. Changes are dropped
+    /// while there are no watchers, so for the first watcher the hub must skip to the published revision.
     pub(crate) fn add_watcher(&self, is_batched: bool) -> (i64, bool) {
         let mut state = self.state.lock();
         if state.all_are_batched() && !is_batched {

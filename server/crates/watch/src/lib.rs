@@ -2,7 +2,7 @@
 //!
 //! Decides which watcher gets which event in which response, and when it gets a progress notification. Permissions and
 //! response headers are left to `api`, and there is no async runtime. Events are not buffered for a stalled client:
-//! its watcher is just a revision number, and catches up from the store once the client reads again.
+//! its watcher stores only the next revision to send, and catches up from the store once the client reads again.
 //!
 //! ```text
 //! apply thread ──publish──► inbox ──► Hub::run            one wake per batch

@@ -228,7 +228,7 @@ fn a_compacted_watch_can_still_be_canceled_once_as_in_etcd() {
 
 #[test]
 fn a_watch_may_start_at_the_compact_revision_even_if_it_is_a_delete() {
-    // etcd #18089, #19179.
+    // Regression test for etcd #18089 and #19179: a watch missed a deletion at the compact revision.
     let mut store = Fixture::new();
     store.put("k", "2");
     let deleted = store.delete("k");
@@ -277,7 +277,7 @@ fn a_future_start_revision_skips_earlier_events() {
 
 #[test]
 fn a_future_start_gets_no_progress_before_it_is_reached() {
-    // etcd #20221.
+    // Regression test for etcd issue #20221.
     let mut store = Fixture::new();
     let mut client = store.client();
     client.create(&WatchCreateRequest { progress_notify: true, ..from(watch("k"), 10) });
@@ -325,7 +325,7 @@ fn stream_progress_is_sent_only_when_all_watchers_are_synced() {
 
 #[test]
 fn progress_never_overtakes_events() {
-    // etcd #15220.
+    // Regression test for etcd issue #15220.
     let mut store = Fixture::new();
     let mut client = store.client();
     client.create(&watch("k"));
@@ -662,7 +662,7 @@ fn watchers_resume_at_their_revision_after_a_snapshot_install() {
     store.put("k", "2");
     store.run_until_idle();
     assert_eq!(client.all(), ["0 @2: PUT k=2 (2)"]);
-    // Another member wrote these; here they arrive as a snapshot.
+    // These changes are never published to the hub, as if they had arrived in a snapshot from the leader.
     store.commit([put("k", "3"), put("k", "4"), put("k", "5")]);
     store.unpublished.clear();
     store.hub.replace_reader(store.reader.clone());

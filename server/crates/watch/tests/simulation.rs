@@ -310,7 +310,7 @@ impl Simulation {
                     }
                 }
                 2 => {
-                    // At most once, because publishing must be ordered.
+                    // Only one interruption gets the unpublished events, because revisions must be published in order.
                     if !self.store.unpublished.is_empty() {
                         let events = std::mem::take(&mut self.store.unpublished);
                         let revision = self.store.revision();
@@ -387,7 +387,7 @@ impl Simulation {
         }
     }
 
-    /// Unpublished changes arrive inside a snapshot.
+    /// Simulates installing a snapshot with changes that were never published to the hub.
     fn install_snapshot(&mut self) {
         self.change();
         self.store.unpublished.clear();

@@ -20,11 +20,12 @@ use crate::timeline::Timeline;
 
 /// Maximum size of a merged file, before compression.
 const MERGED_BYTES: usize = 64 << 20;
-/// A snapshot is due when the changes since the last one reach this multiple of its size.
+/// Snapshots are taken early once the change files since the last snapshot are this many times as large as it is.
 const SNAPSHOT_SIZE_RATIO: u64 = 4;
 /// If anything has changed, a snapshot is due after this many merge intervals: a day by default.
 const MERGES_PER_SNAPSHOT: u32 = 24;
-/// A standby waits this many intervals for the other archiver to take a due snapshot: ten minutes by default.
+/// A standby archiver gives the active archiver this many upload intervals (ten minutes by default) to take a snapshot
+/// that is due. After that, the standby takes the snapshot itself.
 const STANDBY_INTERVALS: u32 = 120;
 const DEFAULT_RETENTION_MS: i64 = 30 * DAY_MS;
 const TICK: Duration = Duration::from_millis(500);
@@ -165,8 +166,8 @@ async fn take_snapshot(
     // The cluster's revision can advance before the snapshot begins, so the revision is read from the file.
     let revision = tokio::task::block_in_place(|| Snapshot::open(&path_of(&file)))?.revision;
     ensure!(revision >= oldest_revision, "the member is behind the start of the timeline");
-    // The cluster may have been restored. This check also fails if the bucket was unreachable for so long that the last
-    // archived revision has been compacted.
+    // If the cluster was restored meanwhile, the snapshot does not belong to this timeline. This check also fails if
+    // the bucket was unreachable for so long that the cluster has compacted the last archived revision.
     let stored = archiver.progress.lock().stored.filter(|(number, _)| *number == timeline);
     let is_same_history = match stored {
         Some((_, end)) => cluster.has_position(end.position).await?,
@@ -210,7 +211,7 @@ async fn retention_ms(archiver: &Archiver) -> anyhow::Result<i64> {
 /// Merges the small files of all timelines, and deletes the files that the retention period no longer needs.
 async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> {
     let timelines = Timeline::all(&archiver.bucket).await?;
-    // The newest small files are not merged yet, because a standby fetches them by name.
+    // The newest small files are not merged yet, because a standby archiver fetches them by name.
     let before_ms = now_ms()
         - milliseconds((archiver.interval * 2 * EXPIRY_INTERVALS).min(archiver.merge_interval));
     let mut merged = Ok(());
@@ -275,7 +276,7 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
                 .as_ref()
                 .is_some_and(|merged| merged.end() != history.base || bytes >= MERGED_BYTES)
             {
-                replace(timeline, merged.take(), std::mem::take(&mut names)).await?;
+                replace_small_files(timeline, merged.take(), std::mem::take(&mut names)).await?;
                 bytes = 0;
             }
             (end, bytes) = (history.last_revision(), bytes + history.encoded_len());
@@ -286,7 +287,7 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
         }
         names.extend(is_covered.then(|| file.name.clone()));
     }
-    replace(timeline, merged, names).await
+    replace_small_files(timeline, merged, names).await
 }
 
 /// Reads a file. Returns `None` if it is missing or damaged.
@@ -301,7 +302,7 @@ async fn read_if_intact(bucket: &Bucket, name: &str) -> anyhow::Result<Option<Hi
 }
 
 /// Writes a merged file, reads it back, and deletes the small ones.
-async fn replace(
+async fn replace_small_files(
     timeline: &Timeline,
     merged: Option<History>,
     names: Vec<String>,
@@ -325,8 +326,9 @@ async fn replace(
     Ok(())
 }
 
-/// Returns the start of the retention period. A gap between two snapshots counts for at most `gap_max_ms`, because a longer
-/// one can also mean that the archiver has started with its clock far ahead.
+/// Returns the start of the retention period. When counting back from `now_ms`, each interval between consecutive
+/// snapshots is capped at `gap_max_ms`. A longer interval may mean that the archiver started with its clock far ahead,
+/// which must not make the older files expire.
 fn cutoff_ms(mut snapshots_ms: Vec<i64>, now_ms: i64, retention_ms: i64, gap_max_ms: i64) -> i64 {
     snapshots_ms.retain(|time_ms| *time_ms <= now_ms);
     snapshots_ms.sort_unstable();
@@ -349,7 +351,8 @@ fn expired(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec<Strin
         let Timeline { number, changes, snapshots, .. } = timeline;
         let supersedes =
             |later: &Timeline| later.start.time_ms <= cutoff_ms && !later.snapshots.is_empty();
-        // An old timestamp that follows a recent snapshot indicates clock skew, and must not expire any files.
+        // If a snapshot has an expired timestamp but a higher revision than an unexpired snapshot, the clock was wrong.
+        // Such a snapshot must not make earlier files expire.
         let recent =
             snapshots.iter().position(|file| cutoff_ms < file.time_ms && file.time_ms <= now_ms);
         let is_expired = recent.is_none() && timelines[position + 1..].iter().any(supersedes);
@@ -358,7 +361,8 @@ fn expired(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec<Strin
             .max_by_key(|index| snapshots[*index].time_ms);
         let (old_snapshots, old_changes) = match base {
             _ if is_expired => (snapshots.len(), changes.len()),
-            // Only files before a merged file are deleted: a later small file may just repeat a part of the merged one.
+            // The retained change files must begin with a merged file. A small file may duplicate only a part of the
+            // merged file before it, so deleting all files before a small file could lose revisions.
             Some(base) => {
                 let is_before = |file: &&crate::bucket::ChangeFile| {
                     file.first_revision <= snapshots[base].revision + 1

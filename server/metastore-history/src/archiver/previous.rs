@@ -25,14 +25,15 @@ use crate::selection::deep_copy;
 const PAIR_OVERHEAD_BYTES: usize = 256;
 /// Derives the scan's page size from the cache limit, so that a page of 1.5 MiB values is about a third of the limit.
 const CACHE_BYTES_PER_PAGE_KEY: usize = 4 << 20;
-/// Page size of the keys-only scan. etcd reads the values anyway.
+/// Page size of the keys-only scan. It is small, because etcd loads the values even for a keys-only request.
 const KEYS_PAGE: usize = 1000;
 
 /// The latest key-value pair of each key.
 struct PrevKvCache {
     pairs: HashMap<Bytes, KeyValue>,
     bytes: usize,
-    /// The keys deleted during the scan, which may still return their old pairs. `None` once the scan has finished.
+    /// The keys that were deleted during the scan. The scan may still return their old pairs, which must not be cached.
+    /// `None` once the scan has finished.
     deleted: Option<HashSet<Vec<u8>>>,
 }
 
@@ -109,8 +110,8 @@ enum BackgroundResult {
     },
 }
 
-/// Reads all keys into the cache. A Range request has no byte limit, so each page has few values. Each page also has a bounded
-/// range, because etcd counts all keys up to the range end.
+/// Reads all keys into the cache. A Range request has no byte limit, so each page requests only a few values. A
+/// keys-only scan first finds the range end of each page, because etcd counts all keys up to the range end.
 async fn scan(
     cluster: &Cluster,
     cache: &Mutex<PrevKvCache>,
@@ -272,7 +273,7 @@ impl<'a> PrevKvWatch<'a> {
         Ok(())
     }
 
-    /// Drops the cache as soon as the member sends the previous values.
+    /// Stops using the cache. If the current watch lacks `prev_kv`, the cache is kept until a new watch replaces it.
     fn disable_cache(&mut self) {
         if std::mem::replace(&mut self.archiver.progress.lock().has_outgrown_cache, true) {
             return;

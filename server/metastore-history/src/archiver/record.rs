@@ -19,7 +19,7 @@ use crate::format::{Changes, History, Lease};
 use crate::text::{latest_plausible, milliseconds, now_ms};
 use crate::timeline::TimelineEnd;
 
-/// A file is closed before its interval ends if it reaches this size.
+/// A change file that reaches this size is spooled without waiting for the end of the upload interval.
 const FILE_BYTES: usize = 16 << 20;
 /// How often the archiver polls the newest revision, and how many results it holds while its watch lags.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -141,8 +141,8 @@ impl Recorder<'_> {
                     self.archiver.report(WATCH, None);
                 }
                 _ = ticks.tick() => {
-                    // An empty file advances the history's end time. One is written after the last change, then every
-                    // `HEARTBEAT_INTERVALS`.
+                    // An empty file records that the archive is complete up to a later time. The first one is written
+                    // when the cluster becomes idle, and another one every `HEARTBEAT_INTERVALS` ticks.
                     is_due = self.bytes > 0 || idle_ticks % HEARTBEAT_INTERVALS == 1;
                     idle_ticks += 1;
                 }
@@ -166,7 +166,7 @@ impl Recorder<'_> {
 async fn write_files(archiver: &Archiver, mut queue: mpsc::Receiver<History>) {
     let mut ttls = HashMap::new();
     while let Some(mut file) = queue.recv().await {
-        file.leases = leases(archiver, &file, &mut ttls).await;
+        file.leases = fetch_leases(archiver, &file, &mut ttls).await;
         let stored = archiver.bucket.encode(&file);
         let push = || match &stored {
             Ok(stored) => archiver.spool.push(&archiver.bucket.extension(), stored),
@@ -181,14 +181,14 @@ async fn write_files(archiver: &Archiver, mut queue: mpsc::Receiver<History>) {
 }
 
 /// Returns the leases of a file's events, without those whose lookup fails or times out. `ttls` caches them between files.
-async fn leases(
+async fn fetch_leases(
     archiver: &Archiver,
     file: &History,
     ttls: &mut HashMap<i64, (i64, i64)>,
 ) -> Vec<Lease> {
     let ids: BTreeSet<_> =
         file.events().map(|event| event.pair.lease).filter(|id| *id != 0).collect();
-    // A client can reuse the id of an expired lease.
+    // Evict the TTLs of leases that may have expired, because a client can reuse their ids with another TTL.
     let now = now_ms();
     let lifetime_ms = |ttl: i64| milliseconds(Duration::from_secs(ttl.unsigned_abs()));
     ttls.retain(|_, (ttl, requested_ms)| now - *requested_ms < lifetime_ms(*ttl));

@@ -23,7 +23,8 @@ use crate::timeline::Timeline;
 use crate::{text, undo};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the archiver lists the members, and retries an endpoint that was etcd: a MetaStore may have replaced it.
+/// How often the archiver lists the members. An endpoint that runs etcd, which lacks the Archiver service, is retried
+/// at the same interval, because MetaStore may have replaced etcd there.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout of a lookup in the bucket. It is short, because a user of the web UI is waiting.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -148,7 +149,7 @@ async fn lookup_key(archiver: &Archiver, lookup: &Lookup) -> anyhow::Result<Repo
                 "the archiver does not have this version yet; try again in a few seconds"
             );
         } else if lookup.before_revision > 0 {
-            return versions(&timeline, lookup, &mut report.versions).await;
+            return collect_versions(&timeline, lookup, &mut report.versions).await;
         }
         let selection = Selection::parse(
             &[b"key=", &lookup.key[..]].concat(),
@@ -175,7 +176,7 @@ async fn lookup_key(archiver: &Archiver, lookup: &Lookup) -> anyhow::Result<Repo
 }
 
 /// Appends a key's versions before `lookup.before_revision`. Each event contains the previous version, whose revision is read next.
-async fn versions(
+async fn collect_versions(
     timeline: &Timeline,
     lookup: &Lookup,
     versions: &mut Vec<ArchivedVersion>,

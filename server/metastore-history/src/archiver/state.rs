@@ -34,12 +34,12 @@ pub struct Archiver {
     pub progress: Mutex<Progress>,
 }
 
-/// Mutable state shared by the archiver's tasks.
 #[derive(Default)]
 pub struct Progress {
     /// The number and end of the newest timeline. `None` until that timeline contains this cluster's changes.
     pub stored: Option<(u32, TimelineEnd)>,
-    /// According to the uploaded files, the archive is complete up to this time. The time in `stored` can be later.
+    /// The uploaded files show that the archive is complete up to this time. The time in `stored` can be later, because
+    /// it also advances when a poll finds the cluster unchanged.
     pub uploaded_ms: i64,
     /// Where the latest watch started. Cleared once the archive up to there has been checked against the cluster.
     pub unchecked_start: Option<Position>,
@@ -47,7 +47,8 @@ pub struct Progress {
     pub is_standby: bool,
     /// Total size of the change files that this process has written, or found written by another archiver.
     pub uploaded_bytes: u64,
-    /// How many timelines this process has started. A timeline's number is not enough: it is reused after the bucket is emptied.
+    /// How many timelines this process has started. The maintenance task uses this count to detect a new timeline,
+    /// because timeline numbers are reused after the bucket is emptied.
     pub timelines_started: u32,
     /// Whether the cache of previous values exceeded its limit. If so, later watches do not try to fill it.
     pub has_outgrown_cache: bool,

@@ -16,17 +16,16 @@ use crate::format::{History, Position};
 use crate::text::{latest_plausible, milliseconds, now_ms};
 use crate::timeline::{Damage, Timeline, TimelineEnd};
 
-/// A standby uploads a file only after the file has been in the spool for this many intervals.
+/// A standby archiver uploads a file only after the file has been in the spool for this many upload intervals.
 const STANDBY_INTERVALS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 const UPLOAD: &str = "write to the bucket";
 
-/// The newest timeline of the bucket.
 #[derive(Clone, Debug)]
 struct NewestTimeline {
-    /// 0 if there is none.
+    /// 0 if the bucket has no timeline.
     number: u32,
     /// `Err` explains why the timeline cannot be appended to.
     end: Result<TimelineEnd, String>,
@@ -140,7 +139,8 @@ impl<'a> Uploader<'a> {
         }
     }
 
-    /// Archives the changes in `file`, whose encoded form is `stored`. Returns `Some` if recording must restart there.
+    /// Archives the changes in `file`, whose encoded form is `stored`. Returns the end of the archive if recording must
+    /// restart from that position to fill a gap.
     async fn upload(
         &mut self,
         mut file: History,
@@ -232,7 +232,8 @@ impl<'a> Uploader<'a> {
         }
     }
 
-    /// Whether the first file of a watch matches the end of a timeline only by coincidence, because the cluster was restored meanwhile.
+    /// Whether the cluster was restored even though `file` begins exactly at the end of the timeline. The positions can
+    /// match by coincidence, so for the first file of each watch, earlier revisions are compared as well.
     async fn was_restored(
         &self,
         number: u32,
@@ -305,7 +306,7 @@ impl<'a> Uploader<'a> {
         Ok(end)
     }
 
-    /// Records the end in the archiver's progress, and periodically in the heartbeat.
+    /// Records the timeline's end in the archiver's progress, and periodically in `heartbeat.json`.
     async fn record_stored(
         &mut self,
         timeline: u32,
@@ -320,7 +321,7 @@ impl<'a> Uploader<'a> {
                 is_newest,
                 "timeline {timeline} is missing, or another archiver has started the next one"
             );
-            // An archiver that uploads old files must not move the end back.
+            // An archiver that uploads old files must not move the heartbeat's revision and time backwards.
             let is_newer = |heartbeat: &Heartbeat| {
                 latest_plausible(heartbeat.time_ms, end.complete_ms) != end.complete_ms
             };

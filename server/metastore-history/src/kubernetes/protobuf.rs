@@ -15,7 +15,7 @@ const DEPTH_MAX: usize = 64;
 
 struct Field {
     name: &'static str,
-    /// Empty for a string, `#`, `?`, `!` or `~` for other scalars, or the full name of a message.
+    /// The field's type: empty (string), `#` (integer), `?` (bool), `!` (bytes), `~` (float), or a message's full name.
     kind: String,
     keeps_zero: bool,
     /// `*` for a list, `%` for a map.

@@ -118,7 +118,7 @@ impl Planner<'_> {
             }
         }
         if !object.is_readable() || current.is_some_and(|current| !current.is_readable()) {
-            // An encrypted Namespace may be terminating, in which case its claims would be deleted.
+            // An encrypted Namespace may be terminating, in which case its PVCs would be deleted.
             let is_risky = name.is_container()
                 || name.is_claim()
                 || [SERVICES, "statefulsets"].contains(&name.resource);
@@ -194,7 +194,7 @@ impl Planner<'_> {
         Ok(None)
     }
 
-    /// Checks a volume to be restored. It would be reclaimed unless its claim exists and is not bound elsewhere.
+    /// Checks a PV to be restored. The PV would be reclaimed unless its PVC exists and is not bound to another PV.
     async fn check_volume(
         &mut self,
         write: &Write,
@@ -238,7 +238,7 @@ impl Planner<'_> {
                     && claim.deletion_ms().is_none()
                     && registry.volume_of(&claim).is_none_or(|named| named == write.key) =>
             {
-                // A claim that exists may be in a namespace that is being deleted.
+                // Even an existing PVC will disappear if its namespace is being deleted.
                 let mut survives = true;
                 for container in registry.containers(&key) {
                     survives &= self
@@ -269,7 +269,7 @@ impl Planner<'_> {
         Ok(holder.filter(|(_, uid)| Some(&uid[..]) != claim.uid()).map(|_| VOLUME_TAKEN))
     }
 
-    /// With `whenScaled: Delete`, the controller deletes the claims of the ordinals that a StatefulSet no longer has.
+    /// With `whenScaled: Delete`, the StatefulSet controller deletes PVCs whose ordinals are outside the replica range.
     async fn check_stateful_set(&mut self, set: &Object<'_>, writes: &Writes) -> Verdict {
         let spec = &set.json()["spec"];
         if spec["persistentVolumeClaimRetentionPolicy"]["whenScaled"] != "Delete" {
@@ -331,7 +331,7 @@ impl Planner<'_> {
         let mut names = self.unique_values(object);
         names.retain(|name| !held.contains(name));
         let is_service = object.name.resource == SERVICES;
-        // Two volumes may have shared a disk all along.
+        // Two PVs that shared a CSI volume handle at the restore point are not in conflict.
         let is_other =
             |key: &Bytes| *key != write.key && (is_service || !self.past.state.contains_key(key));
         if names.iter().filter_map(|name| value_owners.by_name.get(name)).flatten().any(is_other) {
@@ -352,7 +352,7 @@ impl Planner<'_> {
             return Ok(Some(UNCHECKED_STORAGE));
         }
         if name.is_claim() {
-            // Scan the volumes, because binding sets the volume's `claimRef` before the claim's `volumeName`.
+            // Scan the PVs, because binding sets the PV's `claimRef` before the PVC's `volumeName`.
             let resource =
                 if name.resource == CLAIMS { VOLUMES } else { crate::kubernetes::SNAPSHOT_VOLUMES };
             for pair in self.resource_after(resource, writes).await?.values() {

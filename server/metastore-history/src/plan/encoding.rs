@@ -48,7 +48,8 @@ impl Planner<'_> {
         let Some(name) = self.registry.name(&pair.key) else { return Ok(None) };
         let Some(object) = object else {
             // Another application may have its own keys below the prefix.
-            let usage = self.usage(name.resource, |usage| !usage.encodings.is_empty()).await?;
+            let usage =
+                self.scan_encodings(name.resource, |usage| !usage.encodings.is_empty()).await?;
             return Ok(
                 (has_magic(&pair.value) || !usage.encodings.is_empty()).then_some(UNDECODABLE)
             );
@@ -61,13 +62,15 @@ impl Planner<'_> {
             !name.is_extension() && (version.contains("alpha") || version.contains("beta"));
         let has_version =
             |usage: &EncodingsInUse| !may_be_removed || usage.api_versions.contains(version);
-        // A key rotation rewrites all values. So the key still works if a value that is at least as old remains.
+        // A KMS v1 value does not identify its encryption key. A key rotation rewrites all values, so the encryption
+        // key still works if the cluster holds a value that was written no later than the value being restored.
         let newest = if encoding.lacks_key_id() { pair.mod_revision } else { i64::MAX };
         let has_encoding = |usage: &EncodingsInUse| {
             usage.oldest.get(&encoding).is_some_and(|oldest| *oldest <= newest)
         };
-        let usage =
-            self.usage(name.resource, |usage| has_encoding(usage) && has_version(usage)).await?;
+        let usage = self
+            .scan_encodings(name.resource, |usage| has_encoding(usage) && has_version(usage))
+            .await?;
         let (is_used, may_be_other_cluster) =
             (has_encoding(&usage), self.past.may_be_other_cluster);
         let is_encrypted = matches!(encoding, Encoding::Encrypted(_));
@@ -75,8 +78,8 @@ impl Planner<'_> {
             return Ok(None);
         }
 
-        // API servers that have not restarted can still decode the value, unless they reloaded their encryption
-        // configuration. Values written since the restore point would reveal a reload.
+        // API servers that have been running since the restore point can still decode the value, unless they reloaded
+        // their encryption configuration. Values written since the restore point would reveal such a reload.
         let (past_ids, live_ids) = self.api_servers().await?;
         let is_same_process = !may_be_other_cluster
             && if live_ids.is_empty() {
@@ -94,8 +97,10 @@ impl Planner<'_> {
         } else if is_same_process {
             None
         } else {
-            // The resource has no values to compare with. Secrets are usually encrypted, and encrypted Namespaces indicate a wildcard rule.
-            let namespaces = self.usage(NAMESPACES, |usage| !usage.encodings.is_empty()).await?;
+            // The resource has no values to compare with. Assume that it is encrypted if it is `secrets`, or if
+            // Namespaces are encrypted, which indicates a wildcard rule in the EncryptionConfiguration.
+            let namespaces =
+                self.scan_encodings(NAMESPACES, |usage| !usage.encodings.is_empty()).await?;
             let may_be_encrypted =
                 name.resource == "secrets" && !(past_ids.is_empty() && live_ids.is_empty());
             (may_be_encrypted || EncodingsInUse::is_encrypted(&namespaces.encodings))
@@ -109,8 +114,8 @@ impl Planner<'_> {
                 .then_some(UNKNOWN_FORMAT)))
     }
 
-    /// Reads the values of a resource until `is_done`.
-    async fn usage(
+    /// Scans the current objects of a resource and collects their encodings, stopping early once `is_done` is true.
+    async fn scan_encodings(
         &mut self,
         resource: &str,
         is_done: impl Fn(&EncodingsInUse) -> bool,

@@ -62,8 +62,8 @@ impl Planner<'_> {
     /// before B, it checks B, finds A in that cache, and deletes B. So C is written one wave after B. A and B share the first wave,
     /// because a Deployment without its ReplicaSet creates a new one at once.
     ///
-    /// If B is a StatefulSet, its claims cannot wait either: its controller would create empty ones. They are written without
-    /// their owner references, which that controller restores.
+    /// If B is a StatefulSet, its PVCs cannot wait for a later wave, because the StatefulSet controller would create
+    /// empty ones. The PVCs are written without their owner references, which that controller adds again.
     pub(super) async fn assign_waves(
         &mut self,
         writes: &mut Writes,
@@ -100,7 +100,7 @@ impl Planner<'_> {
             }
             if owners.is_empty() && !has_live_owner {
                 let is_owned_by_pods = object.owners().iter().all(|owner| owner.kind == "Pod");
-                // A StatefulSet's claim is named TEMPLATE-POD, and an ephemeral one POD-VOLUME.
+                // A StatefulSet's PVC is named `<template>-<pod>`; an ephemeral volume's PVC is named `<pod>-<volume>`.
                 let is_name_suffix =
                     |pod: &OwnerReference| object.name.name.ends_with(&format!("-{}", pod.name));
                 let reason = if !is_owned_by_pods {
@@ -164,11 +164,11 @@ impl Planner<'_> {
         Ok(rejected)
     }
 
-    /// Sorts the writes, and joins each volume with its claim.
+    /// Sorts the writes, and puts each PV into the same transaction as its PVC.
     pub(super) async fn sort_writes(&mut self, writes: Writes) -> anyhow::Result<Vec<Write>> {
         let registry = self.registry;
-        // If a wave needs several transactions, workloads come after their data. Encrypted objects come later: their owners are
-        // unknown. A namespace is deleted after its objects.
+        // If a wave needs several transactions, workloads are written after their `DEPENDENCIES`. Encrypted objects
+        // follow, because any other object may be their owner. A Namespace is deleted after its objects.
         let rank = |write: &Write| {
             let top = &writes[&write.family];
             match top.pair.as_ref().and_then(|pair| registry.object(pair)) {

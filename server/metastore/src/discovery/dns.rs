@@ -76,7 +76,7 @@ async fn advertised_addresses(
     Ok(local_urls)
 }
 
-/// Resolves the targets, skipping those that fail.
+/// Resolves the SRV targets to addresses, skipping those that do not resolve.
 async fn resolve(targets: Vec<SrvRecord>) -> Vec<(SrvRecord, SocketAddr)> {
     let mut resolved = Vec::new();
     for target in targets {

@@ -1,4 +1,4 @@
-//! check perf and check datascale.
+//! The `check perf` and `check datascale` commands.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -178,7 +178,7 @@ async fn write_all(
         })
         .collect();
     for writer in writers {
-        // A panic has already been printed.
+        // This only fails if the task panicked, and the panic hook has already printed the message.
         let _ = writer.await;
     }
     drop(spinner);

@@ -95,7 +95,7 @@ impl Drop for Session {
     }
 }
 
-/// This client's key in the queue. The key with the lowest create revision holds the lock or leads.
+/// This client's key under a lock or election prefix. The key with the lowest create revision is the holder or leader.
 struct Candidate {
     key: Bytes,
     create_revision: i64,
@@ -110,8 +110,7 @@ fn get(key: impl Into<Bytes>) -> pb::RequestOp {
     }
 }
 
-/// Returns a request for the oldest key with a prefix.
-fn first_created(prefix: &Bytes) -> pb::RangeRequest {
+fn oldest_key_request(prefix: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key: prefix.clone(),
         range_end: prefix_end(prefix),
@@ -122,7 +121,7 @@ fn first_created(prefix: &Bytes) -> pb::RangeRequest {
     }
 }
 
-fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
+fn compare_create_revision(key: &Bytes, revision: i64) -> pb::Compare {
     pb::Compare {
         result: CompareResult::Equal as i32,
         target: CompareTarget::Create as i32,
@@ -153,9 +152,9 @@ async fn enqueue(
             ..Default::default()
         })),
     };
-    let owner = pb::RequestOp { request: Some(Request::RequestRange(first_created(prefix))) };
+    let owner = pb::RequestOp { request: Some(Request::RequestRange(oldest_key_request(prefix))) };
     let request = pb::TxnRequest {
-        compare: vec![created_at(&key, 0)],
+        compare: vec![compare_create_revision(&key, 0)],
         success: vec![put, owner.clone()],
         failure: vec![get(key.clone()), owner],
     };
@@ -360,7 +359,7 @@ async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
     let client = context.client().await?;
     let prefix = prefix_of(name);
     loop {
-        let response = client.kv().range(first_created(&prefix)).await?.into_inner();
+        let response = client.kv().range(oldest_key_request(&prefix)).await?.into_inner();
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let Some(leader) = response.kvs.first().map(crate::output::decode_pair) else {
             let end = prefix_end(&prefix);

@@ -34,7 +34,7 @@ struct FanOut {
     all_created: Notify,
     /// Events received across all watchers.
     delivered: AtomicU64,
-    /// One permit per put that may be sent. A permit is returned for each `watchers` events that are delivered.
+    /// One permit per put that may be sent. A permit is returned each time `delivered` grows by the number of watchers.
     window: Semaphore,
 }
 

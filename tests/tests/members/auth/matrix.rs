@@ -250,13 +250,14 @@ fn lock_script(users: &[&str], root: &str) -> String {
                 format!("resign {name}election"),
                 format!("leader {name}election"),
             ] {
-                // A user who may not campaign has no leader to observe here, and would block forever.
+                // Only root calls Observe. If a user's campaign was denied, the election has no leader, and Observe
+                // would block forever.
                 if !command.starts_with("observe") || *caller == root {
                     let _ = writeln!(script, "{caller}: {command}");
                 }
             }
         }
-        // Another candidate is the leader.
+        // Also send the caller's requests to elections that root has won.
         let _ = writeln!(script, "{root}: lease-grant {} 100", id + 9);
         for name in ["b", "s"] {
             let name = format!("{name}{number}other");
@@ -409,7 +410,7 @@ async fn certificate_authorization_matches_etcd() {
         // An unknown user, and a certificate without a common name.
         "cn-eve",
         "cn-",
-        // A token takes precedence over the certificate, even if it is invalid.
+        // A token takes precedence over the certificate, even if the token is invalid.
         "cn-bob/root",
         "cn-root/bob",
         "cn-root/bad",

@@ -8,7 +8,7 @@ use super::*;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts an etcd cluster and a cluster under test, each with `voters` voters and optionally one learner.
-async fn clusters(voters: usize, with_learner: bool) -> Vec<Cluster> {
+async fn start_clusters(voters: usize, with_learner: bool) -> Vec<Cluster> {
     let started = [Binary::Etcd, server_under_test()].map(|binary| async move {
         let mut cluster = Cluster::start_with(binary, voters, &[FAST_BCRYPT]).await;
         cluster.leader().await;
@@ -25,7 +25,7 @@ async fn clusters(voters: usize, with_learner: bool) -> Vec<Cluster> {
 }
 
 /// Connects to each cluster through the member at the corresponding index.
-fn stores(clusters: Vec<Cluster>, indexes: &[usize]) -> Stores {
+fn connect_stores(clusters: Vec<Cluster>, indexes: &[usize]) -> Stores {
     Stores {
         sessions: clusters
             .iter()
@@ -40,20 +40,20 @@ fn stores(clusters: Vec<Cluster>, indexes: &[usize]) -> Stores {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn learner_responses_match_etcd() {
-    let clusters = clusters(2, true).await;
-    let mut stores = stores(clusters, &[2, 2]);
+    let clusters = start_clusters(2, true).await;
+    let mut stores = connect_stores(clusters, &[2, 2]);
     matrix::call_all_rpcs(&mut stores, &["none", "bad"], "none", "none: status").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn follower_responses_match_etcd() {
-    let clusters = clusters(3, false).await;
+    let clusters = start_clusters(3, false).await;
     let mut indexes = Vec::new();
     for cluster in &clusters {
         indexes.push((cluster.leader().await + 1) % 3);
     }
-    let mut stores = stores(clusters, &indexes);
+    let mut stores = connect_stores(clusters, &indexes);
     matrix::run_with_simple_tokens(&mut stores).await;
 }
 
@@ -62,7 +62,7 @@ async fn follower_responses_match_etcd() {
 #[ignore = "needs external tools"]
 async fn leadership_transfer_matches_etcd() {
     let mut transcripts = Vec::new();
-    for cluster in clusters(2, true).await {
+    for cluster in start_clusters(2, true).await {
         let leader = cluster.leader().await;
         let [on_leader, on_follower, on_learner] =
             [leader, 1 - leader, 2].map(|index| cluster.members[index].client());

@@ -52,7 +52,7 @@ async fn assert_only_the_key_is_affected(client: Client) {
     let delete: pb::DeleteRangeResponse = next(&mut responses).await;
     assert_eq!(delete.deleted, 1);
 
-    // True for `b`, false for `c`.
+    // `b` has version 1 and `c` has version 2, so the compare fails if it wrongly covers all keys from `b`.
     let has_version_1 = pb::Compare {
         key: "b".into(),
         target_union: Some(pb::compare::TargetUnion::Version(1)),

@@ -41,7 +41,7 @@ const NOT_RAISED: &[E] = &[
     E::AuthOldRevision,
     // Requires a leader change during a read.
     E::LeaderChanged,
-    // Only for clusters older than 3.0.
+    // Only returned by clusters older than 3.0.
     E::NotCapable,
     // Requires a request to arrive during shutdown.
     E::Stopped,
@@ -50,7 +50,7 @@ const NOT_RAISED: &[E] = &[
     E::TimeoutDueToConnectionLost,
     // Requires a lease request on a follower that is seconds behind.
     E::TimeoutWaitAppliedIndex,
-    // Only in the first half second after a cluster forms.
+    // Only returned in the first half second after a cluster forms.
     E::ClusterVersionUnavailable,
     // etcd 3.7 reports success when cancelling without a downgrade in progress.
     E::NoInflightDowngrade,

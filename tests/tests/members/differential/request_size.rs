@@ -17,7 +17,7 @@ fn put(request: pb::PutRequest) -> pb::RequestOp {
     pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(request)) }
 }
 
-/// A transaction with a single put is sent as a plain Put.
+/// The kinds of request whose size limit is compared. [`send`] sends a transaction with a single put as a plain Put.
 const REQUEST_BUILDERS: &[(&str, BuildRequest)] = &[
     ("put", |size| {
         single_put(pb::PutRequest {
@@ -83,7 +83,7 @@ async fn max_accepted_size(client: &Client, build: BuildRequest) -> usize {
                 assert_eq!(status.code(), Code::InvalidArgument);
                 fails = size;
             }
-            Err(status) if status.message() != "etcdserver: key not limits" => panic!("{status}"),
+            Err(status) if status.message() != "etcdserver: key not found" => panic!("{status}"),
             _ => passes = size,
         }
     }
@@ -101,7 +101,8 @@ async fn the_maximum_request_size_matches_etcd() {
             let client = member.client();
             let grant = pb::LeaseGrantRequest { id: LEASE, ttl: 1000 };
             client.lease.clone().lease_grant(grant).await.unwrap();
-            // etcd's request IDs start with two bytes of the member ID, so their varint length varies by one byte.
+            // etcd's request IDs start with two bytes of the member ID, so their varint length varies by one byte. The
+            // request ID counts toward the size limit, so add its length to make the members comparable.
             let id = client.status().await.unwrap().header.unwrap().member_id;
             let request_id = (id & 0xffff) << 48 | 1 << 47;
             let id_bytes = (64 - request_id.leading_zeros() as usize).div_ceil(7);

@@ -649,7 +649,7 @@ async fn a_post_incident_snapshot_is_not_mistaken_for_the_good_state() {
         assert_contains(&text, &format!("--at={newest}"));
         assert_contains(
             &setup.undo(&format!("key=b --overwrite --from={file}"), 1),
-            "after the accident",
+            "after the incident",
         );
         setup.undo(&format!("incident/{id} --from={file}"), 0);
         assert_eq!(setup.keys("a/config/").await.len(), 2);

@@ -338,7 +338,7 @@ pub fn open_log(directory: &Path, member: u64) -> RaftLog {
     RaftLog::open(Arc::new(RealDisk), directory, identity, options).unwrap()
 }
 
-/// Bootstraps the log of a founding member.
+/// Bootstraps the log of an initial member.
 pub fn new_log(directory: &Path, member: u64, voters: BTreeSet<u64>) -> RaftLog {
     let log = open_log(directory, member);
     bootstrap_cluster(&log, MemberId(member), voters.into_iter().map(MemberId).collect()).unwrap();

@@ -56,7 +56,8 @@ pub struct TlsSettings {
     pub skip_client_san_verification: bool,
     /// `--auto-tls`.
     pub auto: bool,
-    /// Skips certificate verification, either by request or because the certificates are self-signed.
+    /// Skips certificate verification, either because an option disables it or because the certificates are
+    /// self-signed.
     pub skips_verification: bool,
     /// `--tls-min-version`. Defaults to TLS 1.2.
     pub min_version: Option<TlsVersion>,
@@ -97,7 +98,7 @@ impl TlsSettings {
     }
 }
 
-/// etcd's format, for the startup log.
+/// Formats the settings as etcd does in its startup log.
 impl fmt::Display for TlsSettings {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = |path: &Option<PathBuf>| {

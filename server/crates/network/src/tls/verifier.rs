@@ -36,7 +36,7 @@ pub(super) async fn with_certificate_errors<T>(
     REJECTION_REASON.scope(Cell::default(), handshake).await
 }
 
-/// Builds an error with this alert, and stores the reason.
+/// Builds an error that makes rustls send `alert`, and stores `reason` in `REJECTION_REASON`.
 fn rejection(alert: CertificateError, reason: String) -> Error {
     // The task-local is only set during a handshake.
     let _ = REJECTION_REASON.try_with(|slot| slot.set(Some(reason)));
@@ -54,9 +54,9 @@ pub(super) struct Verifier {
 
 enum Roots {
     File(WatchedFiles<TrustStore>),
-    /// Loaded lazily, because most members never need them.
+    /// The system's CAs. They are loaded lazily, because most members never need them.
     System(LazyLock<TrustStore>),
-    /// Verify possession of the key, but not the issuer.
+    /// Any issuer is accepted. The remote side only has to prove that it holds the certificate's private key.
     None,
 }
 

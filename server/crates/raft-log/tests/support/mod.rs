@@ -254,7 +254,7 @@ impl Driver {
     }
 
     /// Checks a reopened log: it must equal the base plus a prefix of the changes that includes all acknowledged ones.
-    /// That becomes the new base.
+    /// The recovered state becomes the new `base`.
     pub fn check_recovered(&mut self, log: &RaftLog) {
         let actual = Model::of(log);
         let acknowledged = self.acknowledged.load(Ordering::Relaxed);

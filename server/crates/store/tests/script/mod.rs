@@ -149,7 +149,11 @@ impl Store {
         let before = self.applier.revision();
         let result = self.applier.execute(&command, TERM).expect("the engine works");
         if result.is_err() {
-            assert_eq!(self.applier.revision(), before, "a failure keeps the revision");
+            assert_eq!(
+                self.applier.revision(),
+                before,
+                "a failed command does not change the revision"
+            );
         }
         let committed = self.applier.commit().expect("the engine works");
         assert_eq!(committed.revision, self.reader.revision());

@@ -46,7 +46,7 @@ pub fn command_line() -> Vec<String> {
 fn redact_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
     const REMOVED: &str = "(removed)";
     let is_secret = |flag: &str| {
-        // The user may be `name:password`.
+        // The value of `--discovery-user` may be `name:password`.
         flag.starts_with('-') && (flag.contains("password") || flag.ends_with("discovery-user"))
     };
     let mut is_value = false;
