@@ -43,9 +43,9 @@ spec:
         properties:
           spec:
             description: |-
-              A backup of a cluster. Deleting this object, its namespace or the CRD leaves the artifact in the store. The
-              operator deletes both artifact and object when the schedule's retention rules no longer cover the backup, or when
-              you set the annotation `metastore.io/expired: "true"`.
+              A backup of a cluster. Deleting this object, its namespace or the CRD leaves the artifact (the snapshot file) in the
+              backup store. The operator deletes both artifact and object when the schedule's retention rules no longer cover the
+              backup, or when you set the annotation `metastore.io/expired: "true"`.
             properties:
               clusterRef:
                 description: The cluster, in the same namespace. Immutable.
@@ -156,7 +156,7 @@ spec:
                     nullable: true
                     properties:
                       claimName:
-                        description: Name of the claim, in the same namespace.
+                        description: Name of the PVC, in the same namespace.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -231,7 +231,7 @@ spec:
             nullable: true
             properties:
               artifact:
-                description: Path of the artifact relative to the store's prefix.
+                description: Path of the artifact relative to the backup store's prefix.
                 nullable: true
                 type: string
               clusterID:
@@ -242,7 +242,7 @@ spec:
                 default: []
                 description: |-
                   The conditions Ready, Reconciling, Stalled, Complete and Verified.
-                  Deleted is false while the artifact of an expired backup cannot be deleted.
+                  The Deleted condition is False while the artifact of an expired backup cannot be deleted.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -569,7 +569,7 @@ spec:
         title: MetaStoreBackup
         type: object
         x-kubernetes-validations:
-        - message: "the name must not be longer than 56 characters: the names of Jobs begin with it"
+        - message: "the name must not be longer than 56 characters: it prefixes Job names"
           rule: self.metadata.name.size() <= 56
     served: true
     storage: true

@@ -147,8 +147,9 @@ spec:
                         type: integer
                       latestOrEmpty:
                         description: |-
-                          The latest backup in a store, or an empty cluster if there is none. Volumes retained from an earlier cluster
-                          with this name take precedence, so the manifest in Git never has to change.
+                          The latest backup in a backup store, or an empty cluster if there is none. If PVCs remain from an earlier
+                          cluster with this name, their data is used instead. The same manifest therefore works for the first install, a
+                          reinstall and disaster recovery.
                         nullable: true
                         properties:
                           cluster:
@@ -255,7 +256,7 @@ spec:
                                 nullable: true
                                 properties:
                                   claimName:
-                                    description: Name of the claim, in the same namespace.
+                                    description: Name of the PVC, in the same namespace.
                                     maxLength: 253
                                     minLength: 1
                                     type: string
@@ -316,12 +317,14 @@ spec:
                         - store
                         type: object
                       source:
-                        description: An artifact or a history archive in a store. No MetaStoreBackup is needed.
+                        description: >-
+                          An artifact or a history archive in a backup store. No MetaStoreBackup is
+                          needed.
                         nullable: true
                         properties:
                           artifact:
                             description: >-
-                              Path of the artifact relative to the store's prefix, as in a backup's
+                              Path of the artifact relative to the backup store's prefix, as in a backup's
                               `status.artifact`.
                             maxLength: 1024
                             minLength: 1
@@ -340,7 +343,7 @@ spec:
                             pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$
                             type: string
                           store:
-                            description: The store to restore from.
+                            description: The backup store to restore from.
                             properties:
                               azure:
                                 description: Azure Blob Storage.
@@ -437,7 +440,7 @@ spec:
                                 nullable: true
                                 properties:
                                   claimName:
-                                    description: Name of the claim, in the same namespace.
+                                    description: Name of the PVC, in the same namespace.
                                     maxLength: 253
                                     minLength: 1
                                     type: string
@@ -501,7 +504,7 @@ spec:
                         - message: exactly one of artifact and history must be set
                           rule: has(self.artifact) != has(self.history)
                         - fieldPath: .at
-                          message: "at needs history: an artifact is a single point in time"
+                          message: "source.at requires source.history: an artifact is a single point in time"
                           rule: "!has(self.at) || has(self.history)"
                     type: object
                     x-kubernetes-validations:
@@ -547,7 +550,7 @@ spec:
                         default: 1h
                         description: |-
                           How much history to keep: a duration (`1h`) for Periodic, a count (`10000`) for Revision. The operator compacts
-                          earlier at 80% of the quota. `0` disables compaction until the store is full.
+                          earlier if the database reaches 80% of its quota. `0` disables compaction until the store is full.
                         maxLength: 32
                         pattern: ^[0-9]+(ms|s|m|h)?$
                         type: string
@@ -595,9 +598,8 @@ spec:
                     type: string
                   quota:
                     description: |-
-                      Store size above which writes are rejected. If unset or larger than the smallest volume, it is 20% of that
-                      volume, because the files on disk can reach five times the quota. The actual volume size counts, not the
-                      requested one.
+                      Store size above which writes are rejected. If unset or larger than the smallest volume, the quota is 20% of
+                      that volume's actual capacity, because the files on disk can reach five times the quota.
                     maxLength: 32
                     nullable: true
                     pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
@@ -605,7 +607,7 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .extraConfig
-                  message: "extraConfig must not name keys that the operator sets: identity, addresses, TLS and bootstrap"
+                  message: "extraConfig must not contain keys that the operator sets: identity, addresses, TLS and bootstrap"
                   rule: >-
                     self.extraConfig.all(key, !(key in ['name', 'data-dir', 'wal-dir',
                     'initial-cluster', 'initial-cluster-state', 'initial-cluster-token',
@@ -623,8 +625,8 @@ spec:
                   policy:
                     default: Retain
                     description: |-
-                      Retain keeps the volumes, identity and CA, and a new cluster with the same name reuses them. Delete removes
-                      everything.
+                      Retain keeps the PVCs, the `<cluster>-identity` ConfigMap and the CA, and a new cluster with the same name
+                      reuses them. Delete removes everything.
                     enum:
                     - Retain
                     - Delete
@@ -642,17 +644,17 @@ spec:
                 properties:
                   cacheSize:
                     description: |-
-                      Size of the archiver's cache of current values. Load on the members is lower while all keys fit. Defaults to
-                      128Mi or an eighth of the Pod's memory limit, whichever is less. `0` disables the cache.
+                      Size of the archiver's cache of current values. Load on the members is lower while all keys fit in the cache.
+                      Defaults to 128Mi or an eighth of the Pod's memory limit, whichever is less. `0` disables the cache.
                     maxLength: 32
                     nullable: true
                     pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
                     type: string
                   interval:
                     default: 5s
-                    description: >-
-                      Upload interval, from `1s` to `1m`. If all volumes are lost, so are the changes
-                      since the last upload.
+                    description: |-
+                      Upload interval, from `1s` to `1m`. If the volumes of all members are lost, so are the changes since the last
+                      upload.
                     maxLength: 32
                     pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
                     type: string
@@ -677,8 +679,9 @@ spec:
                     type: boolean
                   store:
                     description: |-
-                      Where the archive is stored: under `<prefix>/<namespace>/<cluster>/history`, always compressed. Several Pods
-                      mount a `pvc` at once, so it must be ReadWriteMany or local. Changing the store starts a new archive.
+                      Where the archive is stored: under `<prefix>/<namespace>/<cluster>/history`, always compressed. With `pvc`,
+                      several Pods mount the PVC at once, so it must be ReadWriteMany or bound to a local PV. Changing this field
+                      starts a new archive.
                     properties:
                       azure:
                         description: Azure Blob Storage.
@@ -775,7 +778,7 @@ spec:
                         nullable: true
                         properties:
                           claimName:
-                            description: Name of the claim, in the same namespace.
+                            description: Name of the PVC, in the same namespace.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -881,8 +884,8 @@ spec:
               jobs:
                 default: {}
                 description: |-
-                  Settings for backup and history Pods. The first member of a restored cluster uses the same resources and
-                  scratch space during the restore. Mutable; applies to new Pods.
+                  Settings for backup Pods and history archiver Pods. The first member of a restored cluster also uses these
+                  resources and this scratch volume during the restore. Mutable; applies to new Pods.
                 properties:
                   nodeSelector:
                     additionalProperties:
@@ -1082,7 +1085,7 @@ spec:
                     properties:
                       minFreeBytes:
                         default: 100Mi
-                        description: Minimum number of free bytes that is also required.
+                        description: Defragment only if at least this many bytes of the database are free.
                         maxLength: 32
                         pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
                         type: string
@@ -1163,8 +1166,8 @@ spec:
                   enabled:
                     default: true
                     description: >-
-                      Whether to create it. If the network enforces policies, only members can then
-                      reach the peer port, 2380.
+                      Whether to create a NetworkPolicy. If the network plugin enforces it, only
+                      members can reach the peer port.
                     type: boolean
                   metricsNamespaces:
                     default: []
@@ -1190,8 +1193,8 @@ spec:
                   enabled:
                     default: true
                     description: >-
-                      Whether to create it. It protects the quorum during node drains. Never created
-                      for a single member.
+                      Whether to create a PodDisruptionBudget, which protects the quorum during
+                      drains. Ignored for a single member.
                     type: boolean
                 type: object
               podOverlay:
@@ -1295,17 +1298,17 @@ spec:
                       maxPerHour:
                         default: 1
                         description: |-
-                          Maximum number of replacements per hour. Unless this is 0, members whose volumes are on cordoned or deleted
-                          nodes are exempt.
+                          Maximum number of replacements per hour. Replacing a member whose volume is on a cordoned or deleted node does
+                          not count towards the limit, but a limit of 0 prevents those replacements too.
                         maximum: 100.0
                         minimum: 0.0
                         type: integer
                       slowAfter:
                         default: 30m
                         description: |-
-                          How long a member may stay slow before it is replaced. It is slow if, at every check, it lags by more than
-                          50000 log entries or takes over a second to report its status, while the other voters do not. The new member is
-                          added first. `0s` disables this.
+                          How long a member may stay slow before it is replaced. A member is slow if, at every check, it lags by more
+                          than 50000 log entries or takes over a second to report its status, while the other voters do not. The new
+                          member is added first. `0s` disables this.
                         maxLength: 32
                         pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
                         type: string
@@ -1644,7 +1647,7 @@ spec:
                         default: []
                         description: |-
                           Additional subject alternative names for the server certificate, such as a load balancer's name or address.
-                          Does not apply to `secrets`. Mutable; members reload the certificate without a restart.
+                          Ignored with `issuer.secrets`. Mutable; members reload the certificate without a restart.
                         items:
                           type: string
                         maxItems: 64
@@ -1652,8 +1655,8 @@ spec:
                       clientAuth:
                         default: false
                         description: >-
-                          Whether clients must present a certificate signed by the CA. Plaintext clients
-                          (`Permissive`) cannot.
+                          Whether clients must present a certificate signed by the CA. Applies only to
+                          TLS connections.
                         type: boolean
                       mode:
                         default: Disabled
@@ -1832,7 +1835,7 @@ spec:
               message: "clusterDomain is immutable: it is part of the members' addresses"
               rule: self.clusterDomain == oldSelf.clusterDomain
             - fieldPath: .replicas
-              message: "replicas cannot change while the cluster hibernates: no member is running"
+              message: "replicas cannot change while the cluster is hibernated: no member is running"
               rule: "!(self.hibernated && oldSelf.hibernated && self.replicas != oldSelf.replicas)"
             - fieldPath: .config.quota
               message: config.quota must not be larger than storage.size
@@ -2001,7 +2004,9 @@ spec:
                     nullable: true
                     type: integer
                   unknownSince:
-                    description: "Set while no archiver reports a restorable history: the time at which this began."
+                    description: >-
+                      The time since which no archiver Pod has reported a restorable point in time.
+                      Unset while a Pod reports one.
                     format: date-time
                     nullable: true
                     type: string
@@ -2166,7 +2171,7 @@ spec:
                     description: The current step.
                     type: string
                   type:
-                    description: The reason of the Progressing condition.
+                    description: Type of the operation. Matches the `reason` of the Progressing condition.
                     type: string
                 required:
                 - type
@@ -2223,7 +2228,7 @@ spec:
         title: MetaStoreCluster
         type: object
         x-kubernetes-validations:
-        - message: "the name must not be longer than 46 characters: the names of members begin with it"
+        - message: "the name must not be longer than 46 characters: it prefixes member names"
           rule: self.metadata.name.size() <= 46
     served: true
     storage: true

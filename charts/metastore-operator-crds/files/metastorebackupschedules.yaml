@@ -207,7 +207,7 @@ spec:
                     nullable: true
                     properties:
                       claimName:
-                        description: Name of the claim, in the same namespace.
+                        description: Name of the PVC, in the same namespace.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -373,7 +373,7 @@ spec:
         title: MetaStoreBackupSchedule
         type: object
         x-kubernetes-validations:
-        - message: "the name must not be longer than 41 characters: the names of backups begin with it"
+        - message: "the name must not be longer than 41 characters: it prefixes backup names"
           rule: self.metadata.name.size() <= 41
     served: true
     storage: true

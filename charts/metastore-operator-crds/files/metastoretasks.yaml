@@ -149,14 +149,14 @@ spec:
                 type: object
               restoreInPlace:
                 description: |-
-                  Restores a backup into this cluster. Names, addresses, certificates and the root password are preserved. Later
-                  writes are lost, but the old volumes are retained.
+                  Restores a backup into this cluster. Names, addresses, certificates and the root password are preserved. Writes
+                  made after the backup are lost, but the old volumes are retained.
                 nullable: true
                 properties:
                   acceptDataLoss:
                     description: >-
-                      The cluster ID from `status.clusterID`, to confirm that you accept losing later
-                      writes.
+                      The cluster ID from `status.clusterID`, to confirm that you accept losing the
+                      writes made after the backup.
                     maxLength: 32
                     minLength: 1
                     type: string
@@ -174,15 +174,19 @@ spec:
                     type: object
                   safetyBackup:
                     default: true
-                    description: Backs up the current data to the same store first. Skipped without a quorum.
+                    description: >-
+                      Backs up the current data to the same backup store first. This is skipped if
+                      the cluster has no quorum.
                     type: boolean
                   source:
-                    description: An artifact or a history archive in a store. No MetaStoreBackup is needed.
+                    description: >-
+                      An artifact or a history archive in a backup store. No MetaStoreBackup is
+                      needed.
                     nullable: true
                     properties:
                       artifact:
                         description: >-
-                          Path of the artifact relative to the store's prefix, as in a backup's
+                          Path of the artifact relative to the backup store's prefix, as in a backup's
                           `status.artifact`.
                         maxLength: 1024
                         minLength: 1
@@ -201,7 +205,7 @@ spec:
                         pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$
                         type: string
                       store:
-                        description: The store to restore from.
+                        description: The backup store to restore from.
                         properties:
                           azure:
                             description: Azure Blob Storage.
@@ -298,7 +302,7 @@ spec:
                             nullable: true
                             properties:
                               claimName:
-                                description: Name of the claim, in the same namespace.
+                                description: Name of the PVC, in the same namespace.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -362,7 +366,7 @@ spec:
                     - message: exactly one of artifact and history must be set
                       rule: has(self.artifact) != has(self.history)
                     - fieldPath: .at
-                      message: "at needs history: an artifact is a single point in time"
+                      message: "source.at requires source.history: an artifact is a single point in time"
                       rule: "!has(self.at) || has(self.history)"
                 required:
                 - acceptDataLoss
@@ -412,7 +416,7 @@ spec:
                   at:
                     description: |-
                       The point to restore values from: a quoted revision or, with `spec.history`, a time such as
-                      `2026-12-20T12:00:00Z`. Defaults to just before the incident.
+                      `2026-12-20T12:00:00Z`. Defaults to just before the changes that are being undone.
                     maxLength: 64
                     nullable: true
                     pattern: ^([0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+(Z|[-+][0-9]{2}:[0-9]{2}))$
@@ -424,8 +428,8 @@ spec:
                   exact:
                     default: false
                     description: >-
-                      Also changes and deletes keys to match that point exactly. By default, only
-                      missing keys are written.
+                      Also changes and deletes keys to match the restore point exactly. By default,
+                      only missing keys are written.
                     type: boolean
                   expiresAt:
                     description: >-
@@ -451,12 +455,14 @@ spec:
                     type: array
                   overwrite:
                     default: false
-                    description: Also reverts existing keys to their values at that point. Nothing is deleted.
+                    description: >-
+                      Also reverts existing keys to their values at the restore point. Nothing is
+                      deleted.
                     type: boolean
                   plannedAt:
                     description: |-
-                      Set this to `status.undo.plannedAt` of a dry run, so that the undo picks the same incident and leaves keys
-                      written since then alone. If unset, only keys written while the task is running are protected.
+                      Set this to `status.undo.plannedAt` of a dry run, so that the undo reverts the same changes and skips keys that
+                      were written after the dry run. If unset, only keys written while the task is running are protected.
                     format: int64
                     minimum: 1.0
                     nullable: true

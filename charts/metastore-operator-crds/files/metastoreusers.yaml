@@ -177,10 +177,12 @@ spec:
                 nullable: true
                 properties:
                   clusterID:
-                    description: Cluster ID. A restored cluster has a new ID, and the passwords from the backup.
+                    description: >-
+                      ID of the cluster that the password was applied to. A restore changes the ID
+                      and reverts the passwords.
                     type: string
                   secretVersion:
-                    description: Resource version of the Secret it came from.
+                    description: Resource version of the Secret that held the password.
                     type: string
                 required:
                 - clusterID
