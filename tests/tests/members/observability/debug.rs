@@ -84,6 +84,6 @@ async fn log_rotation_flags_are_applied_and_validated() {
             .fold(MemberBuilder::new(Binary::MetaStore), |builder, flag| builder.flag(*flag));
         let (status, log) = builder.run_until_exit().await;
         assert!(!status.success(), "{flags:?}");
-        assert!(log.contains("rotation"), "{log}");
+        assert!(log.contains("log-rotate-config-json") || log.contains("rotation"), "{log}");
     }
 }

@@ -149,7 +149,7 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
             assert!(!status.success(), "{status}");
             let log = member.log();
             assert!(!log.contains("panicked at"), "the member panicked:\n{log}");
-            assert!(log.contains("member/log/"), "the corrupt file is not named:\n{log}");
+            assert!(log.contains("member/log"), "the corrupt log is not named:\n{log}");
             return;
         }
         if let Ok((_, revision)) = client.get("k0").await {

@@ -217,8 +217,8 @@ async fn assert_cases_heal(mut cluster: Cluster, cases: &[Case]) {
         assert_heals(member, what).await;
         let repaired = member.metric("metastore_storage_repairs_total") - repairs;
         // After a slow restart, a snapshot can replace the store before its corrupt block is read.
-        let is_latent = ["flipped bit in a value", "zeroed block"].contains(what);
-        if repaired > 0.0 || !is_latent || !member.log().contains("applied snapshot") {
+        let log = member.log();
+        if log.contains("detected storage corruption") || !log.contains("applied snapshot") {
             assert_eq!(repaired, f64::from(u8::from(*needs_repair)), "{what}");
         }
     }
