@@ -89,7 +89,7 @@ eventually() {
     shift
     while [ $SECONDS -lt $end ]; do
         if "$@" >"$work/last" 2>&1; then return; fi
-        sleep 0.5
+        sleep 2
     done
     cat "$work/last" >&2
     say "timed out after $timeout_seconds s waiting until $what"

@@ -7,7 +7,7 @@
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 CLASS=standard
-POLL_INTERVAL_SECONDS=0.5
+POLL_INTERVAL_SECONDS=2
 
 # provision NAMESPACE NAME UID SIZE: idempotent, because the PV is named after the PVC's UID.
 provision() {
