@@ -79,6 +79,21 @@ fn storage_state(errors: &[String]) -> StorageState {
     corrupt.or_else(|| find(REPAIRING).map(StorageState::Repairing)).unwrap_or(StorageState::Intact)
 }
 
+/// Parses an entry of `Status.errors` such as `memberID:7 alarm:NOSPACE`. A member id of 0 is omitted.
+fn parse_alarm(error: &str) -> Option<Alarm> {
+    let (member, kind) = error.split_once("alarm:")?;
+    let member_id = match member.trim() {
+        "" => 0,
+        member => member.strip_prefix("memberID:")?.parse().ok()?,
+    };
+    let kind = match kind.trim() {
+        "NOSPACE" => AlarmKind::Nospace,
+        "CORRUPT" => AlarmKind::Corrupt,
+        _ => return None,
+    };
+    Some(Alarm { member_id, kind })
+}
+
 /// TLS credentials for connecting to members.
 #[derive(Clone, Debug)]
 pub struct TlsFiles {
@@ -194,6 +209,7 @@ impl MemberClient {
             db_in_use_bytes: response.db_size_in_use,
             db_quota_bytes: response.db_size_quota,
             is_mirroring: response.is_mirroring,
+            alarms: response.errors.iter().map(String::as_str).filter_map(parse_alarm).collect(),
         };
         Ok((response, storage))
     }

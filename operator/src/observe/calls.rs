@@ -129,7 +129,8 @@ async fn probe_through_peers(
     join_all(probes.collect::<Vec<_>>()).await;
 }
 
-/// Fetches the member list and alarms from the first member that can serve them.
+/// Fetches the member list and alarms from the first member that can serve them. If the alarms cannot be fetched,
+/// takes them from the most up-to-date status: a lagging member may still report an alarm that was disarmed.
 pub(crate) async fn list_members_and_alarms(
     members: &[MemberObservation],
     clients: &BTreeMap<String, MemberClient>,
@@ -140,12 +141,15 @@ pub(crate) async fn list_members_and_alarms(
         .filter_map(|member| Some((member.probe.response()?, clients.get(&member.name)?)))
         .collect();
     candidates.sort_by_key(|(response, _)| response.is_learner);
+    let responses = members.iter().filter_map(|member| member.probe.response());
+    let freshest = responses.max_by_key(|response| response.raft_applied_index);
+    let status_alarms = freshest.map(|response| response.alarms.clone()).unwrap_or_default();
     for (_, client) in candidates {
         if let Ok(list) = client.members().await {
-            return (Some(list), client.alarms().await.unwrap_or_default());
+            return (Some(list), client.alarms().await.unwrap_or(status_alarms));
         }
     }
-    (None, Vec::new())
+    (None, status_alarms)
 }
 
 /// Returns the mirror status, if the cluster is or was mirroring etcd.

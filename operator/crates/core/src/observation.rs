@@ -440,6 +440,8 @@ pub struct ProbeResponse {
     pub db_quota_bytes: i64,
     /// Whether it is mirroring a source cluster, which then controls alarms, users and the quota.
     pub is_mirroring: bool,
+    /// The cluster's alarms, as of the last applied entry.
+    pub alarms: Vec<Alarm>,
 }
 
 /// An entry in the cluster's member list.

@@ -373,6 +373,24 @@ async fn lifecycle_survives_api_server_faults() {
     }
 }
 
+#[tokio::test]
+async fn alarms_are_reported_when_they_cannot_be_listed() {
+    for method in ["Alarm", "MemberList"] {
+        let harness = three_member_cluster().await;
+        {
+            let mut world = harness.server.world.lock();
+            world.failing_rpc = Some(method);
+            // These alarms name no member, so the operator does not act on them.
+            raise_alarm(&mut world, pb::AlarmType::Corrupt, 0);
+            raise_alarm(&mut world, pb::AlarmType::Corrupt, 0xff);
+        }
+        harness.pass().await;
+        let cluster = harness.get("metastoreclusters/c");
+        let expected = json!(["CORRUPT on 0", "CORRUPT on ff"]);
+        assert_eq!(cluster["status"]["alarms"], expected, "{method}");
+    }
+}
+
 /// A cluster with a `defrag` task.
 async fn with_defragmentation() -> Harness {
     let harness = three_member_cluster().await;

@@ -397,7 +397,15 @@ impl World {
 
     fn status(&self, id: u64) -> pb::StatusResponse {
         let member = self.state.list.iter().find(|member| member.id == id);
+        let errors = self.state.alarms.iter().map(|alarm| {
+            let kind = pb::AlarmType::try_from(alarm.alarm).unwrap().as_str_name();
+            match alarm.member_id {
+                0 => format!("alarm:{kind}"),
+                id => format!("memberID:{id} alarm:{kind}"),
+            }
+        });
         pb::StatusResponse {
+            errors: errors.collect(),
             header: self.header(id),
             version: "3.7.0".into(),
             storage_version: "3.7.0".into(),
