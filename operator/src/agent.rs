@@ -325,8 +325,8 @@ async fn restore_and_compare(
     let etcd_db_file = target.join("member").join("snap").join("db");
     let data = if etcd_db_file.is_file() { &etcd_db_file } else { &target };
     let revision = report.revision.to_string();
-    let message = match report.hash_kv {
-        None => "restored; there was no hash of the live data to compare with".to_owned(),
+    let (is_compared, message) = match report.hash_kv {
+        None => (false, "restored; there was no hash of the live data to compare with".to_owned()),
         Some(expected) => {
             // Hash the restored data, not the snapshot file.
             let output = run_metastoreutl(&[
@@ -341,22 +341,28 @@ async fn restore_and_compare(
         }
     };
     let _ = std::fs::remove_dir_all(&target);
-    Ok(VerifyReport { restore_seconds, message })
+    Ok(VerifyReport { restore_seconds, is_compared, message })
 }
 
 /// Compares the restored data with the live data. Hashes are only comparable at the same compact revision.
+/// Returns whether they were comparable, and a message.
 ///
 /// # Errors
 /// Fails if the hashes are comparable and differ. The backup should not be trusted.
-pub fn compare(report: &BackupReport, expected: u32, actual: &HashKv) -> anyhow::Result<String> {
+pub fn compare(
+    report: &BackupReport,
+    expected: u32,
+    actual: &HashKv,
+) -> anyhow::Result<(bool, String)> {
     let revision = report.revision;
     if report.compact_revision != Some(actual.compact_revision) {
-        return Ok("restored; the live data was compacted before it could be compared".to_owned());
+        let message = "restored; the live data was compacted before it could be compared";
+        return Ok((false, message.to_owned()));
     }
     if actual.hash != expected {
         bail!("the data differs: HashKV at {revision} is {}, expected {expected}", actual.hash);
     }
-    Ok(format!("restored; HashKV at revision {revision} matches the live data"))
+    Ok((true, format!("restored; HashKV at revision {revision} matches the live data")))
 }
 
 async fn delete(settings: &AgentSettings) -> anyhow::Result<String> {

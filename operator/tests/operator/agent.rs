@@ -52,10 +52,10 @@ fn hashes_are_compared_only_at_the_same_compact_revision() {
         let actual = HashKv { hash, compact_revision };
         compare(&report, 7, &actual).map_err(|error| error.to_string())
     };
-    assert!(outcome(7, 3).unwrap().contains("matches the live data"));
+    assert!(matches!(outcome(7, 3), Ok((true, text)) if text.contains("matches the live data")));
     assert!(outcome(8, 3).unwrap_err().contains("the data differs"));
     // kube-apiserver compacts every five minutes, possibly between the snapshot and the HashKV request.
-    assert!(outcome(8, 4).unwrap().contains("was compacted"));
+    assert!(matches!(outcome(8, 4), Ok((false, text)) if text.contains("was compacted")));
 }
 
 #[tokio::test]

@@ -156,6 +156,8 @@ pub mod reasons {
     pub const BACKUP_OVERDUE: &str = "BackupOverdue";
     /// The last backup could not be restored, or its data does not match.
     pub const VERIFICATION_FAILED: &str = "VerificationFailed";
+    /// The test restore of a backup succeeded, but there was no comparable hash of the live data.
+    pub const NOT_COMPARED: &str = "NotCompared";
     /// The artifact of an expired backup cannot be deleted. The operator retries with backoff.
     pub const DELETION_FAILED: &str = "DeletionFailed";
     /// The Job of a backup is pending.

@@ -321,7 +321,12 @@ impl BackupTransition<'_> {
                 self.status.phase = JobPhase::Succeeded;
                 self.status.restore_seconds = Some(report.restore_seconds);
                 let message = report.message.clone();
-                self.set_condition(conditions::VERIFIED, true, reasons::AS_EXPECTED, message);
+                let (is_verified, reason) = if report.is_compared {
+                    (Some(true), reasons::AS_EXPECTED)
+                } else {
+                    (None, reasons::NOT_COMPARED)
+                };
+                self.set_condition(conditions::VERIFIED, is_verified, reason, message);
             }
             JobState::Succeeded(report) => self.fail_on_lost_report(conditions::VERIFIED, report),
         }

@@ -71,7 +71,7 @@ pub struct BackupReport {
     pub sha256: String,
     /// Revision of the data.
     pub revision: i64,
-    /// The server's HashKV at that revision. Absent if the revision had already been compacted.
+    /// The server's HashKV at that revision. Absent if the request failed, for example after a compaction.
     pub hash_kv: Option<u32>,
     /// The compact revision when the data was hashed. The hash depends on it.
     #[serde(default)]
@@ -87,6 +87,9 @@ pub struct BackupReport {
 pub struct VerifyReport {
     /// How long the restore took.
     pub restore_seconds: i64,
+    /// Whether the restored data was compared with the live data. A mismatch fails the Job.
+    #[serde(default)]
+    pub is_compared: bool,
     /// Human-readable result of the verification.
     pub message: String,
 }

@@ -158,6 +158,20 @@ fn lost_report_fails_the_backup_with_a_message() {
     assert!(condition.message.contains("no Pod"), "{condition:?}");
 }
 
+#[test]
+fn backup_is_verified_only_if_its_data_was_compared() {
+    for (is_compared, expected) in [(true, "True"), (false, "Unknown")] {
+        let mut observed = observed();
+        observed.status.phase = JobPhase::Verifying;
+        let report = VerifyReport { is_compared, ..VerifyReport::default() };
+        observed.job = JobState::Succeeded(JobReport::Verify(report));
+        let status = decide_backup(&spec(), &observed, now()).status;
+        assert_eq!(status.phase, JobPhase::Succeeded);
+        let verified = status.conditions.iter().find(|c| c.type_ == conditions::VERIFIED);
+        assert_eq!(verified.unwrap().status, expected);
+    }
+}
+
 /// Users must not have to inspect Pods to find a misspelled Secret, a missing image or a lack of capacity.
 #[test]
 fn backup_reports_why_its_job_is_pending() {

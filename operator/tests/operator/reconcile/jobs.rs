@@ -78,7 +78,7 @@ async fn running_sidecar_does_not_block_job_completion() {
             container("agent", terminated),
         ]})
     };
-    let report = VerifyReport { restore_seconds: 3, message: "equal".into() };
+    let report = VerifyReport { restore_seconds: 3, is_compared: true, message: "equal".into() };
     let text = serde_json::to_string(&report).unwrap();
     let state = state_with(Some(status(0, &text)), "").await;
     assert_eq!(state, JobState::Succeeded(JobReport::Verify(report)));
