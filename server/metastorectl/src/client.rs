@@ -125,7 +125,10 @@ impl ClientOptions {
     }
 
     /// Creates the channel without connecting.
-    fn cluster(&self) -> Result<Cluster, Failure> {
+    ///
+    /// # Errors
+    /// A [`Failure`] if the TLS files or all endpoints are invalid.
+    pub fn cluster(&self) -> Result<Cluster, Failure> {
         let tls = self.tls.as_ref().map(ClientTls::open).transpose();
         let tls = tls.map_err(Failure::arguments)?;
         let dial = DialOptions {

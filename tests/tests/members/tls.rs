@@ -529,3 +529,22 @@ fn two_free_ports() -> u16 {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_datascale_reads_metrics_over_mutual_tls() {
+    let certificates = Certificates::new();
+    let member = certificates.mtls_member().start().await;
+    let client = certificates.client("alice");
+    // Its 10,000 writes may outlast `COMMAND_TIMEOUT` on a busy machine.
+    let output = Command::new("timeout")
+        .arg("300")
+        .arg(metastore_tests::binaries::metastorectl())
+        .args(["check", "datascale", "--command-timeout=60s", "--dial-timeout=60s"])
+        .arg(format!("--endpoints={}", member.endpoint()))
+        .arg(format!("--cacert={}", certificates.ca.display()))
+        .arg(format!("--cert={}", client.cert.display()))
+        .arg(format!("--key={}", client.key.display()))
+        .output()
+        .unwrap();
+    assert_ok(&output);
+}

@@ -325,7 +325,7 @@ async fn datascale(context: Context) -> Result<(), Failure> {
     let prefix = context.arguments.key("prefix");
     let clients = connect_all(&context.options, client_count).await?;
     check_prefix_is_empty(&clients[0], &prefix).await?;
-    let before = resident_bytes(&context.options.endpoints[0], "before").await?;
+    let before = resident_bytes(&context.options, "before").await?;
     print_line(format!(
         "Start data scale check for work load [{limit} key-value pairs, {PAIR_BYTES} bytes per key-value, {client_count} concurrent clients]."
     ));
@@ -339,7 +339,7 @@ async fn datascale(context: Context) -> Result<(), Failure> {
         }
     });
     let report = write_all(&clients, HALF_PAIR_BYTES, queue).await;
-    let after = resident_bytes(&context.options.endpoints[0], "after").await?;
+    let after = resident_bytes(&context.options, "after").await?;
     clean_up(&context, &clients[0], &prefix).await?;
     if report.show_errors() {
         return Err(Failure::silent(1));
@@ -352,7 +352,7 @@ async fn datascale(context: Context) -> Result<(), Failure> {
 }
 
 /// Reads the member's resident memory from its metrics.
-async fn resident_bytes(endpoint: &str, when: &str) -> Result<f64, Failure> {
+async fn resident_bytes(options: &ClientOptions, when: &str) -> Result<f64, Failure> {
     const NAME: &str = "process_resident_memory_bytes ";
     let missing = || {
         print_line(format!(
@@ -360,7 +360,7 @@ async fn resident_bytes(endpoint: &str, when: &str) -> Result<f64, Failure> {
         ));
         Failure::silent(1)
     };
-    let Some(text) = fetch_metrics(endpoint).await else {
+    let Some(text) = fetch_metrics(options).await else {
         return Err(missing());
     };
     text.lines()
@@ -369,13 +369,17 @@ async fn resident_bytes(endpoint: &str, when: &str) -> Result<f64, Failure> {
         .ok_or_else(missing)
 }
 
-/// Fetches `/metrics` over plain HTTP.
-async fn fetch_metrics(endpoint: &str) -> Option<String> {
-    let address = endpoint.trim_start_matches("http://").trim_end_matches('/').to_owned();
-    let mut stream = metastore_network::dial::connect_to(&address).await.ok()?;
+/// Fetches `/metrics` from the first endpoint.
+async fn fetch_metrics(options: &ClientOptions) -> Option<String> {
+    let member = options.with_endpoint(options.endpoints.first()?).cluster().ok()?;
+    let (mut stream, address) = member.connect_http().await.ok()?;
     let request = format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;
+    stream.flush().await.ok()?;
     let mut response = Vec::new();
-    stream.read_to_end(&mut response).await.ok()?;
-    Some(String::from_utf8_lossy(&response).into_owned())
+    match stream.read_to_end(&mut response).await {
+        // A server may close the connection without a TLS close_notify.
+        Err(error) if error.kind() != std::io::ErrorKind::UnexpectedEof => None,
+        _ => Some(String::from_utf8_lossy(&response).into_owned()),
+    }
 }
