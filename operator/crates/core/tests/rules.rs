@@ -623,6 +623,22 @@ fn task(spec: TaskSpec) -> TaskObservation {
 }
 
 #[test]
+fn unneeded_quorum_recovery_is_rejected_while_an_older_task_waits() {
+    let (spec, mut observed) = healthy(3);
+    fail(&mut observed, 3);
+    let request = RecoverQuorumTask { accept_data_loss: "7".into(), survivor: "m1".into() };
+    let recover = task(TaskSpec { recover_quorum: Some(request), ..TaskSpec::default() });
+    let compact =
+        task(TaskSpec { compact: Some(CompactTask { revision: 5 }), ..TaskSpec::default() });
+    observed.tasks = vec![compact, TaskObservation { name: "recover".into(), ..recover }];
+    let action = decide(&spec, &observed, now()).action;
+    let Action::Task { name, step: TaskStep::Finish { phase, .. } } = action else {
+        panic!("{action:?}")
+    };
+    assert_eq!((name.as_str(), phase), ("recover", JobPhase::Rejected));
+}
+
+#[test]
 fn quorum_recovery_requires_consent_with_the_cluster_id() {
     let (spec, mut observed) = healthy(3);
     fail(&mut observed, 2);

@@ -104,11 +104,9 @@ pub fn task_wait_reason(spec: &TaskSpec, cluster: &ClusterStatus) -> Option<Stri
 pub(crate) fn run_task(context: &Context<'_>) -> Option<Step> {
     let task = context.observed.tasks.first()?;
     let spec = &task.spec;
-    if spec.recover_quorum.is_some() {
-        return Some(end_recovery(task));
-    }
-    // Handled by `restore_in_place` and `run_undo`.
-    if spec.restore_in_place.is_some()
+    // Handled by `end_recovery`, `restore_in_place` and `run_undo`.
+    if spec.recover_quorum.is_some()
+        || spec.restore_in_place.is_some()
         || spec.undo.is_some()
         || context.health != ClusterHealth::Healthy
     {
@@ -188,8 +186,12 @@ fn finish(task: &TaskObservation, phase: JobPhase, result: impl Into<String>) ->
 }
 
 /// Finishes a recovery task once there is a quorum. Until then, `recover_quorum` handles it.
-fn end_recovery(task: &TaskObservation) -> Step {
-    match task.status.phase {
+pub(crate) fn end_recovery(context: &Context<'_>) -> Option<Step> {
+    if !matches!(context.health, ClusterHealth::Healthy | ClusterHealth::Degraded) {
+        return None;
+    }
+    let task = context.observed.tasks.iter().find(|task| task.spec.recover_quorum.is_some())?;
+    Some(match task.status.phase {
         JobPhase::Running => {
             finish(task, JobPhase::Succeeded, "the cluster is serving again; scaling back up")
         }
@@ -198,7 +200,7 @@ fn end_recovery(task: &TaskObservation) -> Step {
             JobPhase::Rejected,
             "the cluster has a quorum: there is nothing to recover",
         ),
-    }
+    })
 }
 
 fn defragment(context: &Context<'_>, task: &TaskObservation) -> Step {
