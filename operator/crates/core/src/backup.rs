@@ -107,8 +107,16 @@ pub fn backup_outcome(status: &BackupStatus) -> Option<String> {
 
 /// Restores the status of a recreated backup from its annotation. Anyone who creates a backup can set that annotation,
 /// so the annotation must not configure Pods or name another namespace's artifact, which expiry would delete.
-pub fn recreated_backup_status(outcome: &str, namespace: &str) -> Option<BackupStatus> {
+///
+/// Returns `None` for a renamed copy of a backup, which needs an artifact of its own.
+pub fn recreated_backup_status(outcome: &str, namespace: &str, name: &str) -> Option<BackupStatus> {
     let status: BackupStatus = serde_json::from_str(outcome).ok()?;
+    if let Some(path) = &status.artifact {
+        let (stem, _uid) = path.rsplit_once('-')?;
+        if !stem.ends_with(&format!("/{name}")) {
+            return None;
+        }
+    }
     let is_in_namespace =
         |path: &String| path.starts_with(&format!("{namespace}/")) && !path.contains("..");
     let is_id = |id: &String| u64::from_str_radix(id, 16).is_ok();

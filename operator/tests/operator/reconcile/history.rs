@@ -192,7 +192,9 @@ async fn recreated_failed_task_is_stalled() {
 #[tokio::test]
 async fn recreated_backup_keeps_its_artifact_unless_it_is_foreign() {
     let harness = three_member_cluster().await;
-    for (artifact, is_kept) in [("n/c/7777/b-1.db", true), ("other/c/7777/b-1.db", false)] {
+    for (artifact, is_kept) in
+        [("n/c/7777/b-1.db", true), ("n/c/7777/b-old-1.db", false), ("other/c/7777/b-1.db", false)]
+    {
         let backup = json!({
             "apiVersion": "metastore.io/v1alpha1",
             "kind": "MetaStoreBackup",
