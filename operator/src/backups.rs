@@ -167,7 +167,7 @@ pub async fn reconcile_backup_once(
     let api: Api<MetaStoreBackup> = Api::namespaced(context.client.clone(), &namespace);
     let clusters: Api<MetaStoreCluster> = Api::namespaced(context.client.clone(), &namespace);
     let outcome = backup.annotations().get(names::OUTCOME_ANNOTATION);
-    let recreated = || recreated_backup_status(outcome?, &namespace, &name);
+    let recreated = || recreated_backup_status(outcome?, &namespace, &name, Timestamp::now());
     // Ignore the CRD's default status, which has an `observedGeneration` of -1.
     let persisted = backup.status.clone().filter(|status| status.observed_generation != Some(-1));
     let status = persisted.or_else(recreated).unwrap_or_default();

@@ -109,19 +109,32 @@ pub fn backup_outcome(status: &BackupStatus) -> Option<String> {
 /// so the annotation must not configure Pods or name another namespace's artifact, which expiry would delete.
 ///
 /// Returns `None` for a renamed copy of a backup, which needs an artifact of its own.
-pub fn recreated_backup_status(outcome: &str, namespace: &str, name: &str) -> Option<BackupStatus> {
+pub fn recreated_backup_status(
+    outcome: &str,
+    namespace: &str,
+    name: &str,
+    now: Timestamp,
+) -> Option<BackupStatus> {
     let status: BackupStatus = serde_json::from_str(outcome).ok()?;
     if let Some(path) = &status.artifact {
         let (stem, _uid) = path.rsplit_once('-')?;
         if !stem.ends_with(&format!("/{name}")) {
             return None;
         }
+        // Running the backup again would store today's data under an old backup's name.
+        if !path.starts_with(&format!("{namespace}/")) || path.contains("..") {
+            let message =
+                format!("{path} belongs to another namespace: restore it with source.artifact");
+            let (kind, reason) = (conditions::COMPLETE, reasons::ALREADY_STARTED);
+            return Some(BackupStatus {
+                phase: JobPhase::Rejected,
+                conditions: vec![condition(kind, Some(false), reason, message, 1, &[], now)],
+                ..BackupStatus::default()
+            });
+        }
     }
-    let is_in_namespace =
-        |path: &String| path.starts_with(&format!("{namespace}/")) && !path.contains("..");
     let is_id = |id: &String| u64::from_str_radix(id, 16).is_ok();
-    (status.artifact.iter().all(is_in_namespace) && status.cluster_id.iter().all(is_id))
-        .then_some(BackupStatus { pods: None, ..status })
+    status.cluster_id.iter().all(is_id).then_some(BackupStatus { pods: None, ..status })
 }
 
 /// Decides the next step for a backup. A pure function.

@@ -192,9 +192,11 @@ async fn recreated_failed_task_is_stalled() {
 #[tokio::test]
 async fn recreated_backup_keeps_its_artifact_unless_it_is_foreign() {
     let harness = three_member_cluster().await;
-    for (artifact, is_kept) in
-        [("n/c/7777/b-1.db", true), ("n/c/7777/b-old-1.db", false), ("other/c/7777/b-1.db", false)]
-    {
+    for (artifact, phase) in [
+        ("n/c/7777/b-1.db", "Succeeded"),
+        ("other/c/7777/b-1.db", "Rejected"),
+        ("n/c/7777/b-old-1.db", "Running"),
+    ] {
         let backup = json!({
             "apiVersion": "metastore.io/v1alpha1",
             "kind": "MetaStoreBackup",
@@ -208,7 +210,9 @@ async fn recreated_backup_keeps_its_artifact_unless_it_is_foreign() {
             .unwrap();
         let backup = serde_json::from_value(recreate(&harness, "metastorebackups/b")).unwrap();
         reconcile_backup_once(&backup, &harness.context).await.unwrap();
-        assert_eq!(harness.get("metastorebackups/b")["status"]["artifact"] == artifact, is_kept);
-        assert_eq!(harness.paths("jobs").is_empty(), is_kept);
+        let status = &harness.get("metastorebackups/b")["status"];
+        assert_eq!(status["phase"], phase);
+        assert_eq!(status["artifact"] == artifact, phase == "Succeeded");
+        assert_eq!(harness.paths("jobs").is_empty(), phase != "Running");
     }
 }
