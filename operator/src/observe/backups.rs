@@ -41,7 +41,11 @@ pub fn summarize(
     schedules: &[MetaStoreBackupSchedule],
     now: Timestamp,
 ) -> BackupsObservation {
-    backups.sort_by_key(|backup| backup.creation_timestamp().map(|time| time.0));
+    // A namespace restore resets the creation timestamps.
+    backups.sort_by_key(|backup| {
+        let started_at = backup.status.as_ref().and_then(|status| status.started_at.clone());
+        started_at.or_else(|| backup.creation_timestamp()).map(|time| time.0)
+    });
     let mut observed = summarize_sorted(backups.iter(), now);
     observed.has_schedule = !schedules.is_empty();
     for schedule in schedules {

@@ -106,6 +106,27 @@ fn failing_schedule_is_not_masked_by_a_healthy_one() {
 }
 
 #[test]
+fn recreated_backups_are_ordered_by_their_start() {
+    let now = "2026-12-04T12:00:00Z";
+    let backup = |name: &str, at: &str| -> MetaStoreBackup {
+        let object = json!({
+            "apiVersion": "metastore.io/v1alpha1",
+            "kind": "MetaStoreBackup",
+            "metadata": {"name": name, "creationTimestamp": now},
+            "spec": {"clusterRef": {"name": "c"}, "store": {"pvc": {"claimName": "b"}}},
+            "status": {"phase": "Succeeded", "startedAt": at, "conditions": [{
+                "type": "Complete", "status": "True", "reason": "", "message": "", "lastTransitionTime": at,
+            }]},
+        });
+        serde_json::from_value(object).unwrap()
+    };
+    let backups =
+        vec![backup("new", "2026-12-03T03:00:00Z"), backup("old", "2026-12-01T03:00:00Z")];
+    let summary = summarize_backups(backups, &[], now.parse().unwrap());
+    assert_eq!(summary.last_complete.unwrap().0, "new");
+}
+
+#[test]
 fn server_side_defaults_do_not_count_as_drift() {
     let desired = json!({"spec": {"ports": [{"port": 1}], "clusterIP": "None"}});
     let found =
