@@ -118,6 +118,7 @@ func run(t *testing.T, requests traffic.Traffic, profile traffic.Profile, inject
 	cluster.Cfg.Logger = logger
 
 	reports := record(t, cluster, requests, profile, inject)
+	defer saveIfFailed(t, filepath.Join(resultDirectory, filepath.Base(t.Name())+"-history"), reports)
 	assert.NoError(t, client.CheckEndOfTestHashKV(t.Context(), cluster))
 
 	history, err := committedHistory(reports)
@@ -132,6 +133,24 @@ func run(t *testing.T, requests traffic.Traffic, profile traffic.Profile, inject
 	// A validator that did not run reports no error.
 	assert.Equal(t, validate.Success, result.Watch.Status)
 	assert.Equal(t, validate.Success, result.Serializable.Status)
+}
+
+// saveIfFailed writes each client's operations and watch responses, in the format of report.LoadClientReports.
+func saveIfFailed(t testing.TB, directory string, reports []report.ClientReport) {
+	saved, err := report.NewTestReport(zap.NewNop(), directory, nil, nil)
+	require.NoError(t, err)
+	saved.SetClientReports(reports)
+	assert.NoError(t, saved.Finalize(t.Failed(), false))
+}
+
+type failedTest struct{ testing.TB }
+
+func (failedTest) Failed() bool { return true }
+
+func TestFailureSavesHistory(t *testing.T) {
+	directory := t.TempDir()
+	saveIfFailed(failedTest{t}, directory, []report.ClientReport{{ClientID: 1, KeyValue: []porcupine.Operation{{}}}})
+	require.FileExists(t, filepath.Join(directory, "client-1", "operations.json"))
 }
 
 // record runs the traffic while the fault is injected, and returns what all clients saw.
@@ -164,9 +183,9 @@ func record(t *testing.T, cluster *e2e.EtcdProcessCluster, requests traffic.Traf
 	lastRevision <- report.OperationsMaxRevision(traffic.SimulateTraffic(ctx, t, logger, cluster, profile, requests, injected, clients))
 	select {
 	case err := <-watched:
-		require.NoError(t, err)
+		assert.NoError(t, err)
 	case <-ctx.Done():
-		t.Fatal("the watch of a member did not reach the last revision")
+		t.Error("the watch of a member did not reach the last revision")
 	}
 	return slices.Concat(clients.Reports(), watchers.Reports())
 }
