@@ -131,7 +131,8 @@ pub(crate) async fn observe(
     members.sort_by(|a, b| a.name.cmp(&b.name));
     members::add_waiting_reasons(client, children, &mut members).await;
     let nodes = context.nodes.observe();
-    volumes::read_node_affinity(client, &nodes, claims, &mut members).await?;
+    volumes::read_node_affinity(client, cluster.spec.replicas, &nodes, claims, &mut members)
+        .await?;
     let orphan_claims = claims
         .values()
         .filter(|claim| claim.metadata.deletion_timestamp.is_none())

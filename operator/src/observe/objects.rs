@@ -13,14 +13,9 @@ pub(crate) fn desired_objects(
     cluster: &Cluster<'_>,
     observed: &Observation,
 ) -> Vec<serde_json::Value> {
-    let voters = observed
-        .member_list
-        .as_ref()
-        .map_or(usize::try_from(observed.previous_status.voters).unwrap_or(0), |list| {
-            list.iter().filter(|member| !member.is_learner).count()
-        });
+    let min_available = observed.min_available(cluster.spec);
     let may_serve = observed.may_serve_clients(cluster.spec);
-    let mut objects = shared_objects(cluster, voters, may_serve, context.capabilities());
+    let mut objects = shared_objects(cluster, min_available, may_serve, context.capabilities());
     let uses_tls = observed.service_uses_tls(cluster.spec);
     objects.extend(history_objects(cluster, uses_tls, &observed.history.secrets_hash));
     objects.into_iter().map(kubernetes::with_applied_hash).collect()

@@ -43,9 +43,11 @@ pub(crate) fn claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
     }
 }
 
-/// Reads the PV's node affinity for each member whose Pod is unscheduled or on a cordoned node.
+/// Reads the PV's node affinity for each member whose Pod is unscheduled or on a cordoned node. In a
+/// single-member cluster it is always read, because the disruption budget must exist before a drain begins.
 pub(crate) async fn read_node_affinity(
     client: &Client,
+    replicas: i32,
     nodes: &[NodeObservation],
     claims: &BTreeMap<String, PersistentVolumeClaim>,
     members: &mut [MemberObservation],
@@ -56,8 +58,11 @@ pub(crate) async fn read_node_affinity(
     }
     let volumes: Api<PersistentVolume> = Api::all(client.clone());
     for member in members {
-        let (Some(pod), Some(claim)) = (&member.pod, &mut member.claim) else { continue };
-        if nodes.iter().any(|node| Some(&node.name) == pod.node.as_ref() && !node.is_cordoned) {
+        let Some(claim) = &mut member.claim else { continue };
+        let must_move = member.pod.as_ref().is_some_and(|pod| {
+            !nodes.iter().any(|node| Some(&node.name) == pod.node.as_ref() && !node.is_cordoned)
+        });
+        if !must_move && replicas > 1 {
             continue;
         }
         let spec = claims.get(&names::claim(&member.name)).and_then(|object| object.spec.as_ref());

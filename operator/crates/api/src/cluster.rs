@@ -1114,7 +1114,8 @@ pub enum ServiceType {
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PdbSpec {
-    /// Whether to create a PodDisruptionBudget, which protects the quorum during drains. Ignored for a single member.
+    /// Whether to create a PodDisruptionBudget, which protects the quorum during drains. A single member gets one
+    /// only if its volume is local to a node.
     #[serde(default = "default_true")]
     pub enabled: bool,
 }

@@ -109,15 +109,23 @@ pub(crate) fn has_spare_node(context: &Context<'_>) -> bool {
 
 /// Whether every node that can mount the member's volume is cordoned or deleted, as when a local PV's node is drained.
 pub(crate) fn is_volume_stranded(observed: &Observation, member: &MemberObservation) -> bool {
-    let Some(affinity) = member.claim.as_ref().and_then(|claim| claim.node_affinity.as_ref())
-    else {
-        return false;
-    };
-    let is_usable = |node: &NodeObservation| {
-        !node.is_cordoned
-            && affinity.node_selector_terms.iter().any(|term| term_matches_node(term, node))
-    };
-    !observed.nodes.is_empty() && !observed.nodes.iter().any(is_usable)
+    !observed.nodes.is_empty()
+        && volume_nodes(observed, member).is_some_and(|nodes| nodes.iter().all(|n| n.is_cordoned))
+}
+
+/// Whether only one of several nodes can mount the member's volume.
+pub(crate) fn is_volume_local(observed: &Observation, member: &MemberObservation) -> bool {
+    observed.nodes.len() > 1 && volume_nodes(observed, member).is_some_and(|nodes| nodes.len() == 1)
+}
+
+/// Returns the nodes that can mount the member's volume, or `None` if it has no node affinity.
+fn volume_nodes<'a>(
+    observed: &'a Observation,
+    member: &MemberObservation,
+) -> Option<Vec<&'a NodeObservation>> {
+    let terms = &member.claim.as_ref()?.node_affinity.as_ref()?.node_selector_terms;
+    let nodes = observed.nodes.iter();
+    Some(nodes.filter(|node| terms.iter().any(|term| term_matches_node(term, node))).collect())
 }
 
 fn term_matches_node(term: &NodeSelectorTerm, node: &NodeObservation) -> bool {

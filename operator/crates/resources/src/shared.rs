@@ -22,10 +22,11 @@ use crate::parts::{
 };
 use crate::third_party::{CERTIFICATE, CertificateSpec, Kind, POD_MONITOR, PrivateKey, object};
 
-/// Builds all shared objects. `voters` is the current voter count. Client Services require `is_open_to_clients`.
+/// Builds all shared objects. The PodDisruptionBudget requires `min_available`, and client Services require
+/// `is_open_to_clients`.
 pub fn shared_objects(
     cluster: &Cluster<'_>,
-    voters: usize,
+    min_available: Option<i32>,
     is_open_to_clients: bool,
     capabilities: Capabilities,
 ) -> Vec<Value> {
@@ -41,10 +42,7 @@ pub fn shared_objects(
         objects.push(to_json(client_service(cluster)));
         objects.push(to_json(read_service(cluster)));
     }
-    let voters = voters.max(usize::try_from(spec.replicas).unwrap_or(1));
-    if spec.pdb.enabled && voters > 1 {
-        objects.push(to_json(disruption_budget(cluster, voters)));
-    }
+    objects.extend(min_available.map(|quorum| to_json(disruption_budget(cluster, quorum))));
     if spec.network_policy.enabled {
         objects.push(to_json(network_policy(cluster)));
     }
@@ -148,8 +146,7 @@ fn read_service(cluster: &Cluster<'_>) -> Service {
 
 /// Protects the quorum. We keep the default `unhealthyPodEvictionPolicy`: an unhealthy Pod may be evicted while the
 /// others form a quorum, and no Pod may be evicted otherwise.
-fn disruption_budget(cluster: &Cluster<'_>, voters: usize) -> PodDisruptionBudget {
-    let quorum = i32::try_from(voters / 2 + 1).unwrap_or(i32::MAX);
+fn disruption_budget(cluster: &Cluster<'_>, quorum: i32) -> PodDisruptionBudget {
     let spec = PodDisruptionBudgetSpec {
         min_available: Some(IntOrString::Int(quorum)),
         selector: Some(label_selector(cluster.selector())),

@@ -235,7 +235,7 @@ fn members_accept_plaintext_and_tls_during_peer_tls_migration() {
 fn all_shared_objects() {
     let all = Capabilities { cert_manager: true, prometheus: true };
     let spec = secure_spec();
-    let objects = with_cluster(&spec, |cluster| shared_objects(cluster, 3, true, all));
+    let objects = with_cluster(&spec, |cluster| shared_objects(cluster, Some(2), true, all));
     let mut text = String::new();
     for object in &objects {
         writeln!(text, "{}", pretty(object)).unwrap();
@@ -359,7 +359,7 @@ fn client_services_are_created_only_after_bootstrap() {
     let spec = spec(json!({}));
     let names = |is_bootstrapped| {
         with_cluster(&spec, |cluster| {
-            shared_objects(cluster, 0, is_bootstrapped, Capabilities::default())
+            shared_objects(cluster, Some(2), is_bootstrapped, Capabilities::default())
                 .iter()
                 .map(|object| {
                     format!(
@@ -435,7 +435,7 @@ fn certificates_include_alt_names_and_ip_addresses() {
     let mut spec = secure_spec();
     spec.tls.client.alt_names = vec!["store.example.org".into(), "192.0.2.7".into()];
     let all = Capabilities { cert_manager: true, prometheus: false };
-    let objects = with_cluster(&spec, |cluster| shared_objects(cluster, 3, true, all));
+    let objects = with_cluster(&spec, |cluster| shared_objects(cluster, Some(2), true, all));
     let server = objects.iter().find(|object| object["metadata"]["name"] == "prod-server-tls");
     let spec = &server.unwrap()["spec"];
     assert_eq!(spec["ipAddresses"], json!(["192.0.2.7"]));
@@ -448,7 +448,7 @@ fn certificates_omit_a_renewal_period_that_cert_manager_rejects() {
         let mut spec = secure_spec();
         spec.tls.duration = duration.into();
         let all = Capabilities { cert_manager: true, prometheus: false };
-        let objects = with_cluster(&spec, |cluster| shared_objects(cluster, 3, true, all));
+        let objects = with_cluster(&spec, |cluster| shared_objects(cluster, Some(2), true, all));
         let certificate = objects.iter().find(|object| object["kind"] == "Certificate");
         assert_eq!(certificate.unwrap()["spec"]["renewBefore"], expected);
     }
@@ -641,7 +641,7 @@ fn metrics_port_is_open_unless_the_spec_restricts_it() {
         let spec =
             with_history(spec(json!({"networkPolicy": policy})), json!({"gcs": {"bucket": "b"}}));
         let mut objects = with_cluster(&spec, |cluster| {
-            shared_objects(cluster, 3, true, Capabilities::default())
+            shared_objects(cluster, Some(2), true, Capabilities::default())
         });
         objects.extend(with_cluster(&spec, |cluster| history_objects(cluster, false, "")));
         let policies = objects.iter().filter(|object| object["kind"] == "NetworkPolicy");
@@ -668,7 +668,12 @@ fn pod_monitors_have_the_expected_job_names_and_labels() {
     let platform = PlatformSettings { pod_monitor_labels, ..platform() };
     let objects = with_cluster(&spec, |cluster| {
         let cluster = Cluster { name: "etcd", platform: &platform, ..cluster.clone() };
-        shared_objects(&cluster, 3, true, Capabilities { prometheus: true, cert_manager: false })
+        shared_objects(
+            &cluster,
+            Some(2),
+            true,
+            Capabilities { prometheus: true, cert_manager: false },
+        )
     });
     let jobs = objects.iter().filter(|object| object["kind"] == "PodMonitor").map(|monitor| {
         let labels = &monitor["metadata"]["labels"];

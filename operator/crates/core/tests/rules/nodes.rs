@@ -49,6 +49,26 @@ fn a_member_is_replaced_when_its_volume_cannot_leave_a_cordoned_node() {
 }
 
 #[test]
+fn a_single_member_on_a_local_volume_is_replaced_before_it_is_evicted() {
+    for (nodes, min_available) in [(&["n1", "n2"][..], None), (&["n1"], Some(1))] {
+        let (spec, mut three) = cluster_on_nodes(&["a"; 3], [0, 1, 2]);
+        pin_m2_volume(&mut three, nodes);
+        assert_eq!(three.min_available(&spec), Some(2));
+
+        let (mut spec, mut observed) = healthy(1);
+        observed.members[0].claim = three.members[1].claim.take();
+        observed.members[0].pod.as_mut().unwrap().node = Some("n1".into());
+        observed.nodes = three.nodes;
+        assert_eq!(observed.min_available(&spec), min_available);
+        observed.nodes[1].is_cordoned = true;
+        let replace = Action::UpdateIdentity(IdentityChange::Relocate("m1".into()));
+        assert_eq!(decide(&spec, &observed, now()).action == replace, min_available.is_some());
+        spec.pdb.enabled = false;
+        assert_eq!(observed.min_available(&spec), None);
+    }
+}
+
+#[test]
 fn drained_member_is_exempt_from_the_hourly_replacement_limit() {
     let (spec, mut observed) = cluster_on_nodes(&["a"; 4], [0, 1, 2]);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
