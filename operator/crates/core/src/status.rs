@@ -166,8 +166,10 @@ fn oldest_version(observed: &Observation) -> Option<String> {
 
 fn capacity(observed: &Observation) -> Option<CapacityStatus> {
     let largest = observed.responses().map(|response| response.db_size_bytes).max()?;
+    // A learner that is catching up may hold history that the voters have already compacted.
+    let voters = observed.responses().filter(|response| !response.is_learner);
     // Space awaiting defragmentation does not count against the quota.
-    let in_use = observed.responses().map(|response| response.db_in_use_bytes).max()?;
+    let in_use = voters.map(|response| response.db_in_use_bytes).max()?;
     let quota = i64::try_from(observed.quota_bytes).unwrap_or(i64::MAX);
     Some(CapacityStatus {
         quota_bytes: quota,
