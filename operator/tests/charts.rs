@@ -367,6 +367,26 @@ fn chart_files_are_up_to_date_copies() {
     }
 }
 
+#[test]
+#[ignore = "needs external tools"]
+fn charts_fail_to_render_without_their_files() {
+    let Some(helm) = Helm::find() else {
+        return;
+    };
+    for (chart, change, expected) in [
+        ("metastore-operator-crds", None, "has no CRDs"),
+        ("metastore-operator", Some("monitoring.prometheusRule=true"), "rules.yaml is missing"),
+        ("metastore-operator", Some("monitoring.dashboard=true"), "dashboard.json is missing"),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let (source, copy) = (root().join("charts").join(chart), directory.path().join(chart));
+        assert!(Command::new("cp").arg("-r").arg(source).arg(&copy).status().unwrap().success());
+        fs::remove_dir_all(copy.join("files")).unwrap();
+        let error = helm.render(copy.to_str().unwrap(), change).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
 /// Each alert links to an existing heading, and the runbook page mentions the alert.
 #[test]
 #[ignore = "needs external tools"]

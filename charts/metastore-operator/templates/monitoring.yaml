@@ -55,7 +55,7 @@ metadata:
     grafana_dashboard: "1"
 data:
   metastore.json: |
-    {{- .Files.Get "files/dashboard.json" | nindent 4 }}
+    {{- .Files.Get "files/dashboard.json" | required "files/dashboard.json is missing" | nindent 4 }}
 {{- end }}
 {{- if .Values.networkPolicy.enabled }}
 ---
