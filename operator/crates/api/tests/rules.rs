@@ -428,3 +428,19 @@ fn every_rule_has_a_test_case() {
     }
     assert_eq!(rules, cases.len(), "a test case matches no rule");
 }
+
+/// `helm rollback` reapplies the size from before a volume expansion.
+#[test]
+fn storage_size_can_be_rolled_back() {
+    let [old, new] = ["20Gi", "10Gi"].map(|size| json!({"storage": {"size": size}}));
+    assert_eq!(rejections(&schema(CLUSTER), &new, Some(&old)), Vec::<String>::new());
+}
+
+/// kstatus treats an object without a status as ready.
+#[test]
+fn every_kind_has_a_default_observed_generation() {
+    for kind in [CLUSTER, BACKUP, SCHEDULE, TASK, USER] {
+        let status = &schema(kind)["properties"]["status"];
+        assert_eq!(status["default"]["observedGeneration"], -1, "{kind}");
+    }
+}

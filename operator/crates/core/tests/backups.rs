@@ -344,3 +344,18 @@ fn scheduled_backup_is_created_once_even_after_a_crash() {
     assert_eq!(names[0].as_ref().unwrap().0, "nightly-20261220030000");
     assert_eq!(names[0], names[1]);
 }
+
+#[test]
+fn schedule_is_ready_unless_it_is_invalid() {
+    let observed = ScheduleObservation { generation: 2, ..ScheduleObservation::default() };
+    for (spec, expected) in [
+        (schedule(), "Ready"),
+        (ScheduleSpec { suspend: true, ..schedule() }, "Ready"),
+        (ScheduleSpec { schedule: "nonsense".into(), ..schedule() }, "Stalled"),
+    ] {
+        let status = decide_schedule(&spec, &observed, now()).status;
+        assert_eq!(status.observed_generation, Some(2));
+        let active = status.conditions.iter().filter(|c| c.status == "True");
+        assert_eq!(active.map(|c| c.type_.as_str()).collect::<Vec<_>>(), [expected]);
+    }
+}

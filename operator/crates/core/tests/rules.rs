@@ -318,6 +318,9 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
     assert!(may_roll(&mut rollouts, &b, &observed, later));
     assert!(rollouts.admit(&a, &observed, &roll));
     assert!(!rollouts.admit(&b, &observed, &roll), "cluster a holds the only slot");
+    rollouts.forget(&a);
+    assert!(may_roll(&mut rollouts, &b, &observed, later), "a deleted cluster holds no slot");
+    assert!(rollouts.admit(&a, &observed, &roll));
     assert!(!may_roll(&mut rollouts, &b, &observed, later));
     let mut updated = observed.clone();
     for member in &mut updated.members {

@@ -3,13 +3,14 @@
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{
     AuthSpec, ClusterSpec, ClusterStatus, LocalReference, MetaStoreCluster, MetaStoreUser,
     UserSpec, UserStatus,
 };
 use metastore_operator_core::{
     Identity, LoginState, MemberObservation, Observation, Probe, ProbeResponse, may_change_users,
-    user_wait_reason,
+    user_status, user_wait_reason,
 };
 
 fn spec() -> ClusterSpec {
@@ -92,4 +93,16 @@ fn user_reports_why_it_is_pending() {
     user.status = None;
     cluster.status = Some(available("True"));
     assert_eq!(reason(&user, Some(&cluster)), None);
+}
+
+#[test]
+fn name_conflict_stalls_a_user_but_a_failed_sync_does_not() {
+    let user = MetaStoreUser::new("orders", UserSpec::default());
+    for (reason, expected) in
+        [(reasons::NAME_CONFLICT, "Stalled"), (reasons::RECONCILE_FAILED, "Reconciling")]
+    {
+        let status = user_status(&user, Err((reason, String::new())), jiff::Timestamp::UNIX_EPOCH);
+        let active = status.conditions.iter().filter(|c| c.status == "True");
+        assert_eq!(active.map(|c| c.type_.as_str()).collect::<Vec<_>>(), [expected]);
+    }
 }

@@ -150,3 +150,17 @@ fn learner_is_neither_counted_toward_the_quota_nor_defragmented() {
     assert_eq!(condition_of(&decision, "StorageHealthy").0, "True");
     assert!(is_wait(&decision), "{:?}", decision.action);
 }
+
+#[test]
+fn defrag_task_reports_the_size_of_each_member() {
+    let (spec, mut observed) = healthy(1);
+    set_usage(&mut observed, 100, 1);
+    let mut defrag = task(TaskSpec { defrag: Some(DefragTask {}), ..TaskSpec::default() });
+    defrag.status.phase = JobPhase::Running;
+    defrag.status.completed_members = vec!["m1".into()];
+    observed.tasks = vec![defrag];
+    assert_eq!(
+        decide(&spec, &observed, now()).action.to_string(),
+        "for the task t, record its result: defragmented m1 (10485760Ki)"
+    );
+}
