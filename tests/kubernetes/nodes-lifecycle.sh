@@ -6,6 +6,14 @@ idle() { sleep 10; } # the baseline for the other measurements
 during plain-clients "a ten-second baseline" idle
 
 # --- routine operations
+preview_scaling() {
+    kubectl metastore plan example --spec '{"replicas": 7}' | tee "$work/plan"
+    grep "start adding member example-" "$work/plan"
+    if kubectl metastore plan example --spec '{"replicas": 4}' 2>"$work/plan"; then return 1; fi
+    grep "replicas must be 1, 3, 5 or 7" "$work/plan"
+    is 3 field msc example '{.spec.replicas}'
+}
+step "plan previews a valid change, and rejects an invalid one" preview_scaling
 during plain-clients "scaling from three to five" scale example 5
 during plain-clients "scaling down to three" scale example 3
 during plain-clients "a rolling restart for a new configuration" change example 3 '{"spec":{"config":{"logLevel":"warn"}}}'
