@@ -125,8 +125,8 @@ e2e-object-stores: ## test backups against S3 and Azure emulators
 	@tests/kubernetes/install-stores.sh >/dev/null; $(ENVIRONMENT); $(BUILD_TESTS); cargo test --workspace --test object_stores -- --ignored
 
 .PHONY: e2e-nodes
-e2e-nodes: kubernetes-tools ## test the operator on a real Kubernetes, with nodes that run containers; needs root
-	@$(ENVIRONMENT); cargo build --workspace --bins --tests; tests/kubernetes/nodes.sh
+e2e-nodes: kubernetes-tools ## test the operator on a real Kubernetes, with nodes that run containers; needs root; PROFILE=release tests release builds
+	@$(ENVIRONMENT) $(PROFILE); $(if $(filter release,$(PROFILE)),cargo build --release --workspace --bins; export BIN_DIR=$${CARGO_TARGET_DIR:-target}/release,$(BUILD_TESTS)); tests/kubernetes/nodes.sh
 
 .PHONY: e2e-kind
 e2e-kind: images ## test the operator on kind: a cluster loses its leader and keeps its data; needs Docker
