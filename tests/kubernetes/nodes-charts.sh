@@ -45,7 +45,8 @@ cluster_without_operator() {
     helm test standalone
     ctl_in_pod standalone get key | grep -x value
     # The chart must reject scaling down: it does not remove members from the cluster, so quorum would be lost.
-    if standalone_chart --set replicaCount=1; then return 1; fi
+    if standalone_chart --set replicaCount=1 2>&1 | tee "$work/rejected"; then return 1; fi
+    grep "replicaCount cannot change from 3 to 1" "$work/rejected"
     helm uninstall standalone
 }
 ctl_in_pod() { kubectl exec "$1-0" -- metastorectl "${@:2}"; }

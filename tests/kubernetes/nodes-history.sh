@@ -64,7 +64,8 @@ undo_orders() {
     kubectl metastore log ledger prefix=orders/ --since=1h | tee "$work/log"
     is 6 grep -c orders/ "$work/log"
     kubectl metastore incidents ledger | grep "deleted 3 keys below orders/"
-    if echo no | kubectl metastore undo ledger prefix=orders/; then return 1; fi
+    if echo no | kubectl metastore undo ledger prefix=orders/ 2>&1 | tee "$work/declined"; then return 1; fi
+    grep "aborted; nothing was written" "$work/declined"
     is "" value ledger orders/2
     echo yes | kubectl metastore undo ledger prefix=orders/
     is "order 2" value ledger orders/2

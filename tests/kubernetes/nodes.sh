@@ -96,7 +96,7 @@ eventually() {
     return 1
 }
 
-is() { [ "$1" = "$("${@:2}")" ]; }
+is() { local actual; actual=$("${@:2}") && [ "$1" = "$actual" ]; }
 is_not() { local actual; actual=$("${@:2}") && [ "$1" != "$actual" ]; }
 field() { kubectl get "$1" "$2" -o jsonpath="$3"; }
 in_shell() { kubectl metastore shell "$1" -- "${@:2}"; }
