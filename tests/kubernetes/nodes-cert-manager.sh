@@ -11,7 +11,6 @@ install_cert_manager_crds() {
 }
 step "cert-manager's CRDs are installed" install_cert_manager_crds
 "$cert_manager_directory/cert-manager" >"$CLUSTER_DIR/logs/cert-manager.log" 2>&1 &
-# shellcheck disable=SC2034 # nodes.sh stops it.
 cert_manager=$!
 
 secret_serial() { field secret "$1" '{.data.tls\.crt}' | base64 -d | openssl x509 -noout -serial; }
@@ -84,3 +83,5 @@ during issued-clients "a new CA" rotate_ca
 step "the clients' history is checked" stop_clients issued-clients
 show_verdict issued-clients
 kubectl delete msc issued --timeout="${timeout_seconds}s" >/dev/null
+kill "$cert_manager"
+cert_manager=

@@ -128,4 +128,5 @@ hibernate() {
 }
 step "a hibernated cluster raises no alert" hibernate
 kill "$prometheus"
+prometheus=
 kubectl delete msc etcd --timeout="${timeout_seconds}s" >/dev/null

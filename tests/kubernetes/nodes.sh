@@ -295,9 +295,15 @@ stop_clients() {
 }
 show_verdict() { cat "$work/$1.verdict" >&2; [ -z "${REPORT:-}" ] || { echo "## $1" && cat "$work/$1.verdict"; } >>"$REPORT"; }
 
+# Frees the ResourceQuota, CPU and disk for the next part. Several parts use the cluster `example`.
+delete_leftovers() {
+    kubectl delete msc --field-selector 'metadata.name!=example' --timeout="${timeout_seconds}s"
+    kubectl delete pvc,secret,configmap -l 'metastore.io/cluster,metastore.io/cluster!=example' --wait=false
+}
 for part in ${PARTS:-lifecycle misconfiguration history charts gitops cert-manager monitoring live-migration}; do
     # shellcheck source=/dev/null
     source "$here/nodes-$part.sh"
+    step "the clusters of the $part part are deleted" delete_leftovers
 done
 
 # --- teardown
