@@ -37,6 +37,9 @@ during plain-clients "draining a node" drain
 rebalance() {
     is False condition example MembersSpread
     kubectl uncordon node-2
+    spread_members
+}
+spread_members() {
     kubectl patch msc example --type=merge -p '{"spec":{"scheduling":{"rebalanceAfter":"5s"}}}'
     eventually "the members are spread" is True condition example MembersSpread
     eventually "the replacement is complete" is True condition example Ready
@@ -83,6 +86,9 @@ wipe_member() {
     replaced example 3 "$member"
 }
 during plain-clients "wiping the leader" wipe_member
+# The next step needs exactly one member on node 2, but the replacements may have been scheduled elsewhere.
+is 1 eval 'kubectl get pods -l metastore.io/cluster=example --field-selector spec.nodeName=node-2 -o name | wc -l' ||
+    during plain-clients "spreading the members again" spread_members
 # Partitions the node without closing its connections.
 partition_node() {
     local member

@@ -217,8 +217,12 @@ step "client image" "$here/cluster/image.sh" localhost/clients:0.1.0-test "$tool
 # --- quick start
 install_operator() {
     helm install metastore-operator-crds "$root/charts/metastore-operator-crds"
+    # The replicas run on different nodes, so that one survives the loss of a node.
     helm install metastore-operator "$root/charts/metastore-operator" \
-        --namespace metastore-system --create-namespace --wait --timeout 2m --set replicas=2
+        --namespace metastore-system --create-namespace --wait --timeout 2m --set replicas=2 \
+        --set-json 'affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution=[{
+            "topologyKey": "kubernetes.io/hostname",
+            "labelSelector": {"matchLabels": {"app.kubernetes.io/name": "metastore-operator"}}}]'
 }
 first_cluster() {
     example cluster.yaml
