@@ -198,7 +198,7 @@ done
 if ip link show "${BRIDGE:-mst0}" >/dev/null 2>&1; then
     die "another test cluster is running on this machine: stop it with cluster/down.sh"
 fi
-# Audit every API call by the operator, to find any that its role forbids.
+# Audit every API call by the operator, to find any that its role forbids. The size limit prevents log rotation.
 cat >"$work/audit-policy.yaml" <<'YAML'
 apiVersion: audit.k8s.io/v1
 kind: Policy
@@ -208,7 +208,7 @@ rules:
 - {level: None}
 YAML
 step "control plane on MetaStore" env STORE_BIN="$work/metastore" \
-    APISERVER_ARGS="--audit-policy-file=$work/audit-policy.yaml --audit-log-path=$audit" "$here/cluster/up.sh"
+    APISERVER_ARGS="--audit-policy-file=$work/audit-policy.yaml --audit-log-path=$audit --audit-log-maxsize=10000" "$here/cluster/up.sh"
 for node in 1 2 3; do step "node $node" "$here/cluster/node-up.sh" $node; done
 step "images" env BIN_DIR="$work" "$root/.ci/scripts/images.sh" "$work/images.tar"
 step "the nodes load the images" "$here/cluster/load.sh" "$work/images.tar"
