@@ -73,6 +73,7 @@ non_default_values() {
 step "the API server accepts the charts with non-default values" non_default_values
 third_party_resources() {
     kubectl apply --server-side -f "$("$here/install-definitions.sh" | tail -n 1)"
+    kubectl wait --for=condition=Established crd --all --timeout="${timeout_seconds}s"
     accepted metastore-operator monitoring.podMonitor=true,monitoring.prometheusRule=true
     accepted metastore metrics.podMonitor.enabled=true,metrics.prometheusRule.enabled=true
     kubectl apply -f - <<YAML
