@@ -194,6 +194,15 @@ YAML
 }
 has_disarm_event() { kubectl get events.events.k8s.io -o json | jq -e --arg name "$1" 'any(.items[]; .reason == "Disarm" and .regarding.name == $name)'; }
 step "space is reclaimed after a NOSPACE alarm" full_store
+# Live keys fill the store, so only the user can free space.
+free_space() {
+    in_shell full sh -c 'value=$(head -c 600000 /dev/urandom | base64 -w0); for number in $(seq 200); do echo "$value" | metastorectl put "live/$number" >/dev/null 2>&1 || exit 0; done; exit 1'
+    eventually "the operator asks for help" eval 'kubectl metastore plan full | grep "the store is full: delete keys"'
+    in_shell full metastorectl del --prefix live/
+    timeout_seconds=$((30 * ${TIMEOUT_FACTOR:-1})) eventually "the store accepts writes again" in_shell full metastorectl put small one
+    eventually "three members serve" settled full 3
+}
+step "writes resume within 30 s after a user frees space" free_space
 tasks() {
     local task
     for task in defrag compact move-leader verify; do kubectl metastore "$task" full --wait; done
@@ -218,6 +227,38 @@ lose_quorum() {
 }
 step "recovery from quorum loss" lose_quorum
 kubectl delete msc full --timeout="${timeout_seconds}s" >/dev/null
+
+# --- a node pool upgrade with local volumes
+drain_local_volume() {
+    local node member
+    kubectl apply -f - <<'YAML'
+{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: local},
+ provisioner: kubernetes.io/no-provisioner, volumeBindingMode: WaitForFirstConsumer}
+YAML
+    for node in node-{1,2,3}; do
+        mkdir "$CLUSTER_DIR/volumes/$node"
+        kubectl apply -f - <<YAML
+{apiVersion: v1, kind: PersistentVolume, metadata: {name: $node},
+ spec: {storageClassName: local, capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], local: {path: "$CLUSTER_DIR/volumes/$node"},
+        nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [$node]}]}]}}}}
+YAML
+    done
+    kubectl apply -f - <<YAML
+{apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: pinned},
+ spec: {replicas: 1, storage: {size: 1Gi, storageClassName: local}, resources: $resources}}
+YAML
+    eventually "the cluster serves" settled pinned 1
+    in_shell pinned metastorectl put canary kept
+    member=$(members pinned)
+    node=node-$(node_of "$member-0")
+    kubectl drain "$node" --pod-selector metastore.io/cluster=pinned --delete-emptydir-data --timeout="${timeout_seconds}s"
+    rm -rf "${CLUSTER_DIR:?}/volumes/$node"/*
+    replaced pinned 1 "$member"
+    is kept value pinned canary
+    kubectl uncordon "$node"
+    kubectl delete msc pinned --timeout="${timeout_seconds}s"
+}
+step "a single member leaves its local volume before a drain completes" drain_local_volume
 
 # --- TLS and authentication
 example secure-cluster.yaml >/dev/null
