@@ -37,10 +37,10 @@ member_on_node_2() {
 step "a new member is scheduled onto a lost node" new_member_on_lost_node
 standalone_chart() { helm upgrade --install standalone "$root/charts/metastore" --set persistence.size=1Gi --set-json "resources=$resources" "$@"; }
 cluster_without_operator() {
-    standalone_chart --wait --timeout 3m
+    standalone_chart --wait --timeout "${timeout_seconds}s"
     helm test standalone
     ctl_in_pod standalone put key value
-    standalone_chart --set logLevel=warn --wait --timeout 3m
+    standalone_chart --set logLevel=warn --wait --timeout "${timeout_seconds}s"
     kubectl rollout status statefulset/standalone --timeout="${timeout_seconds}s"
     helm test standalone
     ctl_in_pod standalone get key | grep -x value
@@ -53,7 +53,7 @@ ctl_in_pod() { kubectl exec "$1-0" -- metastorectl "${@:2}"; }
 step "a cluster without the operator, and its upgrade" cluster_without_operator
 upgrade_operator() {
     helm upgrade metastore-operator "$root/charts/metastore-operator" --namespace metastore-system --reuse-values \
-        --set replicas=1,logLevel=debug --wait --timeout 2m
+        --set replicas=1,logLevel=debug --wait --timeout "${timeout_seconds}s"
     helm test metastore-operator --namespace metastore-system
     eventually "the chart's cluster is healthy" settled team 3
     helm uninstall team

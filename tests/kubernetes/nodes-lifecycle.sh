@@ -163,7 +163,8 @@ step "retained data takes precedence over a backup" restore_is_rejected
 # --- operator failover
 old_leader=$(operator_leader)
 kill_operator
-during plain-clients "another operator is the leader" eventually "another operator is the leader" is_not "$old_leader" operator_leader
+has_new_leader() { local holder; holder=$(operator_leader) && [ -n "$holder" ] && [ "$holder" != "$old_leader" ]; }
+during plain-clients "another operator is the leader" eventually "another operator is the leader" has_new_leader
 # Enable TLS on a cluster in use: first alongside plaintext, then exclusively.
 accepts_plaintext() { curl -sf -m 5 "http://$(field pod "$(leader example)-0" '{.status.podIP}'):2379/version"; }
 during plain-clients "a rolling restart to accept both TLS and plaintext" change example 3 \
@@ -262,7 +263,7 @@ step "a single member leaves its local volume before a drain completes" drain_lo
 
 # --- TLS and authentication
 example secure-cluster.yaml >/dev/null
-step "a cluster with TLS and users" kubectl wait --for=condition=AllMembersReady msc/secure --timeout=3m
+step "a cluster with TLS and users" kubectl wait --for=condition=AllMembersReady msc/secure --timeout="${timeout_seconds}s"
 secret_put() { in_shell secure metastorectl put secret word; }
 step "root writes with TLS" eventually "root may write" secret_put
 # on_peer_port SECRET: sends a request to the peer port with the certificate from this Secret.

@@ -103,7 +103,7 @@ recover_from_volumes() {
     # Triple the timeout: recovery takes a dozen actions, and the operator is killed after each.
     local before timeout_seconds=$((3 * timeout_seconds))
     before=$(pvc_uids shop)
-    kubectl delete msc shop --timeout=60s
+    kubectl delete msc shop --timeout="${timeout_seconds}s"
     kubectl delete configmap,secret -l metastore.io/cluster=shop
     manifests default | kubectl apply -f -
     eventually "the cluster serves again" settled shop 3
@@ -135,7 +135,7 @@ delete_namespace() {
     strict_namespace team
     manifests team | kubectl apply -f -
     eventually "a backup exists" is_not "" last_backup team
-    kubectl delete namespace team --timeout=60s
+    kubectl delete namespace team --timeout="$((60 * ${TIMEOUT_FACTOR:-1}))s"
 }
 step "a namespace with a cluster and its backups is deleted within a minute" delete_namespace
 pkill -P "$operator_killer" || true

@@ -219,7 +219,7 @@ install_operator() {
     helm install metastore-operator-crds "$root/charts/metastore-operator-crds"
     # The replicas run on different nodes, so that one survives the loss of a node.
     helm install metastore-operator "$root/charts/metastore-operator" \
-        --namespace metastore-system --create-namespace --wait --timeout 2m --set replicas=2 \
+        --namespace metastore-system --create-namespace --wait --timeout "${timeout_seconds}s" --set replicas=2 \
         --set-json 'affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution=[{
             "topologyKey": "kubernetes.io/hostname",
             "labelSelector": {"matchLabels": {"app.kubernetes.io/name": "metastore-operator"}}}]'
@@ -245,7 +245,7 @@ grep -q "nothing to do" "$work/plan" || { cat "$work/plan" >&2; die "the operato
 # Reads a key from a Pod through the Service name, like an application.
 from_pod() {
     pod client 'image: "metastore:0.1.0", command: [metastorectl, "--endpoints=http://example:2379", get, --print-value-only, greeting]' >&2
-    kubectl wait --for=jsonpath='{.status.phase}'=Succeeded pod/client --timeout=60s >&2
+    kubectl wait --for=jsonpath='{.status.phase}'=Succeeded pod/client --timeout="${timeout_seconds}s" >&2
     kubectl logs client
     kubectl delete pod client --wait=false >&2
 }
@@ -257,7 +257,7 @@ reaches_only_client_port() {
     address=$(field pod "$(leader example)-0" '{.status.podIP}')
     pod port-probe "image: \"localhost/clients:0.1.0-test\",
       command: [sh, -c, \"nc -w 5 $address 2379 </dev/null && ! nc -w 5 $address 2380 </dev/null\"]"
-    kubectl wait --for=jsonpath='{.status.phase}'=Succeeded pod/port-probe --timeout=60s
+    kubectl wait --for=jsonpath='{.status.phase}'=Succeeded pod/port-probe --timeout="${timeout_seconds}s"
     kubectl delete pod port-probe --wait=false
 }
 step "a Pod cannot reach the peer port" reaches_only_client_port
@@ -311,7 +311,7 @@ for part in ${PARTS:-lifecycle misconfiguration history charts gitops cert-manag
 done
 
 # --- teardown
-step "clusters are deleted" kubectl delete msc --all --timeout=120s
+step "clusters are deleted" kubectl delete msc --all --timeout="${timeout_seconds}s"
 # During the uninstall, the operator must remove this cluster's finalizer even if the other CRDs are already gone.
 last_cluster() {
     kubectl apply -f - <<YAML
@@ -336,7 +336,7 @@ uninstall() {
     before=$(count_backups)
     helm upgrade metastore-operator-crds "$root/charts/metastore-operator-crds" --set keep=false
     helm uninstall metastore-operator-crds
-    kubectl wait --for=delete crd/metastoreclusters.metastore.io crd/metastorebackups.metastore.io --timeout=1m
+    kubectl wait --for=delete crd/metastoreclusters.metastore.io crd/metastorebackups.metastore.io --timeout="${timeout_seconds}s"
     helm uninstall metastore-operator --namespace metastore-system
     [ "$(count_backups)" = "$before" ] || die "backups were deleted from the bucket"
 }
