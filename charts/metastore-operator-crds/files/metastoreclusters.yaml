@@ -1192,9 +1192,9 @@ spec:
                 properties:
                   enabled:
                     default: true
-                    description: >-
-                      Whether to create a PodDisruptionBudget, which protects the quorum during
-                      drains. Ignored for a single member.
+                    description: |-
+                      Whether to create a PodDisruptionBudget, which protects the quorum during drains. A single member gets one
+                      only if its volume is local to a node.
                     type: boolean
                 type: object
               podOverlay:
