@@ -272,12 +272,14 @@ impl World {
         self.objects.get_mut(path).unwrap()
     }
 
-    /// Marks all Jobs and backups as succeeded.
+    /// Marks all Jobs as succeeded, and all backups that the test does not reconcile itself.
     fn complete_jobs(&mut self) {
         for (path, object) in &mut self.objects {
             if path.starts_with("jobs/") {
                 object["status"] = json!({"succeeded": 1, "active": u8::from(self.has_sidecars)});
-            } else if path.starts_with("metastorebackups/") {
+            } else if path.starts_with("metastorebackups/")
+                && object["status"]["observedGeneration"].is_null()
+            {
                 object["status"]["phase"] = json!("Succeeded");
             }
         }
