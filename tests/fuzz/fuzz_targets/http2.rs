@@ -159,7 +159,7 @@ async fn serve_slow_client(frames: &[u8], chunks: [usize; 4], body_bytes: usize)
     };
     let (result, (), received) = tokio::join!(server, send, receive);
     // After an error in hyper, the remaining output is not sent.
-    if result.as_ref().is_err_and(|error| error != "too_many_pings") {
+    if result.as_ref().is_err_and(|error| error.to_string() != "too_many_pings") {
         return;
     }
     let (last, is_complete) = split_frames(&received).last().expect("a SETTINGS frame");
