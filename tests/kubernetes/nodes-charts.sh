@@ -18,15 +18,14 @@ step "helm creates a cluster" install_cluster_chart
 new_member_on_lost_node() {
     local new_member
     kubectl cordon node-1 && kubectl cordon node-3 && kubectl uncordon node-2
-    set_node_2_link down
+    disconnect_node 2
     team_chart --set spec.replicas=3
     eventually "a member is scheduled onto the lost node" member_on_node_2 team
     new_member=$(member_on_node_2 team)
     kubectl uncordon node-1 && kubectl uncordon node-3
     eventually "the member is removed" gone team "$new_member"
     eventually "three members serve without the node" settled team 3
-    set_node_2_link up
-    eventually "the node is back" is True field node node-2 '{.status.conditions[?(@.type=="Ready")].status}'
+    reconnect_node 2
     eventually "no Pod is left over" is 3 eval 'kubectl get pods -l metastore.io/cluster=team,metastore.io/member -o name | wc -l'
     helm test team
 }

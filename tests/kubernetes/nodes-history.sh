@@ -107,10 +107,9 @@ step "the bucket is back" archiving_continues back
 lose_archiver_node() {
     local node
     node=$(archiver_nodes)
-    ip link set "${BRIDGE:-mst0}-n${node#node-}" down
+    disconnect_node "${node#node-}"
     eventually "the archiver runs on another node" eval "archiver_nodes | grep -v $node"
-    ip link set "${BRIDGE:-mst0}-n${node#node-}" up
-    eventually "the node is back" is True field node "$node" '{.status.conditions[?(@.type=="Ready")].status}'
+    reconnect_node "${node#node-}"
     eventually "three members serve" settled ledger 3
     kubectl patch msc ledger --type=merge -p '{"spec":{"history":{"replicas":2}}}'
     eventually "a standby archiver runs on another node" is 2 eval 'archiver_nodes | sort -u | wc -l'

@@ -93,18 +93,17 @@ is 1 eval 'kubectl get pods -l metastore.io/cluster=example --field-selector spe
 partition_node() {
     local member
     member=$(kubectl get pods -l metastore.io/cluster=example --field-selector spec.nodeName=node-2 -o jsonpath='{.items[0].metadata.labels.metastore\.io/member}')
-    set_node_2_link down
+    disconnect_node 2
     eventually "the member of the lost node is replaced" gone example "$member"
     eventually "three members serve without the node" settled example 3
 }
 during plain-clients "losing a node" partition_node
-reconnect_node() {
-    set_node_2_link up
-    eventually "the node is back" is True field node node-2 '{.status.conditions[?(@.type=="Ready")].status}'
+heal_partition() {
+    reconnect_node 2
     eventually "no Pod is left over" is 3 eval 'kubectl get pods -l metastore.io/cluster=example,metastore.io/member -o name | wc -l'
     eventually "three members serve" settled example 3
 }
-during plain-clients "the node comes back" reconnect_node
+during plain-clients "the node comes back" heal_partition
 # The storage class does not allow expansion until it is patched.
 expand_volumes() {
     kubectl patch msc example --type=merge -p '{"spec":{"storage":{"size":"2Gi"}}}'

@@ -169,7 +169,17 @@ leader() { field msc "$1" '{.status.leader}'; }
 volume_directory() { echo "$CLUSTER_DIR/volumes/$(field pvc "$1" '{.spec.volumeName}')"; }
 operator_leader() { kubectl get lease -n metastore-system metastore-operator -o jsonpath='{.spec.holderIdentity}'; }
 kill_operator() { { kubectl delete pod -n metastore-system --grace-period=0 --force "$(operator_leader)" || true; } >/dev/null 2>&1; }
-set_node_2_link() { ip link set "${BRIDGE:-mst0}-n2" "$1"; }
+# disconnect_node N
+disconnect_node() { ip link set "${BRIDGE:-mst0}-n$1" down; }
+# reconnect_node N: also waits for kube-proxy, whose watches can back off for a minute after the node is ready.
+reconnect_node() {
+    local address
+    ip link set "${BRIDGE:-mst0}-n$1" up
+    eventually "the node is back" is True field node "node-$1" '{.status.conditions[?(@.type=="Ready")].status}'
+    address=$(kubectl expose -n metastore-system deployment/metastore-operator --name probe -o jsonpath='{.spec.clusterIP}:{.spec.ports[0].port}')
+    eventually "the node reaches a new Service" "$here/cluster/node-exec.sh" "$1" curl --silent --show-error --noproxy '*' --max-time 2 "http://$address"
+    kubectl delete -n metastore-system service probe
+}
 follower() { field msc "$1" '{.status.members[?(@.role=="Follower")].name}' | cut -d' ' -f1; }
 # The serial number of the certificate that a member presents.
 certificate_serial() {
