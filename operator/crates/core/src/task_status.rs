@@ -29,7 +29,7 @@ fn recorded_uid<'a>(task: &MetaStoreTask, identity: &'a Identity) -> Option<&'a 
 }
 
 /// Returns the start record to write before a task has side effects. `None` if the start is already recorded, or if the
-/// task uses `generateName`.
+/// task is routine maintenance with a `generateName`: frequent runs would evict the records of other tasks.
 ///
 /// A dry run, or a task that ends without having started, is not recorded, so its name can be reused.
 pub fn task_start_record(
@@ -42,7 +42,13 @@ pub fn task_start_record(
         return None;
     }
     let name = task.metadata.name.clone()?;
-    let is_needed = task.metadata.generate_name.is_none() && recorded_uid(task, identity).is_none();
+    let spec = &task.spec;
+    let is_routine = task.metadata.generate_name.is_some()
+        && (spec.defrag.is_some()
+            || spec.compact.is_some()
+            || spec.move_leader.is_some()
+            || spec.verify_consistency.is_some());
+    let is_needed = !is_routine && recorded_uid(task, identity).is_none();
     let uid = task.metadata.uid.clone().unwrap_or_default();
     is_needed.then_some(IdentityChange::TaskStarted { name, uid })
 }

@@ -184,6 +184,18 @@ fn unstarted_tasks_and_dry_runs_are_not_recorded_as_started() {
     ));
 }
 
+/// A task that was exported to Git has both a name and a `generateName`.
+#[test]
+fn generated_names_are_recorded_except_for_routine_maintenance() {
+    let is_recorded = |spec| {
+        let mut task = MetaStoreTask::new("t-x7k2p", spec);
+        task.metadata.generate_name = Some("t-".into());
+        task_start_record(&task, &TaskStep::StartUndo, &Identity::default()).is_some()
+    };
+    assert!(is_recorded(TaskSpec { undo: Some(UndoTask::default()), ..TaskSpec::default() }));
+    assert!(!is_recorded(TaskSpec { defrag: Some(DefragTask::default()), ..TaskSpec::default() }));
+}
+
 #[test]
 fn a_certificate_is_unhealthy_only_once_its_renewal_is_overdue() {
     for (duration, hours_left, expected) in
