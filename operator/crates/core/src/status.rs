@@ -511,7 +511,7 @@ fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) ->
         );
         return ConditionDraft::new(true, reasons::DUPLICATE_OPERATOR, message);
     }
-    ConditionDraft::new(false, reasons::AS_EXPECTED, "every member is healthy")
+    ConditionDraft::new(false, reasons::AS_EXPECTED, "no member has failed")
 }
 
 fn format_name_and_message(member: &MemberStatus) -> String {
