@@ -122,20 +122,6 @@ impl Observation {
         is_bootstrapped && !(spec.auth.enabled && self.is_auth_enabled == Some(false))
     }
 
-    /// Returns the `minAvailable` of the PodDisruptionBudget, or `None` if the cluster should have no budget.
-    ///
-    /// A budget blocks every eviction of a single member. That is right only for a local volume, which would be lost
-    /// with its node: the drain then waits until the member has been replaced.
-    pub fn min_available(&self, spec: &ClusterSpec) -> Option<i32> {
-        let voters = self.member_list.as_ref().map_or(self.previous_status.voters, |list| {
-            list.iter().map(|member| i32::from(!member.is_learner)).sum()
-        });
-        let voters = voters.max(spec.replicas);
-        let is_local = |member| crate::topology::is_volume_local(self, member);
-        (spec.pdb.enabled && (voters > 1 || self.members.iter().any(is_local)))
-            .then_some(voters / 2 + 1)
-    }
-
     /// Whether Pods should use TLS to call the Service. While TLS is being enabled, some backends still lack it.
     pub fn service_uses_tls(&self, spec: &ClusterSpec) -> bool {
         spec.tls.client.mode.is_encrypted() && !self.members.iter().any(|member| member.lacks_tls)

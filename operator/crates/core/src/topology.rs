@@ -1,7 +1,7 @@
 //! Node topology: where members run, where new ones could run, and which PVs have no usable node.
 
 use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm, Taint, Toleration};
-use metastore_operator_api::Spread;
+use metastore_operator_api::{ClusterSpec, Spread};
 
 use crate::observation::{MemberObservation, NodeObservation, Observation};
 use crate::queries::{voters, voting_members};
@@ -113,8 +113,24 @@ pub(crate) fn is_volume_stranded(observed: &Observation, member: &MemberObservat
         && volume_nodes(observed, member).is_some_and(|nodes| nodes.iter().all(|n| n.is_cordoned))
 }
 
+impl Observation {
+    /// Returns the `minAvailable` of the PodDisruptionBudget, or `None` if the cluster should have no budget.
+    ///
+    /// A budget blocks every eviction of a single member. That is right only for a local volume, which would be lost
+    /// with its node: the drain then waits until the member has been replaced.
+    pub fn min_available(&self, spec: &ClusterSpec) -> Option<i32> {
+        let voters = self.member_list.as_ref().map_or(self.previous_status.voters, |list| {
+            list.iter().map(|member| i32::from(!member.is_learner)).sum()
+        });
+        let voters = voters.max(spec.replicas);
+        let is_local = |member| is_volume_local(self, member);
+        (spec.pdb.enabled && (voters > 1 || self.members.iter().any(is_local)))
+            .then_some(voters / 2 + 1)
+    }
+}
+
 /// Whether only one of several nodes can mount the member's volume.
-pub(crate) fn is_volume_local(observed: &Observation, member: &MemberObservation) -> bool {
+fn is_volume_local(observed: &Observation, member: &MemberObservation) -> bool {
     observed.nodes.len() > 1 && volume_nodes(observed, member).is_some_and(|nodes| nodes.len() == 1)
 }
 
