@@ -197,7 +197,7 @@ impl Applier<'_> {
         let api = self.api::<ConfigMap>();
         let name = names::identity(self.cluster.name);
         let mut map = api.get(&name).await?;
-        map.data = Some(identity::data(&change(identity::read(&map))));
+        map.data = Some(identity::data(&change(identity::read(&map)?)));
         api.replace(&name, &PostParams::default(), &map).await?;
         Ok(())
     }

@@ -117,7 +117,8 @@ pub async fn reconcile_task_once(
         let name = &task.spec.cluster_ref.name;
         let cluster = clusters.get_opt(name).await?.map(|object| object.status.unwrap_or_default());
         let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &namespace);
-        let identity = maps.get_opt(&names::identity(name)).await?.as_ref().map(identity::read);
+        let identity = maps.get_opt(&names::identity(name)).await?;
+        let identity = identity.as_ref().map(identity::read).transpose()?;
         let new = pending_task_status(task, cluster.as_ref(), identity.as_ref(), Timestamp::now());
         if let Some(new) = new.filter(|new| *new != status) {
             // The cluster controller may have started the task by now. Don't reset it to Pending.

@@ -3,51 +3,68 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::Context as _;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
+use kube::ResourceExt;
 use metastore_operator_core::Identity;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Parses the identity from its ConfigMap.
-pub fn read(map: &ConfigMap) -> Identity {
-    let empty = BTreeMap::new();
-    let data = map.data.as_ref().unwrap_or(&empty);
-    let text = |key: &str| data.get(key).filter(|text| !text.is_empty()).cloned();
-    Identity {
+/// Parses the identity from its ConfigMap. A missing or empty key takes its default.
+///
+/// # Errors
+/// Fails if a value is malformed. Ignoring it could run a task twice, or abandon a restore halfway.
+pub fn read(map: &ConfigMap) -> anyhow::Result<Identity> {
+    let text = |key: &str| value(map, key).map(ToOwned::to_owned);
+    Ok(Identity {
         seed: text("seed").unwrap_or_default(),
         token: text("token").unwrap_or_default(),
-        cluster_id: text("clusterID").and_then(|id| u64::from_str_radix(&id, 16).ok()),
+        cluster_id: parse(map, "clusterID", |id| Ok(u64::from_str_radix(id, 16)?))?,
         pending: text("pending"),
         replacing: text("replacing"),
-        is_relocating: parse(data, "relocating").unwrap_or(false),
-        relocation_abandoned: parse(data, "relocationAbandoned"),
-        replacements: text("replacements")
-            .unwrap_or_default()
-            .lines()
-            .filter_map(|line| {
-                let (name, time) = line.split_once(' ')?;
-                Some((name.to_owned(), time.parse().ok()?))
-            })
-            .collect(),
+        is_relocating: json(map, "relocating")?,
+        relocation_abandoned: json(map, "relocationAbandoned")?,
+        replacements: parse(map, "replacements", |text| text.lines().map(replacement).collect())?
+            .unwrap_or_default(),
         recovering: text("recovering"),
-        reclaim_started: text("reclaimStarted").and_then(|time| time.parse().ok()),
-        peak_usage_percent: parse(data, "fullPercent").unwrap_or(0),
-        compacted_revision: parse(data, "compactedRevision").unwrap_or(0),
-        live_data_percent: parse(data, "compactedPercent").unwrap_or(0),
-        planned_compaction: parse(data, "plannedCompaction"),
-        started_tasks: parse(data, "startedTasks").unwrap_or_default(),
-        failed_tasks: parse(data, "failedTasks").unwrap_or_default(),
-        rebalances: parse(data, "rebalances"),
-        restored: data.get("restored").cloned(),
+        reclaim_started: parse(map, "reclaimStarted", |time| Ok(time.parse::<Timestamp>()?))?,
+        peak_usage_percent: json(map, "fullPercent")?,
+        compacted_revision: json(map, "compactedRevision")?,
+        live_data_percent: json(map, "compactedPercent")?,
+        planned_compaction: json(map, "plannedCompaction")?,
+        started_tasks: json(map, "startedTasks")?,
+        failed_tasks: json(map, "failedTasks")?,
+        rebalances: json(map, "rebalances")?,
+        restored: map.data.as_ref().and_then(|data| data.get("restored")).cloned(),
         good_spec: text("goodSpec"),
         good_template: text("goodTemplate"),
-        bad_template: parse(data, "badTemplate"),
-        restore: parse(data, "restore"),
-    }
+        bad_template: json(map, "badTemplate")?,
+        restore: json(map, "restore")?,
+    })
 }
 
-fn parse<T: DeserializeOwned>(data: &BTreeMap<String, String>, key: &str) -> Option<T> {
-    serde_json::from_str(data.get(key)?).ok()
+fn value<'a>(map: &'a ConfigMap, key: &str) -> Option<&'a str> {
+    map.data.as_ref()?.get(key).map(String::as_str).filter(|text| !text.is_empty())
+}
+
+fn parse<T>(
+    map: &ConfigMap,
+    key: &str,
+    parser: impl FnOnce(&str) -> anyhow::Result<T>,
+) -> anyhow::Result<Option<T>> {
+    value(map, key).map(parser).transpose().with_context(|| {
+        format!("correct the malformed value of `{key}` in the ConfigMap {}", map.name_any())
+    })
+}
+
+fn json<T: Default + DeserializeOwned>(map: &ConfigMap, key: &str) -> anyhow::Result<T> {
+    Ok(parse(map, key, |text| Ok(serde_json::from_str::<T>(text)?))?.unwrap_or_default())
+}
+
+fn replacement(line: &str) -> anyhow::Result<(String, Timestamp)> {
+    let (name, time) = line.split_once(' ').context("expected a member name and a time")?;
+    Ok((name.to_owned(), time.parse()?))
 }
 
 fn json_unless_default<T: Default + PartialEq + Serialize>(value: &T) -> Option<String> {

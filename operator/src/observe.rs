@@ -65,7 +65,7 @@ impl Children {
         client: &Client,
         namespace: &str,
         cluster: &str,
-    ) -> kube::Result<Self> {
+    ) -> anyhow::Result<Self> {
         let selector = ListParams::default().labels(&child_selector(cluster));
         let sets: Api<StatefulSet> = Api::namespaced(client.clone(), namespace);
         let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
@@ -90,7 +90,7 @@ impl Children {
             pods: by_name(pods),
             claims: by_name(claims),
             maps: by_name(all_maps),
-            identity: identity.as_ref().map(identity::read).map(normalize_good_spec),
+            identity: identity.as_ref().map(identity::read).transpose()?.map(normalize_good_spec),
         })
     }
 

@@ -74,7 +74,7 @@ pub async fn reconcile_once(
     let assignment = match assignment::sync(context, &namespace, &name, now).await {
         Ok(assignment) => assignment,
         Err(error) => {
-            return Err(report_observation_failure(&api, &name, &previous, error, now).await);
+            return Err(report_observation_failure(&api, &name, &previous, error.into(), now).await);
         }
     };
     if let Some(other) =
@@ -215,7 +215,7 @@ pub(crate) async fn observe_cluster(
     context: &Context,
     object: &MetaStoreCluster,
     now: Timestamp,
-) -> kube::Result<(EffectiveSpec, ClusterView)> {
+) -> anyhow::Result<(EffectiveSpec, ClusterView)> {
     let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
     let uid = uid_of(object);
     let children = Children::read(&context.client, &namespace, &name).await?;
@@ -237,10 +237,10 @@ async fn report_observation_failure(
     api: &Api<MetaStoreCluster>,
     name: &str,
     previous: &ClusterStatus,
-    error: kube::Error,
+    error: anyhow::Error,
     now: Timestamp,
 ) -> anyhow::Error {
-    let error = anyhow::Error::from(error).context("observing the cluster");
+    let error = error.context("observing the cluster");
     let status = status_after_failed_observation(previous, &to_reconcile_failure(&error), now);
     // The status update will probably fail too. The original error is the more useful one.
     if status != *previous {

@@ -56,8 +56,18 @@ fn identity_round_trips_through_its_config_map() {
         }),
     };
     let map = ConfigMap { data: Some(identity_data(&identity)), ..ConfigMap::default() };
-    assert_eq!(read_identity(&map), identity);
-    assert_eq!(read_identity(&ConfigMap::default()), Identity::default());
+    assert_eq!(read_identity(&map).unwrap(), identity);
+    assert_eq!(read_identity(&ConfigMap::default()).unwrap(), Identity::default());
+}
+
+#[test]
+fn a_malformed_identity_is_an_error() {
+    for key in ["clusterID", "startedTasks", "restore", "replacements", "reclaimStarted"] {
+        let map =
+            ConfigMap { data: Some([(key.into(), "[".into())].into()), ..ConfigMap::default() };
+        let error = read_identity(&map).unwrap_err().to_string();
+        assert!(error.contains(key), "{error}");
+    }
 }
 
 /// A second schedule backs up to another store, whose credentials have changed.
