@@ -642,6 +642,23 @@ fn unneeded_quorum_recovery_is_rejected_while_an_older_task_waits() {
 }
 
 #[test]
+fn quorum_recovery_rejects_a_learner_even_if_no_voter_responds() {
+    let (spec, mut observed) = healthy(3);
+    fail(&mut observed, 2);
+    fail(&mut observed, 3);
+    observed.member_list = None;
+    let Probe::Responded(response) = &mut observed.members[0].probe else { unreachable!() };
+    response.is_learner = true;
+    let request = RecoverQuorumTask { accept_data_loss: "7".into(), survivor: "m1".into() };
+    observed.tasks = vec![task(TaskSpec { recover_quorum: Some(request), ..TaskSpec::default() })];
+    let action = decide(&spec, &observed, now()).action;
+    let Action::Task { step: TaskStep::Finish { phase, .. }, .. } = action else {
+        panic!("{action:?}")
+    };
+    assert_eq!(phase, JobPhase::Rejected);
+}
+
+#[test]
 fn quorum_recovery_requires_consent_with_the_cluster_id() {
     let (spec, mut observed) = healthy(3);
     fail(&mut observed, 2);

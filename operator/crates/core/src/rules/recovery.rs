@@ -221,6 +221,11 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
     if claim.is_none_or(|claim| claim.is_lost || claim.is_deleting) {
         return Some(format!("{name} has no volume"));
     }
+    if survivor.probe.response().is_some_and(|response| response.is_learner) {
+        return Some(format!(
+            "{name} is a learner, and may not have received the data: choose a voter, or restore a backup"
+        ));
+    }
     let better = better_survivor(context.observed, survivor)?;
     if damage(context.observed, survivor).is_some() {
         return Some(format!("the storage of {name} is damaged: {better} must be the survivor"));
