@@ -144,9 +144,12 @@ pub(crate) async fn list_members_and_alarms(
     let responses = members.iter().filter_map(|member| member.probe.response());
     let freshest = responses.max_by_key(|response| response.raft_applied_index);
     let status_alarms = freshest.map(|response| response.alarms.clone()).unwrap_or_default();
-    for (_, client) in candidates {
-        if let Ok(list) = client.members().await {
-            return (Some(list), client.alarms().await.unwrap_or(status_alarms));
+    for (response, client) in candidates {
+        match client.members().await {
+            Ok(list) => return (Some(list), client.alarms().await.unwrap_or(status_alarms)),
+            Err(error) => {
+                tracing::info!(%error, "MemberList failed on member {:x}", response.member_id);
+            }
         }
     }
     (None, status_alarms)
