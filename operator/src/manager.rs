@@ -413,6 +413,9 @@ pub async fn plan(
     let now = Timestamp::now();
     let (effective, mut observed) = observe_cluster(&context, &object, now).await?;
     let decision = decide(&effective.spec, &observed.observation, now);
+    if change.is_some() {
+        println!("Dry run: the plan and status below assume the new spec. Nothing was changed.");
+    }
     println!("Next: {} ({}).", decision.action, decision.why);
     // Applying the shared objects is the first step of most spec changes, so also show the action that follows it.
     if decision.action == Action::ApplySharedObjects {

@@ -34,7 +34,7 @@ pub(crate) fn add_voter(context: &Context<'_>) -> Option<Step> {
         return None;
     }
     let change = IdentityChange::SetPendingMember(Some(observed.next_member_name.clone()));
-    let why = format!("there are {members} members, and the spec requires {desired}");
+    let why = format!("the member count is {members}, and the spec requires {desired}");
     // Omit the new member's name from the operation: the name changes on every pass until it is recorded, which would
     // churn the status.
     Some(
