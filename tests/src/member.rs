@@ -283,7 +283,13 @@ impl MemberBuilder {
 
     /// Starts the process without waiting until it is ready.
     pub fn spawn(self) -> Member {
-        let mut member = Member { builder: self, child: None, starts: 0, expected_to_fail: false };
+        let mut member = Member {
+            builder: self,
+            child: None,
+            starts: 0,
+            is_new: false,
+            expected_to_fail: false,
+        };
         member.launch();
         member
     }
@@ -311,6 +317,8 @@ pub struct Member {
     builder: MemberBuilder,
     child: Option<Child>,
     starts: usize,
+    /// Whether the most recent process started without a data directory.
+    is_new: bool,
     expected_to_fail: bool,
 }
 
@@ -370,6 +378,7 @@ impl Member {
     fn launch(&mut self) {
         assert!(self.child.is_none(), "{} is already running", self.builder.name);
         self.starts += 1;
+        self.is_new = !self.builder.data_dir.exists();
         let log = std::fs::File::create(self.log_path()).expect("the test directory is writable");
         let child = self
             .builder
@@ -387,12 +396,26 @@ impl Member {
         self.child = Some(child);
     }
 
-    /// Waits until the member serves clients.
+    /// Waits until the member serves clients. A new single-member cluster must also have set its versions.
     pub async fn ready(&mut self) {
+        self.wait_for_log_line(&[READY_TEXT]).await;
+        let MemberBuilder { initial_cluster, existing, uses_discovery, .. } = &self.builder;
+        if self.is_new && initial_cluster.len() <= 1 && !existing && !uses_discovery {
+            self.wait_for_versions().await;
+        }
+    }
+
+    /// Waits until a new member has set the cluster and storage versions. That happens up to four seconds after it
+    /// starts serving, and changes its status, metrics and downgrade responses.
+    pub async fn wait_for_versions(&mut self) {
+        self.wait_for_log_line(&["updated storage version", "3.7.0"]).await;
+    }
+
+    async fn wait_for_log_line(&mut self, texts: &[&str]) {
         let name = self.builder.name.clone();
         let start = Instant::now();
         loop {
-            if self.log().contains(READY_TEXT) {
+            if self.log().lines().any(|line| texts.iter().all(|text| line.contains(text))) {
                 return;
             }
             if let Some(status) = self.try_exit() {
@@ -400,7 +423,7 @@ impl Member {
             }
             assert!(
                 start.elapsed() < crate::scaled_timeout(START_TIMEOUT),
-                "timed out after {START_TIMEOUT:?} waiting until {name} logs `{READY_TEXT}`"
+                "timed out after {START_TIMEOUT:?} waiting until {name} logs {texts:?}"
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

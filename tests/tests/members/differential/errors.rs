@@ -6,8 +6,8 @@ use std::path::Path;
 use metastore_proto::authpb::{Permission, UserAddOptions};
 use metastore_proto::error_text::EtcdError as E;
 use metastore_proto::etcdserverpb as pb;
+use metastore_tests::Cluster;
 use metastore_tests::client::Client;
-use metastore_tests::{Cluster, eventually};
 use pb::auth_client::AuthClient;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
@@ -306,12 +306,6 @@ async fn every_error_code_and_text_matches_etcd() {
         let client = member.client();
         raise_kv_errors(&client, &mut raised).await;
         raise_lease_errors(&client, &mut raised).await;
-        // The cluster has no version until its leader sets one.
-        eventually("the cluster has a version", TEST_TIMEOUT, || async {
-            let version = metastore_tests::http::get(&member.address(), "/version").text();
-            if version.contains("\"etcdcluster\":\"3.7.0\"") { Ok(()) } else { Err(version) }
-        })
-        .await;
         raise_maintenance_errors(&client, &mut raised).await;
         raise_auth_errors(&client, &mut raised).await;
         let member = start().await;

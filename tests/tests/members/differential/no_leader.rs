@@ -38,6 +38,7 @@ fn watch_requests() -> impl futures::Stream<Item = pb::WatchRequest> + Send + 's
 async fn cluster_without_quorum(binary: Binary) -> Cluster {
     let mut cluster = Cluster::start(binary, 3).await;
     cluster.leader().await;
+    cluster.members[0].wait_for_versions().await;
     for member in &mut cluster.members[1..] {
         member.kill();
     }

@@ -1,6 +1,5 @@
 //! The JSON gateway: sends the same HTTP requests to etcd and MetaStore, and compares the responses.
 
-use metastore_tests::eventually;
 use metastore_tests::raw_http::{HttpRequest, HttpResponse};
 
 use super::*;
@@ -313,7 +312,6 @@ async fn every_route_matches_etcd() {
 async fn methods_headers_and_legacy_paths_match_etcd() {
     with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
-        wait_for_versions([&etcd, &ours]).await;
         let get = |path| HttpRequest::new("GET", path);
         let put = r#"{"key":"YQ==","value":"Yg=="}"#;
         let mut requests = vec![
@@ -474,7 +472,6 @@ async fn origins_and_hosts_are_checked_as_in_etcd() {
             "--host-whitelist=good.example,127.0.0.1",
         ];
         let [etcd, ours] = start_both(&flags).await;
-        wait_for_versions([&etcd, &ours]).await;
         let mut requests = Vec::new();
         for path in ["/v3/kv/range", "/version", "/nothing"] {
             for origin in ["http://a.example:80", "http://evil.example:80", "null"] {
@@ -513,29 +510,12 @@ async fn a_disabled_gateway_has_no_routes() {
     .await;
 }
 
-/// Waits until `/version` is stable. The leader sets the cluster version shortly after its election, and etcd sets the
-/// storage version a little later.
-pub async fn wait_for_versions(members: [&Member; 2]) {
-    for member in members {
-        let timeout = Duration::from_secs(20);
-        eventually("the versions are set", timeout, || async {
-            let response = HttpRequest::new("GET", "/version").send(&member.address()).await;
-            match describe_response(&response, &member.address()) {
-                text if text.contains(r#""storage":"3.7.0""#) => Ok(()),
-                text => Err(text),
-            }
-        })
-        .await;
-    }
-}
-
 /// The requests of Patroni's `etcd3` module as leader: a lease, the leader key, a renewal, a status key, and reads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn patroni_requests_match_etcd() {
     with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
-        wait_for_versions([&etcd, &ours]).await;
         let leader = "L3NlcnZpY2UvZGIvbGVhZGVy";
         let steps = [
             HttpRequest::new("GET", "/version"),

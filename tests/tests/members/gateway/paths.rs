@@ -49,7 +49,6 @@ async fn get_following_redirects(member: &Member, path: &str) -> String {
 async fn non_canonical_paths_match_etcd_after_redirects() {
     with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
-        super::json::wait_for_versions([&etcd, &ours]).await;
         for path in PATHS {
             let actual = HttpRequest::new("GET", path).send(&ours.address()).await;
             let actual = describe_response(&actual, &ours.address());
