@@ -202,6 +202,12 @@ impl MemberBuilder {
         self
     }
 
+    /// Whether the member forms an empty single-member cluster. A mirror starts from a snapshot of its source instead.
+    fn bootstraps_alone(&self) -> bool {
+        let is_mirror = self.arguments.iter().any(|flag| flag.starts_with("--mirror-endpoints"));
+        self.initial_cluster.len() <= 1 && !self.existing && !self.uses_discovery && !is_mirror
+    }
+
     fn executable_path(&self) -> PathBuf {
         self.executable.clone().unwrap_or_else(|| self.binary.path())
     }
@@ -399,8 +405,7 @@ impl Member {
     /// Waits until the member serves clients. A new single-member cluster must also have set its versions.
     pub async fn ready(&mut self) {
         self.wait_for_log_line(&[READY_TEXT]).await;
-        let MemberBuilder { initial_cluster, existing, uses_discovery, .. } = &self.builder;
-        if self.is_new && initial_cluster.len() <= 1 && !existing && !uses_discovery {
+        if self.is_new && self.builder.bootstraps_alone() {
             self.wait_for_versions().await;
         }
     }
