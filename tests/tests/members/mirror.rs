@@ -310,15 +310,16 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_very_large_revision_is_mirrored() {
-    const KEYS: usize = 20_000;
+    // The keys are long and few, because etcd takes quadratic time in the number of events to fill a fragment.
+    const KEYS: usize = 5000;
     with_test_timeout(TEST_TIMEOUT, async {
         let source = MemberBuilder::new(Binary::Etcd).flag("--max-txn-ops=5000");
         let source = source.start().await;
         let etcd = source.client();
         let cluster = mirror_of(&source).await;
-        let name = "n".repeat(250);
+        let name = "n".repeat(1100);
         let keys: Vec<String> = (0..KEYS).map(|number| format!("big/{number}/{name}")).collect();
-        for keys in keys.chunks(5000) {
+        for keys in keys.chunks(1000) {
             let put = |key: &String| pb::RequestOp {
                 request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
                     key: key.clone().into(),
