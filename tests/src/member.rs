@@ -404,10 +404,15 @@ impl Member {
 
     /// Waits until the member serves clients. A new single-member cluster must also have set its versions.
     pub async fn ready(&mut self) {
-        self.wait_for_log_line(&[READY_TEXT]).await;
+        self.wait_for_ready_log().await;
         if self.is_new && self.builder.bootstraps_alone() {
             self.wait_for_versions().await;
         }
+    }
+
+    /// Waits until the member logs that it serves clients.
+    pub async fn wait_for_ready_log(&mut self) {
+        self.wait_for_log_line(&[READY_TEXT]).await;
     }
 
     /// Waits until a new member has set the cluster and storage versions. That happens up to four seconds after it
