@@ -418,7 +418,10 @@ impl Member {
     /// Waits until a new member has set the cluster and storage versions. That happens up to four seconds after it
     /// starts serving, and changes its status, metrics and downgrade responses.
     pub async fn wait_for_versions(&mut self) {
-        self.wait_for_log_line(&["updated storage version", "3.7.0"]).await;
+        // An older etcd has another storage version, or none.
+        if std::env::var_os("METASTORE_TEST_ETCD").is_none() {
+            self.wait_for_log_line(&["updated storage version", "3.7.0"]).await;
+        }
     }
 
     async fn wait_for_log_line(&mut self, texts: &[&str]) {
