@@ -54,7 +54,9 @@ use conditions::Conditions;
 use damage::Damage;
 use invariants::Invariants;
 use leases::lease_client;
-use member::{Crash, Environment, Member, Request, VirtualTimeRuntime, peer_url};
+use member::{
+    Crash, ELECTION_TIMEOUT_MS, Environment, Member, Request, VirtualTimeRuntime, peer_url,
+};
 use network::Network;
 use observer::SnapshotCounts;
 use replay::Scenario;
@@ -941,6 +943,7 @@ fn run_scenario(seed: u64) -> Result<String, String> {
     match seed % SCENARIOS {
         0 => transfers_during_snapshots(seed),
         5 if seed % ROCKSDB_ONE_IN == 1 => snapshot_includes_unacknowledged_write(seed),
+        5 if seed % ROCKSDB_ONE_IN == 2 => failed_transfer(seed),
         1 | 4 | 7 => damage::damage_with_faults(seed),
         2 if seed % 5 < 2 => {
             damage::follower_loses_write_to_storage_fault(seed, seed / 45 + seed % 5)
@@ -985,6 +988,29 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
                 "{elapsed} ms after a transfer, member {lagging} catch-up result: {caught_up:?}"
             ));
         }
+    }
+    simulation.run()
+}
+
+/// Transfers leadership to a paused member. The leader must abort the transfer when it times out, so writes must resume
+/// before any follower's election timer can fire.
+fn failed_transfer(seed: u64) -> Result<String, String> {
+    let mut simulation =
+        Simulation::new(seed, SimulationPlan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS });
+    let leader = simulation.wait_for_leader()?;
+    let target = leader % 3 + 1;
+    simulation.members.get_mut(&target).unwrap().paused_until = u64::MAX;
+    let started = simulation.tick;
+    let transfer = simulation.spawn_on(leader, move |member| {
+        let consensus = member.replication.consensus.clone();
+        let timeout = Duration::from_millis(ELECTION_TIMEOUT_MS / 6);
+        Box::pin(async move { consensus.transfer_leader(MemberId(target), timeout).await })
+    });
+    let result = simulation.wait_for(transfer)?;
+    simulation.write_via_each(&[leader])?;
+    let elapsed = simulation.tick - started;
+    if result.is_ok() || elapsed >= ELECTION_TIMEOUT_MS {
+        return Err(format!("writes stalled for {elapsed} ms after a transfer: {result:?}"));
     }
     simulation.run()
 }

@@ -47,7 +47,7 @@ const LOG_DIRECTORY: &str = "/log";
 const OPEN_FAILED: &str = "cannot open the storage";
 /// The Raft timeouts are shorter than in production, so that more happens in a simulated second.
 const HEARTBEAT_MS: u64 = 30;
-const ELECTION_TIMEOUT_MS: u64 = 300;
+pub(crate) const ELECTION_TIMEOUT_MS: u64 = 300;
 /// The range of `--snapshot-count` for initial members. The values are low, so that lagging members need a snapshot, as
 /// do new members in most runs.
 const SNAPSHOT_ENTRIES: std::ops::RangeInclusive<u64> = 40..=400;
