@@ -946,7 +946,9 @@ fn run_scenario(seed: u64) -> Result<String, String> {
         5 if seed % ROCKSDB_ONE_IN == 2 => failed_transfer(seed),
         1 | 4 | 7 => damage::damage_with_faults(seed),
         2 if seed % 5 < 2 => {
-            damage::follower_loses_write_to_storage_fault(seed, seed / 45 + seed % 5)
+            // The offsets give the seeds that CI runs both a deleted store and a lost log tail.
+            let offset = if seed % 5 == 1 { 1 } else { 5 };
+            damage::follower_loses_write_to_storage_fault(seed, seed / 45 + offset)
         }
         2 if seed % 5 == 2 => damage::corrupt_leader_snapshot(seed),
         _ => Simulation::new(seed, FAULTS).run(),
