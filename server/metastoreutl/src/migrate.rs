@@ -29,6 +29,7 @@ pub(super) fn run(arguments: &MigrateArguments) -> Result<(), Failure> {
 
 fn from_etcd(arguments: &MigrateArguments, etcd: &Path) -> Result<(), Failure> {
     let source = EtcdDirectory::new(etcd, arguments.from_wal_dir.as_deref());
+    let _lock = source.lock()?;
     let ttl_min = metastore_lease::minimum_ttl_seconds(HEARTBEAT_INTERVAL, ELECTION_TIMEOUT);
     let (database, member) = progress::spin("Reading etcd's WAL", || source.read(ttl_min))?;
     let member_directory = arguments.data_dir.join("member");

@@ -3,7 +3,7 @@
 //! The directory comes from `etcdutl snapshot restore` or a stopped etcd member. Its database, unapplied log entries
 //! and identity are imported, so the member keeps its ID, cluster ID and log position.
 
-use std::fs;
+use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -56,6 +56,24 @@ impl EtcdDirectory {
     /// etcd's database.
     pub fn database(&self) -> PathBuf {
         self.snapshot_directory().join(DATABASE)
+    }
+
+    /// Locks the database until the returned file is closed. A running etcd holds an exclusive `flock` on it, and an
+    /// import would lose the writes that etcd acknowledges afterwards.
+    ///
+    /// # Errors
+    /// [`ImportError::Rejected`] if etcd is running, or [`ImportError::Io`] if the database cannot be opened.
+    pub fn lock(&self) -> Result<File, ImportError> {
+        let path = self.database();
+        let file = File::open(&path).map_err(io_error("read", &path))?;
+        match file.try_lock_shared() {
+            Err(TryLockError::WouldBlock) => Err(ImportError::Rejected(format!(
+                "{} is locked by another process: stop etcd first",
+                path.display()
+            ))),
+            // etcd cannot run on a file system without locks.
+            Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
+        }
     }
 
     /// Reads the identity of the member and its position in the log.
@@ -297,6 +315,7 @@ pub fn import_at_start(
         }
         return Ok(());
     }
+    let _lock = source.lock()?;
     if source.is_pristine()? {
         tracing::info!(
             path = %path.display(),

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use metastore_tests::binaries::tool;
+use metastore_tests::member::free_port;
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually};
 
 use super::{
@@ -182,6 +183,29 @@ async fn an_interrupted_import_is_retried() {
         ours.restart().await;
         assert_eq!(StoreSummary::of(&ours.client()).await, expected);
         assert!(data.join("member/etcd-snap/db").is_file());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn the_directory_of_a_running_etcd_is_not_imported() {
+    with_test_timeout(async {
+        let dir = TestDir::new();
+        let etcd = Member::start(Binary::Etcd).await;
+        let (source, target) = (text(etcd.data_dir()), dir.path("ours"));
+        let migrate = ["migrate", "--from-etcd", source, "--data-dir", text(&target)];
+        let copy = try_run(&metastoreutl(), &migrate);
+        assert!(!copy.success && copy.stderr.contains("stop etcd first"), "{}", copy.stderr);
+
+        let [client, peer] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_port()));
+        let mut server = tokio::process::Command::new(Binary::MetaStore.path());
+        server.args(["--data-dir", source, "--listen-peer-urls", &peer]);
+        server.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        let in_place = server.kill_on_drop(true).output().await.unwrap();
+        let log = String::from_utf8_lossy(&in_place.stderr);
+        assert!(!in_place.status.success() && log.contains("stop etcd first"), "{log}");
+        assert!(etcd.data_dir().join("member/snap/db").is_file());
     })
     .await;
 }
