@@ -93,6 +93,22 @@ fn the_default_directory_depends_on_member_and_binary_name() {
 }
 
 #[test]
+fn data_in_the_other_default_directory_is_not_ignored() {
+    for (owner, other) in [("etcd", "metastore"), ("metastore", "etcd")] {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(directory.path().join(format!("a.{owner}/member"))).unwrap();
+        // An absolute name makes the test independent of the working directory.
+        let name = format!("--name={}/a", directory.path().display());
+        let Err(error) = parse_as(other, &[name.as_str()], &[]) else {
+            panic!("{other} should not start")
+        };
+        assert!(error.to_string().contains("--data-dir is not set"), "{error}");
+        assert!(parse_as(owner, &[name.as_str()], &[]).is_ok());
+        assert!(parse_as(other, &[name.as_str(), "--data-dir=/x"], &[]).is_ok());
+    }
+}
+
+#[test]
 fn zero_values_are_interpreted_as_in_etcd() {
     let (config, _) = parse_ok(&["--quota-backend-bytes=-1", "--grpc-keepalive-interval=0"], &[]);
     assert_eq!(config.quota_backend_bytes, None);

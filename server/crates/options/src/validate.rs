@@ -78,7 +78,7 @@ pub(super) fn check(
     if let Some(host) = &default_host {
         notices.push(Notice::info("detected default host for advertise").with("host", host));
     }
-    resolve_data_dir(program, &mut options, notices);
+    resolve_data_dir(program, &mut options, notices)?;
     Ok(Config::new(options, settings, auto_compaction, log))
 }
 
@@ -459,14 +459,27 @@ fn warn_about_sizes(options: &Options, notices: &mut Vec<Notice>) {
 }
 
 /// Resolves the default `--data-dir`: `<name>.etcd` if the binary is invoked as `etcd`, so that it is a drop-in
-/// replacement, and `<name>.metastore` otherwise.
-fn resolve_data_dir(program: &str, options: &mut Options, notices: &mut Vec<Notice>) {
+/// replacement, and `<name>.metastore` otherwise. Fails if only the other one has data, since the member would start
+/// with an empty store.
+fn resolve_data_dir(
+    program: &str,
+    options: &mut Options,
+    notices: &mut Vec<Notice>,
+) -> Result<(), ConfigError> {
     if !options.data_dir.as_os_str().is_empty() {
-        return;
+        return Ok(());
     }
     let is_etcd = Path::new(program).file_stem().is_some_and(|stem| stem == "etcd");
-    let suffix = if is_etcd { "etcd" } else { "metastore" };
-    let directory = format!("{}.{suffix}", options.name);
+    let suffixes = if is_etcd { ["etcd", "metastore"] } else { ["metastore", "etcd"] };
+    let [directory, other] = suffixes.map(|suffix| format!("{}.{suffix}", options.name));
+    let has_data = |directory: &str| Path::new(directory).join("member").exists();
+    if has_data(&other) && !has_data(&directory) {
+        return Err(ConfigError::invalid(format!(
+            "--data-dir is not set, and there is data in {other}: pass --data-dir={other} to use it, \
+             or --data-dir={directory} to start with an empty store"
+        )));
+    }
     notices.push(Notice::warn("'data-dir' was empty; using default").with("data-dir", &directory));
     options.data_dir = directory.into();
+    Ok(())
 }
