@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use metastore_tests::binaries::metastorectl;
-use metastore_tests::{Binary, Member, with_test_timeout};
+use metastore_tests::{Binary, Cluster, Member, eventually, with_test_timeout};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -74,4 +74,31 @@ async fn usage_reports_size_and_write_activity() {
 #[ignore = "needs external tools"]
 async fn usage_works_against_etcd() {
     with_test_timeout(TIMEOUT, assert_usage_is_reported(Binary::Etcd)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn usage_reports_sizes_with_a_warning_without_a_quorum() {
+    with_test_timeout(TIMEOUT, async {
+        let mut cluster = Cluster::start(Binary::MetaStore, 2).await;
+        cluster.members[0].client().put("app/key", "value").await.unwrap();
+        cluster.members[1].kill();
+        let endpoint = cluster.members[0].endpoint();
+        let output = eventually("the member has no leader", TIMEOUT, || async {
+            let mut command = Command::new(metastorectl());
+            command.args(["--endpoints", &endpoint, "usage", "--sample=100ms", "-w=json"]);
+            let output = command.kill_on_drop(true).output().await.unwrap();
+            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+            let warnings = ["cannot measure writes", "unhealthy (etcdserver: no leader)"];
+            if warnings.iter().all(|text| stderr.contains(*text)) {
+                Ok(output)
+            } else {
+                Err(stderr)
+            }
+        })
+        .await;
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(report["total"]["keys"], 1);
+        assert!(report["total"]["writesPerSecond"].is_null());
+    })
+    .await;
 }

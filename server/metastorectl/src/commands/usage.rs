@@ -9,6 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use metastore_proto::error_text::EtcdError;
 use metastore_proto::{KeyValue, etcdserverpb as pb, human_bytes};
 
 use super::{Command, Context, command};
@@ -174,7 +175,7 @@ async fn usage(context: Context) -> Result<(), Failure> {
         ));
     }
     let number = |name| usize::try_from(arguments.number(name)).unwrap_or(usize::MAX);
-    let sample = arguments.duration("sample");
+    let mut sample = arguments.duration("sample");
     let [mut stored, mut written] = [(); 2].map(|()| Usage {
         prefix_bytes: prefix.len(),
         depth: number("depth"),
@@ -183,12 +184,26 @@ async fn usage(context: Context) -> Result<(), Failure> {
     let range = keys::range(prefix, None, true, false);
     let client = context.client().await?;
     scan(&client, range.clone(), &mut stored).await?;
-    if !sample.is_zero() {
-        sample_writes(&client, range, sample, &mut written).await?;
+    if !sample.is_zero()
+        && let Err(failure) = sample_writes(&client, range, sample, &mut written).await
+    {
+        eprintln!("Warning: cannot measure writes: {}", failure.message);
+        sample = Duration::ZERO;
     }
-    // The status is optional, because the RPC may be denied to non-root users.
     let status =
         client.with_timeout(client.maintenance().status(pb::StatusRequest::default())).await;
+    let problems = match &status {
+        Ok(status) => status.errors.join(", "),
+        // The RPC may be denied to non-root users.
+        Err(failure) if failure.is(EtcdError::PermissionDenied) => String::new(),
+        Err(failure) => failure.message.clone(),
+    };
+    if !problems.is_empty() {
+        eprintln!(
+            "Warning: the member is unhealthy ({problems}). Sizes may be stale, and write rates \
+             too low: rejected writes are not counted."
+        );
+    }
     let report = Report { stored, written, sample, top: number("top"), status: status.ok() };
     if format == Format::Json {
         print_line(report.to_json());
