@@ -339,8 +339,9 @@ async fn datascale(context: Context) -> Result<(), Failure> {
         }
     });
     let report = write_all(&clients, HALF_PAIR_BYTES, queue).await;
-    let after = resident_bytes(&context.options, "after").await?;
+    let after = resident_bytes(&context.options, "after").await;
     clean_up(&context, &clients[0], &prefix).await?;
+    let after = after?;
     if report.show_errors() {
         return Err(Failure::silent(1));
     }
@@ -360,7 +361,8 @@ async fn resident_bytes(options: &ClientOptions, when: &str) -> Result<f64, Fail
         ));
         Failure::silent(1)
     };
-    let Some(text) = fetch_metrics(options).await else {
+    let metrics = tokio::time::timeout(options.command_timeout, fetch_metrics(options));
+    let Ok(Some(text)) = metrics.await else {
         return Err(missing());
     };
     text.lines()
