@@ -22,6 +22,10 @@ pub fn usage_text() -> String {
   metastore --config-file <path>
     Read the options from a YAML or JSON file; flags and environment variables are then ignored.
     Durations in the file are integer nanoseconds, for example 600000000000 for 10m.
+
+Commands:
+  gateway     Forward TCP connections to the members of a cluster
+  grpc-proxy  Run a caching gRPC proxy in front of a cluster
 "
     .to_owned()
 }
