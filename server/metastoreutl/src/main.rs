@@ -165,7 +165,7 @@ struct RestoreArguments {
     filename: PathBuf,
     #[command(flatten)]
     member: MemberArguments,
-    /// Data directory to create (default: <name>.metastore)
+    /// Data directory to create (default: <name>.metastore, or <name>.etcd if invoked as etcdutl)
     #[allow(rustdoc::invalid_html_tags, reason = "this is the help text")]
     #[arg(long)]
     data_dir: Option<PathBuf>,

@@ -38,7 +38,12 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
     let restored = RestoredCluster::new(member)?;
     let data_directory = match data_dir {
         Some(directory) => directory.clone(),
-        None => PathBuf::from(format!("{}.metastore", member.name)),
+        None => {
+            // This must match the default of the server that is installed under the same kind of name.
+            let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+            let suffix = if program.ends_with("etcdutl") { "etcd" } else { "metastore" };
+            PathBuf::from(format!("{}.{suffix}", member.name))
+        }
     };
     reject_existing(&data_directory, wal_dir.as_deref())?;
     tracing::info!(

@@ -197,6 +197,11 @@ async fn backup_example_script_succeeds() {
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
         assert!(dir.path("restored.metastore/member/identity.json").is_file());
+        std::os::unix::fs::symlink(metastoreutl(), dir.path("etcdutl")).unwrap();
+        let mut etcdutl = Command::new(dir.path("etcdutl"));
+        etcdutl.args(["snapshot", "restore", "backup.db"]).current_dir(dir.dir.path());
+        let output = etcdutl.output().unwrap();
+        assert!(dir.path("default.etcd/member/identity.json").is_file(), "{output:?}");
     })
     .await;
 }
