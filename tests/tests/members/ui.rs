@@ -1251,6 +1251,10 @@ async fn the_overview_reports_an_unstarted_member() {
         let learner = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner: true };
         member.client().cluster.member_add(learner).await.unwrap();
         page.wait_for_text("The new member on 127.0.0.9 has not started yet.").await;
+        // The dialog offers every member, and preselects none.
+        page.click("Remove it").await;
+        let choice = "const list = document.querySelector('dialog select'); return [list?.value, list?.length]";
+        page.wait_for_result(choice, json!(["", 3])).await;
         page.close().await;
     })
     .await;

@@ -163,7 +163,13 @@ export async function show({ main, parameters, signal, reportError, status, isRe
                 effect: "Its clients fail over",
                 action: "Remove",
                 isDangerous: true,
-                field: dropdown("Member", "member", down.length ? down : [{ id: "", name: "Choose one" }, ...members]),
+                field: dropdown("Member", "member", [
+                  { id: "", name: "Choose one" },
+                  ...members.map(({ id, name, isUp, isStarted }) => ({
+                    id,
+                    name: isUp ? name : `${name} (${isStarted ? "no response" : "not started yet"})`,
+                  })),
+                ]),
                 run: ({ member }) => call("cluster/member/remove", { ID: decimalId(member) }),
               },
           ]),
