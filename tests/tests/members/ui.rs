@@ -513,6 +513,17 @@ async fn a_nospace_alarm_is_resolved_by_compacting_and_disarming() {
         };
         maintenance.alarm(corrupt).await.unwrap();
         page.wait_for_text("differs from the other members.").await;
+
+        // A cutover fences its source with a CORRUPT alarm whose ID is not a member's.
+        for alarm in [pb::AlarmType::Nospace, pb::AlarmType::Corrupt] {
+            let action = pb::alarm_request::AlarmAction::Activate.into();
+            let request = pb::AlarmRequest { action, member_id: 7, alarm: alarm.into() };
+            maintenance.alarm(request).await.unwrap();
+        }
+        page.wait_for_text("source of a live migration, keep the alarm").await;
+        page.click("Disarm the alarm").await;
+        page.submit(&[]).await;
+        page.wait_for_text("Disarm CORRUPT only after").await;
         page.close().await;
     })
     .await;

@@ -58,6 +58,9 @@ export async function show({ main, parameters, signal, reportError, status, isRe
           options.map((option) => h("option", { value: option.id ?? option }, option.name ?? option)),
         ),
       );
+    // One type at a time, so that disarming NOSPACE does not also disarm CORRUPT.
+    const alarmType = ["NOSPACE", "CORRUPT"].find((name) => alarms.some(({ type }) => type === name));
+    const disarmed = alarms.filter(({ type }) => type === alarmType);
     const retention = Object.keys(RETENTION_SECONDS).filter((text) => revisionBefore(RETENTION_SECONDS[text]));
     return [
       !status.hasQuorum && {
@@ -106,16 +109,20 @@ export async function show({ main, parameters, signal, reportError, status, isRe
                 await call("kv/compaction", { revision });
               },
             },
-            alarms[0] && {
+            alarmType && {
               id: "alarm",
               title: "Disarm the alarm",
-              text: `Allows writes again. ${alarms[0].type} is raised again if its cause remains.`,
+              text:
+                alarmType === "CORRUPT"
+                  ? "Disarm CORRUPT only after removing the corrupt member. On the source of a live migration, this causes a split brain."
+                  : "NOSPACE is raised again if the store is still full.",
               estimate: "instant",
-              effect: "Writes work again",
+              effect: disarmed.length < alarms.length ? "Another alarm still blocks writes" : "Writes work again",
               action: "Disarm",
+              isDangerous: alarmType === "CORRUPT",
               run: () =>
                 Promise.all(
-                  alarms.map(({ type, member }) =>
+                  disarmed.map(({ type, member }) =>
                     call("maintenance/alarm", { action: "DEACTIVATE", alarm: type, memberID: decimalId(member) }),
                   ),
                 ),

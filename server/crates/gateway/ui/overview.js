@@ -112,10 +112,24 @@ const RULES = [
   ({ isReady }) =>
     !isReady && ["warn", "This member is catching up.", "It serves clients once it has applied all committed entries."],
   ({ alarms }) =>
-    alarms.some(({ type }) => type === "CORRUPT") && [
+    alarms.some(({ type, isOfMember }) => type === "CORRUPT" && !isOfMember) && [
       "bad",
-      `The data of ${names(alarms.filter(({ type }) => type === "CORRUPT"))} differs from the other members.`,
-      "Writes are rejected. Reads still work.",
+      "A CORRUPT alarm names no current member.",
+      "Writes are rejected. Reads may return outdated or incorrect data.",
+      [
+        ["If this cluster was the source of a live migration, keep the alarm, or both clusters accept writes."],
+        [
+          "If the alarm has no member ID, the members disagree. Save a snapshot of each, and restore one.",
+          command("metastorectl alarm list"),
+        ],
+        ["If it names a corrupt member that you have removed:", taskLink("alarm", "Disarm the alarm")],
+      ],
+    ],
+  ({ alarms }) =>
+    alarms.some(isOfCorruptMember) && [
+      "bad",
+      `The data of ${names(alarms.filter(isOfCorruptMember))} differs from the other members.`,
+      "Writes are rejected. Reads from that member may return incorrect data.",
       [
         ["Replace the member. The new one gets a copy of the data.", taskLink("remove", "Remove it")],
         ["Allow writes again.", taskLink("alarm", "Disarm the alarm")],
@@ -220,6 +234,7 @@ const RULES = [
   ),
 ];
 
+const isOfCorruptMember = ({ type, isOfMember }) => type === "CORRUPT" && isOfMember;
 const isNearQuota = ({ size: used, quota }) => quota && used > quota * 0.9;
 // Whether a disk has room: over a tenth is free, or more than the store's quota.
 const hasRoom = ({ free, disk, quota }) => free === null || free > disk * 0.1 || (quota && free > quota);

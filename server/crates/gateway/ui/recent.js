@@ -146,9 +146,8 @@ export async function update() {
     alarms: response.alarms.map(({ alarm, member }) => ({
       type: alarm,
       member,
-      name: members.some(({ id }) => id === member)
-        ? members.find(({ id }) => id === member).name || member
-        : "the cluster",
+      name: members.find(({ id }) => id === member)?.name || member,
+      isOfMember: members.some(({ id }) => id === member),
     })),
     members: members.map(
       (
