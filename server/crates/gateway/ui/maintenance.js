@@ -75,9 +75,14 @@ export async function show({ main, parameters, signal, reportError, status, isRe
             "Check each of the other members. If one of them accepts writes, stop here and fix the network.",
             ...memberLinks(down),
           ],
+          [
+            "If the operator manages this cluster, skip the other steps and see",
+            command("kubectl metastore recover --help"),
+          ],
           ["Stop all other members, and make sure that they cannot start again."],
-          ["Restart the member with the highest revision once with", command("--force-new-cluster")],
-          ["Add new members."],
+          ["Restart the voter with the highest revision with", command("--force-new-cluster")],
+          ["Remove that flag, or the next restart removes all other members again."],
+          ["Add new members, with empty data directories."],
         ]),
       },
       status.is_admin &&
