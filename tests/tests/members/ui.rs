@@ -981,6 +981,12 @@ async fn markup_in_keys_and_values_is_escaped() {
                 page.wait_for_text(&format!("{key}\nrevision")).await;
             }
         }
+        // A protobuf object with 131,072 repetitions of an unknown field.
+        let header = b"k8s\0\x0a\x07\x0a\x02v1\x12\x01A\x12\x80\x80\x10";
+        let repeated = [header.to_vec(), b"\x08\x01".repeat(1 << 17)].concat();
+        client.put("odd/repeated", repeated).await.unwrap();
+        page.navigate("#/keys?key=odd/repeated").await;
+        page.wait_for_text("odd/repeated\nrevision").await;
         client.put("odd/last", "the end").await.unwrap();
         page.navigate("#/watch?prefix=odd/").await;
         page.wait_for_text("+ last the end").await;

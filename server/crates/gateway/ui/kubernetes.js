@@ -165,7 +165,8 @@ function decodeMessage(bytes, name) {
     const field = fields?.get(number);
     if (!field) {
       const known = object[number];
-      object[number] = known === undefined ? decodeUnknown(value) : [known, decodeUnknown(value)].flat();
+      if (Array.isArray(known)) known.push(decodeUnknown(value));
+      else object[number] = known === undefined ? decodeUnknown(value) : [known, decodeUnknown(value)];
     } else if (field.cardinality === "%") {
       const { 1: key = new Uint8Array(), 2: entry = new Uint8Array() } = readFields(value);
       (object[field.name] ??= {})[asText(key)] = convert(entry, field.type);
