@@ -144,6 +144,8 @@ export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, r
     ? { key: toBase64(start) }
     : { key: toBase64(start.length ? start : Uint8Array.of(0)), range_end: toBase64(prefixEnd(start)) };
   let hasFailed = false;
+  // The number of events from revision `next` on that were yielded as fragments. A reconnect delivers them again.
+  let yielded = 0;
   watching: while (!signal.aborted) {
     // A browser opens at most six connections to a member, so a hidden tab closes its watch connection.
     const hidden = new AbortController();
@@ -151,6 +153,7 @@ export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, r
       if (document.hidden) hidden.abort();
     };
     document.addEventListener("visibilitychange", onVisibilityChange);
+    let repeats = yielded;
     try {
       const request = { create_request: { ...range, start_revision: String(next), prev_kv: true, fragment: true } };
       if (!document.hidden) {
@@ -164,6 +167,7 @@ export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, r
         } of stream("watch", request, AbortSignal.any([signal, hidden.signal]))) {
           if (compacted) {
             next = BigInt(compacted);
+            yielded = 0;
             yield next;
             continue watching;
           }
@@ -171,8 +175,14 @@ export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, r
           if (hasFailed) reportError();
           hasFailed = false;
           if (next === 0n) next = BigInt(header.revision) + 1n;
-          if (events.length && !isFragment) next = BigInt(events.at(-1).kv.mod_revision) + 1n;
-          yield events.map(toChange);
+          const fresh = events.slice(repeats);
+          repeats -= events.length - fresh.length;
+          yielded += fresh.length;
+          if (events.length && !isFragment) {
+            next = BigInt(events.at(-1).kv.mod_revision) + 1n;
+            yielded = repeats;
+          }
+          yield fresh.map(toChange);
         }
       }
     } catch (error) {
