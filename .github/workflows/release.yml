@@ -65,7 +65,9 @@ jobs:
           chmod +x kubeadm
           sudo make e2e-packages KUBEADM="$PWD/kubeadm"
       - name: Test the upgrade from the last release
-        run: make e2e-upgrade OLD="$(git describe --tags --match 'v*' --abbrev=0 HEAD~ || echo HEAD~)"
+        run: |
+          tar --extract --file target/dist/*-linux-*.tar.gz --strip-components 1 --directory "$RUNNER_TEMP"
+          METASTORE_BIN="$RUNNER_TEMP/bin/metastore" make e2e-upgrade OLD="$(git describe --tags --match 'v*' --abbrev=0 HEAD~ || echo HEAD~)"
       - name: Start the Compose examples
         run: |
           docker load --input target/dist/*-images.tar
@@ -73,9 +75,13 @@ jobs:
             docker compose --file "$file" up --wait
             docker compose --file "$file" down --volumes
           done
+      - name: Start the binaries of the operator's image
+        run: |
+          for binary in metastore-operator kubectl-metastore metastoreutl metastore-history; do
+            docker run --rm --pull never --entrypoint "$binary" "metastore-operator:${GITHUB_REF_NAME#v}" --version
+          done
       - name: Run the conformance suites
         run: |
-          tar --extract --file target/dist/*-linux-*.tar.gz --strip-components 1 --directory "$RUNNER_TEMP"
           sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
           make conformance SERVER="$RUNNER_TEMP/bin/metastore"
 
