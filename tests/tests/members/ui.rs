@@ -497,6 +497,7 @@ async fn a_nospace_alarm_is_resolved_by_compacting_and_disarming() {
         page.wait_for_text("Compact the history: done").await;
         page.click("Overview").await;
         page.wait_for_text("The store has room again").await;
+        assert!(!page.text().await.contains("The store is full, and"));
         page.click("Disarm the alarm").await;
         page.submit(&[]).await;
         page.wait_for_text("Disarm the alarm: done").await;

@@ -144,8 +144,9 @@ const RULES = [
       `The store has room again: it uses ${size(used)}${quota ? ` of ${size(quota)}` : ""}.`,
       [["Allow writes again.", taskLink("alarm", "Disarm the alarm")]],
     ],
-  ({ isOutOfSpace, quota }) =>
-    isOutOfSpace && [
+  ({ isOutOfSpace, up, fullDisks, quota }) =>
+    isOutOfSpace &&
+    (fullDisks.length > 0 || up.some(isNearQuota)) && [
       "bad",
       "The store is full, and writes are rejected.",
       `Its quota is ${size(quota)}. Reads and deletions still work.`,
