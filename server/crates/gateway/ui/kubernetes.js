@@ -145,19 +145,22 @@ function convert(value, type) {
 
 const isPrintable = (text) => text !== null && !/[\p{Cc}\p{Cf}]/u.test(text.replaceAll("\n", ""));
 
+// Each level of unknown messages scans its bytes again.
+const UNKNOWN_DEPTH_MAX = 20;
+
 // Guesses the type of an unknown field: a string, a message, or bytes.
-function decodeUnknown(value) {
+function decodeUnknown(value, depth) {
   if (!(value instanceof Uint8Array)) return toNumber(value);
   const text = asText(value);
   if (isPrintable(text)) return text;
   try {
-    return decodeMessage(value);
+    return depth < UNKNOWN_DEPTH_MAX ? decodeMessage(value, undefined, depth + 1) : toBase64(value);
   } catch {
     return toBase64(value);
   }
 }
 
-function decodeMessage(bytes, name) {
+function decodeMessage(bytes, name, depth = 0) {
   if (CUSTOM_DECODERS[name]) return CUSTOM_DECODERS[name](bytes);
   const fields = fieldsOf(name);
   const object = {};
@@ -165,8 +168,8 @@ function decodeMessage(bytes, name) {
     const field = fields?.get(number);
     if (!field) {
       const known = object[number];
-      if (Array.isArray(known)) known.push(decodeUnknown(value));
-      else object[number] = known === undefined ? decodeUnknown(value) : [known, decodeUnknown(value)];
+      if (Array.isArray(known)) known.push(decodeUnknown(value, depth));
+      else object[number] = known === undefined ? decodeUnknown(value, depth) : [known, decodeUnknown(value, depth)];
     } else if (field.cardinality === "%") {
       const { 1: key = new Uint8Array(), 2: entry = new Uint8Array() } = readFields(value);
       (object[field.name] ??= {})[asText(key)] = convert(entry, field.type);

@@ -119,13 +119,14 @@ function indented(json) {
 
 const LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration";
 const redact = (data) =>
-  data &&
-  Object.fromEntries(
-    Object.entries(data).map(([name, value]) => [
-      name,
-      `•••• ${Math.floor(toText(value).replace(/==?$/, "").length * 0.75)} bytes`,
-    ]),
-  );
+  !isNested(data)
+    ? data && "••••"
+    : Object.fromEntries(
+        Object.entries(data).map(([name, value]) => [
+          name,
+          `•••• ${Math.floor(toText(value).replace(/==?$/, "").length * 0.75)} bytes`,
+        ]),
+      );
 
 // Omits managedFields, and redacts the data of a Secret.
 function sanitize(object) {
