@@ -10,14 +10,16 @@
 //! not stop a member.
 //!
 //! Events from third-party crates are capped at `warn`, and their `info` events only appear at level `debug`. `error`
-//! is reserved for what an operator must act on.
+//! is reserved for what an operator must act on. A third-party event that repeats is written about once a minute, except
+//! at level `debug`.
 
+use std::collections::HashSet;
 use std::fmt::{self, Write as _};
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
-use std::time::SystemTime;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::Value;
 use tracing::field::{Field, Visit};
@@ -161,7 +163,7 @@ pub fn init(options: &LogOptions) -> Result<(), std::io::Error> {
     let sink = Arc::new(Sink::open(options)?);
     if SINK.set(Arc::clone(&sink)).is_ok() {
         // Only fails if a test has already installed a subscriber, which then gets the events.
-        let _ = tracing_subscriber::registry().with(ZapLayer { sink }).try_init();
+        let _ = tracing_subscriber::registry().with(ZapLayer::new(sink)).try_init();
     }
     Ok(())
 }
@@ -326,11 +328,38 @@ fn short_caller(caller: &str) -> &str {
 /// The target prefix of our own crates.
 const OWN_TARGETS: &str = "metastore";
 
+/// The third-party events written in the current interval. openraft repeats a warning for each unreachable peer in
+/// every election.
+struct RecentEvents {
+    since: Instant,
+    events: HashSet<String>,
+}
+
+impl RecentEvents {
+    const INTERVAL: Duration = Duration::from_mins(1);
+    const CAPACITY: usize = 256;
+
+    /// Returns whether the event is new in this interval.
+    fn insert(&mut self, event: String, now: Instant) -> bool {
+        if now - self.since >= Self::INTERVAL || self.events.len() >= Self::CAPACITY {
+            self.since = now;
+            self.events.clear();
+        }
+        self.events.insert(event)
+    }
+}
+
 struct ZapLayer {
     sink: Arc<Sink>,
+    recent: Mutex<RecentEvents>,
 }
 
 impl ZapLayer {
+    fn new(sink: Arc<Sink>) -> Self {
+        let recent = RecentEvents { since: Instant::now(), events: HashSet::new() };
+        Self { sink, recent: Mutex::new(recent) }
+    }
+
     /// The level at which an event is written.
     fn level(metadata: &Metadata<'_>) -> Level {
         let level = match *metadata.level() {
@@ -380,6 +409,14 @@ impl<S: Subscriber> Layer<S> for ZapLayer {
         let metadata = event.metadata();
         let mut fields = FieldCollector::default();
         event.record(&mut fields);
+        if !metadata.target().starts_with(OWN_TARGETS) && !self.sink.threshold.allows(Level::Debug)
+        {
+            let event = format!("{} {:?}", fields.message, fields.fields);
+            let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+            if !recent.insert(event, Instant::now()) {
+                return;
+            }
+        }
         let caller = format!(
             "{}:{}",
             metadata.file().unwrap_or(metadata.target()),
@@ -440,7 +477,7 @@ impl Visit for FieldCollector {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, UNIX_EPOCH};
+    use std::time::UNIX_EPOCH;
 
     use super::*;
 
@@ -490,6 +527,17 @@ mod tests {
     }
 
     #[test]
+    fn a_repeated_event_is_written_once_per_interval() {
+        let since = Instant::now();
+        let mut recent = RecentEvents { since, events: HashSet::new() };
+        let written =
+            [("a", 0), ("b", 1), ("a", 59), ("a", 60), ("a", 61)].map(|(event, seconds)| {
+                recent.insert(event.into(), since + Duration::from_secs(seconds))
+            });
+        assert_eq!(written, [true, true, false, true, false]);
+    }
+
+    #[test]
     fn events_are_written_to_the_log_file() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("log");
@@ -500,11 +548,13 @@ mod tests {
             rotation: None,
         };
         let sink = Arc::new(Sink::open(&options).expect("the file can be opened"));
-        let layer = ZapLayer { sink: Arc::clone(&sink) };
+        let layer = ZapLayer::new(Arc::clone(&sink));
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
             tracing::info!("member-id" = "8e9e05c52164694d", count = 3_u64, ok = true, "a line");
             tracing::debug!("not written");
-            tracing::error!(target: "other_crate", "capped");
+            for _ in 0..3 {
+                tracing::error!(target: "other_crate", "capped");
+            }
             tracing::info!(target: "other_crate", "not written");
         });
         sink.write(Level::Error, here!(), "by hand", &[("any-name", Value::from(1.5))]);
