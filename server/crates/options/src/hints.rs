@@ -3,17 +3,29 @@
 use super::options::OPTIONS;
 use super::value::Kind;
 
-/// The Jaro similarity above which a flag is suggested. clap uses the same threshold.
+/// The Jaro similarity above which a name is suggested. clap uses the same threshold.
 const SIMILARITY_MIN: f64 = 0.7;
+
+fn most_similar<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    candidates
+        .into_iter()
+        .map(|candidate| (strsim::jaro(name, candidate), candidate))
+        .filter(|(similarity, _)| *similarity > SIMILARITY_MIN)
+        .max_by(|a, b| a.0.total_cmp(&b.0))
+        .map(|(_, candidate)| candidate)
+}
 
 /// Suggests the most similar flag, if there is one.
 pub fn for_unknown_flag(name: &str) -> String {
     let flags = OPTIONS.iter().map(|option| option.name).chain(["config-file", "version", "help"]);
-    flags
-        .map(|flag| (strsim::jaro(name, flag), flag))
-        .filter(|(similarity, _)| *similarity > SIMILARITY_MIN)
-        .max_by(|a, b| a.0.total_cmp(&b.0))
-        .map_or_else(String::new, |(_, flag)| format!("\nHint: did you mean --{flag}?"))
+    most_similar(name, flags)
+        .map_or_else(String::new, |flag| format!("\nHint: did you mean --{flag}?"))
+}
+
+/// Suggests the most similar subcommand, if there is one.
+pub fn for_unknown_command(name: &str) -> String {
+    most_similar(name, ["gateway", "grpc-proxy", "--version", "--help"])
+        .map_or_else(String::new, |command| format!("\nHint: did you mean `metastore {command}`?"))
 }
 
 /// Describes a valid value of this kind.

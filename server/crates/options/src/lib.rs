@@ -213,7 +213,8 @@ fn read(
         }
     };
     if let Some(argument) = line.positional {
-        return Err(ConfigError::invalid(format!("{argument:?} is not a valid flag")));
+        let hint = hints::for_unknown_command(&argument);
+        return Err(ConfigError::invalid(format!("{argument:?} is not a valid flag{hint}")));
     }
     if line.version {
         return Ok(Parsed::Print {

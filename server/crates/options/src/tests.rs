@@ -129,6 +129,7 @@ fn usage_errors_exit_with_two_and_others_with_one() {
     let error = parse_err(&["serve"], &[]);
     assert_eq!(error.exit_code(), 1);
     assert_eq!(error.to_string(), "\"serve\" is not a valid flag");
+    assert!(parse_err(&["grpcproxy"], &[]).to_string().ends_with("`metastore grpc-proxy`?"));
     assert_eq!(parse_err(&["--name", "a"], &[("ETCD_NAME", "b")]).exit_code(), 1);
 }
 
