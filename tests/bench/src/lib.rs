@@ -17,7 +17,6 @@
 //! difference between them. Requests are patched copies of a prepared body, and responses are only decoded as far as
 //! the next request needs.
 
-mod chart;
 pub mod client;
 pub mod connections;
 mod huge;

@@ -72,7 +72,7 @@ struct Arguments {
     /// Print MetaStore's CPU time by thread.
     #[arg(long)]
     threads: bool,
-    /// Write the table into this Markdown page, and the chart next to it.
+    /// Write the table into this Markdown page.
     #[arg(long)]
     page: Option<PathBuf>,
 }
@@ -166,7 +166,6 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
     println!("{} of {checked} requirements missed", missed.len());
     missed.iter().for_each(|line| println!("  {line}"));
     if let Some(page) = &arguments.page {
-        fs::write(page.with_extension("svg"), results.chart())?;
         let verdict = format!("{} of {checked} requirements missed.", missed.len());
         write_page(page, &format!("{}\n\n{tables}\n{verdict}", heading(arguments, &machine)))?;
     }
