@@ -120,6 +120,10 @@ e2e-upgrade: ## test a rolling upgrade and downgrade under load, from a git revi
 e2e-packages: ## the files of `make dist` with a real systemd and kubeadm, by the commands of the user guide; needs root
 	@tests/packages.sh
 
+.PHONY: e2e-endurance
+e2e-endurance: ## run three members from `make dist` under load and random faults; needs root; DURATION=90m SEED=N SERVER=binary
+	@tests/endurance/run.sh
+
 .PHONY: e2e-object-stores
 e2e-object-stores: ## test backups against S3 and Azure emulators
 	@tests/kubernetes/install-stores.sh >/dev/null; $(ENVIRONMENT); $(BUILD_TESTS); cargo test --workspace --test object_stores -- --ignored

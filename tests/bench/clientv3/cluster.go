@@ -91,14 +91,18 @@ func withCluster(s server, name string, flags []string, run func(*cluster)) (suc
 	})
 	for _, m := range c.members {
 		c.stop(m, syscall.SIGKILL)
-		check(os.RemoveAll(c.dataDir(m)))
+		if !s.keepFiles {
+			check(os.RemoveAll(c.dataDir(m)))
+		}
 	}
 	if err := context.Cause(c.ctx); err != nil {
 		failed = true
 		log.Printf("%s failed on %s: %v; the logs are in %s", name, s.name, err, c.dir)
 		return false
 	}
-	check(os.RemoveAll(c.dir))
+	if !s.keepFiles {
+		check(os.RemoveAll(c.dir))
+	}
 	return true
 }
 
@@ -116,6 +120,8 @@ func freeAddresses(count int) (addresses []string) {
 }
 
 func (c *cluster) dataDir(m *member) string { return filepath.Join(c.dir, m.name) }
+
+func (c *cluster) groupID(m *member) uint32 { return uint32(60000 + slices.Index(c.members, m)) }
 
 // start starts a member with the given --initial-cluster-state. If it exits by itself, the run fails.
 func (c *cluster) start(m *member, state string) {
@@ -140,6 +146,9 @@ func (c *cluster) start(m *member, state string) {
 	command := exec.Command(args[0], args[1:]...)
 	command.Stdout, command.Stderr = output, output
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if c.server.ownGroups {
+		command.SysProcAttr.Credential = &syscall.Credential{Gid: c.groupID(m)}
+	}
 	check(command.Start())
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
@@ -190,10 +199,12 @@ func (c *cluster) restart() {
 }
 
 // connect returns a client with its own connection to each member. The client is closed when the run ends.
-func (c *cluster) connect() *clientv3.Client {
+func (c *cluster) connect() *clientv3.Client { return c.connectTo(c.members...) }
+
+func (c *cluster) connectTo(members ...*member) *clientv3.Client {
 	reconnect := grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, MaxDelay: time.Second}, MinConnectTimeout: 20 * time.Second}
 	config := clientv3.Config{Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithConnectParams(reconnect)}}
-	for _, m := range c.members {
+	for _, m := range members {
 		config.Endpoints = append(config.Endpoints, m.clientURL)
 		if strings.HasPrefix(m.clientURL, "https") {
 			config.TLS = &tls.Config{InsecureSkipVerify: true}

@@ -1,4 +1,5 @@
 // clientv3-bench compares MetaStore with etcd through etcd's Go client. tests/bench/clientv3.sh builds and runs it.
+// It also drives the endurance test, for tests/endurance/run.sh.
 package main
 
 import (
@@ -27,6 +28,8 @@ var (
 	podsPerNode = flag.Float64("pods-per-node", 1, "with -nodes: Pods per node; the largest published clusters have 9")
 	duration    = flag.Duration("duration", 30*time.Minute, "with -nodes: length of the run, divided into six compaction intervals")
 	samplesDir  = flag.String("samples", "", "with -nodes: directory for a CSV file of samples for each server")
+
+	enduranceSeed = flag.Int64("endurance-seed", -1, "run the endurance test for -duration with this seed; use tests/endurance/run.sh")
 )
 
 // server is an implementation under test: etcd or MetaStore.
@@ -34,14 +37,18 @@ type server struct {
 	name, binary, flags string
 	// storeDir is the part of the data directory that is not the Raft log.
 	storeDir string
+	// keepFiles keeps the data directories and logs after a run.
+	keepFiles bool
+	// ownGroups gives each member its own group ID, which firewall rules can match. It requires root.
+	ownGroups bool
 }
 
 func main() {
 	log.SetFlags(log.Ltime)
 	flag.Parse()
 	servers := slices.DeleteFunc([]server{
-		{"etcd", *etcdBinary, "", "member/snap"},
-		{"MetaStore", *metastoreBinary, *metastoreFlags, "member/store"},
+		{name: "etcd", binary: *etcdBinary, storeDir: "member/snap"},
+		{name: "MetaStore", binary: *metastoreBinary, flags: *metastoreFlags, storeDir: "member/store"},
 	}, func(s server) bool { return s.binary == "" })
 	selected, err := regexp.Compile(*only)
 	switch {
@@ -50,6 +57,8 @@ func main() {
 	case len(servers) == 0 || flag.NArg() > 0 || *rounds < 1 || *memberCount < 1 || *scale <= 0:
 		flag.Usage()
 		os.Exit(2)
+	case *enduranceSeed >= 0:
+		runEndurance()
 	case *nodes > 0:
 		compareLargeCluster(servers)
 	default:

@@ -46,13 +46,17 @@ func (c *cluster) cpuTime() (total time.Duration) {
 // memoryBytes is the anonymous resident memory of the member that uses the most. It excludes etcd's mapped database file.
 func (c *cluster) memoryBytes() (largest float64) {
 	for _, pid := range c.pids() {
-		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-		_, rest, _ := strings.Cut(string(status), "RssAnon:")
-		var kibibytes float64
-		fmt.Sscan(rest, &kibibytes)
-		largest = max(largest, kibibytes*1024)
+		largest = max(largest, anonymousBytes(pid))
 	}
 	return largest
+}
+
+func anonymousBytes(pid int) float64 {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	_, rest, _ := strings.Cut(string(status), "RssAnon:")
+	var kibibytes float64
+	fmt.Sscan(rest, &kibibytes)
+	return kibibytes * 1024
 }
 
 func (c *cluster) storeBytes() float64 { return c.fileBytes(c.server.storeDir) }
@@ -61,21 +65,25 @@ func (c *cluster) diskBytes() float64  { return c.fileBytes("") }
 // fileBytes is the largest disk usage of a subdirectory among the members. Hard links count once.
 func (c *cluster) fileBytes(subdirectory string) (largest float64) {
 	for _, m := range c.members {
-		total, seen := 0.0, map[uint64]bool{}
-		filepath.WalkDir(filepath.Join(c.dataDir(m), subdirectory), func(path string, _ fs.DirEntry, _ error) error {
-			var file unix.Stat_t
-			if unix.Stat(path, &file) == nil && !seen[file.Ino] {
-				seen[file.Ino] = true
-				total += float64(file.Blocks * 512)
-			}
-			return nil
-		})
-		largest = max(largest, total)
+		largest = max(largest, diskUsage(filepath.Join(c.dataDir(m), subdirectory)))
 	}
 	if largest == 0 {
 		panic("no member has files in " + subdirectory)
 	}
 	return largest
+}
+
+func diskUsage(dir string) float64 {
+	total, seen := 0.0, map[uint64]bool{}
+	filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error {
+		var file unix.Stat_t
+		if unix.Stat(path, &file) == nil && !seen[file.Ino] {
+			seen[file.Ino] = true
+			total += float64(file.Blocks * 512)
+		}
+		return nil
+	})
+	return total
 }
 
 // settle waits up to 30 s for the members' background work to finish, and returns their CPU time at that point.
