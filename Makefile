@@ -54,7 +54,7 @@ fix: ## format, apply clippy's suggestions, and regenerate the generated files
 
 .PHONY: docs
 docs: ## build the documentation as a site with search, into target/book
-	@$(ENVIRONMENT); "$$(.ci/scripts/tool.sh mdbook)" build docs
+	@$(ENVIRONMENT); .ci/scripts/docs.sh
 
 .PHONY: format-fixtures
 format-fixtures: ## regenerate the on-disk compatibility fixtures; only after a deliberate format change

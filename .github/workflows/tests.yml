@@ -54,3 +54,4 @@ jobs:
           cache-directories: ~/.cache/metastore
           save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: make check
+      - run: make docs
