@@ -1,4 +1,4 @@
-# Checks that take too long for each change, or whose result changes without one. Each is a `make` target.
+# Checks that take too long for each change, or whose result changes without one.
 name: nightly
 
 on:
@@ -33,6 +33,10 @@ jobs:
             command: make e2e-upgrade OLD="$(git describe --tags --match 'v*' --abbrev=0 || echo HEAD~)"
           - name: kind
             command: make e2e-kind
+          - name: packages
+            command: make dist; sudo make e2e-packages
+          - name: dockerfile
+            command: docker build --output target .; docker load --input target/images.tar; docker compose --file examples/compose/one-member.yaml up --wait
           - name: check
             command: make check
     runs-on: ubuntu-24.04
