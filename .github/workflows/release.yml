@@ -106,6 +106,10 @@ jobs:
         run: |
           registry=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}
           version=${GITHUB_REF_NAME#v}
+          add_subject() {
+            skopeo inspect --raw "docker://$1:$version" >manifest
+            echo "$(sha256sum manifest | cut -d' ' -f1)  $1" >>subjects
+          }
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           for image in metastore metastore-operator; do
             for architecture in amd64 arm64; do
@@ -113,13 +117,14 @@ jobs:
                 "docker://$registry/$image:$version-$architecture"
             done
             docker buildx imagetools create --tag "$registry/$image:$version" "$registry/$image:$version"-{amd64,arm64}
-            echo "$(skopeo inspect --raw "docker://$registry/$image:$version" | sha256sum | cut -d' ' -f1)  $registry/$image" >>subjects
+            add_subject "$registry/$image"
           done
           for chart in dist/*.tgz; do
             helm push "$chart" "oci://$registry/charts"
+            add_subject "$registry/charts/$(basename "$chart" "-$version.tgz")"
           done
           (cd dist && sha256sum -- *) >>subjects
-      - name: Sign the images and the files
+      - name: Sign the images, the charts and the files
         uses: actions/attest-build-provenance@977bb373ede98d70efdf65b84cb5f73e068dcc2a # v3
         with:
           subject-checksums: subjects
