@@ -80,6 +80,13 @@ jobs:
           for binary in metastore-operator kubectl-metastore metastoreutl metastore-history; do
             docker run --rm --pull never --entrypoint "$binary" "metastore-operator:${GITHUB_REF_NAME#v}" --version
           done
+      # Only the x86-64 build has the charts and the manifest.
+      - name: Install the charts and the manifest on kind
+        if: runner.arch == 'X64'
+        run: |
+          export REGISTRY="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}"
+          tests/kubernetes/kind.sh charts
+          tests/kubernetes/kind.sh manifest
       - name: Run the conformance suites
         run: |
           sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
