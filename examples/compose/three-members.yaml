@@ -19,19 +19,19 @@ services:
     <<: *member
     command: etcd --name=a --advertise-client-urls=http://a:2379 --initial-advertise-peer-urls=http://a:2380
     ports: ["127.0.0.1:2379:2379"]
-    volumes: [a:/var/lib/etcd]
+    volumes: [data-a:/var/lib/etcd]
   b:
     <<: *member
     command: etcd --name=b --advertise-client-urls=http://b:2379 --initial-advertise-peer-urls=http://b:2380
     ports: ["127.0.0.1:2389:2379"]
-    volumes: [b:/var/lib/etcd]
+    volumes: [data-b:/var/lib/etcd]
   c:
     <<: *member
     command: etcd --name=c --advertise-client-urls=http://c:2379 --initial-advertise-peer-urls=http://c:2380
     ports: ["127.0.0.1:2399:2379"]
-    volumes: [c:/var/lib/etcd]
+    volumes: [data-c:/var/lib/etcd]
 
 volumes:
-  a:
-  b:
-  c:
+  data-a:
+  data-b:
+  data-c:
