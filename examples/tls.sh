@@ -2,13 +2,12 @@
 # Generates a CA and certificates with openssl, starts a member that requires TLS from clients and peers,
 # writes and reads with metastorectl, rotates the server certificate without a restart, and stops.
 #
-#   METASTORE   the server (default: target/debug/metastore of this tree, which `make run` builds)
+#   METASTORE    the server (default: metastore in PATH)
 #   METASTORECTL the client (default: metastorectl in PATH)
-#   PORT        the client port; the peer port is PORT + 1 (default: 12379)
+#   PORT         the client port; the peer port is PORT + 1 (default: 12379)
 set -euo pipefail
 
-here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-metastore=${METASTORE:-$here/../target/debug/metastore}
+metastore=${METASTORE:-metastore}
 metastorectl=${METASTORECTL:-metastorectl}
 port=${PORT:-12379}
 peer_port=$((port + 1))
