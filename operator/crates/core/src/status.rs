@@ -407,6 +407,18 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
             reasons::SPLIT_BRAIN_SUSPECTED,
             "members belong to different clusters",
         ),
+        ClusterHealth::QuorumLost
+            if observed.members.is_empty()
+                && observed.orphan_claims.is_empty()
+                && observed.unlabelled_members.is_empty() =>
+        {
+            let message = format!(
+                "the ConfigMap {}-identity records an existing cluster, but no member or PVC was found; \
+                 see \"All volumes are lost\" in the runbooks",
+                observed.cluster
+            );
+            ConditionDraft::new(false, reasons::QUORUM_LOST, message)
+        }
         ClusterHealth::QuorumLost => {
             let responses = observed.responses().count();
             let reason = if responses * 2 > observed.members.len() && observed.leader_id().is_none()

@@ -614,6 +614,20 @@ fn quorum_loss_triggers_no_automatic_recovery() {
     assert_eq!(condition_of(&decision, "Available"), ("False".into(), "QuorumLost".into()));
 }
 
+#[test]
+fn the_status_explains_an_identity_without_volumes() {
+    let (spec, mut observed) = healthy(3);
+    observed.members.clear();
+    observed.member_list = None;
+    let is_explained = |observed: &Observation| {
+        let conditions = decide(&spec, observed, now()).status.conditions;
+        conditions.iter().any(|condition| condition.message.contains("All volumes are lost"))
+    };
+    assert!(is_explained(&observed));
+    observed.orphan_claims = vec!["m1".into()];
+    assert!(!is_explained(&observed));
+}
+
 fn task(spec: TaskSpec) -> TaskObservation {
     TaskObservation {
         created: None,
