@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::ops::ControlFlow;
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
@@ -32,11 +31,6 @@ pub fn state_directory() -> Option<PathBuf> {
     let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state"));
     let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).or_else(home)?;
     Some(state.join("metastore-history"))
-}
-
-/// Returns a path through which an unnamed file can be reopened.
-pub fn path_of(file: &File) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 /// An entry of the bbolt bucket `key`: one put or deletion.
@@ -71,11 +65,17 @@ pub struct Snapshot {
 
 impl Snapshot {
     pub fn open(path: &Path) -> anyhow::Result<Self> {
-        let check = digest::check(path)?;
+        let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
+        Self::from_file(file, path)
+    }
+
+    /// Reads an open file, which may be unnamed. `path` is only used in messages.
+    pub fn from_file(file: File, path: &Path) -> anyhow::Result<Self> {
+        let check = digest::check_file(&file, path)?;
         if let DigestCheck::Mismatch { .. } = check {
             bail!("{} is damaged: its digest is wrong; use another copy", path.display());
         }
-        let file = BoltFile::open(path)?;
+        let file = BoltFile::from_file(file, path)?;
         if let DigestCheck::Absent = check {
             eprintln!("{} has no digest, so damaged values cannot be detected", path.display());
         }
@@ -100,7 +100,7 @@ impl Snapshot {
     ) -> anyhow::Result<Self> {
         let file = scratch_file(scratch_dir)?;
         artifact::download(store, name.to_owned(), key, None, file.try_clone()?).await?;
-        tokio::task::block_in_place(|| Self::open(&path_of(&file)))
+        tokio::task::block_in_place(|| Self::from_file(file, Path::new("the snapshot")))
             .with_context(|| format!("cannot read {name}"))
     }
 

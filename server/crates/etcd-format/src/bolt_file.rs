@@ -112,7 +112,15 @@ impl BoltFile {
     /// or [`FileError::Io`].
     pub fn open(path: &Path) -> Result<Self, FileError> {
         let io = |source| FileError::Io { verb: "open", path: path.to_owned(), source };
-        let file = File::open(path).map_err(io)?;
+        Self::from_file(File::open(path).map_err(io)?, path)
+    }
+
+    /// Like [`Self::open`], for an open file. `path` is only used in error messages.
+    ///
+    /// # Errors
+    /// The same as for [`Self::open`].
+    pub fn from_file(file: File, path: &Path) -> Result<Self, FileError> {
+        let io = |source| FileError::Io { verb: "read", path: path.to_owned(), source };
         let file_bytes = file.metadata().map_err(io)?.len();
         let meta = read_meta(path, &file, file_bytes)?;
         let mut opened = Self { path: path.to_owned(), file, meta, buckets: Vec::new() };

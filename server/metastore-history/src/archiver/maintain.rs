@@ -1,6 +1,7 @@
 //! Periodic maintenance of an archive: takes snapshots, merges small files, and applies the retention.
 
-use std::fs::File;
+use std::io::Seek as _;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -13,7 +14,7 @@ use super::state::{Archiver, EXPIRY_INTERVALS, HEARTBEAT_INTERVALS};
 use crate::bucket::{Bucket, UnreadableFile};
 use crate::cluster::MAX_CONCURRENT_CALLS;
 use crate::format::History;
-use crate::snapshot::{Snapshot, path_of, scratch_file};
+use crate::snapshot::{Snapshot, scratch_file};
 use crate::status::Status;
 use crate::text::{DAY_MS, SECOND_MS, format_duration, milliseconds, now_ms};
 use crate::timeline::Timeline;
@@ -160,11 +161,12 @@ async fn take_snapshot(
     access_version: &str,
 ) -> anyhow::Result<()> {
     let Archiver { bucket, cluster, spool, .. } = archiver;
-    let file = scratch_file(&spool.directory)?;
+    let mut file = scratch_file(&spool.directory)?;
     cluster.save_snapshot(&file).await?;
     let time_ms = now_ms();
     // The cluster's revision can advance before the snapshot begins, so the revision is read from the file.
-    let revision = tokio::task::block_in_place(|| Snapshot::open(&path_of(&file)))?.revision;
+    let read = || Snapshot::from_file(file.try_clone()?, Path::new("the snapshot"));
+    let revision = tokio::task::block_in_place(read)?.revision;
     ensure!(revision >= oldest_revision, "the member is behind the start of the timeline");
     // If the cluster was restored meanwhile, the snapshot does not belong to this timeline. This check also fails if
     // the bucket was unreachable for so long that the cluster has compacted the last archived revision.
@@ -175,13 +177,8 @@ async fn take_snapshot(
     };
     ensure!(is_same_history, "the cluster lacks the last revision of timeline {timeline}");
     let name = bucket.snapshot_name(timeline, revision, time_ms, access_version)?;
-    let (bytes, _) = artifact::upload(
-        bucket.store.clone(),
-        name,
-        bucket.key.clone(),
-        File::open(path_of(&file))?,
-    )
-    .await?;
+    file.rewind()?;
+    let (bytes, _) = artifact::upload(bucket.store.clone(), name, bucket.key.clone(), file).await?;
     tracing::info!(timeline, revision, bytes, "uploaded a snapshot");
     Ok(())
 }
