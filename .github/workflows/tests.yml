@@ -55,3 +55,25 @@ jobs:
           save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: make check
       - run: make docs
+
+  # The server and metastoreutl need Linux.
+  macos:
+    name: client tools on macOS
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: Swatinem/rust-cache@c19371144df3bb44fab255c43d04cbc2ab54d1c4 # v2.9.1
+        with:
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: cargo build --locked --package metastorectl --package metastore-history --package metastore-operator
+      - name: Smoke test
+        working-directory: target/debug
+        run: |
+          ./metastorectl version
+          ./kubectl-metastore --version
+          tar -xzf ../../tests/tests/members/formats/fixtures.tar.gz age.key history
+          ./metastore-history status --verify --from=history --age-key-file=age.key
+          ./metastore-history export --from=history --age-key-file=age.key exported.db

@@ -41,8 +41,10 @@ pub enum DialError {
 }
 
 /// Detects a dead host. A stalled process does not trigger this timeout, because its kernel still sends ACKs.
+#[cfg(target_os = "linux")]
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
 /// `TCP_NOTSENT_LOWAT`. Limits kernel buffering, so that the count of sent bytes reflects real progress.
+#[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 /// How often a failed endpoint is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,6 +4,7 @@
 
 #[cfg(feature = "profiles")]
 pub mod heap_profile;
+#[cfg(target_os = "linux")]
 pub mod init_daemon;
 pub mod log;
 pub mod log_rotation;
