@@ -4,6 +4,8 @@
 #   server/crates/store-rocksdb/build-rocksdb.sh dev       builds it if needed, and prints the variables for cargo
 #   server/crates/store-rocksdb/build-rocksdb.sh release   the same, optimised
 #
+# A second argument, such as `aarch64`, cross-compiles with Debian's toolchain for that architecture.
+#
 # `dev` takes a quarter of the time to build. `make run` and the tests use it. Release binaries
 # (`make build`, `make bench`) use `release`.
 #
@@ -35,7 +37,7 @@ readonly unit_memory_kib=$((3 * 1024 * 1024))
 case ${1:-} in
 dev) readonly opt_level=-O0 build_minutes=2 cache_version="" ;;
 release) readonly opt_level=-O2 build_minutes=8 cache_version=2 ;;
-*) echo "usage: build-rocksdb.sh dev|release" >&2; exit 1 ;;
+*) echo "usage: build-rocksdb.sh dev|release [ARCHITECTURE]" >&2; exit 1 ;;
 esac
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -106,7 +108,7 @@ default_jobs() {
     echo $((cores < fit ? cores : fit))
 }
 
-architecture=$(uname -m)
+architecture=${2:-$(uname -m)}
 version=$(locked_version librocksdb-sys)
 [ -n "$version" ] || die "$root/Cargo.lock does not list librocksdb-sys"
 
@@ -121,6 +123,11 @@ case $architecture in
 x86_64) flags+=(-msse4.2 -mpclmul) ;;
 aarch64) flags+=(-march=armv8-a+crc+crypto) ;;
 esac
+binutils_prefix=""
+if [ "$architecture" != "$(uname -m)" ]; then
+    flags+=("--target=$architecture-linux-gnu")
+    binutils_prefix=$architecture-linux-gnu-
+fi
 
 # The cache key covers the sources, flags and compiler. Increment `cache_version` after any other change
 # that affects the library.
@@ -175,9 +182,9 @@ build() {
     ' _ {} "$opt_level" || die "a unit did not compile; its messages are above"
 
     # Link into one object. If several units define a function, the first one wins.
-    ld -r "$work"/often-*.o "$work"/rare-*.o -o "$work/rocksdb.o"
+    "${binutils_prefix}ld" -r "$work"/often-*.o "$work"/rare-*.o -o "$work/rocksdb.o"
     rm -f "$work/librocksdb.a"
-    ar crs "$work/librocksdb.a" "$work/rocksdb.o"
+    "${binutils_prefix}ar" crs "$work/librocksdb.a" "$work/rocksdb.o"
     mv "$work/librocksdb.a" "$target/lib/librocksdb.a"
     rm -r "$work"
     log "built $(du -h "$target/lib/librocksdb.a" | cut -f1) in $target/lib"
