@@ -116,6 +116,10 @@ e2e-undo: kubernetes-tools ## find and undo incidents under a Kubernetes control
 e2e-upgrade: ## test a rolling upgrade and downgrade under load, from a git revision or a binary: OLD=HEAD
 	@tests/upgrade.sh $(or $(OLD),HEAD)
 
+.PHONY: e2e-arm64
+e2e-arm64: ## cross-compile for arm64, and test it under QEMU with data and members from x86-64
+	@$(ENVIRONMENT); $(BUILD_TESTS); tests/arm64.sh
+
 .PHONY: e2e-packages
 e2e-packages: ## the files of `make dist` with a real systemd and kubeadm, by the commands of the user guide; needs root
 	@tests/packages.sh
