@@ -227,13 +227,13 @@ impl EngineDirectory {
         self.root.join(format!("snapshot/unfinished-{number}"))
     }
 
-    /// Rejects a snapshot from the other engine, which would otherwise look as if files were missing.
-    fn check_engine_kind(&self, snapshot: &Path) -> Result<(), EngineError> {
+    /// Rejects a snapshot or store of the other engine, which would otherwise look as if files were missing.
+    fn check_engine_kind(&self, directory: &Path) -> Result<(), EngineError> {
         let (other, file) = match self.kind {
             EngineKind::RocksDb => ("memory", "memory-engine.snapshot"),
             EngineKind::Memory => ("rocksdb", "CURRENT"),
         };
-        if !snapshot.join(file).exists() {
+        if !directory.join(file).exists() {
             return Ok(());
         }
         Err(EngineError::Storage(format!(
@@ -263,7 +263,12 @@ impl EngineDirectory {
             EngineKind::RocksDb => self.open_rocksdb(self.remove_stale_generations()?),
             EngineKind::Memory => match self.newest_snapshot()? {
                 Some(newest) => Ok(Arc::new(MemoryEngine::open_checkpoint(&newest.directory)?)),
-                None => Ok(Arc::new(MemoryEngine::new())),
+                None => {
+                    // A restored or imported RocksDB store has no snapshot yet.
+                    let generation = self.generation()?.unwrap_or(0);
+                    self.check_engine_kind(&self.store().join(generation.to_string()))?;
+                    Ok(Arc::new(MemoryEngine::new()))
+                }
             },
         }
     }

@@ -556,3 +556,13 @@ fn an_unknown_cutover_step_is_rejected() {
     let error = decode_command(command.encode_to_vec().into()).unwrap_err().to_string();
     assert!(error.contains("a newer version wrote it"), "{error}");
 }
+
+#[test]
+fn the_memory_engine_rejects_a_rocksdb_store_that_has_no_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = |kind| EngineDirectory::new(kind, dir.path()).unwrap().open().map(drop);
+    open(EngineKind::RocksDb).unwrap();
+    let error = open(EngineKind::Memory).unwrap_err().to_string();
+    assert!(error.contains("start with --engine=rocksdb"), "{error}");
+    open(EngineKind::RocksDb).unwrap();
+}
