@@ -336,7 +336,7 @@ struct RecentEvents {
 }
 
 impl RecentEvents {
-    const INTERVAL: Duration = Duration::from_mins(1);
+    const INTERVAL: Duration = Duration::from_secs(60);
     const CAPACITY: usize = 256;
 
     /// Returns whether the event is new in this interval.
