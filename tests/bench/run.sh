@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # The benchmark of `make bench`: builds what it needs, then measures MetaStore and etcd
 # alternately on the same disk, and prints a table of ratios. A full run takes about an hour and rewrites the
-# generated part of docs/performance.md; run it on an otherwise idle machine.
+# generated part of tests/bench/results.md; run it on an otherwise idle machine.
 #
 #   tests/bench/run.sh                      everything
 #   tests/bench/run.sh --short              everything in less than 25 minutes
-#   tests/bench/run.sh --quick              a subset in about ten minutes; does not update the docs
-#   tests/bench/run.sh --only put-256,get   rows with these names or prefixes; does not update the docs
+#   tests/bench/run.sh --quick              a subset in about ten minutes; does not update the results
+#   tests/bench/run.sh --only put-256,get   rows with these names or prefixes; does not update the results
 #   tests/bench/run.sh --groups huge        30 GB of Pods on MetaStore: needs 15 minutes, 20 GB of disk and root
 #   tests/bench/run.sh --help               all options
 #
@@ -27,10 +27,10 @@ source .ci/scripts/environment.sh release
 cargo build --release --package metastore-bench --package metastore-server
 server=${METASTORE_BENCH_SERVER:-$target/release/metastore}
 
-page=(--page "$root/docs/performance.md" --etcd-benchmark "$etcd_bin/benchmark")
+page=(--page "$root/tests/bench/results.md" --etcd-benchmark "$etcd_bin/benchmark")
 for argument in "$@"; do
   case $argument in
-    # A partial run must not overwrite the full table in docs/performance.md.
+    # A partial run must not overwrite the full table in tests/bench/results.md.
     --quick | --only* | --groups* | --help | -h) page=() ;;
   esac
 done

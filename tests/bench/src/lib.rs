@@ -4,7 +4,7 @@
 //!
 //! * `load` runs one workload against running servers and prints a JSON line;
 //! * `bench` runs all benchmarks (called rows, as in the results table) on MetaStore and etcd alternately, and writes
-//!   `docs/performance.md`.
+//!   `tests/bench/results.md`.
 //!
 //! ```text
 //! bench ── rows ──┬── servers      start, stop, restart members, find the leader

@@ -1,4 +1,4 @@
-//! Renders medians, ratios and requirements as Markdown tables, and writes them to `docs/performance.md`.
+//! Renders medians, ratios and requirements as Markdown tables, and writes them to `tests/bench/results.md`.
 
 use std::fs;
 use std::path::Path;

@@ -6,7 +6,7 @@ import { openDialog, command, duration, h, size, steps, table } from "./elements
 import { memberLinks, problems } from "./overview.js";
 import { revisionBefore } from "./recent.js";
 
-// A cautious estimate, below the speed in docs/performance.md.
+// A rough estimate. The real speed depends on the disk and the network.
 const SNAPSHOT_BYTES_PER_SECOND = 200 * 2 ** 20;
 const RETENTION_SECONDS = { "the last 15 minutes": 885, "the last 5 minutes": 300, "only current values": 0 };
 const ALL = "all, one at a time";
