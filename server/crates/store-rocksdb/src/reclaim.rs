@@ -31,7 +31,9 @@ const BYTES_PER_SKIPPED_ENTRY: u64 = 16;
 const BULK_DELETION_ROWS: u64 = 1024;
 /// Each row of such a batch counts as this many skipped entries.
 const SKIPPED_PER_DELETED_ROW: u64 = 16;
-/// The maximum number of slow ranges tracked. Beyond it, the range with the fewest skipped entries is evicted.
+/// A bulk deletion counts as finished after this long without a batch.
+const DELETION_PAUSE: Duration = Duration::from_millis(100);
+/// The maximum number of slow ranges tracked. Beyond it, the range with the least waste is evicted.
 const SLOW_RANGES_MAX: usize = 64;
 
 /// Once a table's files exceed this multiple of the recent peak logical size, writes are throttled until its
@@ -54,10 +56,18 @@ pub(crate) struct SlowRange {
     family: &'static str,
     lower: Vec<u8>,
     upper: Option<Vec<u8>>,
+    /// The entries that scans have skipped.
     skipped: u64,
+    /// The rows that bulk deletions have removed.
+    deleted: u64,
 }
 
 impl SlowRange {
+    /// The work that scans have wasted or are expected to waste, in skipped entries.
+    const fn waste(&self) -> u64 {
+        self.skipped + self.deleted * SKIPPED_PER_DELETED_ROW
+    }
+
     /// The range of the keys that a batch deletes, if it is a bulk deletion.
     pub(crate) fn of_deletions<'a>(
         family: &'static str,
@@ -65,7 +75,17 @@ impl SlowRange {
     ) -> Option<Self> {
         let rows = Some(keys.clone().count() as u64).filter(|rows| *rows >= BULK_DELETION_ROWS)?;
         let (lower, upper) = (keys.clone().min()?.to_vec(), keys.max().map(Vec::from));
-        Some(Self { family, lower, upper, skipped: rows * SKIPPED_PER_DELETED_ROW })
+        Some(Self { family, lower, upper, skipped: 0, deleted: rows })
+    }
+
+    /// Accounts for the compaction of `compacted`. Returns false if this range needs no further compaction. Rows that
+    /// were deleted while the compaction ran still have their tombstones.
+    fn remains_after(&mut self, compacted: &Self) -> bool {
+        if self.overlaps(compacted.family, &compacted.lower, compacted.upper.as_deref()) {
+            self.skipped = 0;
+            self.deleted = self.deleted.saturating_sub(compacted.deleted);
+        }
+        self.waste() > 0
     }
 
     fn overlaps(&self, family: &str, lower: &[u8], upper: Option<&[u8]>) -> bool {
@@ -109,7 +129,6 @@ const fn has_space_for_compaction(output_bytes: u64, free_bytes: u64) -> bool {
 pub(crate) struct Reclaimer {
     state: Arc<State>,
     thread: Option<JoinHandle<()>>,
-    last_deletions: Mutex<Option<(SlowRange, Instant)>>,
 }
 
 struct State {
@@ -117,6 +136,8 @@ struct State {
     directory: PathBuf,
     slack_bytes: u64,
     slow_ranges: Mutex<Vec<SlowRange>>,
+    /// The latest batch of a bulk deletion, and when it was written.
+    last_deletions: Mutex<Option<(SlowRange, Instant)>>,
     /// The store's logical size. Unset until the store first reports it.
     logical_bytes: OnceLock<AtomicU64>,
     /// The largest logical size since all tables were last within their space limit.
@@ -142,6 +163,7 @@ impl Reclaimer {
             directory: directory.to_owned(),
             slack_bytes,
             slow_ranges: Mutex::default(),
+            last_deletions: Mutex::default(),
             logical_bytes: OnceLock::new(),
             peak_bytes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
@@ -159,7 +181,7 @@ impl Reclaimer {
         let thread = thread::Builder::new().name("reclaim".into()).spawn(run);
         let thread =
             thread.map_err(|error| io_failed("starting a thread for", directory, error))?;
-        Ok(Self { state, thread: Some(thread), last_deletions: Mutex::default() })
+        Ok(Self { state, thread: Some(thread) })
     }
 
     /// Records that a scan of `lower..=upper` visited `visited` rows while [`skipped_entries`] grew by `skipped`.
@@ -178,6 +200,7 @@ impl Reclaimer {
                 lower: lower.to_vec(),
                 upper: upper.map(Vec::from),
                 skipped,
+                deleted: 0,
             });
         }
     }
@@ -185,7 +208,7 @@ impl Reclaimer {
     /// Records a bulk deletion. A large deletion arrives as several batches in ascending key order, so a range that
     /// closely follows another in time is merged with it.
     pub(crate) fn record_deletions(&self, mut new: SlowRange) {
-        let previous = self.last_deletions.lock().replace((new.clone(), Instant::now()));
+        let previous = self.state.last_deletions.lock().replace((new.clone(), Instant::now()));
         if let Some((SlowRange { family, upper: Some(upper), .. }, time)) = previous
             && family == new.family
             && time.elapsed() < POLL_INTERVAL
@@ -204,9 +227,10 @@ impl Reclaimer {
             merged.lower = range.lower.min(merged.lower);
             merged.upper = range.upper.zip(merged.upper).map(|(one, other)| one.max(other));
             merged.skipped += range.skipped;
+            merged.deleted += range.deleted;
         }
         if ranges.len() == SLOW_RANGES_MAX {
-            ranges.sort_unstable_by_key(|range| std::cmp::Reverse(range.skipped));
+            ranges.sort_unstable_by_key(|range| std::cmp::Reverse(range.waste()));
             ranges.pop();
         }
         ranges.push(merged);
@@ -264,6 +288,10 @@ impl State {
         changed.notify_all();
     }
 
+    fn has_deleted_within(&self, period: Duration) -> bool {
+        self.last_deletions.lock().as_ref().is_some_and(|(_, time)| time.elapsed() < period)
+    }
+
     fn run(&self) -> Result<(), rocksdb::Error> {
         let is_open = || !self.closed.load(Ordering::Relaxed);
         // Also wake up after every `slack_bytes` written, so that a write burst is noticed before the next poll.
@@ -271,7 +299,10 @@ impl State {
         let mut checked = 0;
         let mut next_space_check = Instant::now();
         loop {
-            self.wait_while(POLL_INTERVAL, || is_open() && bursts_written() == checked);
+            // Tombstones slow down every scan until they are compacted, so follow a bulk deletion closely.
+            let interval =
+                if self.has_deleted_within(POLL_INTERVAL) { DELETION_PAUSE } else { POLL_INTERVAL };
+            self.wait_while(interval, || is_open() && bursts_written() == checked);
             checked = bursts_written();
             while is_open() && Instant::now() >= next_space_check {
                 match self.compact_oversized_table()? {
@@ -324,7 +355,10 @@ impl State {
 
     fn compact_slow_ranges(&self) -> Result<(), rocksdb::Error> {
         let mut ranges = self.slow_ranges.lock().clone();
-        ranges.retain(|range| range.skipped >= FLUSH_COST);
+        // Let a bulk deletion finish, unless scans are already paying for it.
+        let is_deleting = self.has_deleted_within(DELETION_PAUSE);
+        let waste = |range: &SlowRange| if is_deleting { range.skipped } else { range.waste() };
+        ranges.retain(|range| waste(range) >= FLUSH_COST);
         for range in ranges {
             let mut files = self.db.live_files()?;
             files.retain(|file| {
@@ -332,15 +366,12 @@ impl State {
                 range.overlaps(&file.column_family_name, lower, file.end_key.as_deref())
             });
             let bytes: u64 = files.iter().map(|file| file.size as u64).sum();
-            if range.skipped >= FLUSH_COST + bytes / BYTES_PER_SKIPPED_ENTRY
+            if waste(&range) >= FLUSH_COST + bytes / BYTES_PER_SKIPPED_ENTRY
                 && has_space_for_compaction(bytes, self.free_bytes())
                 && let Some(family) = self.db.cf_handle(range.family)
             {
-                let upper = range.upper.as_deref();
-                self.compact(family, Some(&range.lower), upper);
-                self.slow_ranges
-                    .lock()
-                    .retain(|slow_range| !slow_range.overlaps(range.family, &range.lower, upper));
+                self.compact(family, Some(&range.lower), range.upper.as_deref());
+                self.slow_ranges.lock().retain_mut(|slow| slow.remains_after(&range));
             }
         }
         Ok(())
@@ -359,6 +390,21 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deletions_during_a_compaction_need_another_one() {
+        let range = |upper: &[u8], skipped, deleted| SlowRange {
+            family: "latest",
+            lower: b"a".to_vec(),
+            upper: Some(upper.to_vec()),
+            skipped,
+            deleted,
+        };
+        let compacted = range(b"m", 10, 100_000);
+        let mut extended = range(b"z", 10, 200_000);
+        assert!(extended.remains_after(&compacted) && extended.waste() >= FLUSH_COST);
+        assert!(!range(b"m", FLUSH_COST, 100_000).remains_after(&compacted), "only scanned since");
+    }
 
     #[test]
     fn compaction_is_skipped_without_enough_free_space() {
