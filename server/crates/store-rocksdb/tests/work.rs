@@ -351,6 +351,17 @@ fn filtered_and_sorted_ranges_load_only_returned_values() {
 }
 
 #[test]
+fn a_compaction_reads_recently_superseded_records_once() {
+    on_both_engines(|engine, mut store| {
+        for _ in 0..10 {
+            store.put_all("key", 0..100, b"value");
+        }
+        let (_, work) = engine.measure(|| store.compact_at(store.reader.revision()));
+        assert!((1000..1100).contains(&work.rows), "{work:?}");
+    });
+}
+
+#[test]
 fn hash_kv_scans_an_uncompacted_history_once() {
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..100, b"value");

@@ -9,11 +9,11 @@ use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use metastore_revision_model::{Revision, RevisionRecord};
+use metastore_revision_model::Revision;
 
 use crate::encoding;
 use crate::engine::{EngineError, Table, WriteBatch};
-use crate::garbage::{CompactionWindow, record_bytes};
+use crate::garbage::{CompactionWindow, RecentSizes, record_bytes};
 use crate::history_index;
 use crate::shared::{GC_PROGRESS_ROW, GcProgress, Shared};
 
@@ -39,10 +39,12 @@ pub(crate) fn collect_step(
             if to <= finished {
                 return Ok(shared.compact_revision() > finished);
             }
+            let sizes = RecentSizes::new(garbage.sizes_bytes_max);
             garbage.window.insert(CompactionWindow {
                 from: finished,
                 to,
                 next: Revision::new(finished.max(0), 0),
+                sizes,
             })
         }
     };
@@ -84,15 +86,15 @@ struct GarbageBatch {
 }
 
 impl GarbageBatch {
-    fn add_dead(&mut self, revision: Revision, tombstone: bool, record: &RevisionRecord) {
-        self.bytes += record_bytes(record);
+    fn add_dead(&mut self, revision: Revision, tombstone: bool, bytes: i64) {
+        self.bytes += bytes;
         self.dead.push((revision, tombstone));
     }
 }
 
 fn scan_window(
     shared: &Shared,
-    window: &CompactionWindow,
+    window: &mut CompactionWindow,
     dead_max: usize,
 ) -> Result<GarbageBatch, EngineError> {
     let mut batch = GarbageBatch::default();
@@ -107,11 +109,16 @@ fn scan_window(
             return ControlFlow::Break(());
         }
         records += 1;
-        if tombstone && revision.main < window.to {
-            batch.add_dead(revision, true, &record);
+        if !tombstone {
+            window.sizes.push(revision, &record);
+        } else if revision.main < window.to {
+            batch.add_dead(revision, true, record_bytes(&record));
         }
         if revision.main > window.from && !record.previous.is_none() {
-            superseded.push(record.previous);
+            match window.sizes.get(record.previous) {
+                Some(bytes) => batch.add_dead(record.previous, false, bytes),
+                None => superseded.push(record.previous),
+            }
             match encoding::fields(&record.key_value) {
                 Ok(fields) => {
                     let row = history_index::row_key(fields.key, revision);
@@ -128,18 +135,20 @@ fn scan_window(
     if let Some(error) = failure {
         return Err(error.into());
     }
-    // Load the superseded records to get their sizes. Some may already be deleted, because after a crash the collector
-    // scans the compaction window again from its start.
+    // Load the other superseded records to get their sizes. Some may already be deleted, because after a crash the
+    // collector scans the compaction window again from its start.
     superseded.sort_unstable();
     for revisions in superseded.chunks(LOADED_RECORDS_MAX) {
         let stored = shared.engine.multi_get_revisions(revisions)?;
         for (revision, stored) in revisions.iter().zip(stored) {
             // Tombstones below the compact revision are deleted when the scan reaches them.
             if let Some((false, record)) = stored {
-                batch.add_dead(*revision, false, &record);
+                batch.add_dead(*revision, false, record_bytes(&record));
             }
         }
     }
+    // A memtable inserts sorted rows faster.
     batch.dead.sort_unstable();
+    batch.index_rows.sort_unstable();
     Ok(batch)
 }

@@ -1,5 +1,7 @@
 //! The garbage collector's progress, and the logical size of records.
 
+use std::collections::VecDeque;
+
 use metastore_revision_model::{Revision, RevisionRecord};
 
 /// A record's overhead on top of its pair: its key in `revisions`, its row in `latest`, and the engine's own bytes.
@@ -12,8 +14,9 @@ pub(crate) fn record_bytes(record: &RevisionRecord) -> i64 {
 }
 
 /// The compaction in progress, if any.
-#[derive(Default)]
 pub(crate) struct GcState {
+    /// The memory limit of [`RecentSizes`].
+    pub sizes_bytes_max: usize,
     pub window: Option<CompactionWindow>,
 }
 
@@ -25,4 +28,33 @@ pub(crate) struct CompactionWindow {
     pub to: i64,
     /// The record at which the next step begins.
     pub next: Revision,
+    pub sizes: RecentSizes,
+}
+
+/// The logical sizes of the puts that a compaction scanned last. Most records are superseded soon after they were
+/// written, so this saves reading them a second time.
+pub(crate) struct RecentSizes {
+    sizes: VecDeque<(Revision, i64)>,
+    len_max: usize,
+}
+
+impl RecentSizes {
+    pub fn new(bytes_max: usize) -> Self {
+        let len_max = bytes_max / size_of::<(Revision, i64)>();
+        // A deque grows by doubling.
+        Self { sizes: VecDeque::new(), len_max: 1 << len_max.max(1).ilog2() }
+    }
+
+    /// Adds a record. Revisions must ascend.
+    pub fn push(&mut self, revision: Revision, record: &RevisionRecord) {
+        if self.sizes.len() == self.len_max {
+            self.sizes.pop_front();
+        }
+        self.sizes.push_back((revision, record_bytes(record)));
+    }
+
+    pub fn get(&self, revision: Revision) -> Option<i64> {
+        let index = self.sizes.binary_search_by_key(&revision, |(at, _)| *at).ok()?;
+        Some(self.sizes[index].1)
+    }
 }

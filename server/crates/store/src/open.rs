@@ -45,7 +45,10 @@ pub fn open(engine: SharedEngine, options: StoreOptions) -> Result<(Applier, Rea
         preload_prev_kv: AtomicBool::new(false),
         bytes_added: AtomicI64::new(state.bytes_added),
         bytes_removed: AtomicI64::new(collected.bytes_removed),
-        garbage: Mutex::new(GcState::default()),
+        garbage: Mutex::new(GcState {
+            sizes_bytes_max: options.metadata_cache_bytes / 2,
+            window: None,
+        }),
         counters: options.counters.clone(),
     });
     shared.report_size();

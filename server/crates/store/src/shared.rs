@@ -31,7 +31,8 @@ const FORMAT: u8 = 1;
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
     /// The size of the apply thread's key metadata cache in bytes. The default of 16 MiB holds at least 114,000 keys.
-    /// 0 disables it. The log of recent creations and deletions takes another quarter of this, up to 8 MiB.
+    /// 0 disables it. The log of recent creations and deletions takes another quarter of this, up to 8 MiB, and a
+    /// running compaction up to another half.
     pub metadata_cache_bytes: usize,
     /// The memory limit for one batch's deletions, in bytes. Beyond it, deletions spill to a persistent engine and
     /// their events are [omitted](crate::RevisionEvents::omitted). The default of 16 MiB holds about 12,000 deletions.
