@@ -313,6 +313,19 @@ fn a_read_at_an_old_revision_does_not_depend_on_the_number_of_later_versions() {
 }
 
 #[test]
+fn a_key_that_was_overwritten_once_needs_no_seek() {
+    on_both_engines(|engine, mut store| {
+        store.put_all("key", 0..100, b"old");
+        let old =
+            RangeRequest { revision: store.reader.revision(), keys_only: true, ..list("key") };
+        let expected = store.reader.range(&old).unwrap().kvs;
+        store.put_all("key", 0..100, b"new");
+        let (response, work) = engine.measure(|| store.reader.range(&old).unwrap());
+        assert_eq!((response.kvs, work.rows), (expected, 100));
+    });
+}
+
+#[test]
 fn the_count_at_an_old_revision_reads_neither_the_range_nor_the_history() {
     const KEYS: usize = 3000;
     on_both_engines(|engine, mut store| {

@@ -237,6 +237,7 @@ pub(crate) struct LiveKey {
     /// The revision of its record.
     pub revision: Revision,
     pub version: i64,
+    /// Only valid with [`NeededData::Metadata`] and [`NeededData::Pair`].
     pub lease: i64,
     /// Empty if the pair was not loaded; see [`NeededData`].
     pub key_value: EncodedKeyValue,
@@ -431,6 +432,9 @@ fn resolve(
     revision: i64,
     needed: NeededData,
 ) -> Result<Vec<LiveKey>, ScanError> {
+    if matches!(needed, NeededData::KeyOnlyPair | NeededData::InlinePair) {
+        rows.iter_mut().for_each(|(_, row)| undo_single_overwrite(row, revision));
+    }
     if needed != NeededData::Existence {
         undo_overwrites(view, &mut rows, revision)?;
     }
@@ -460,6 +464,15 @@ fn resolve(
         load_pairs(view, &missing, |index, pair| live[index].key_value = pair)?;
     }
     Ok(live)
+}
+
+/// Rolls back a row that was overwritten exactly once since `revision`, the common case in a paginated list. This needs
+/// no seek, but cannot recover the lease.
+fn undo_single_overwrite(row: &mut LatestRow, revision: i64) {
+    if row.revision.main > revision && !row.previous.is_none() && row.previous.main <= revision {
+        row.revision = std::mem::replace(&mut row.previous, Revision::NONE);
+        (row.version, row.lease, row.key_value) = (row.version - 1, 0, None);
+    }
 }
 
 /// Replaces each row that is newer than `revision` with its version at `revision`. Costs one seek per row.
