@@ -23,7 +23,9 @@ use rocksdb::{
 use crate::error::{io_failed, operation_failed};
 use crate::old_files::PinnedSstFiles;
 use crate::open::{self, sync_directory};
-use crate::options::{LAST_LEVEL, LATEST, REVISIONS, RocksDbOptions, family_names, write_options};
+use crate::options::{
+    LAST_LEVEL, LATEST, READ_AHEAD_BYTES, REVISIONS, RocksDbOptions, family_names, write_options,
+};
 use crate::reclaim::{Reclaimer, SlowRange, skipped_entries};
 
 /// The number of rows in a scan segment. Each segment uses a new iterator.
@@ -231,11 +233,17 @@ impl RocksDbEngine {
         direction: Direction,
         visit: &mut RawVisitor<'_>,
     ) -> Result<bool, EngineError> {
-        // Snapshot scans export the store and read each block only once, so they do not fill the block cache.
-        let mut fill_cache = !matches!(mode, ScanMode::At(_));
+        // Exports and scans of the history read each block only once, so they do not fill the block cache.
+        let fill_cache = !matches!(mode, ScanMode::At(_)) && family != REVISIONS;
+        let mut is_first = true;
         while upper.as_ref().is_none_or(|upper| lower < *upper) {
             let bounds = (&lower[..], upper.as_deref());
-            let end = self.scan_segment(mode, fill_cache, family, bounds, direction, visit)?;
+            let mut options = ReadOptions::default();
+            options.fill_cache(fill_cache && is_first);
+            if !is_first && family == REVISIONS {
+                options.set_readahead_size(READ_AHEAD_BYTES);
+            }
+            let end = self.scan_segment(mode, options, family, bounds, direction, visit)?;
             match (end, direction) {
                 (SegmentEnd::Done, _) => break,
                 (SegmentEnd::SkipLimitReached, _) => return Ok(false),
@@ -245,7 +253,7 @@ impl RocksDbEngine {
                 }
                 (SegmentEnd::Full(last), Direction::Backward) => upper = Some(last),
             }
-            fill_cache = false;
+            is_first = false;
         }
         Ok(true)
     }
@@ -254,14 +262,12 @@ impl RocksDbEngine {
     fn scan_segment(
         &self,
         mode: ScanMode<'_>,
-        fill_cache: bool,
+        mut options: ReadOptions,
         family: &'static str,
         (lower, upper): (&[u8], Option<&[u8]>),
         direction: Direction,
         visit: &mut RawVisitor<'_>,
     ) -> Result<SegmentEnd, EngineError> {
-        let mut options = ReadOptions::default();
-        options.fill_cache(fill_cache);
         match mode {
             ScanMode::Latest => {}
             ScanMode::Limited(skipped_max) => options.set_max_skippable_internal_keys(skipped_max),

@@ -56,7 +56,7 @@ const COMPACTION_BYTES_MAX: u64 = 512 * MEBIBYTE as u64;
 const BYTES_PER_SYNC: u64 = 256 * KIBIBYTE as u64;
 /// The I/O size of flushes and compactions. A put may have to wait for one such I/O, which takes 2.6 ms per MiB.
 const WRITE_BYTES: u64 = 128 * KIBIBYTE as u64;
-const READ_AHEAD_BYTES: usize = 128 * KIBIBYTE;
+pub(crate) const READ_AHEAD_BYTES: usize = 128 * KIBIBYTE;
 /// The rate limiter's refill period. An fsync of the Raft log may queue behind one period's writes, which reach tens of
 /// MiB with RocksDB's default period of 100 ms.
 const RATE_REFILL_MICROSECONDS: i64 = 10_000;

@@ -495,6 +495,8 @@ fn small_values_are_read_without_their_large_neighbours() {
     }
     store.reader.engine().flush().unwrap();
     let read = || assert_eq!(store.reader.range(&list("small")).unwrap().kvs.len(), 20);
+    // A scan of the history must not fill the cache.
+    store.reader.hash_kv(0).unwrap();
     let bytes = counter_delta(PerfMetric::BlockReadByte, read);
     assert!((20 * 2048..20 * 4096).contains(&bytes), "{bytes}");
     assert_eq!(counter_delta(PerfMetric::BlockReadByte, read), 0, "the blocks are cached");

@@ -52,7 +52,9 @@ pub(crate) fn hash_at(
         if tombstone || superseded.at_compaction.contains(&at) {
             return Ok(());
         }
-        append(&mut unfiltered, at, false, record);
+        if !any_live {
+            append(&mut unfiltered, at, false, record);
+        }
         if !superseded.at_revision.contains(&at) {
             append(&mut filtered, at, false, record);
             any_live = true;
