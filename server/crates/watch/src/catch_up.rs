@@ -118,7 +118,7 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
     }
 }
 
-/// Plans the next scan. Watchers at the head of the queue that need no scan are synced or canceled first.
+/// Plans the next scan. Watchers at the head of the queue that need no scan are synced, canceled or paused first.
 fn plan(core: &mut Core) -> Option<CatchUpPlan> {
     let from = loop {
         let first = core.catch_up.first()?;
@@ -132,6 +132,9 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
         } else if !core.ring.covers(next) && next < compact_revision {
             core.catch_up.remove(next, ticket);
             core.cancel_compacted(first, compact_revision);
+        } else if !core.has_room(first) {
+            core.catch_up.remove(next, ticket);
+            core.pause(first, next);
         } else {
             break next;
         }
@@ -159,6 +162,10 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
             unreachable!("watchers in the queue are queued");
         };
         core.catch_up.remove(next, ticket);
+        if !core.has_room(key) {
+            core.pause(key, next);
+            continue;
+        }
         core.watchers[key].state = WatcherState::Reading { next, ticket };
         let group = *group_of
             .entry(group)

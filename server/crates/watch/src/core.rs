@@ -482,7 +482,7 @@ impl Core {
                         ..WatchOutput::default()
                     };
                     let fragment_limit = member.fragment.then_some(self.options.fragment_bytes);
-                    if !member.queue.push_events(output, fragment_limit, &mut self.wakers) {
+                    if !member.queue.push_events(output, fragment_limit, 0, &mut self.wakers) {
                         full.push((member.watcher, next));
                         break;
                     }
@@ -634,6 +634,11 @@ impl Core {
         self.watchers[key].state = WatcherState::Queued { next, ticket };
     }
 
+    /// Whether the watcher's stream can take a catch-up response.
+    pub(crate) fn has_room(&self, key: WatcherKey) -> bool {
+        self.streams.get(&self.watchers[key].stream).is_none_or(|stream| stream.queue.has_room())
+    }
+
     /// Pauses the watcher until its stream has room.
     pub(crate) fn pause(&mut self, key: WatcherKey, next: i64) {
         let Some(stream) = self.streams.get_mut(&self.watchers[key].stream) else {
@@ -660,8 +665,10 @@ impl Core {
         }
     }
 
-    /// Sends historical events to an unsynced watcher. Returns false if its stream is full.
+    /// Sends historical events to an unsynced watcher. Returns false if its stream is full. The queue may exceed its
+    /// limit by one turn, so that the events of the stream's other watchers in that turn need not be read again.
     pub(crate) fn push_history(&mut self, key: WatcherKey, revision: i64, events: Bytes) -> bool {
+        let turn_bytes = self.history_bytes_max() - self.options.chunk_bytes_max();
         let watcher = &mut self.watchers[key];
         let Some(stream) = self.streams.get(&watcher.stream) else {
             return true;
@@ -673,7 +680,8 @@ impl Core {
             ..WatchOutput::default()
         };
         let fragment_limit = watcher.fragment.then_some(self.options.fragment_bytes);
-        let accepted = stream.queue.push_events(output, fragment_limit, &mut self.wakers);
+        let accepted =
+            stream.queue.push_events(output, fragment_limit, turn_bytes, &mut self.wakers);
         if accepted {
             watcher.is_idle = false;
             self.responses_sent += 1;

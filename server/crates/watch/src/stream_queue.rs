@@ -29,7 +29,7 @@ pub(crate) struct QueuedOutput {
 ///
 /// Events that would exceed the limit are rejected, and their watcher catches up from the history later. A queue that
 /// is at most half full accepts anything, so that a revision of any size gets through. Memory is therefore bounded by
-/// `max(limit, limit / 2 + the largest revision)`.
+/// `max(limit + one catch-up turn, limit / 2 + the largest revision)`.
 #[derive(Debug)]
 pub(crate) struct StreamQueue {
     state: Mutex<QueueState>,
@@ -76,16 +76,18 @@ impl StreamQueue {
     }
 
     /// Queues a response with events, fragmented to `fragment_limit` if given. Returns false if the queue is full.
+    /// `extra_bytes` raises the limit for this response.
     pub(crate) fn push_events(
         &self,
         output: WatchOutput,
         fragment_limit: Option<usize>,
+        extra_bytes: usize,
         wakers: &mut Vec<Waker>,
     ) -> bool {
         let mut state = self.state.lock();
         let bytes = self.bytes.load(Ordering::SeqCst);
         if bytes > self.low_watermark()
-            && bytes + OUTPUT_OVERHEAD_BYTES + output.events.len() > self.limit
+            && bytes + OUTPUT_OVERHEAD_BYTES + output.events.len() > self.limit + extra_bytes
         {
             return false;
         }
@@ -117,8 +119,12 @@ impl StreamQueue {
     pub(crate) fn pause(&self) -> bool {
         self.paused.store(true, Ordering::SeqCst);
         // The consumer decrements `bytes` and then reads `paused`. We do the reverse, so no wakeup is lost.
-        self.bytes.load(Ordering::SeqCst) <= self.low_watermark()
-            && self.paused.swap(false, Ordering::SeqCst)
+        self.has_room() && self.paused.swap(false, Ordering::SeqCst)
+    }
+
+    /// Whether the queue would accept a response of any size.
+    pub(crate) fn has_room(&self) -> bool {
+        self.bytes() <= self.low_watermark()
     }
 
     /// The number of events that the connection has not taken.
@@ -189,7 +195,7 @@ mod tests {
     }
 
     fn push(queue: &StreamQueue, length: usize) -> bool {
-        queue.push_events(events(length), None, &mut Vec::new())
+        queue.push_events(events(length), None, 0, &mut Vec::new())
     }
 
     fn take(queue: &StreamQueue, taken: &mut VecDeque<QueuedOutput>) -> bool {
@@ -228,7 +234,7 @@ mod tests {
         let queue = StreamQueue::new(1 << 20);
         let output = events(1_000);
         for _ in 0..10 {
-            assert!(queue.push_events(output.clone(), None, &mut Vec::new()));
+            assert!(queue.push_events(output.clone(), None, 0, &mut Vec::new()));
         }
         assert_eq!(queue.bytes(), 1_000 + 10 * OUTPUT_OVERHEAD_BYTES);
         let mut taken = VecDeque::new();

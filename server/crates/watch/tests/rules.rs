@@ -791,6 +791,30 @@ fn changes_are_batched_only_if_all_watchers_accept_it() {
 }
 
 #[test]
+fn catch_up_reads_the_history_once_for_a_slow_client() {
+    let mut store = Fixture::with(HubOptions {
+        stream_queue_bytes_max: 10_000,
+        history_bytes_max: 40_000,
+        ..HubOptions::default()
+    });
+    store.commit((0..400).map(|number| put(["a", "b"][number % 2], &"v".repeat(1000))));
+    store.publish();
+    store.run_until_idle();
+    let mut client = store.client();
+    client.create(&from(watch("a"), 2));
+    client.create(&from(watch("b"), 2));
+    let (mut scans, mut events) = (0, 0);
+    for _ in 0..100 {
+        while store.hub.catch_up_step().unwrap() {
+            scans += 1;
+        }
+        events += client.next().map_or(0, |response| response.events.len());
+    }
+    assert_eq!(events, 400);
+    assert!(scans <= 11, "{scans} scans");
+}
+
+#[test]
 fn watchers_from_scattered_revisions_share_their_scans() {
     let mut store = Fixture::new();
     store.commit((0..6000).map(|number| put(&format!("key-{}", number % 60), "")));
