@@ -35,6 +35,8 @@ use crate::early_progress::TrackedStream;
 
 /// Queued responses are coalesced into one data frame until it reaches this size.
 const FRAME_BYTES_MAX: usize = 256 * 1024;
+/// Events of this size are not copied into the frame, because other streams may share them.
+const SHARED_EVENTS_BYTES_MIN: usize = 8 * 1024;
 
 /// Minimum interval between frames of a batched stream. A socket write per event would make puts about 5% costlier.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
@@ -83,6 +85,7 @@ pub async fn serve(
     let requests = Streaming::new_request(decoder, body, None, Some(bytes_max));
     let body = WatchBody {
         outputs,
+        shared_events: None,
         tracked,
         interrupted: call.interrupted(),
         keyspace: Arc::clone(call.keyspace()),
@@ -104,6 +107,8 @@ struct WatchBody {
     /// The create request that is being authorized. Later requests wait for it.
     authorization: Option<BoxFuture<'static, PermissionCheck>>,
     outputs: metastore_watch::Stream,
+    /// The rest of the response with which the last frame ended.
+    shared_events: Option<Bytes>,
     /// Set if this stream gets early progress notifications.
     tracked: Option<TrackedStream>,
     interrupted: BoxFuture<'static, EtcdError>,
@@ -242,13 +247,19 @@ impl WatchBody {
         }
     }
 
-    fn encode(&self, output: &WatchOutput, buffer: &mut BytesMut) {
+    fn encode(&mut self, output: WatchOutput, buffer: &mut BytesMut) {
         let header = self.keyspace.header_at(0);
         let (cluster, member, term) = (header.cluster_id, header.member_id, header.raft_term);
         let length = output.encoded_len(cluster, member, term);
-        buffer.reserve(PREFIX_BYTES + length);
+        let is_shared = output.events.len() >= SHARED_EVENTS_BYTES_MIN;
+        buffer.reserve(PREFIX_BYTES + length - if is_shared { output.events.len() } else { 0 });
         frame::put_prefix(PLAIN, length, buffer);
-        output.encode(cluster, member, term, buffer);
+        output.encode_head(cluster, member, term, buffer);
+        if is_shared {
+            self.shared_events = Some(output.events);
+        } else {
+            buffer.extend_from_slice(&output.events);
+        }
         self.counted.sent(1, length);
     }
 }
@@ -262,6 +273,9 @@ impl HttpBody for WatchBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
+        if let Some(events) = this.shared_events.take() {
+            return Poll::Ready(Some(Ok(Frame::data(events))));
+        }
         if matches!(this.state, StreamState::Open) {
             this.poll_requests(context);
             this.poll_interrupted(context);
@@ -271,15 +285,17 @@ impl HttpBody for WatchBody {
         }
         let mut buffer = BytesMut::new();
         let mut events = 0;
+        let mut is_full = false;
         let started = Instant::now();
-        while matches!(this.state, StreamState::Open) && buffer.len() < FRAME_BYTES_MAX {
+        while matches!(this.state, StreamState::Open) && !is_full {
             match this.outputs.poll_next(context) {
                 Poll::Ready(Some(output)) => {
                     if let Some(reservations) = &mut this.reservations {
                         reservations.release_if_canceled(&output);
                     }
-                    this.encode(&output, &mut buffer);
                     events += output.event_count();
+                    this.encode(output, &mut buffer);
+                    is_full = buffer.len() >= FRAME_BYTES_MAX || this.shared_events.is_some();
                 }
                 Poll::Ready(None) => this.state = StreamState::Failed(EtcdError::Stopped.into()),
                 Poll::Pending => break,
@@ -290,7 +306,7 @@ impl HttpBody for WatchBody {
             // A full frame suggests that more responses are queued, so delay the next frame only after a partial one.
             if let Some(batch_delay) = &mut this.batch_delay
                 && events > 0
-                && buffer.len() < FRAME_BYTES_MAX
+                && !is_full
             {
                 batch_delay.as_mut().reset((started + BATCH_INTERVAL).into());
             }

@@ -71,7 +71,7 @@ impl WatchOutput {
         ResponseHeader { cluster_id, member_id, revision: self.header_revision, raft_term: term }
     }
 
-    /// The number of bytes that [`encode`](Self::encode) writes.
+    /// The size of the encoded response, including its events.
     pub fn encoded_len(&self, cluster_id: u64, member_id: u64, term: u64) -> usize {
         let header = self.header(cluster_id, member_id, term).encoded_len();
         let mut length = 1 + prost::encoding::encoded_len_varint(header as u64) + header;
@@ -89,8 +89,14 @@ impl WatchOutput {
         length + 2 * usize::from(self.fragment) + self.events.len()
     }
 
-    /// Writes the complete `etcdserverpb.WatchResponse`.
-    pub fn encode(&self, cluster_id: u64, member_id: u64, term: u64, buffer: &mut impl BufMut) {
+    /// Writes the `etcdserverpb.WatchResponse` up to its [`events`](Self::events), which the caller must send next.
+    pub fn encode_head(
+        &self,
+        cluster_id: u64,
+        member_id: u64,
+        term: u64,
+        buffer: &mut impl BufMut,
+    ) {
         let header = self.header(cluster_id, member_id, term);
         encode_key(tag::HEADER, prost::encoding::WireType::LengthDelimited, buffer);
         encode_varint(header.encoded_len() as u64, buffer);
@@ -115,13 +121,13 @@ impl WatchOutput {
         if self.fragment {
             bool::encode(tag::FRAGMENT, &true, buffer);
         }
-        buffer.put_slice(&self.events);
     }
 
     /// Decodes into an ordinary message, for the JSON gateway and tests.
     pub fn to_response(&self, cluster_id: u64, member_id: u64, term: u64) -> WatchResponse {
         let mut buffer = Vec::with_capacity(self.encoded_len(cluster_id, member_id, term));
-        self.encode(cluster_id, member_id, term, &mut buffer);
+        self.encode_head(cluster_id, member_id, term, &mut buffer);
+        buffer.put_slice(&self.events);
         WatchResponse::decode(Bytes::from(buffer)).expect("the hub encodes valid responses")
     }
 
