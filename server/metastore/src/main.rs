@@ -24,6 +24,9 @@ static ALLOCATOR: metastore_telemetry::heap_profile::SamplingAllocator<mimalloc:
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    // Zeroing a 2 MiB page stalls a put for 4 to 6 ms on a virtual machine, and inflates the memory of a small store.
+    // A failure is harmless otherwise.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
     raise_open_file_limit();
     let mut arguments = std::env::args_os().skip(1).peekable();
     let command = arguments.peek().map(|first| first.to_string_lossy().into_owned());
@@ -100,7 +103,7 @@ fn exit(status: i32) -> ! {
     }
 }
 
-/// Makes mimalloc return freed memory immediately (unless `MIMALLOC_PURGE_DELAY` is set), and disables huge pages.
+/// Makes mimalloc return freed memory immediately (unless `MIMALLOC_PURGE_DELAY` is set).
 #[allow(unsafe_code)]
 fn release_memory_eagerly() {
     // `mi_option_purge_delay` of mimalloc.h, which the crate does not export.
@@ -110,8 +113,6 @@ fn release_memory_eagerly() {
     }
     // SAFETY: the function takes no pointers and validates `option`. The member has not started its threads yet.
     unsafe { mi_option_set_default(PURGE_DELAY, 0) };
-    // A failure only costs memory.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
 /// Raises the soft file descriptor limit to the hard limit, as the Go runtime does.

@@ -188,11 +188,6 @@ impl Signals {
 }
 
 fn prepare_process(config: &Config) -> Result<Signals, RunError> {
-    // Zeroing a 2 MiB page stalls a put for 4 to 6 ms on a virtual machine, several times per second. Throughput and
-    // CPU time are the same with 4 KiB pages.
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::debug!(%error, "failed to disable transparent huge pages");
-    }
     if config.extensive_metrics {
         counters::enable_latency_histograms(|labels| {
             METRICS.call_duration.with_label_values(labels)
