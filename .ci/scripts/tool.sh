@@ -29,7 +29,7 @@ esac
 
 directory=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/$1-$version
 if [ ! -x "$directory/bin/$1" ]; then
-    echo "tool: building $1 $version once; this takes some minutes" >&2
+    echo "tool: building $1 $version once; this takes a few minutes" >&2
     if [ "$1" = prettier ]; then
         command -v npm >/dev/null || install_package npm
         npm install --silent --global --prefix "$directory" "prettier@$version" >&2

@@ -148,7 +148,7 @@ etcd_errors! {
     AuthOldRevision = InvalidArgument, "etcdserver: revision of auth store is old";
     /// The client requires a leader (metadata `hasleader`), and there is none.
     NoLeader = Unavailable, "etcdserver: no leader";
-    /// Only the leader can transfer the leadership.
+    /// Only the leader can transfer leadership.
     NotLeader = FailedPrecondition, "etcdserver: not leader";
     /// The leader changed while the request was waiting for it.
     LeaderChanged = Unavailable, "etcdserver: leader changed";

@@ -15,7 +15,7 @@ pub const STORAGE_VERSION: &str = "3.7.0";
 /// The version of MetaStore itself.
 pub const METASTORE_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The commit of this build, from the variable `METASTORE_GIT_SHA`.
+/// The commit of this build, from the `METASTORE_GIT_SHA` environment variable.
 pub const GIT_SHA: &str = match option_env!("METASTORE_GIT_SHA") {
     Some(sha) => sha,
     None => "Not provided",

@@ -63,7 +63,7 @@ step "keys are deleted, and compacted away" lose_orders
 undo_orders() {
     kubectl metastore log ledger prefix=orders/ --since=1h | tee "$work/log"
     is 6 grep -c orders/ "$work/log"
-    kubectl metastore incidents ledger | grep "deleted 3 keys below orders/"
+    kubectl metastore incidents ledger | grep "deleted 3 keys under orders/"
     if echo no | kubectl metastore undo ledger prefix=orders/ 2>&1 | tee "$work/declined"; then return 1; fi
     grep "aborted; nothing was written" "$work/declined"
     is "" value ledger orders/2

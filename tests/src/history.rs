@@ -79,7 +79,7 @@ pub enum Action {
     },
 }
 
-/// One change of a key.
+/// One change to a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     /// The revision of the change.

@@ -520,7 +520,7 @@ impl Plugin {
         Ok(())
     }
 
-    /// Returns a node's zone. `None` if it has none or the user may not read nodes.
+    /// Returns a node's zone. `None` if it has none or the user lacks permission to read nodes.
     async fn zone_of(&self, node: Option<&str>) -> Option<String> {
         let node = Api::<Node>::all(self.client.clone()).get(node?).await.ok()?;
         node.metadata.labels?.remove(ZONE_LABEL)

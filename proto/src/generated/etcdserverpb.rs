@@ -372,7 +372,7 @@ pub mod compare {
         Lease(i64),
     }
 }
-/// All changes of a transaction share one revision. A branch must not write the same key twice.
+/// All changes in a transaction share one revision. A branch must not write the same key twice.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TxnRequest {
     /// Conditions on the store before the transaction.
@@ -483,7 +483,7 @@ pub struct WatchCreateRequest {
     /// The revision to watch from, inclusive. If 0, the watch starts after the current revision.
     #[prost(int64, tag = "3")]
     pub start_revision: i64,
-    /// Send an empty response when nothing has changed for some minutes, so that the client can resume from a recent
+    /// Send an empty response periodically while there are no events, so that the client can resume from a recent
     /// revision.
     #[prost(bool, tag = "4")]
     pub progress_notify: bool,
@@ -764,7 +764,7 @@ pub struct MemberPromoteResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DefragmentRequest {
-    /// MetaStore only: the member to defragment, to which the request is forwarded. 0 means the member that is called.
+    /// MetaStore only: the member to defragment, to which the request is forwarded. 0 means the receiving member.
     #[prost(uint64, tag = "1001")]
     pub member: u64,
 }
@@ -778,7 +778,7 @@ pub struct MoveLeaderRequest {
     /// The next leader.
     #[prost(uint64, tag = "1")]
     pub target_id: u64,
-    /// MetaStore only: the current leader, to which the request is forwarded. 0 means the member that is called.
+    /// MetaStore only: the current leader, to which the request is forwarded. 0 means the receiving member.
     #[prost(uint64, tag = "1001")]
     pub member: u64,
 }
@@ -925,7 +925,7 @@ pub struct DowngradeVersionTestRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {
-    /// MetaStore only: the member to query, to which the request is forwarded. 0 means the member that is called.
+    /// MetaStore only: the member to query, to which the request is forwarded. 0 means the receiving member.
     #[prost(uint64, tag = "1001")]
     pub member: u64,
 }
@@ -1187,7 +1187,7 @@ pub enum AlarmType {
     None = 0,
     /// The store has reached its quota. Puts and lease grants are rejected.
     Nospace = 1,
-    /// The data of a member differs from that of the others. All writes are rejected.
+    /// A member's data has diverged from the other members' data. All writes are rejected.
     Corrupt = 2,
 }
 impl AlarmType {
@@ -2007,7 +2007,7 @@ pub mod maintenance_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Maintenance of the cluster and of the member that is called.
+    /// Maintenance of the cluster and of the member that receives the request.
     #[derive(Debug, Clone)]
     pub struct MaintenanceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2110,7 +2110,7 @@ pub mod maintenance_client {
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Alarm"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the status of the member that is called.
+        /// Returns the status of the member that receives the request.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,

@@ -310,7 +310,7 @@ pub struct AuthenticateCommand {
 pub struct UserAddCommand {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Empty for a user without password.
+    /// Empty for a user without a password.
     #[prost(bytes = "bytes", tag = "2")]
     pub password_hash: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "3")]

@@ -1,4 +1,4 @@
-//! `archive`: writes every change of a cluster into a bucket.
+//! `archive`: writes every change in a cluster to a bucket.
 //!
 //! ```text
 //! cluster ─► record ─► spool (disk) ─► upload ─► bucket ◄─ maintain: snapshots, merges, retention

@@ -41,7 +41,7 @@ const KEYS_PAGE: i64 = 20_000;
 const VALUES_PAGE: i64 = 1000;
 /// Above this many keys, a range scan replaces point reads.
 const POINT_READS_MAX: usize = 2000;
-/// Attempts to update the bitmap of node ports.
+/// Maximum attempts to update the node port allocation bitmap.
 const RESERVATION_ATTEMPTS_MAX: usize = 10;
 /// Maximum number of concurrent point reads or lease lookups.
 pub const MAX_CONCURRENT_CALLS: usize = 16;
@@ -71,7 +71,7 @@ pub fn is_etcd_error(error: &anyhow::Error, expected: EtcdError) -> bool {
     error.downcast_ref::<RpcError>().is_some_and(|RpcError(status)| expected.matches(status))
 }
 
-/// Whether a read has failed because its revision is compacted, or in the future.
+/// Whether a read failed because it requested a compacted or future revision.
 pub fn is_revision_unavailable(error: &anyhow::Error) -> bool {
     is_etcd_error(error, EtcdError::Compacted) || is_etcd_error(error, EtcdError::FutureRev)
 }
@@ -143,7 +143,7 @@ impl Cluster {
         Ok(self.range(&request).await?.header.unwrap_or_default())
     }
 
-    /// Returns the header, if the cluster can read at this revision. `None` if it is compacted, or in the future.
+    /// Returns the header of a read at this revision, or `None` for a compacted or future revision.
     pub async fn try_header_at(
         &self,
         range: &KeyRange,
@@ -297,11 +297,11 @@ impl Cluster {
         Ok(format!("auth-{}-{}", status.auth_revision, if status.enabled { "on" } else { "off" }))
     }
 
-    /// Returns the position of a revision. `None` if it is compacted, or in the future.
+    /// Returns a revision with the digest of its events, or `None` for a compacted or future revision.
     pub async fn position(&self, revision: i64) -> anyhow::Result<Option<Position>> {
         let all = KeyRange::all();
         let Some(header) = self.try_header_at(&all, revision).await? else { return Ok(None) };
-        // A new store has no events at its first revision, and neither has a restored one whose revision was raised.
+        // A new store has no events at its first revision, and neither does one that was restored with a revision bump.
         let mut events = Vec::new();
         if revision > 1 {
             let may_be_empty = self.try_header_at(&all, revision - 1).await?.is_none();
@@ -350,7 +350,7 @@ impl Cluster {
         Ok(false)
     }
 
-    /// Watches a range from a revision on, with previous values.
+    /// Watches a range starting at a revision, with previous values.
     pub async fn watch(&self, range: &KeyRange, start_revision: i64) -> anyhow::Result<Watch> {
         self.watch_with(range, start_revision, true).await
     }

@@ -1,4 +1,4 @@
-//! `export`: writes one point in time of an archive as an etcd snapshot file.
+//! `export`: writes the archived state at a point in time to an etcd snapshot file.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -43,7 +43,7 @@ pub struct Flags {
     /// Read only this timeline [default: the newest that has the restore point]
     #[arg(long, value_name = "NUMBER")]
     timeline: Option<u32>,
-    /// Compact only up to this revision, so that HashKV can be compared with a cluster that is compacted there [default: the restore point]
+    /// Compact only up to this revision, so that HashKV can be compared with a cluster with that compact revision [default: the restore point]
     #[arg(
         long,
         value_name = "REVISION",
@@ -186,7 +186,7 @@ struct Store {
     changes: File,
     compact_revision: i64,
     without: Vec<Vec<u8>>,
-    /// The last change of each key up to the compact revision.
+    /// The last change to each key up to the compact revision.
     last: HashMap<Vec<u8>, Revision>,
     /// The rows of the bbolt bucket `lease`.
     leases: BTreeMap<Vec<u8>, Vec<u8>>,

@@ -11,7 +11,7 @@ use crate::kubernetes::{CRDS, NAMESPACES, Object, ObjectKey, RANGE_ALLOCATIONS, 
 use crate::selection::deep_copy;
 use crate::text::{HOUR_MS, MINUTE_MS, SECOND_MS, count, printable};
 
-/// The maximum gap between two changes of one incident, depending on how they are related.
+/// The maximum gap between two changes in one incident, depending on how they are related.
 const CASCADE_MS: i64 = 24 * HOUR_MS;
 const SERIES_MS: i64 = 30 * SECOND_MS;
 const BURST_MS: i64 = 5 * SECOND_MS;
@@ -33,7 +33,7 @@ const APPLICATION_MARKERS: [&str; 4] = [
     "kustomize.toolkit.fluxcd.io/name",
 ];
 
-/// An incident's first change of one key.
+/// An incident's first change to a key.
 #[derive(Clone)]
 pub struct Change {
     pub when: RevisionTime,
@@ -89,7 +89,7 @@ impl Incident {
         keys
     }
 
-    /// Describes the changes of some keys: "deleted 8 objects in shop: Namespace, 6 Deployments, Secret".
+    /// Describes the changes to some keys: "deleted 8 objects in shop: Namespace, 6 Deployments, Secret".
     pub fn describe(&self, registry: &Registry, is_counted: impl Fn(&[u8]) -> bool) -> String {
         let verb = if self.is_edit { "changed" } else { "deleted" };
         let (mut kinds, mut namespaces, mut keys) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
@@ -132,7 +132,7 @@ impl Incident {
             parts.push(match (keys.len(), parent(&first[..common])) {
                 (1, _) => printable(first),
                 (number, b"") => count(number, "key"),
-                (number, prefix) => format!("{number} keys below {}", printable(prefix)),
+                (number, prefix) => format!("{number} keys under {}", printable(prefix)),
             });
         }
         format!("{verb} {}", parts.join("; and "))
@@ -167,7 +167,7 @@ enum Link {
     Uid(String),
     Container(Bytes),
     Namespace(String),
-    /// A namespace in which any object was deleted, also by a cascade.
+    /// A namespace in which any object was deleted, directly or by a cascade.
     AffectedNamespace(String),
     Application(String),
     /// The resource (for a deletion) or the field manager (for an edit). This links the changes of one command that
@@ -205,7 +205,7 @@ pub struct Detector {
     incidents: Vec<Result<Incident, usize>>,
     /// The last change with each link. Edits (`true`) and deletions are tracked separately.
     anchors: HashMap<(bool, Link), Anchor>,
-    /// The incident that has last deleted each key.
+    /// The incident that last deleted each key.
     deleted: HashMap<Bytes, usize>,
     /// The last edit of each key, and the number of edits in quick succession.
     edits: HashMap<Bytes, (RevisionTime, u32)>,
@@ -258,7 +258,7 @@ impl Detector {
 
     /// Adds the events of one revision.
     pub fn add(&mut self, events: &[Event], when: RevisionTime) {
-        // Several keys in one revision are an incident of their own, unless they finish the deletion of a namespace or a CRD.
+        // A revision that changes several keys is its own incident, unless it finishes deleting a namespace or a CRD.
         let is_cascade = |event: &Event| {
             let mut containers = self.registry.containers(&event.pair.key);
             event.is_deletion
@@ -548,7 +548,7 @@ impl Detector {
         let mut linked: BTreeSet<_> =
             anchors.map(|earlier| self.resolve(earlier.incident)).collect();
         // An incident can delete an object twice, because controllers recreate objects during a deletion. In all other
-        // cases, a second change of the same key starts a new incident.
+        // cases, a second change to the same key starts a new incident.
         linked.retain(|index| {
             let Ok(incident) = &mut self.incidents[*index] else { return false };
             let is_repeat =
@@ -598,7 +598,7 @@ impl Detector {
     }
 }
 
-/// Links a client's change of an object with others of the same namespace or application.
+/// Links a client's change to an object with other changes in the same namespace or application.
 fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Object>, gap_ms: i64) {
     if let Some(namespace) = scope(name) {
         candidate.link(Link::Namespace(namespace.to_owned()), gap_ms);
@@ -618,7 +618,7 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
         candidate.link(Link::Command(command), BURST_MS / 5);
     }
     candidate.published_links.push(Link::AnyObject);
-    // The record of a release can be in a different namespace than its objects.
+    // A Helm release record can be in a different namespace than the release's objects.
     if let Some((release, _)) =
         name.name.strip_prefix(HELM_RELEASE).and_then(|rest| rest.rsplit_once('.'))
     {

@@ -1,4 +1,4 @@
-//! `log`: prints the changes of keys, and the client that made each.
+//! `log`: prints each change to a key, and the client that made it.
 
 use std::collections::HashSet;
 use std::path::PathBuf;

@@ -126,7 +126,7 @@ enum Command {
         #[arg(long)]
         show_secrets: bool,
     },
-    /// Prints each change of the selected keys, oldest first
+    /// Prints each change to the selected keys, oldest first
     Log {
         #[command(flatten)]
         keys: Keys,

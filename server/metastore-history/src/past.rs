@@ -21,9 +21,9 @@ use crate::text::{HOUR_MS, RestorePoint, SECOND_MS, now_ms, printable};
 
 /// A search begins this many revisions before an incident, so that it sees the incident's start.
 pub const MARGIN_REVISIONS: i64 = 10_000;
-/// If another incident ended this shortly before the latest one began, it is unclear which one the user wants to undo.
+/// If the gap between the latest incident and an earlier one is within this window, it is unclear which one to undo.
 const AMBIGUITY_WINDOW_MS: i64 = HOUR_MS;
-/// An incident with a change this recent may still be in progress.
+/// An incident whose last change is within this window may still be in progress.
 const IN_PROGRESS_WINDOW_MS: i64 = 5 * SECOND_MS;
 const MAX_CANDIDATES_SHOWN: usize = 10;
 
@@ -402,7 +402,7 @@ impl RestorePointSearch<'_> {
         Ok(past)
     }
 
-    /// Describes an incident's changes of the selection.
+    /// Describes an incident's changes to the selected keys.
     fn summary(&self, incident: &Incident) -> String {
         let Self { selection, .. } = *self;
         let is_hit = incident.non_routine_changes().any(|(key, _)| selection.contains(key));

@@ -52,7 +52,7 @@ pub struct Options {
     /// Also write objects that cannot be checked, mostly because they are encrypted. Encrypted volumes are never written
     #[arg(long)]
     pub with_unchecked: bool,
-    /// Write values without evidence that the API server still accepts their encryption key, or plaintext. If it
+    /// Write values even without evidence that the API server still accepts their encryption key (or plaintext). If it
     /// does not, it can no longer list the resource
     #[arg(long)]
     pub trust_encryption_keys: bool,
@@ -72,7 +72,7 @@ pub enum Protection {
     Namespaces,
     Crds,
     Nodes,
-    /// Other objects with finalizers, and encrypted ones, which may have some
+    /// Other objects with finalizers, and encrypted objects, which may have finalizers
     Finalizers,
 }
 
@@ -134,7 +134,7 @@ impl std::fmt::Display for Item {
     }
 }
 
-/// The write of one key.
+/// A planned write to one key.
 #[derive(Clone, Debug)]
 pub struct Write {
     pub key: Bytes,

@@ -21,7 +21,7 @@ use crate::text::{RestorePoint, SECOND_MS, time};
 use crate::timeline::{MissingRevisions, Timeline, TimelineEnd, locate};
 
 pub const FROM_FLAG_HINT: &str = "use --from with an archive or a snapshot file";
-/// If the archiver received a change with a longer delay than this, its time counts as unknown.
+/// If a change may have taken longer than this to reach the archiver, its time counts as unknown.
 const DELAY_MAX_MS: i64 = 10 * SECOND_MS;
 /// How many of the cluster's first keys are compared with a snapshot file.
 const COMPARED_KEYS: usize = 1000;
@@ -61,7 +61,7 @@ pub struct Reader<'a> {
     pub source: &'a Source,
     registry: Registry,
     scratch_dir: &'a Path,
-    /// The end of the readable files of the newest timeline.
+    /// Where the newest timeline's readable files end.
     end: Option<TimelineEnd>,
     damage: Option<String>,
     continuity: Continuity,
@@ -275,7 +275,7 @@ impl<'a> Reader<'a> {
                 let (oldest, newest) = (snapshot.compact_revision.max(1), snapshot.revision);
                 ensure!(
                     (oldest..=newest).contains(&revision),
-                    "the snapshot has the revisions {oldest} to {newest}, and not {revision}; use another one"
+                    "the snapshot has revisions {oldest} to {newest}, but not {revision}; use another one"
                 );
                 snapshot.state(selection, revision)?
             }
@@ -303,12 +303,12 @@ impl<'a> Reader<'a> {
                 bail!("the revisions before ~{} are compacted; {FROM_FLAG_HINT}", time(oldest_ms))
             }
             (None, None) => bail!(
-                "without Kubernetes objects, only an archive has times; use --from, or a revision that `incidents` or `log` shows"
+                "without Kubernetes objects, only an archive has timestamps; use --from, or a revision that `incidents` or `log` shows"
             ),
         }
     }
 
-    /// Reads the cluster. `None` if it does not have the revision.
+    /// Reads the selected keys from the live cluster. `None` if it does not have the revision.
     async fn read_from_cluster(
         &self,
         selection: &Selection,

@@ -208,7 +208,7 @@ pub async fn run(
         && !past.is_revert();
     anyhow::ensure!(
         !is_end_of_snapshot || create + change + delete + not_written > 0,
-        "the snapshot's newest revision has nothing to restore; if it was taken after the incident, find the accident's revision with `incidents` or `log`, and use --at"
+        "the snapshot's newest revision has nothing to restore; if it was taken after the incident, find the incident's revision with `incidents` or `log`, and use --at"
     );
     Ok(undo.report)
 }

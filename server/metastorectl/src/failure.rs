@@ -9,7 +9,7 @@ pub enum ExitCode {
     Error = 1,
     /// No connection.
     BadConnection = 2,
-    /// The standard input is invalid.
+    /// The input on stdin is invalid.
     InvalidInput = 3,
     /// A valid flag has a value that is not supported.
     BadFeature = 4,

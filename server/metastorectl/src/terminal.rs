@@ -11,7 +11,7 @@ use crate::failure::Failure;
 /// Prompts for a password with echo turned off.
 ///
 /// # Errors
-/// A [`Failure`] if the standard input ends or cannot be read.
+/// A [`Failure`] if stdin ends or cannot be read.
 pub fn prompt_password(prompt: &str) -> Result<String, Failure> {
     eprint!("{prompt}");
     let stdin = std::io::stdin();
@@ -79,7 +79,7 @@ pub fn argument_or_stdin(arguments: &[OsString], position: usize) -> Result<Vec<
     }
 }
 
-/// Writes to the standard output. Exits quietly on a broken pipe.
+/// Writes to stdout. Exits quietly on a broken pipe.
 pub fn write_stdout(text: &[u8]) {
     let mut stdout = std::io::stdout().lock();
     if stdout.write_all(text).and_then(|()| stdout.flush()).is_err() {
@@ -87,7 +87,7 @@ pub fn write_stdout(text: &[u8]) {
     }
 }
 
-/// Writes a line to the standard output.
+/// Writes a line to stdout.
 pub fn print_line(line: impl AsRef<[u8]>) {
     write_stdout(&[line.as_ref(), b"\n"].concat());
 }

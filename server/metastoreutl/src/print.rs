@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use super::{EXIT_BAD_FEATURE, Failure};
 
-/// Writes a line to the standard output. Exits quietly on a broken pipe.
+/// Writes a line to stdout. Exits quietly on a broken pipe.
 pub(super) fn print_line(line: impl AsRef<str>) {
     if writeln!(std::io::stdout(), "{}", line.as_ref()).is_err() {
         std::process::exit(1);

@@ -21,7 +21,7 @@ type change struct {
 	value model.ValueOrHash
 }
 
-// revisions holds the changes of each revision that a client saw.
+// revisions holds the changes in each revision that a client saw.
 type revisions map[int64][]change
 
 func (r revisions) add(revision int64, changes []change) error {

@@ -64,7 +64,7 @@ impl Invariants {
         );
     }
 
-    /// State machine safety: all members apply the same entry at an index, also after a restart.
+    /// State machine safety: all members apply the same entry at an index, even after a restart.
     pub(crate) fn entry_applied(&self, member: u64, entry: &CommittedEntry) {
         let (term, index) = (entry.position.term, entry.position.index);
         replay::record(("apply", member, term, index));

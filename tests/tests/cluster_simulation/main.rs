@@ -1,7 +1,7 @@
 //! Deterministic simulation of a whole cluster, in one process and in virtual time.
 //!
 //! Each seed picks network and disk conditions: latency, packet loss, bandwidth and sync time. On top of that come
-//! partitions, crashes, power failures, pauses and membership changes. Clients may only notice higher latency: their
+//! partitions, crashes, power failures, pauses and membership changes. Clients must notice nothing but higher latency: their
 //! histories must be linearizable, their watches complete, and their leases must not expire early.
 //!
 //! Members run the server's real code. Disks, network and clocks are simulated, and clients bypass gRPC and call a
@@ -379,7 +379,7 @@ impl Simulation {
 
     /// Requests a leadership transfer on every running member. Only the leader acts on it.
     fn transfer_leadership(&mut self, to: u64) {
-        self.record(format!("transfer the leadership to {to}"));
+        self.record(format!("transfer leadership to {to}"));
         let to = MemberId(to);
         for id in self.running() {
             drop(self.spawn_on(id, move |member| {
@@ -721,7 +721,7 @@ impl Simulation {
         self.check_history(members[0])
     }
 
-    /// Under stable conditions, the cluster must keep its leader and meet the latency bound, also after an idle
+    /// Under stable conditions, the cluster must keep its leader and meet the latency bound, even after an idle
     /// period.
     fn check_steady_state(&mut self) -> Result<(), String> {
         self.step_for(SETTLING_TICKS)?;
@@ -946,7 +946,7 @@ fn run_scenario(seed: u64) -> Result<String, String> {
         5 if seed % ROCKSDB_ONE_IN == 2 => failed_transfer(seed),
         1 | 4 | 7 => damage::damage_with_faults(seed),
         2 if seed % 5 < 2 => {
-            // The offsets give the seeds that CI runs both a deleted store and a lost log tail.
+            // With these offsets, CI's seeds cover both a deleted store and a lost log tail.
             let offset = if seed % 5 == 1 { 1 } else { 5 };
             damage::follower_loses_write_to_storage_fault(seed, seed / 45 + offset)
         }

@@ -545,7 +545,7 @@ async fn etcdctl_move_leader_and_endpoint_commands_work() {
         run(etcdctl(&endpoints, &["move-leader", &format!("{id:x}")]), "", COMMAND_TIMEOUT);
     assert!(output.contains("Leadership transferred from"), "{output}");
     assert_eq!(cluster.leader().await, target);
-    // A follower cannot transfer the leadership.
+    // A follower cannot transfer leadership.
     let follower = cluster.members[leader].endpoint();
     let output = run(etcdctl(&follower, &["move-leader", &format!("{id:x}")]), "", COMMAND_TIMEOUT);
     assert!(output.contains("no leader endpoint given"), "{output}");

@@ -40,7 +40,7 @@ impl Display for Action {
             Self::AddLearner { name, .. } => write!(f, "add {name} as a learner"),
             Self::Promote { name, .. } => write!(f, "promote {name} to a voter"),
             Self::MoveLeader { from, to } => {
-                write!(f, "transfer the leadership from {from:x} to {to:x}")
+                write!(f, "transfer leadership from {from:x} to {to:x}")
             }
             Self::RemoveMember { name, .. } => write!(f, "remove {name} from the cluster"),
             Self::UpdatePeerUrl { name, peer_url, .. } => {

@@ -75,7 +75,7 @@ pub struct Observation {
     pub rollback: Option<(String, String)>,
     /// Recently failed actions, which this pass skips.
     pub backed_off: Vec<Action>,
-    /// The Kubernetes nodes. Empty if the operator may not read them, or has not yet.
+    /// The Kubernetes nodes. Empty if the operator lacks permission to read them, or has not read them yet.
     pub nodes: Vec<NodeObservation>,
     /// Namespace of a second operator installation that is trying to manage the cluster, if any.
     pub duplicate_operator: Option<String>,
@@ -170,7 +170,7 @@ pub struct Identity {
     pub seed: String,
     /// The initial cluster token, which makes the cluster id unique.
     pub token: String,
-    /// The cluster id, once the seed has served.
+    /// The cluster id, once the seed has started serving.
     pub cluster_id: Option<u64>,
     /// The member being added. Recorded before the membership change.
     pub pending: Option<String>,

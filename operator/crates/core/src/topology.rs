@@ -18,7 +18,7 @@ pub(crate) struct FailureDomain<'a> {
     pub(crate) members: Vec<&'a MemberObservation>,
 }
 
-/// Returns a node's domain. The hostname is known even if the operator may not read nodes.
+/// Returns a node's domain. The hostname is known even if the operator lacks permission to read nodes.
 fn domain_of<'a>(observed: &'a Observation, node: &'a str, key: &str) -> Option<&'a str> {
     if key == HOSTNAME {
         return Some(node);

@@ -125,7 +125,7 @@ fn next_index(last: Option<LogPosition>) -> u64 {
     last.map_or(0, |last| last.index + 1)
 }
 
-#[warn(clippy::missing_trait_methods, reason = "a default would hide the method of the real log")]
+#[warn(clippy::missing_trait_methods, reason = "every method must delegate to the wrapped log")]
 impl EntryLog for Invariants {
     fn append(&self, entries: Vec<LogEntry>, done: Completion) {
         let term = self.hard_state.lock().term();
@@ -160,7 +160,7 @@ impl EntryLog for Invariants {
             invariant!(
                 self,
                 vote.leader_id.term >= before.leader_id.term,
-                "the term goes back from {before} to {vote}: {BUG}"
+                "the term regresses from {before} to {vote}: {BUG}"
             );
             // By openraft's ordering of votes, a vote can change within a term only to that term's elected leader.
             invariant!(self, vote >= before, "the vote changes from {before} to {vote}: {BUG}");
@@ -175,7 +175,7 @@ impl EntryLog for Invariants {
             invariant!(
                 self,
                 committed.index >= before.index,
-                "the commit index goes back from {before} to {committed}: {BUG}"
+                "the commit index regresses from {before} to {committed}: {BUG}"
             );
             invariant!(
                 self,
@@ -210,7 +210,7 @@ impl EntryLog for Invariants {
         invariant!(
             self,
             up_to.index < next_index(applied),
-            "purging up to {up_to} passes the applied {applied:?}: {BUG}"
+            "purging up to {up_to} goes beyond the applied {applied:?}: {BUG}"
         );
         self.log.purge(up_to, done);
     }
@@ -252,7 +252,7 @@ impl EntryLog for Invariants {
     }
 }
 
-#[warn(clippy::missing_trait_methods, reason = "a default would hide the real method")]
+#[warn(clippy::missing_trait_methods, reason = "every method must delegate")]
 impl StateMachine for Invariants {
     fn apply(
         &self,
@@ -264,7 +264,7 @@ impl StateMachine for Invariants {
             invariant!(
                 self,
                 last.index < next_index(committed),
-                "applying {last} passes the committed {committed:?}: {BUG}"
+                "applying {last} goes beyond the committed {committed:?}: {BUG}"
             );
             invariant!(
                 self,

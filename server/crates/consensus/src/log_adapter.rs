@@ -185,7 +185,7 @@ fn next_after(batch: &[Entry], from: u64) -> u64 {
 fn completion() -> (raft_log::Completion, impl Future<Output = io::Result<()>>) {
     let (sender, receiver) = oneshot::channel();
     let done: raft_log::Completion = Box::new(move |result| {
-        // The receiver is only gone when the core has stopped.
+        // The receiver is dropped only when the Raft core has stopped.
         let _ = sender.send(result);
     });
     (done, async move {

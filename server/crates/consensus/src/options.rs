@@ -9,7 +9,7 @@ use crate::recovery::StorageHealth;
 
 /// Applied entries between snapshots (etcd's `--snapshot-count`).
 pub const SNAPSHOT_ENTRIES_DEFAULT: u64 = 10_000;
-/// Entries retained after a snapshot, so that a briefly absent follower can catch up from the log (etcd's
+/// Entries retained after a snapshot, so that a slightly lagging follower can catch up from the log (etcd's
 /// `SnapshotCatchUpEntries`).
 pub const SNAPSHOT_CATCHUP_ENTRIES_DEFAULT: u64 = 5_000;
 /// Default of [`ConsensusOptions::log_bytes_max`]: eight Raft log segments.
@@ -32,7 +32,7 @@ pub struct ConsensusOptions {
     /// Interval between heartbeats; default 100 ms.
     pub heartbeat_interval: Duration,
     /// etcd's `--election-timeout` E; default 1 s. A follower campaigns between 5/4 E and 7/4 E after
-    /// the last message of a leader. Must be at least 5 heartbeat intervals.
+    /// it last heard from a leader. Must be at least 5 heartbeat intervals.
     pub election_timeout: Duration,
     /// Whether to run a pre-vote before increasing the term; default true.
     pub pre_vote: bool,

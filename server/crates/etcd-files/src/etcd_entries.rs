@@ -41,7 +41,7 @@ pub fn membership_of(member_list: &MemberList) -> peer::Membership {
     }
 }
 
-/// Whether an entry concerns the members or the version of the cluster.
+/// Whether an entry concerns the cluster's members or version.
 pub fn is_cluster_request(entry: &EtcdEntry) -> bool {
     match &entry.data {
         _ if entry.kind.unwrap_or_default() != NORMAL => true,

@@ -1,8 +1,8 @@
 //! HTTP front ends to the gRPC services, for clients that do not speak gRPC.
 //!
-//! * [`json`]: etcd's JSON gateway, below `/v3/`.
-//! * [`plain`]: keys as resources, below `/kv/` and `/leases/`.
-//! * [`ui`]: the web UI, below `/ui/`.
+//! * [`json`]: etcd's JSON gateway, under `/v3/`.
+//! * [`plain`]: keys as resources, under `/kv/` and `/leases/`.
+//! * [`ui`]: the web UI, under `/ui/`.
 //! * [`access`]: the host whitelist and CORS.
 //! * [`clean_path`]: path normalisation.
 //!

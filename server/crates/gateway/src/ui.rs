@@ -1,4 +1,4 @@
-//! The static files of the web UI, below `/ui/`.
+//! The static files of the web UI, under `/ui/`.
 //!
 //! The UI uses the JSON gateway, `/recent.json` and similar endpoints, so it has exactly the permissions of its user.
 
@@ -13,7 +13,7 @@ use metastore_grpc::http_response::{HttpResponse, method_not_allowed, not_found,
 
 const PREFIX: &str = "/ui/";
 
-/// A file below `/ui/`.
+/// A file under `/ui/`.
 struct File {
     name: &'static str,
     content: &'static [u8],

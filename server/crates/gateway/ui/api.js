@@ -20,7 +20,7 @@ export class CallError extends Error {
   }
 }
 
-// Paths are relative, because a proxy may serve the member below a path prefix.
+// Paths are relative, because a proxy may serve the member under a path prefix.
 async function send(path, options) {
   const headers = token ? { Authorization: token } : {};
   const response = await fetch(`../${path}`, { headers, cache: "no-store", ...options }).catch((error) => {

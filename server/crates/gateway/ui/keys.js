@@ -23,7 +23,7 @@ const PAGE = 100;
 const PREFIXES_MAX = 1000;
 // After reading a list, wait this many times as long as the read took, to limit the load on the member.
 const BACKOFF_FACTOR = 50;
-// Prefixes that have another name in kubectl.
+// Display names for prefixes, such as kubectl's "nodes" for "minions".
 const ALIASES = { "/registry/": "Kubernetes", "/registry/minions/": "nodes" };
 
 export async function show({ main, parameters: initialParameters, signal, status, reportError, isReadOnly, user }) {

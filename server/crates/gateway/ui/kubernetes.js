@@ -145,7 +145,7 @@ function convert(value, type) {
 
 const isPrintable = (text) => text !== null && !/[\p{Cc}\p{Cf}]/u.test(text.replaceAll("\n", ""));
 
-// Each level of unknown messages scans its bytes again.
+// Limits the nesting of unknown messages, because each level rescans its bytes.
 const UNKNOWN_DEPTH_MAX = 20;
 
 // Guesses the type of an unknown field: a string, a message, or bytes.

@@ -200,7 +200,7 @@ export function changes(before, after) {
   if (!old || !next) return null;
   const [from, to] = [old, next].map((object) => new Map(leaves(object)));
   const isHidden = (path) => next.kind === "Secret" && /^\.data|last-applied/.test(path);
-  // An object or list that was filled or emptied comes last, because the changes of its fields are more informative.
+  // An object or list that was filled or emptied comes last, because the changes to its fields are more informative.
   const isEmpty = (path) => [from, to].some((fields) => /^(\[\]|\{\})$/.test(fields.get(path)));
   return [...new Set([...from.keys(), ...to.keys()])]
     .filter((path) => from.get(path) !== to.get(path))

@@ -15,7 +15,7 @@ const PENDING_MAX = 1000;
 const EARLIER_REVISIONS = 100;
 const CHART_SECONDS = 60;
 const HOVER_PAUSE_MILLISECONDS = 3000;
-// Only changes this recent count towards the rate. Their timestamps are accurate to five seconds.
+// Only changes within this window count towards the rate. Their timestamps are accurate to five seconds.
 const RECENT_MILLISECONDS = 10000;
 const MARKS = { created: "+", changed: "~", deleted: "−", lost: "!" };
 

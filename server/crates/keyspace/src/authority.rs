@@ -291,7 +291,7 @@ impl Keyspace {
     }
 }
 
-/// Returns the lease, compaction and auth changes of a forwarded request. The watch on the source cluster does not
+/// Returns the lease, compaction and auth changes made by a forwarded request. The watch on the source cluster does not
 /// report such changes, so they are replayed on this cluster.
 fn changes_to_replay(request: Request) -> Vec<MirrorBatch> {
     let mut batch = MirrorBatch::default();

@@ -29,7 +29,7 @@ impl Member {
     }
 }
 
-/// The size of a file, or of all files below a directory.
+/// The size of a file, or of all files under a directory.
 pub(crate) fn file_bytes(path: &Path) -> u64 {
     match std::fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| file_bytes(&entry.path())).sum(),

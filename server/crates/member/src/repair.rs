@@ -79,7 +79,7 @@ impl Member {
             let to = format!("{:x}", peer.id);
             match consensus.transfer_leader(peer.id, timeout).await {
                 Ok(()) => {
-                    tracing::info!(to, "transferred the leadership because of corrupt storage")
+                    tracing::info!(to, "transferred leadership because of corrupt storage")
                 }
                 Err(error) => tracing::warn!(to, %error, "leadership transfer failed"),
             }

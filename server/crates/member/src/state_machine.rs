@@ -128,7 +128,7 @@ impl Entry {
 
 /// How many of the entries can be applied and published as one batch.
 ///
-/// An auth change gets its own batch. A request reads first the permissions and then the keys, so it must not combine
+/// An auth change gets its own batch. A request reads the permissions before the keys, so it must not combine
 /// permissions from before the auth change with keys that were written after it.
 fn batch_len(entries: &[Entry]) -> usize {
     match entries.iter().position(Entry::changes_auth) {

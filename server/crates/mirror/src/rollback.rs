@@ -192,7 +192,7 @@ impl<'a> Replay<'a> {
     /// Replays a batch of revisions and returns the remaining lag.
     async fn replay_batch(&mut self) -> Result<i64, IngestError> {
         if self.mirror.keyspace.is_mirroring() {
-            return Err(rejected("another cluster is authoritative already".to_owned()));
+            return Err(rejected("another cluster is already authoritative".to_owned()));
         }
         let reader = self.mirror.keyspace.reader();
         let (from, newest) = (self.revision + 1, reader.revision());

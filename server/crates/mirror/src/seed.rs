@@ -72,7 +72,7 @@ pub struct Seed<'a> {
 /// Creates the member's data directory from a snapshot of the source, keeping the source's cluster id.
 ///
 /// # Errors
-/// [`SeedError::UserMissing`] and [`SeedError::Corrupt`] need a change of configuration. Other errors may be
+/// [`SeedError::UserMissing`] and [`SeedError::Corrupt`] need a configuration change. Other errors may be
 /// transient.
 pub async fn seed(source: &SourceCluster, seed: Seed<'_>) -> Result<(), SeedError> {
     let started = Instant::now();

@@ -76,7 +76,7 @@ struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // The file may be gone already.
+        // The file may already be gone.
         let _ = std::fs::remove_file(&self.0);
     }
 }

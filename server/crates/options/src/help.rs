@@ -67,11 +67,11 @@ pub fn reference_page() -> String {
 # Configuration
 
 Every option is a flag (`--name value` or `--name=value`, one dash or two), an environment variable and a
-key of the configuration file.
+key in the configuration file.
 
-* The environment variable of `--some-option` is `ETCD_SOME_OPTION`; that of our own options (group
-  *MetaStore*) is `METASTORE_SOME_OPTION`. Empty variables count as unset. An option that is set by flag
-  and environment is an error.
+* The environment variable for `--some-option` is `ETCD_SOME_OPTION`. Options in the *MetaStore* group
+  use `METASTORE_SOME_OPTION` instead. Empty variables count as unset. Setting both a flag
+  and its variable is an error.
 * `--config-file` (or `ETCD_CONFIG_FILE`) names a YAML or JSON file. With it, flags and environment are
   ignored. Durations in the file are integer nanoseconds; lists of URLs are one comma-separated string. A
   key has the name of the option unless the table gives another one; `a.b` means key `b` in section `a`.

@@ -393,7 +393,7 @@ options! {
     discovery_srv_name: String = O::new(G::Clustering, "discovery-srv-name", K::Text, "", "Suffix of the service name that --discovery-srv queries.");
     strict_reconfig_check: bool = O::new(G::Clustering, "strict-reconfig-check", K::Boolean, "true", "Reject membership changes that would cause a loss of quorum.");
     pre_vote: bool = O::new(G::Clustering, "pre-vote", K::Boolean, "true", "Use Raft pre-vote, so that a partitioned member does not disrupt the leader when it rejoins.");
-    auto_compaction_retention: String = O::new(G::Clustering, "auto-compaction-retention", K::Text, "0", "History that automatic compaction retains: a duration, or with mode 'revision' a number of revisions.")
+    auto_compaction_retention: String = O::new(G::Clustering, "auto-compaction-retention", K::Text, "0", "History that automatic compaction retains: a duration, or a number of revisions in 'revision' mode.")
         .unit("hours if no unit is given").empty("0 = no automatic compaction");
     auto_compaction_mode: String = O::new(G::Clustering, "auto-compaction-mode", K::Text, "periodic", "'periodic' or 'revision': how to interpret --auto-compaction-retention.");
     _ = O::new(G::Clustering, "v2-deprecation", K::Text, "write-only", "Deprecation stage of the v2 store.")
@@ -457,7 +457,7 @@ options! {
     // Features
     corrupt_check_time: Option<Duration> = O::new(G::Features, "corrupt-check-time", K::Duration, "0s", "Interval between corruption checks, which compare the members' hashes.")
         .empty("0 = never");
-    compact_hash_check_time: Duration = O::new(G::Features, "compact-hash-check-time", K::Duration, "1m0s", "Interval between comparisons of the members' hashes at the last compaction; requires the gate CompactHashCheck.");
+    compact_hash_check_time: Duration = O::new(G::Features, "compact-hash-check-time", K::Duration, "1m0s", "Interval between comparisons of the members' hashes at the last compaction; requires the CompactHashCheck feature gate.");
     compaction_batch_limit: usize [compaction_batch_limit] = O::new(G::Features, "compaction-batch-limit", K::Signed, "0", "Revisions deleted per compaction batch.")
         .unit("revisions").empty("0 = 1000");
     compaction_sleep_interval: Duration [|delay: Option<Duration>| delay.unwrap_or(DEFAULT_COMPACTION_SLEEP)] = O::new(G::Features, "compaction-sleep-interval", K::Duration, "0s", "Delay between compaction batches.")
@@ -469,7 +469,7 @@ options! {
         .unit("MB").empty("0 = never");
     max_learners: usize [|learners: i64| usize::try_from(learners).unwrap_or(0)] = O::new(G::Features, "max-learners", K::Signed, "1", "Maximum learners in the cluster.").unit("members");
     downgrade_check_time: Option<Duration> = O::new(G::Features, "downgrade-check-time", K::Duration, "5s", "How often to check whether a downgrade is complete.").empty("0 = never");
-    snapshot_catchup_entries: Option<u64> [positive] = O::new(G::Features, "snapshot-catchup-entries", K::Unsigned, "5000", "Log entries to keep behind a snapshot for slow followers.").unit("entries").empty("0 = the default");
+    snapshot_catchup_entries: Option<u64> [positive] = O::new(G::Features, "snapshot-catchup-entries", K::Unsigned, "5000", "Log entries to retain when a snapshot is taken, so that slow followers can catch up.").unit("entries").empty("0 = the default");
     // MetaStore
     engine: Engine = O::new(G::MetaStore, "engine", K::Choice(&["rocksdb", "memory"]), "rocksdb", "Storage engine: on disk in RocksDB, or in memory with the log and a snapshot file on disk.");
     enable_http_api: bool = O::new(G::MetaStore, "enable-http-api", K::Boolean, "true", "Serve the plain HTTP API under /kv/.");

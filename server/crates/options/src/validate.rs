@@ -413,7 +413,7 @@ fn check_supported(
     }
     if options.log_outputs.iter().any(|output| output == "systemd/journal") {
         notices.push(Notice::warn(
-            "--log-outputs=systemd/journal writes to the standard error output, which systemd puts into the journal",
+            "--log-outputs=systemd/journal writes to standard error, which systemd forwards to the journal",
         ));
     }
     Ok(())

@@ -15,7 +15,7 @@ const OUTPUT_OVERHEAD_BYTES: usize = 128;
 /// requests. etcd buffers 16, but a client may well create a thousand watchers at once.
 const CONTROL_OUTPUTS_MAX: usize = 1024;
 
-/// The consumer swaps its empty buffer with the queue's buffer. Before each swap, it is shrunk to this capacity.
+/// The consumer swaps its empty buffer with the queue's, after shrinking the empty one to this capacity.
 const RETAINED_CAPACITY: usize = 64;
 
 /// A response and the bytes charged for it.

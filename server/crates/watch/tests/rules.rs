@@ -270,7 +270,7 @@ fn a_future_start_revision_skips_earlier_events() {
     }
     store.run_until_idle();
     let mut all = client.all();
-    // Progress is given once revision 4 is reached, not before.
+    // Progress is reported once revision 4 is reached, not before.
     all.retain(|line| line != "-1 @4: progress");
     assert_eq!(all, ["0 @4: PUT k=4 (4)", "0 @5: PUT k=5 (5)"]);
 }

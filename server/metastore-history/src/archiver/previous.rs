@@ -57,7 +57,7 @@ impl PrevKvCache {
         self.bytes -= self.pairs.remove(key).as_ref().map_or(0, memory_bytes);
     }
 
-    /// Adds a scanned pair, unless the watch has already seen a change of its key. A pair that is newer than the watch is harmless:
+    /// Adds a scanned pair, unless the watch has already seen a change to its key. A pair that is newer than the watch is harmless:
     /// the cache is used only after the watch has passed the scan's revision.
     fn add_scanned(&mut self, pair: &KeyValue) {
         let is_deleted = self.deleted.as_ref().is_some_and(|keys| keys.contains(&pair.key[..]));
@@ -78,7 +78,7 @@ impl PrevKvCache {
 
     /// Fills in the previous values of events, and applies them. Returns `None` if an event contradicts the cache.
     fn fill_previous(&mut self, events: &mut [Event]) -> Option<()> {
-        // As in etcd, the previous value is that of the revision before, even if a revision changes a key twice.
+        // As in etcd, the previous value comes from the preceding revision, even if a revision changes a key twice.
         for revision in events.chunk_by_mut(|a, b| a.revision() == b.revision()) {
             let mut budget = PrevKvBudget::default();
             for event in revision.iter_mut().filter(|event| event.lacks_previous()) {

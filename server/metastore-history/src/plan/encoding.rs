@@ -47,7 +47,7 @@ impl Planner<'_> {
     ) -> anyhow::Result<Option<Reason>> {
         let Some(name) = self.registry.name(&pair.key) else { return Ok(None) };
         let Some(object) = object else {
-            // Another application may have its own keys below the prefix.
+            // Another application may have its own keys under the prefix.
             let usage =
                 self.scan_encodings(name.resource, |usage| !usage.encodings.is_empty()).await?;
             return Ok(

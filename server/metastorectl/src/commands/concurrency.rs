@@ -170,7 +170,7 @@ async fn enqueue(
     Ok(Candidate { key, create_revision })
 }
 
-/// Waits until all keys below the prefix that are older than `revision` are gone.
+/// Waits until all keys under the prefix that are older than `revision` are gone.
 async fn wait_for_older(client: &Client, prefix: &Bytes, revision: i64) -> Result<(), Failure> {
     loop {
         let request = pb::RangeRequest {

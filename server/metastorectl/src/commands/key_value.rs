@@ -237,8 +237,7 @@ async fn get_streamed(
 
 /// Builds the request for `put`. Also used by `txn`.
 pub(super) fn put_request(arguments: &Arguments) -> Result<pb::PutRequest, Failure> {
-    const USAGE_ERROR: &str =
-        "put needs a key and a value; the value can come from the standard input";
+    const USAGE_ERROR: &str = "put needs a key and a value; the value can come from standard input";
     let Some(key) = arguments.positional.first() else {
         return Err(Failure::arguments(USAGE_ERROR));
     };

@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[Command] = &[command(
             "rev",
             Kind::Signed,
             "0",
-            "Replicate changes from this revision on. 0 copies the existing keys first",
+            "Replicate changes starting at this revision. 0 copies the existing keys first",
         ),
         flag(
             "max-txn-ops",
@@ -184,7 +184,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Replicates the changes from a revision on, with one transaction per revision.
+    /// Replicates the changes starting at a revision, with one transaction per revision.
     async fn replicate(&self, source: &Client, start_revision: i64) -> Result<(), Failure> {
         let (key, range_end) = self.range();
         let create =

@@ -165,7 +165,7 @@ async fn rollback(context: Context) -> Result<(), Failure> {
     let mut mirror = client.mirror();
     let status = mirror.mirror_status(MirrorStatusRequest::default());
     if client.with_timeout(status).await?.stage == mirror_stage::MIRRORING {
-        return Err(Failure::error("another cluster is authoritative already"));
+        return Err(Failure::error("another cluster is already authoritative"));
     }
     let mut cluster = client.cluster();
     let members = cluster.member_list(pb::MemberListRequest::default());

@@ -25,7 +25,7 @@ use crate::terminal::print_line;
 use crate::watch::Watch;
 
 const FLAGS: &[FlagSpec] = &[
-    flag("interactive", Kind::Boolean, "false", "Read `watch` commands from the standard input")
+    flag("interactive", Kind::Boolean, "false", "Read `watch` commands from standard input")
         .short('i'),
     flag("prefix", Kind::Boolean, "false", "Watch all keys with this prefix"),
     flag("rev", Kind::Signed, "0", "Revision to start at. 0 means the next one"),
@@ -166,7 +166,7 @@ async fn watch(context: Context) -> Result<(), Failure> {
     Err(Failure::new(ExitCode::Interrupted, "watch is canceled by the server"))
 }
 
-/// Reads `watch …` and `progress` from the standard input while events arrive.
+/// Reads `watch …` and `progress` from stdin while events arrive.
 async fn run_interactive(
     context: &Context,
     mut stream: WatchStream,

@@ -19,7 +19,7 @@ impl Object {
         Self::default()
     }
 
-    /// Adds a field whose value is JSON already.
+    /// Adds a field whose value is already JSON.
     #[must_use]
     pub fn raw(mut self, name: &str, value: &str) -> Self {
         if !self.text.is_empty() {

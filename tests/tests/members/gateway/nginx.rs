@@ -13,7 +13,7 @@ use super::json::post;
 use super::rest::next_event;
 use super::{TEST_TIMEOUT, with_test_timeout};
 
-/// From about 3 KB, an event no longer fits into nginx's first buffer.
+/// Above about 3 KB, an event no longer fits into nginx's first buffer.
 const VALUE_SIZES: [usize; 6] = [100, 2_500, 3_000, 5_000, 20_000, 300_000];
 
 /// Must be shorter than the 15 s between server-sent keep-alives, which could flush nginx's buffer.

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::*;
 
 impl ArchiveFixture {
-    /// Returns the archived changes of a prefix.
+    /// Returns the archived changes under a prefix.
     fn log(&self, prefix: &str) -> Vec<Value> {
         let log = self.run(&["log", &format!("prefix={prefix}"), &self.from(), "-w", "json"]);
         log.lines().map(|line| serde_json::from_str(line).unwrap()).collect()

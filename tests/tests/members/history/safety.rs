@@ -431,7 +431,7 @@ async fn a_released_lock_is_not_an_incident() {
         let id = setup.delete_prefix("/app/config/").await;
         setup.put_leased("/app/lock/1", "", setup.grant(600).await).await;
         setup.delete_prefix("/app/lock/").await;
-        assert_eq!(setup.incidents(&[]), [(id, "deleted 2 keys below /app/config/".into())]);
+        assert_eq!(setup.incidents(&[]), [(id, "deleted 2 keys under /app/config/".into())]);
         let done = setup.undo("prefix=/app/", 0);
         assert_eq!(setup.keys("/app/").await, expected);
         assert_contains(&setup.undo("key=/app/lock/1", 3), "--with-leases");

@@ -26,7 +26,7 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
         let (before, untouched) = (setup.keys("a/").await, setup.revision().await);
 
         let plan = setup.try_run(&["undo", "prefix=a/", "--dry-run"]).unwrap_err();
-        assert_contains(&plan, &format!("incident/{deleted} deleted 2 keys below a/"));
+        assert_contains(&plan, &format!("incident/{deleted} deleted 2 keys under a/"));
         assert_contains(&plan, "create      1  a/1\n");
         assert_contains(&plan, "a/held: they have leases");
         assert_contains(&plan, "a/lost: their leases have expired");
@@ -206,10 +206,10 @@ async fn sequential_deletions_are_one_incident_and_compacted_ones_need_a_snapsho
             &["undo", "prefix=a/", "--yes", &format!("--at={intact}")],
             "it is compacted",
         );
-        setup.assert_fails(&["undo", "prefix=a/", "--at=1h"], "only an archive has times");
+        setup.assert_fails(&["undo", "prefix=a/", "--at=1h"], "only an archive has timestamps");
         setup.assert_fails(
             &["undo", "prefix=a/", "--from", &file, "--at=99"],
-            &format!("has the revisions 1 to {intact}"),
+            &format!("has revisions 1 to {intact}"),
         );
         setup.assert_fails(
             &["undo", "prefix=typo/", "--from", &file],

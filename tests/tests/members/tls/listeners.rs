@@ -209,7 +209,7 @@ async fn clients_that_ping_too_often_are_disconnected() {
     let member = Member::start(server_under_test()).await;
     let mut stream = http2(&member.address()).await;
     for _ in 0..6 {
-        // The connection may be closed already.
+        // The connection may already be closed.
         let _ = stream.write_all(&PING).await;
     }
     let response = read_to_end(stream).await;

@@ -12,7 +12,7 @@ use serde_json::json;
 pub(super) const PREFIX: &str = "/debug/";
 const VARIABLES_PATH: &str = "/debug/vars";
 
-/// Handles a request below [`PREFIX`].
+/// Handles a request under [`PREFIX`].
 pub(super) async fn handle<B>(
     member: &Member,
     request: &Request<B>,

@@ -100,16 +100,16 @@ fn appends_continue_the_log() {
 
 #[test]
 fn term_vote_and_commit_index_never_regress() {
-    assert_stops("the term goes back", |member| vote(member, 2, 1, true));
+    assert_stops("the term regresses", |member| vote(member, 2, 1, true));
     assert_stops("the vote changes", |member| vote(member, 3, 2, false));
-    assert_stops("the commit index goes back", |member| member.save_committed(at(2, 2)));
+    assert_stops("the commit index regresses", |member| member.save_committed(at(2, 2)));
     assert_stops("is behind the applied", |member| install(member, at(2, 0)));
 }
 
 #[test]
 fn purged_applied_commit_and_last_indexes_stay_ordered() {
-    assert_stops("passes the applied", |member| member.purge(at(2, 2), done()));
-    assert_stops("passes the committed", |member| apply(member, at(2, 4)));
+    assert_stops("goes beyond the applied", |member| member.purge(at(2, 2), done()));
+    assert_stops("goes beyond the committed", |member| apply(member, at(2, 4)));
     assert_stops("but the log ends at", |member| member.save_committed(at(2, 5)));
 }
 

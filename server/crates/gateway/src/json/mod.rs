@@ -74,7 +74,7 @@ impl<S: LocalService> Gateway<S> {
         Self { services, limits, streams: Arc::new(Semaphore::new(streams_max)) }
     }
 
-    /// Handles a request below [`PREFIX`].
+    /// Handles a request under [`PREFIX`].
     pub async fn call(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
         // Boxed, because the future's type would exceed the compiler's recursion limit.
         let result: BoxFuture<'_, _> = Box::pin(self.handle(request));

@@ -169,7 +169,7 @@ async fn serve<S: LocalService>(gateway: Gateway<S>, call: Request<()>, upgraded
         () = receive => {}
         () = respond => {}
     }
-    // The client may be gone already.
+    // The client may already be gone.
     let _ = outgoing.close().await;
 }
 

@@ -136,7 +136,7 @@ impl<S: LocalService> RequestContext<S> {
         Ok(response)
     }
 
-    /// Fails when the history from `revision` on has been compacted, so that the client gets 410 instead of a
+    /// Fails when the history starting at `revision` has been compacted, so that the client gets 410 instead of a
     /// stream that ends immediately.
     async fn check_not_compacted(
         &self,

@@ -164,7 +164,7 @@ impl AuthManager {
         AuthBatch { state: self.state(), changed: false, tokens: Vec::new() }
     }
 
-    /// Publishes the changes of a batch once it has been written.
+    /// Publishes a batch's changes once the batch has been written.
     pub fn publish(&self, batch: AuthBatch) {
         for change in batch.tokens {
             self.apply_token_change(change);

@@ -28,7 +28,7 @@ struct State {
     queue: ExpiryQueue,
     /// The last term in which this member was the primary lessor, or 0.
     ///
-    /// Deadlines are valid for one term only. A member can lose and regain the leadership without noticing, and
+    /// Deadlines are valid for one term only. A member can lose and regain leadership without noticing, and
     /// another leader may have renewed leases in between.
     term: Term,
 }
@@ -140,7 +140,7 @@ impl LeaseManager {
         Ok(renewal)
     }
 
-    /// Resolves at the next change of leases or leadership after this call.
+    /// Resolves at the next lease or leadership change after this call.
     pub fn changed(&self) -> Notified<'_> {
         self.changed.notified()
     }
@@ -189,7 +189,7 @@ impl LeaseManager {
 mod tests {
     use super::*;
 
-    /// The member loses and regains the leadership without noticing. The leader of term 2 may have renewed the lease,
+    /// The member loses and regains leadership without noticing. The leader of term 2 may have renewed the lease,
     /// so the deadline from term 1 is meaningless.
     #[tokio::test(start_paused = true)]
     async fn deadlines_of_an_earlier_term_are_ignored() {

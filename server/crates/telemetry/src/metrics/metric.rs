@@ -9,11 +9,11 @@ use prometheus::{
 /// One metric.
 #[derive(Clone, Copy, Debug)]
 pub struct Metric {
-    /// Its name.
+    /// The metric name.
     pub name: &'static str,
-    /// Its type.
+    /// The metric type.
     pub kind: Kind,
-    /// Its labels.
+    /// The label names.
     pub labels: &'static [&'static str],
     /// The text of its `# HELP` line.
     pub help: &'static str,
