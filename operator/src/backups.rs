@@ -340,12 +340,12 @@ pub async fn reconcile_schedule_once(
     let clusters: Api<MetaStoreCluster> = Api::namespaced(context.client.clone(), &namespace);
     let clusters = clusters.list(&ListParams::default()).await?;
     let new_clusters = clusters.iter().filter(|cluster| !is_bootstrapped(cluster));
-    let seeds = new_clusters.filter_map(|cluster| {
+    let bootstraps = new_clusters.filter_map(|cluster| {
         let restore = cluster.spec.bootstrap.restore.as_ref()?;
         restore.backup_ref.as_ref()
     });
     let observed = ScheduleObservation {
-        in_use: restores.chain(seeds).map(|backup| backup.name.clone()).collect(),
+        in_use: restores.chain(bootstraps).map(|backup| backup.name.clone()).collect(),
         generation: schedule.metadata.generation.unwrap_or(0),
         created_at: schedule.creation_timestamp().map(|time| time.0),
         run_now: schedule.annotations().get(names::RUN_NOW_ANNOTATION).cloned(),

@@ -93,7 +93,7 @@ fn range_end(range: &KeyRange) -> Bytes {
 }
 
 /// Returns a compare on a key's mod revision. 0 means that the key is missing.
-pub fn is_unchanged(key: Bytes, mod_revision: i64) -> Compare {
+pub fn mod_revision_equals(key: Bytes, mod_revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),
@@ -279,7 +279,7 @@ impl Cluster {
                 ..PutRequest::default()
             };
             let request = TxnRequest {
-                compare: vec![is_unchanged(bitmap.key, bitmap.mod_revision)],
+                compare: vec![mod_revision_equals(bitmap.key, bitmap.mod_revision)],
                 success: vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }],
                 failure: Vec::new(),
             };

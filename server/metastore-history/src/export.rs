@@ -225,7 +225,7 @@ impl Store {
                     last.insert(key.to_vec(), row.revision)
                 };
             }
-            match LeaseOfPair::decode(row.pair)?.lease {
+            match LeaseOnlyKeyValue::decode(row.pair)?.lease {
                 0 => leased.remove(key),
                 id => leased.insert(key.to_vec(), id),
             };
@@ -282,7 +282,7 @@ impl Store {
 
 /// A `KeyValue`, of which only the lease is decoded.
 #[derive(Message)]
-struct LeaseOfPair {
+struct LeaseOnlyKeyValue {
     #[prost(int64, tag = "6")]
     lease: i64,
 }

@@ -48,7 +48,7 @@ pub async fn run(
     selection: &Selection,
     json_output: bool,
 ) -> anyhow::Result<()> {
-    let progress = ProgressLines::of("Searching the history");
+    let progress = ProgressLines::with_message("Searching the history");
     let audit = AuditLog::read(flags.audit_log.as_deref())?;
     let is_archive = matches!(reader.source, Source::Archive(_));
     let since = flags.since.or(is_archive.then(|| RestorePoint::TimeMs(now_ms() - DAY_MS)));

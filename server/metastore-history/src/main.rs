@@ -329,7 +329,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
                 planned_at: None,
                 key: key.as_deref(),
             };
-            let progress = ProgressLines::of("Searching the history");
+            let progress = ProgressLines::with_message("Searching the history");
             let past = search.past_state(at).await?;
             drop(progress);
             let pairs: Vec<_> =
@@ -352,7 +352,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         Command::Archive(flags) => archiver::run(flags, endpoints, options?, key).await,
         Command::Status { from, verify } => {
             let directory = verify.then_some(scratch_dir.as_path());
-            let progress = ProgressLines::of("Reading the archive");
+            let progress = ProgressLines::with_message("Reading the archive");
             let status = status::Status::read(&bucket(&from)?, directory).await?;
             drop(progress);
             let mut lines = status.lines();

@@ -26,7 +26,7 @@ impl ProgressLines {
         }))
     }
 
-    pub fn of(step: &'static str) -> Self {
+    pub fn with_message(step: &'static str) -> Self {
         Self::start(move || step.to_owned())
     }
 }

@@ -33,7 +33,7 @@ pub enum Source {
 impl Flags {
     pub async fn open(&self, key: Option<String>, scratch_dir: &Path) -> anyhow::Result<Source> {
         let Some(from) = &self.from else { return Ok(Source::Cluster) };
-        let _progress = ProgressLines::of("Reading --from");
+        let _progress = ProgressLines::with_message("Reading --from");
         let is_artifact = from.ends_with(COMPRESSED_SUFFIX) || from.ends_with(ENCRYPTED_SUFFIX);
         let is_remote = from.contains("://");
         let is_file = if is_remote {

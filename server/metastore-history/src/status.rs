@@ -42,7 +42,7 @@ pub struct TimelineStatus {
 
 impl Status {
     /// Builds a partial status from the file listings, without reading the files.
-    pub fn of(timelines: &[Timeline]) -> Self {
+    pub fn from_timelines(timelines: &[Timeline]) -> Self {
         let describe = |timeline: &Timeline| {
             let first = timeline.snapshots.first();
             let snapshots = timeline.snapshots.iter().map(|file| file.bytes);
@@ -78,7 +78,7 @@ impl Status {
     /// Reads the status from the bucket. If `scratch_dir` is given, also verifies all files.
     pub async fn read(bucket: &Bucket, scratch_dir: Option<&Path>) -> anyhow::Result<Self> {
         let timelines = Timeline::open_selected(bucket, None).await?;
-        let mut status = Self::of(&timelines);
+        let mut status = Self::from_timelines(&timelines);
         for (index, timeline) in timelines.iter().enumerate() {
             let (mut end, damage) = timeline.end().await?;
             // A recent snapshot can be newer than the last change file.

@@ -19,7 +19,7 @@ use metastore_proto::{KeyValue, rpc};
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::cluster::{Cluster, RpcError, is_etcd_error, is_unchanged};
+use crate::cluster::{Cluster, RpcError, is_etcd_error, mod_revision_equals};
 use crate::format::{Changes, Event, History, Position};
 use crate::kubernetes::{NAMESPACES, SERVICES};
 use crate::past::{NoDeletion, PastState, RestorePointSearch};
@@ -196,7 +196,7 @@ pub async fn run(
     let reverts_edits = flags.options.exact || flags.options.overwrite;
     let search =
         RestorePointSearch { reader, selection, reverts_edits, planned_at: flags.planned_at, key };
-    let progress = ProgressLines::of("Searching the history");
+    let progress = ProgressLines::with_message("Searching the history");
     let past = search.past_state(flags.at).await?;
     drop(progress);
     let mut undo = Undo::new(reader.cluster, &past, flags, key, print);
@@ -243,7 +243,7 @@ impl<'a> Undo<'a> {
         let header = cluster.header(&past.selection.probe_key()).await?;
         self.saved.base =
             Position { cluster_id: header.cluster_id, revision: header.revision, digest: 0 };
-        let progress = ProgressLines::of("Planning");
+        let progress = ProgressLines::with_message("Planning");
         let (mut plan, current) = self.plan(&flags.options).await?;
         drop(progress);
         let terminating = self.terminating_containers(&plan, &current);
@@ -293,7 +293,7 @@ impl<'a> Undo<'a> {
         let needs_recheck = !terminating.is_empty() || created.iter().any(is_at_risk);
         if needs_recheck && !flags.recheck_after.is_zero() {
             let revisions = self.report.revisions.len();
-            self.repair(created, &terminating).await?;
+            self.recheck(created, &terminating).await?;
             if flags.command_name.is_some() && self.report.revisions.len() > revisions {
                 self.print_revert_command();
             }
@@ -629,7 +629,7 @@ impl<'a> Undo<'a> {
     /// `deletionTimestamp` keeps other controllers from recreating the deleted objects.
     async fn wait_for_deletion_passes(&self, terminating: &BTreeSet<Bytes>) -> anyhow::Result<()> {
         let (cluster, past, selection) = (self.cluster, self.past, &self.past.selection);
-        let _progress = ProgressLines::of("Waiting for the controller to pause");
+        let _progress = ProgressLines::with_message("Waiting for the controller to pause");
         let range = prefix_range(selection.registry.0.as_bytes());
         let newest = cluster.header(&range).await?.revision;
         let mut first = newest;
@@ -723,7 +723,7 @@ impl<'a> Undo<'a> {
     }
 
     /// Waits for `--recheck-after`, then restores the objects that a controller has deleted again.
-    async fn repair(
+    async fn recheck(
         &mut self,
         mut done: Vec<Write>,
         terminating: &BTreeSet<Bytes>,
@@ -851,7 +851,7 @@ impl<'a> Undo<'a> {
         if !ports.is_empty() {
             self.cluster.reserve_node_ports(registry, &ports).await?;
         }
-        let _progress = ProgressLines::of("Writing");
+        let _progress = ProgressLines::with_message("Writing");
         let mut failed: BTreeMap<Bytes, (String, Item)> = BTreeMap::new();
         for (position, wave) in writes.chunk_by(|a, b| a.wave == b.wave).enumerate() {
             if position > 0 && wave[0].wave > 0 {
@@ -1086,7 +1086,7 @@ fn conditional_txn(unit: &[Write]) -> TxnRequest {
     TxnRequest {
         compare: conditions
             .into_iter()
-            .map(|(key, revision)| is_unchanged(key, revision))
+            .map(|(key, revision)| mod_revision_equals(key, revision))
             .collect(),
         success: unit.iter().map(operation).collect(),
         failure: Vec::new(),

@@ -52,7 +52,7 @@ pub fn plan(config: &Config) -> Result<Vec<EndpointPlan>, TlsError> {
 }
 
 fn add(plans: &mut Vec<EndpointPlan>, url: &ListenUrl, traffic: Traffic) -> Result<(), TlsError> {
-    let address = Address::of(url).map_err(|error| TlsError::Settings(error.to_string()))?;
+    let address = Address::from_url(url).map_err(|error| TlsError::Settings(error.to_string()))?;
     let secure = url.scheme.is_secure();
     let is_ephemeral = matches!(&address, Address::Tcp(address) if address.port() == 0);
     let existing = plans.iter_mut().find(|plan| plan.address == address && !is_ephemeral);

@@ -125,7 +125,7 @@ pub fn bind_peers(config: &Config) -> Result<Vec<PeerSocket>, RunError> {
     let mut addresses: BTreeMap<_, (Option<_>, bool)> = BTreeMap::new();
     for url in &config.listen_peer_urls {
         warn_if_plaintext(url, settings, "HTTP", "peer-url");
-        let address = Address::of(url)?;
+        let address = Address::from_url(url)?;
         if url.scheme.is_secure() && tls.is_none() {
             return Err(TlsError::Settings(format!(
                 "cannot listen on TLS for {address}: KeyFile and CertFile are not presented"

@@ -281,7 +281,7 @@ struct Checkpoint {
 }
 
 impl Checkpoint {
-    fn of(harness: &Harness) -> Self {
+    fn capture(harness: &Harness) -> Self {
         let world = harness.server.world.lock();
         Self { objects: world.objects.clone(), state: world.state.clone() }
     }
@@ -322,7 +322,7 @@ async fn lifecycle_survives_a_crash_after_any_single_write() {
         let harness = checkpoint.start(FaultInjector::default()).await;
         scenario.begin(&harness);
         let mut passes = Vec::new();
-        let save_checkpoint = |changes| passes.push((changes, Checkpoint::of(&harness)));
+        let save_checkpoint = |changes| passes.push((changes, Checkpoint::capture(&harness)));
         scenario.run_with(&harness, "no faults", save_checkpoint).await;
         let changes = harness.server.changes.lock().clone();
         let is_in_shard = |(index, _): &(usize, &String)| *index as u64 % shards == shard;
@@ -340,7 +340,7 @@ async fn lifecycle_survives_a_crash_after_any_single_write() {
             })
             .await;
         calls.extend(changes);
-        checkpoint = Checkpoint::of(&harness);
+        checkpoint = Checkpoint::capture(&harness);
     }
     for method in [
         "MemberAdd",

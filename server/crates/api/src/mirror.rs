@@ -49,7 +49,7 @@ pub async fn status(
         let revision = tokio::time::timeout(SOURCE_TIMEOUT, mirror.source_revision()).await;
         response.source_revision = revision.unwrap_or(0);
         if let Some(direct_write) = keyspace.mirror().last_direct_write() {
-            response.direct_writes = direct_write.changes;
+            response.direct_writes = direct_write.count;
             response.direct_write_seconds_ago = direct_write.at.elapsed().as_secs();
             response.direct_write_key = direct_write.key;
         }

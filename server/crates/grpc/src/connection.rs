@@ -168,7 +168,7 @@ async fn peek(stream: &TcpStream) -> io::Result<Option<Protocol>> {
     let mut first = [0; PREFACE.len()];
     match within_header_timeout(stream.peek(&mut first)).await? {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),
-        length => Ok(Protocol::of(&first[..length])),
+        length => Ok(Protocol::detect(&first[..length])),
     }
 }
 
@@ -180,7 +180,7 @@ async fn detect_protocol(mut stream: BoxedStream) -> io::Result<(Protocol, Boxed
             if stream.read_buf(&mut first).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            if let Some(protocol) = Protocol::of(&first) {
+            if let Some(protocol) = Protocol::detect(&first) {
                 return Ok(protocol);
             }
         }

@@ -79,7 +79,7 @@ impl Counters {
         }
     }
 
-    fn of(rpc: &Rpc) -> &'static Self {
+    fn for_rpc(rpc: &Rpc) -> &'static Self {
         &COUNTERS[rpc.position()]
     }
 
@@ -139,7 +139,7 @@ impl CountedCall {
     /// Counts the start of a call with these headers.
     #[must_use]
     pub fn start(rpc: &Rpc, headers: &HeaderMap) -> Self {
-        let counters = Counters::of(rpc);
+        let counters = Counters::for_rpc(rpc);
         counters.started.fetch_add(1, Ordering::Relaxed);
         Self {
             counters,
@@ -212,7 +212,7 @@ where
     let request = request.map(|inner| {
         tonic::body::Body::new(CountedRequestBody {
             inner,
-            counters: Counters::of(rpc),
+            counters: Counters::for_rpc(rpc),
             messages: MessageCounter::default(),
         })
     });
@@ -417,7 +417,7 @@ mod tests {
         call.end(Code::Ok);
         call.end(Code::Internal);
         drop(call);
-        let counters = Counters::of(&rpc::WATCH);
+        let counters = Counters::for_rpc(&rpc::WATCH);
         let count = |code: Code| counters.handled[code as usize].load(Ordering::Relaxed);
         assert_eq!((count(Code::Cancelled), count(Code::Ok), counters.finished()), (1, 1, 2));
     }

@@ -14,7 +14,7 @@ pub(crate) enum Protocol {
 
 impl Protocol {
     /// Detects the protocol from the first bytes. Returns `None` if more are needed.
-    pub(crate) fn of(first: &[u8]) -> Option<Self> {
+    pub(crate) fn detect(first: &[u8]) -> Option<Self> {
         match first {
             [] => None,
             [HANDSHAKE_RECORD_TYPE, ..] => Some(Self::Tls),
@@ -40,7 +40,7 @@ mod tests {
             (b"GET / HTTP/1.1", Some(Protocol::Http1)),
             (&[0x16, 3, 1], Some(Protocol::Tls)),
         ] {
-            assert_eq!(Protocol::of(first), protocol, "{first:?}");
+            assert_eq!(Protocol::detect(first), protocol, "{first:?}");
         }
     }
 }

@@ -140,7 +140,7 @@ impl Mirror {
             blockers.push(format!(
                 "clients still write to the source cluster directly: {} writes, the last one {} s ago, key {:?}; point them at this \
                  cluster, or pass --accept-direct-writers",
-                direct_write.changes,
+                direct_write.count,
                 direct_write.at.elapsed().as_secs(),
                 direct_write.key
             ));

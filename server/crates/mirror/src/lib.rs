@@ -79,7 +79,7 @@ impl Mirror {
     ) -> Arc<Self> {
         keyspace.set_source(Arc::clone(&source) as _);
         // Remove a snapshot file left behind by a killed process.
-        drop(SnapshotFile::of(&directory));
+        drop(SnapshotFile::in_directory(&directory));
         let mirror = Arc::new(Self {
             keyspace,
             source,

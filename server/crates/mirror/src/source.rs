@@ -62,7 +62,7 @@ pub struct SnapshotFile(PathBuf);
 
 impl SnapshotFile {
     /// The snapshot file in this directory. It may not exist.
-    pub(crate) fn of(directory: &Path) -> Self {
+    pub(crate) fn in_directory(directory: &Path) -> Self {
         Self(directory.join("source.db"))
     }
 
@@ -255,7 +255,7 @@ impl SourceCluster {
         let response = self.cluster.stream(path, &HeaderMap::new(), body).await;
         let response = response.map_err(|status| to_request_error(&status))?;
         let mut responses = Responses::new(response.map(ResponseBody::streaming));
-        let snapshot = SnapshotFile::of(directory);
+        let snapshot = SnapshotFile::in_directory(directory);
         let file = tokio::fs::File::create(&snapshot.0).await;
         let mut file = file.map_err(|error| failed(&error))?;
         let mut written = 0;

@@ -43,7 +43,7 @@ impl Address {
     ///
     /// # Errors
     /// `InvalidInput` if the host is not an IP address or `localhost`, or the resolver's error for an unknown zone.
-    pub fn of(url: &ListenUrl) -> io::Result<Self> {
+    pub fn from_url(url: &ListenUrl) -> io::Result<Self> {
         if let Some(path) = url.socket_path() {
             return Ok(Self::Unix(PathBuf::from(path)));
         }

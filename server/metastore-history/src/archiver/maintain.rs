@@ -126,7 +126,7 @@ pub async fn run(archiver: &Archiver) {
 async fn list(archiver: &Archiver, number: u32) -> anyhow::Result<(Timeline, u64)> {
     let timelines = Timeline::all(&archiver.bucket).await?;
     let mut progress = archiver.progress.lock();
-    progress.listed_status = Status::of(&timelines);
+    progress.listed_status = Status::from_timelines(&timelines);
     let timeline = timelines.into_iter().find(|timeline| timeline.number == number);
     Ok((
         timeline.with_context(|| format!("timeline {number} is missing from the bucket"))?,

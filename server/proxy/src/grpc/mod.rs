@@ -199,7 +199,7 @@ fn bind_metrics(
     if secure && tls.is_none() {
         bail!("cannot listen on TLS for {url}: KeyFile and CertFile are not presented");
     }
-    let address = Address::of(&parsed)?;
+    let address = Address::from_url(&parsed)?;
     let socket = BoundSocket::bind(&address, false)?;
     tracing::info!(address = url, "gRPC proxy listening for metrics");
     Ok((socket, endpoint(tls.filter(|_| secure), Traffic::Metrics)?))

@@ -35,7 +35,7 @@ use crate::peers::{BoxedStream, PeerAddress};
 
 pub use negotiation::negotiate;
 pub(crate) use peers::Peers;
-pub use tcp::{TcpConnector, prepare as prepare_tcp};
+pub use tcp::{TcpConnector, set_tcp_options};
 
 /// Opens connections to peers.
 pub trait Connector: Send + Sync + 'static {

@@ -22,7 +22,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// An I/O error if `setsockopt` fails. Drop the connection.
-pub fn prepare(stream: &TcpStream) -> io::Result<()> {
+pub fn set_tcp_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);
     let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL);
@@ -46,7 +46,7 @@ impl Connector for TcpConnector {
                 ));
             };
             let stream = TcpStream::connect((host.as_str(), *port)).await?;
-            prepare(&stream)?;
+            set_tcp_options(&stream)?;
             Ok(Box::new(stream) as BoxedStream)
         })
     }
@@ -66,7 +66,7 @@ impl Listener for SharedTcpListener {
             let (stream, _) = self.listener.accept().await?;
             let handler = self.handler.clone();
             Ok(Box::pin(async move {
-                prepare(&stream)?;
+                set_tcp_options(&stream)?;
                 negotiate(Box::new(stream), &*handler).await
             }) as Negotiation)
         })

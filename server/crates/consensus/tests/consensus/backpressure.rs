@@ -184,7 +184,7 @@ async fn a_follower_with_a_blocked_disk_does_not_block_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_above_the_concurrency_limit_are_queued() {
-    let cluster = Cluster::of(2, stable_options()).await;
+    let cluster = Cluster::with_voters(2, stable_options()).await;
     let bodies: Vec<[u8; 4]> = (0..5000_u32).map(u32::to_be_bytes).collect();
     let responses = bodies.iter().map(|body| {
         let body = bytes::Bytes::copy_from_slice(body);
@@ -198,7 +198,7 @@ async fn calls_above_the_concurrency_limit_are_queued() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn excess_reads_join_the_next_read_index_round() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     cluster.propose("before").await;
     for member in [leader, leader % 3 + 1] {

@@ -178,7 +178,7 @@ impl Cluster {
     }
 
     /// Starts voters 1 to `size` and waits for a leader.
-    pub async fn of(size: u64, options: ConsensusOptions) -> Self {
+    pub async fn with_voters(size: u64, options: ConsensusOptions) -> Self {
         let mut cluster = Self::new(options);
         for member in 1..=size {
             let directory = cluster.directory.path().join(member.to_string());

@@ -23,7 +23,7 @@ use super::cluster::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_follower_catches_up() {
-    let mut cluster = Cluster::of(3, test_options()).await;
+    let mut cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
     cluster.propose_many(10).await;
@@ -37,7 +37,7 @@ async fn a_restarted_follower_catches_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_leader_is_replaced_and_returns_as_a_follower() {
-    let mut cluster = Cluster::of(3, test_options()).await;
+    let mut cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     cluster.propose_many(50).await;
     cluster.stop(leader).await;
@@ -51,7 +51,7 @@ async fn a_dead_leader_is_replaced_and_returns_as_a_follower() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_restart_loses_nothing() {
-    let mut cluster = Cluster::of(3, test_options()).await;
+    let mut cluster = Cluster::with_voters(3, test_options()).await;
     cluster.propose_many(300).await;
     for member in 1..=3 {
         cluster.stop(member).await;
@@ -66,7 +66,7 @@ async fn a_full_restart_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_follower_is_retried_with_backoff() {
-    let mut cluster = Cluster::of(3, test_options()).await;
+    let mut cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
     cluster.stop(follower).await;
@@ -90,7 +90,7 @@ async fn a_dead_follower_is_retried_with_backoff() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     cluster.propose("before").await;
     cluster.network.isolate(leader);
@@ -121,7 +121,7 @@ async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
     let term = cluster.consensus(leader).term();
@@ -159,7 +159,7 @@ async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_connection_is_detected_and_replaced() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::with_voters(3, test_options()).await;
     let caller = cluster.consensus(1);
     let call = || caller.call_peer(MemberId(2), ECHO, Bytes::from_static(b"hello"), TIMEOUT);
     assert_eq!(call().await.unwrap(), "hello");
@@ -177,7 +177,7 @@ async fn a_dead_connection_is_detected_and_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_not_transferred_to_an_unresponsive_member() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let target = leader % 3 + 1;
     cluster.network.isolate(target);
@@ -196,7 +196,7 @@ async fn leadership_is_not_transferred_to_an_unresponsive_member() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_transfer_does_not_stop_writes() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let target = leader % 3 + 1;
     // The target still looks healthy when the transfer starts.
@@ -214,7 +214,7 @@ async fn a_failed_transfer_does_not_stop_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_of_a_wiped_follower_requires_a_quorum_of_the_others() {
-    let mut cluster = Cluster::of(3, test_options()).await;
+    let mut cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
     cluster.propose_many(50).await;
@@ -382,7 +382,7 @@ async fn disk_reads_of_old_entries_do_not_block_the_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_another_cluster_is_rejected() {
-    let cluster = Cluster::of(1, test_options()).await;
+    let cluster = Cluster::with_voters(1, test_options()).await;
     let other_directory = tempfile::tempdir().unwrap();
     // A separate data directory on the same network, with member 1 configured as a peer.
     let options = ConsensusOptions { cluster_id: CLUSTER + 1, ..test_options() };
@@ -401,7 +401,7 @@ async fn a_member_of_another_cluster_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_non_peer_connection_reaches_the_handler_intact() {
-    let cluster = Cluster::of(1, test_options()).await;
+    let cluster = Cluster::with_voters(1, test_options()).await;
     let Some(PeerAddress::Tcp { host, port, .. }) = cluster.network.address(1) else {
         panic!("the test network is TCP");
     };

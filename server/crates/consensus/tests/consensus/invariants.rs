@@ -167,7 +167,7 @@ fn a_change_of_leader_violates_nothing() {
 /// Two of three members lose their disks and start over, so their leader lacks what the third has committed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_stops_when_its_leader_has_diverged() {
-    let mut cluster = Cluster::of(3, test_options()).await;
+    let mut cluster = Cluster::with_voters(3, test_options()).await;
     cluster.propose_many(20).await;
     cluster.converge().await;
     let history = cluster.member(3).state_machine.commands();
@@ -193,7 +193,7 @@ async fn a_member_stops_when_its_leader_has_diverged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forced_new_cluster_violates_nothing() {
-    let mut cluster = Cluster::of(3, test_options()).await;
+    let mut cluster = Cluster::with_voters(3, test_options()).await;
     cluster.propose("before").await;
     cluster.converge().await;
     for member in 1..=3 {

@@ -11,7 +11,7 @@ use super::cluster::{Cluster, ECHO, TIMEOUT, eventually, test_options, with_time
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_member_grows_to_three_by_promoting_learners() {
-    let mut cluster = Cluster::of(1, test_options()).await;
+    let mut cluster = Cluster::with_voters(1, test_options()).await;
     cluster.propose_many(100).await;
     for member in [2, 3] {
         cluster.start(member);
@@ -44,7 +44,7 @@ async fn a_single_member_grows_to_three_by_promoting_learners() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_changes_are_rejected_with_a_reason() {
-    let mut cluster = Cluster::of(1, test_options()).await;
+    let mut cluster = Cluster::with_voters(1, test_options()).await;
     use MembershipChange::{AddLearner, Promote, Remove};
     for (invalid, error) in [
         (AddLearner(MemberId(1)), ChangeError::Exists(MemberId(1))),
@@ -70,7 +70,7 @@ async fn invalid_changes_are_rejected_with_a_reason() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_without_a_quorum_times_out() {
     let options = ConsensusOptions { change_timeout: Duration::from_millis(500), ..test_options() };
-    let cluster = Cluster::of(1, options).await;
+    let cluster = Cluster::with_voters(1, options).await;
     // Member 9 is not running, so the new quorum of two is unreachable.
     cluster.change(1, MembershipChange::AddLearner(MemberId(9))).await.unwrap();
     assert_eq!(
@@ -84,7 +84,7 @@ async fn a_change_without_a_quorum_times_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_voter_is_notified() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let removed = leader % 3 + 1;
     cluster.change(leader, MembershipChange::Remove(MemberId(removed))).await.unwrap();
@@ -98,7 +98,7 @@ async fn a_removed_voter_is_notified() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_member_is_notified_on_an_existing_connection() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let removed = leader % 3 + 1;
     let call =
@@ -111,7 +111,7 @@ async fn a_removed_member_is_notified_on_an_existing_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_learner_is_notified() {
-    let mut cluster = Cluster::of(1, test_options()).await;
+    let mut cluster = Cluster::with_voters(1, test_options()).await;
     cluster.start(2);
     cluster.change(1, MembershipChange::AddLearner(MemberId(2))).await.unwrap();
     eventually("the learner discovers the leader", || {
@@ -127,7 +127,7 @@ async fn a_removed_learner_is_notified() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_removes_itself_steps_down() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     cluster.change(leader, MembershipChange::Remove(MemberId(leader))).await.unwrap();
     // The removed member briefly remains the Raft leader.
@@ -155,7 +155,7 @@ async fn a_leader_that_removes_itself_steps_down() {
 /// The removed voter may have acknowledged a write that the leader has not applied yet.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_voter_serves_no_stale_read_after_a_removal() {
-    let cluster = Cluster::of(2, test_options()).await;
+    let cluster = Cluster::with_voters(2, test_options()).await;
     let leader = cluster.leader().await;
     let removed = 3 - leader;
     cluster.propose("first").await;
@@ -187,7 +187,7 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sole_voter_serves_no_read_older_than_its_learner() {
-    let mut cluster = Cluster::of(1, test_options()).await;
+    let mut cluster = Cluster::with_voters(1, test_options()).await;
     cluster.propose("first").await;
     cluster.start(2);
     cluster.change(1, MembershipChange::AddLearner(MemberId(2))).await.unwrap();

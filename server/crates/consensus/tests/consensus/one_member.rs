@@ -11,7 +11,7 @@ use super::cluster::{Cluster, eventually, open_log, test_options, with_timeout};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sole_member_elects_itself_proposes_and_reads() {
-    let mut cluster = Cluster::of(1, test_options()).await;
+    let mut cluster = Cluster::with_voters(1, test_options()).await;
     let consensus = cluster.consensus(1);
     let first = consensus.propose(Bytes::from_static(b"a")).await.unwrap();
     let second = consensus.propose(Bytes::from_static(b"b")).await.unwrap();
@@ -35,7 +35,7 @@ async fn a_sole_member_elects_itself_proposes_and_reads() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn single_member_reads_are_linearizable_without_read_index_rounds() {
-    let cluster = Cluster::of(1, test_options()).await;
+    let cluster = Cluster::with_voters(1, test_options()).await;
     let consensus = cluster.consensus(1);
     for number in 0..200 {
         consensus.propose(format!("{number}").into()).await.unwrap();
@@ -47,7 +47,7 @@ async fn single_member_reads_are_linearizable_without_read_index_rounds() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_member_replays_its_log() {
-    let mut cluster = Cluster::of(1, test_options()).await;
+    let mut cluster = Cluster::with_voters(1, test_options()).await;
     cluster.propose_many(600).await;
     assert!(cluster.member(1).state_machine.largest_batch.load(Ordering::Relaxed) <= 256);
     let before = cluster.member(1).state_machine.commands();
@@ -62,7 +62,7 @@ async fn a_restarted_member_replays_its_log() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proposal_for_another_term_is_rejected() {
-    let cluster = Cluster::of(1, test_options()).await;
+    let cluster = Cluster::with_voters(1, test_options()).await;
     let consensus = cluster.consensus(1);
     let term = consensus.term();
     consensus.propose_in_term(Bytes::from_static(b"now"), term).await.unwrap();
@@ -74,7 +74,7 @@ async fn a_proposal_for_another_term_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_member_returns_stopped() {
-    let mut cluster = Cluster::of(1, test_options()).await;
+    let mut cluster = Cluster::with_voters(1, test_options()).await;
     let consensus = cluster.consensus(1).clone();
     cluster.stop(1).await;
     let proposed = with_timeout("a response", consensus.propose(Bytes::from_static(b"late"))).await;
@@ -89,7 +89,7 @@ async fn a_stopped_member_returns_stopped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_state_machine_is_fatal() {
-    let cluster = Cluster::of(1, test_options()).await;
+    let cluster = Cluster::with_voters(1, test_options()).await;
     let consensus = cluster.consensus(1);
     let failed = with_timeout("a response", consensus.propose(Bytes::from_static(b"fail"))).await;
     assert!(matches!(failed.err(), Some(ProposeError::Unknown | ProposeError::Stopped)));

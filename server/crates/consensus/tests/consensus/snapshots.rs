@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use metastore_consensus::state_machine::StateMachine;
-use metastore_consensus::{ConsensusOptions, MembershipChange, prepare_tcp};
+use metastore_consensus::{ConsensusOptions, MembershipChange, set_tcp_options};
 use metastore_proto::MemberId;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
@@ -32,7 +32,7 @@ async fn propose_until_purged(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_begins_at_the_snapshot() {
-    let mut cluster = Cluster::of(1, options()).await;
+    let mut cluster = Cluster::with_voters(1, options()).await;
     propose_until_purged(&cluster).await;
     let before = cluster.read(1).await;
     cluster.stop(1).await;
@@ -46,7 +46,7 @@ async fn a_restart_begins_at_the_snapshot() {
 async fn few_large_entries_do_not_fill_the_disk() {
     const LOG_BYTES_MAX: u64 = 4 << 20;
     let options = ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..test_options() };
-    let cluster = Cluster::of(1, options).await;
+    let cluster = Cluster::with_voters(1, options).await;
     for _ in 0..64 {
         cluster.propose(vec![0; 256 << 10]).await;
     }
@@ -58,7 +58,7 @@ async fn few_large_entries_do_not_fill_the_disk() {
 async fn a_member_that_restarts_often_does_not_fill_the_disk() {
     const LOG_BYTES_MAX: u64 = 4 << 20;
     let options = ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..test_options() };
-    let mut cluster = Cluster::of(1, options).await;
+    let mut cluster = Cluster::with_voters(1, options).await;
     for _ in 0..12 {
         for _ in 0..4 {
             cluster.propose(vec![0; 256 << 10]).await;
@@ -83,7 +83,7 @@ async fn assert_log_shrinks(cluster: &Cluster, bytes_max: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_behind_the_purged_log_gets_a_snapshot() {
-    let mut cluster = Cluster::of(3, options()).await;
+    let mut cluster = Cluster::with_voters(3, options()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
     cluster.propose_many(5).await;
@@ -104,7 +104,7 @@ async fn a_follower_behind_the_purged_log_gets_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_learner_begins_with_a_snapshot() {
-    let mut cluster = Cluster::of(1, options()).await;
+    let mut cluster = Cluster::with_voters(1, options()).await;
     propose_until_purged(&cluster).await;
     cluster.start(2);
     cluster.change(1, MembershipChange::AddLearner(MemberId(2))).await.unwrap();
@@ -131,7 +131,7 @@ async fn add_by_snapshot(cluster: &Cluster, leader: u64, added: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_snapshot_predates_its_log_builds_a_new_one() {
-    let mut cluster = Cluster::of(1, options()).await;
+    let mut cluster = Cluster::with_voters(1, options()).await;
     propose_until_purged(&cluster).await;
     cluster.start(2);
     let discards = &cluster.member(2).state_machine.discards_installed;
@@ -148,7 +148,7 @@ async fn a_leader_whose_snapshot_predates_its_log_builds_a_new_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gap_between_store_and_log_is_rejected() {
-    let mut cluster = Cluster::of(1, options()).await;
+    let mut cluster = Cluster::with_voters(1, options()).await;
     propose_until_purged(&cluster).await;
     cluster.stop(1).await;
     let store = cluster.directory.path().join("1/state_machine");
@@ -165,7 +165,7 @@ async fn a_connection_survives_a_stalled_receiver() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let mut sender = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-    prepare_tcp(&sender).unwrap();
+    set_tcp_options(&sender).unwrap();
     let (mut receiver, _) = listener.accept().await.unwrap();
     let sending = tokio::spawn(async move { sender.write_all(&vec![7; BYTES]).await });
     tokio::time::sleep(STALL).await;

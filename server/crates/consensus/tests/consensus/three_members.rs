@@ -12,7 +12,7 @@ use super::cluster::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn direct_and_forwarded_writes_are_readable_on_all_members() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
     cluster.propose("direct").await;
@@ -48,7 +48,7 @@ async fn direct_and_forwarded_writes_are_readable_on_all_members() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_reads_are_linearizable() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::with_voters(3, test_options()).await;
     for number in 0..50 {
         cluster.propose(format!("{number}")).await;
         let observed = cluster.read(number % 3 + 1).await.len() as u64;
@@ -58,7 +58,7 @@ async fn follower_reads_are_linearizable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_are_sent_once_to_each_follower() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::with_voters(3, test_options()).await;
     for _ in 0..5 {
         cluster.propose_many(1000).await;
     }
@@ -75,7 +75,7 @@ async fn entries_are_sent_once_to_each_follower() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn application_calls_are_pipelined_and_time_out() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::with_voters(3, test_options()).await;
     let caller = cluster.consensus(1).clone();
     let hanging = {
         let caller = caller.clone();
@@ -104,7 +104,7 @@ async fn application_calls_are_pipelined_and_time_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_oversized_command_is_replicated() {
-    let cluster = Cluster::of(3, stable_options()).await;
+    let cluster = Cluster::with_voters(3, stable_options()).await;
     let large = vec![b'x'; 5 * 1024 * 1024];
     cluster.propose(large.clone()).await;
     cluster.propose("small").await;
@@ -116,7 +116,7 @@ async fn an_oversized_command_is_replicated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_transferred() {
-    let cluster = Cluster::of(3, test_options()).await;
+    let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let target = leader % 3 + 1;
     cluster.propose_many(100).await;

@@ -23,7 +23,7 @@ pub struct DirectWrite {
     /// One of the changed keys, possibly truncated.
     pub key: String,
     /// The number of direct writes. Resets after a minute without any.
-    pub changes: u64,
+    pub count: u64,
 }
 
 /// Tracks direct writes since this member started.
@@ -65,8 +65,8 @@ impl DirectWriteDetector {
             }
             let (at, key) = first.remove();
             let previous = self.last.take().filter(|last| at < last.at + RETENTION);
-            let changes = previous.map_or(0, |last| last.changes) + 1;
-            self.last = Some(DirectWrite { at, key, changes });
+            let count = previous.map_or(0, |last| last.count) + 1;
+            self.last = Some(DirectWrite { at, key, count });
         }
     }
 
@@ -100,7 +100,7 @@ mod tests {
         direct_writers.record(&mirrored(5), &[], second(61));
         assert_eq!(direct_writers.last(second(62)), None, "a member may still claim it");
         let last = direct_writers.last(second(70)).expect("no member reported it");
-        assert_eq!((last.key.as_str(), last.changes), ("key5", 2));
+        assert_eq!((last.key.as_str(), last.count), ("key5", 2));
         assert_eq!(direct_writers.last(second(61 + 60)), None);
     }
 }

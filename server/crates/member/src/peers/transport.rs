@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use metastore_consensus::{
     BoxedStream, Connector, Listener, Negotiation, PeerAddress, PeerHandler, PeerStream, negotiate,
-    prepare_tcp,
+    set_tcp_options,
 };
 use metastore_network::sockets::{BoundSocket, Socket, StreamSocket};
 use metastore_network::stream::{BoxedStream as AnyStream, PeekedStream};
@@ -39,7 +39,7 @@ async fn connect_tcp(host: &str, port: u16, local: Option<IpAddr>) -> io::Result
         stream = dial::connect(host, port, local) => stream?,
         stream = second => stream?,
     };
-    prepare_tcp(&stream)?;
+    set_tcp_options(&stream)?;
     Ok(stream)
 }
 
@@ -210,7 +210,7 @@ impl Listener for PeerListener {
             let handler = Arc::clone(&self.handler);
             Ok(Box::pin(async move {
                 if let StreamSocket::Tcp(stream, _) = &stream {
-                    prepare_tcp(stream)?;
+                    set_tcp_options(stream)?;
                 }
                 let (stream, remote) = stream.into_stream();
                 let (is_tls, stream) = match (&tls, insecure) {

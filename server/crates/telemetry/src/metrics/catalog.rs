@@ -40,7 +40,7 @@ macro_rules! metrics {
             pub(super) fn new() -> Self {
                 let registry = Registry::new();
                 Self {
-                    $($($($handle: Handle::of(&$metric, &registry),)?)*)*
+                    $($($($handle: Handle::register_in(&$metric, &registry),)?)*)*
                     registry,
                 }
             }

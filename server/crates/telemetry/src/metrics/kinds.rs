@@ -89,9 +89,9 @@ pub struct DurationHistograms {
 }
 
 impl Handle for DurationHistograms {
-    fn of(metric: &Metric, registry: &Registry) -> Self {
+    fn register_in(metric: &Metric, registry: &Registry) -> Self {
         Self {
-            vector: HistogramVec::of(metric, registry),
+            vector: HistogramVec::register_in(metric, registry),
             has_version_label: metric.labels.contains(&"version"),
             children: [const { [const { OnceLock::new() }; 2] }; KINDS],
             recent: Latencies::default(),

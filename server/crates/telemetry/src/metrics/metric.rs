@@ -106,7 +106,7 @@ impl Metric {
 /// A handle through which a metric is updated.
 pub(super) trait Handle {
     /// Creates and registers a metric's handle.
-    fn of(metric: &Metric, registry: &Registry) -> Self;
+    fn register_in(metric: &Metric, registry: &Registry) -> Self;
 }
 
 fn register<C: Collector + Clone + 'static>(
@@ -119,45 +119,45 @@ fn register<C: Collector + Clone + 'static>(
 }
 
 impl Handle for IntCounter {
-    fn of(metric: &Metric, registry: &Registry) -> Self {
+    fn register_in(metric: &Metric, registry: &Registry) -> Self {
         register(registry, Self::with_opts(metric.options()))
     }
 }
 
 impl Handle for IntCounterVec {
-    fn of(metric: &Metric, registry: &Registry) -> Self {
+    fn register_in(metric: &Metric, registry: &Registry) -> Self {
         register(registry, Self::new(metric.options(), metric.labels))
     }
 }
 
 impl Handle for IntGauge {
-    fn of(metric: &Metric, registry: &Registry) -> Self {
+    fn register_in(metric: &Metric, registry: &Registry) -> Self {
         register(registry, Self::with_opts(metric.options()))
     }
 }
 
 impl Handle for IntGaugeVec {
-    fn of(metric: &Metric, registry: &Registry) -> Self {
+    fn register_in(metric: &Metric, registry: &Registry) -> Self {
         register(registry, Self::new(metric.options(), metric.labels))
     }
 }
 
 impl Handle for Histogram {
-    fn of(metric: &Metric, registry: &Registry) -> Self {
+    fn register_in(metric: &Metric, registry: &Registry) -> Self {
         register(registry, Self::with_opts(metric.histogram_options()))
     }
 }
 
 impl Handle for HistogramVec {
-    fn of(metric: &Metric, registry: &Registry) -> Self {
+    fn register_in(metric: &Metric, registry: &Registry) -> Self {
         register(registry, Self::new(metric.histogram_options(), metric.labels))
     }
 }
 
 /// Indexed by the `success` label: 0 is `false`, 1 is `true`.
 impl Handle for [Histogram; 2] {
-    fn of(metric: &Metric, registry: &Registry) -> Self {
-        let histograms = HistogramVec::of(metric, registry);
+    fn register_in(metric: &Metric, registry: &Registry) -> Self {
+        let histograms = HistogramVec::register_in(metric, registry);
         ["false", "true"].map(|success| histograms.with_label_values(&[success]))
     }
 }
