@@ -419,12 +419,8 @@ async fn watch(
 }
 
 fn to_change(event: &Event) -> Change {
-    let pair = event
-        .kv
-        .as_ref()
-        .expect("events have a key-value pair")
-        .decode()
-        .expect("a valid key-value pair");
+    let pair =
+        event.kv.as_ref().expect("events have a kv").decode().expect("a valid key-value pair");
     let previous =
         event.prev_kv.as_ref().map(|pair| pair.decode().expect("a valid key-value pair"));
     let deleted = event.r#type() == EventType::Delete;

@@ -33,7 +33,7 @@ pub(crate) struct PeerLink {
     application: RpcClient,
     /// Like `application`, for large calls.
     large_calls: RpcClient,
-    /// Idle replication connections from earlier terms, each with the number of its last session.
+    /// Idle append connections from earlier terms, each with the number of its last session.
     pub(crate) idle_appends: Mutex<Vec<(Connection, u64)>>,
     matched: Mutex<MatchedEntry>,
     /// Aborts the current append session, so that openraft can purge the entries that the session pins.
