@@ -100,16 +100,16 @@ fn appends_continue_the_log() {
 
 #[test]
 fn term_vote_and_commit_index_never_regress() {
-    assert_stops("the term goes back", |member| vote(member, 2, 1, true));
+    assert_stops("the term regresses", |member| vote(member, 2, 1, true));
     assert_stops("the vote changes", |member| vote(member, 3, 2, false));
-    assert_stops("the commit index goes back", |member| member.save_committed(at(2, 2)));
+    assert_stops("the commit index regresses", |member| member.save_committed(at(2, 2)));
     assert_stops("is behind the applied", |member| install(member, at(2, 0)));
 }
 
 #[test]
 fn purged_applied_commit_and_last_indexes_stay_ordered() {
-    assert_stops("passes the applied", |member| member.purge(at(2, 2), done()));
-    assert_stops("passes the committed", |member| apply(member, at(2, 4)));
+    assert_stops("goes beyond the applied", |member| member.purge(at(2, 2), done()));
+    assert_stops("goes beyond the committed", |member| apply(member, at(2, 4)));
     assert_stops("but the log ends at", |member| member.save_committed(at(2, 5)));
 }
 
@@ -167,7 +167,7 @@ fn a_change_of_leader_violates_nothing() {
 /// Two of three members lose their disks and start over, so their leader lacks what the third has committed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_stops_when_its_leader_has_diverged() {
-    let mut cluster = Cluster::of(3, test_options()).await;
+    let mut cluster = Cluster::with_voters(3, test_options()).await;
     cluster.propose_many(20).await;
     cluster.converge().await;
     let history = cluster.member(3).state_machine.commands();
@@ -193,7 +193,7 @@ async fn a_member_stops_when_its_leader_has_diverged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forced_new_cluster_violates_nothing() {
-    let mut cluster = Cluster::of(3, test_options()).await;
+    let mut cluster = Cluster::with_voters(3, test_options()).await;
     cluster.propose("before").await;
     cluster.converge().await;
     for member in 1..=3 {
