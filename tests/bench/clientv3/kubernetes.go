@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -37,8 +38,7 @@ const (
 
 	latencyLimit, lagLimit = 100 * time.Millisecond, time.Second
 	// Memory and disk usage have levelled off if their peak in the last compaction interval is at most this factor times
-	// their
-	// peak in the first four intervals.
+	// their peak in the first four intervals.
 	growthLimit = 1.2
 	// The run is aborted once the requests are this far behind their schedule.
 	backlogLimit = time.Minute
@@ -83,6 +83,8 @@ func (b *buckets) drain() (p99, maximum float64) {
 }
 
 func compareLargeCluster(servers []server) {
+	// The clients share the cores with the servers, so trade memory for fewer garbage collections.
+	debug.SetGCPercent(400)
 	fmt.Println("| Server | Members | Nodes | p99, max ms | Watch lag p99, max ms | Cores | Memory MiB | Disk MiB | Result |\n|---|--:|--:|--:|--:|--:|--:|--:|---|")
 	for _, s := range servers {
 		withCluster(s, "the large cluster", nil, func(c *cluster) {

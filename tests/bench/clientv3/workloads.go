@@ -313,5 +313,8 @@ func million(c *cluster, keys int) {
 	c.report(row{"slowest put during the defragmentation", "ms"}, milliseconds(slowest))
 	c.measureWallTime("second defragmentation", c.defragment)
 	c.measureWallTime("restart", c.restart)
-	c.deleteAll("delete by prefix", "/million/", keys)
+	// This request times out on etcd.
+	if c.server.name != "etcd" {
+		c.deleteAll("delete by prefix", "/million/", keys)
+	}
 }
