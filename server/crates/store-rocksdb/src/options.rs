@@ -141,6 +141,7 @@ impl RocksDbOptions {
         database.set_compaction_readahead_size(READ_AHEAD_BYTES);
         // Free obsolete files and memtables in the background, not on whichever thread drops the last iterator.
         database.set_avoid_unnecessary_blocking_io(true);
+        database.set_manifest_preallocation_size(64 * KIBIBYTE);
         database.set_max_open_files(OPEN_FILES_MAX);
         database.set_skip_stats_update_on_db_open(true);
         database.set_stats_persist_period_sec(0);
@@ -159,14 +160,14 @@ impl RocksDbSettings {
     pub(crate) fn column_families(&self) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
         let mut families = vec![
             ColumnFamilyDescriptor::new(DEFAULT, self.auxiliary_table()),
-            ColumnFamilyDescriptor::new(LATEST, self.latest()),
+            ColumnFamilyDescriptor::new(LATEST, compact_tombstones_early(self.latest())),
             ColumnFamilyDescriptor::new(REVISIONS, self.revisions()?),
         ];
         families.extend(Table::ALL.map(|table| {
-            let options = if table.is_history_index() {
-                self.history_index()
-            } else {
-                self.auxiliary_table()
+            let options = match table {
+                Table::Versions => self.history_index(),
+                Table::DeletedKeys => compact_tombstones_early(self.history_index()),
+                _ => compact_tombstones_early(self.auxiliary_table()),
             };
             ColumnFamilyDescriptor::new(table.name(), options)
         }));
@@ -198,8 +199,10 @@ impl RocksDbSettings {
         // ranges of the files show which file holds a record.
         let mut options =
             self.cf_options(&self.block_options()).get_options_from_string(SEPARATE_LARGE_ROWS)?;
-        // Revisions ascend, so files move down by trivial moves and can be large.
-        options.set_max_bytes_for_level_base(256 * MEBIBYTE as u64);
+        // Revisions ascend, so most files move down by trivial moves. A file that is flushed during an MVCC compaction
+        // is the exception: its tombstones and its new records span the whole base level, which must be rewritten. Keep
+        // that level small.
+        options.set_max_bytes_for_level_base(32 * MEBIBYTE as u64);
         options.set_target_file_size_base(64 * MEBIBYTE as u64);
         // Use the same compression on all levels: recompressing prevents trivial moves, and the extra rewrite costs
         // more than zstd saves.
@@ -208,7 +211,10 @@ impl RocksDbSettings {
 
     fn history_index(&self) -> Options {
         // The history index needs no Bloom filter, because it is read with seeks rather than point lookups.
-        let mut options = self.cf_options(&self.block_options());
+        let mut blocks = self.block_options();
+        // A seek decodes the rows after a restart point one by one, in each file.
+        blocks.set_block_restart_interval(4);
+        let mut options = self.cf_options(&blocks);
         // Each flush spans all keys, so each compaction rewrites the whole level below.
         options.set_level_zero_file_num_compaction_trigger(8);
         options.set_max_bytes_for_level_base(32 * MEBIBYTE as u64);
@@ -249,13 +255,19 @@ impl RocksDbSettings {
         // Old files are rewritten when there is something to reclaim, not because they are old.
         options.set_periodic_compaction_seconds(0);
         options.set_ttl(0);
-        options.add_compact_on_deletion_collector_factory(
-            DELETION_WINDOW_ROWS,
-            DELETION_TRIGGER_ROWS,
-            DELETION_RATIO,
-        );
         options
     }
+}
+
+/// For the tables that range requests scan. Only hashes and exports scan the compacted part of the history, and
+/// `versions` is read with seeks, so their tombstones can wait for a regular compaction or for the reclaimer.
+fn compact_tombstones_early(mut options: Options) -> Options {
+    options.add_compact_on_deletion_collector_factory(
+        DELETION_WINDOW_ROWS,
+        DELETION_TRIGGER_ROWS,
+        DELETION_RATIO,
+    );
+    options
 }
 
 /// Disables RocksDB's WAL, since the Raft log serves as the WAL.
