@@ -36,8 +36,7 @@ const DELETION_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum number of slow ranges tracked. Beyond it, the range with the least waste is evicted.
 const SLOW_RANGES_MAX: usize = 64;
 
-/// Once a table's files exceed this multiple of the recent peak logical size, writes are throttled until its
-/// compaction finishes.
+/// Once a table's files exceed this multiple of the recent peak logical size, writes are throttled.
 const BACKPRESSURE_FACTOR: u64 = 3;
 const BACKPRESSURE_BYTES_PER_SECOND: f64 = (16 << 20) as f64;
 /// The backoff after a compaction that freed little, for example because an export still pins the rows.
@@ -105,17 +104,19 @@ struct SpaceUsage {
 }
 
 impl SpaceUsage {
-    /// Returns `None` if files of this size need no compaction. Otherwise returns how many bytes may be written
-    /// unthrottled while the compaction runs.
-    fn compaction_headroom(self, file_bytes: u64) -> Option<u64> {
-        let Self { logical, peak, free, slack } = self;
+    /// Whether a table with files of this size should be compacted now.
+    fn needs_compaction(self, file_bytes: u64) -> bool {
+        let Self { logical, free, slack, .. } = self;
         // Tolerate garbage up to the logical size, or less on a nearly full disk. The minimum is a quarter of the
         // logical size, to bound write amplification.
         let garbage_max = (free / 4).clamp(logical / 4, logical);
-        let room = (BACKPRESSURE_FACTOR * peak + slack).saturating_sub(file_bytes);
-        let is_due = file_bytes > logical + garbage_max + slack;
-        (is_due && has_space_for_compaction(file_bytes.min(logical), free))
-            .then_some(room.min(free / 4))
+        file_bytes > logical + garbage_max + slack
+            && has_space_for_compaction(file_bytes.min(logical), free)
+    }
+
+    /// How many more bytes may be written unthrottled.
+    fn headroom(self, file_bytes: u64) -> u64 {
+        (BACKPRESSURE_FACTOR * self.peak + self.slack).saturating_sub(file_bytes).min(self.free / 4)
     }
 }
 
@@ -242,8 +243,7 @@ impl Reclaimer {
         self.state.peak_bytes.fetch_max(bytes, Ordering::Relaxed);
     }
 
-    /// Backpressure: delays a write of `bytes` while an oversized table is being compacted and the compaction's
-    /// headroom is used up.
+    /// Backpressure: delays a write of `bytes` while the largest table has no headroom.
     ///
     /// # Errors
     /// [`EngineError`] if the background thread has failed. The member must stop.
@@ -253,7 +253,8 @@ impl Reclaimer {
         if written / state.slack_bytes != (written + bytes) / state.slack_bytes {
             state.notify();
         }
-        let is_throttled = || written >= state.backpressure_from.load(Ordering::Relaxed);
+        // An update of the limit already counts this write, so compare its end.
+        let is_throttled = || written + bytes >= state.backpressure_from.load(Ordering::Relaxed);
         if is_throttled() {
             let delay = Duration::from_secs_f64(bytes as f64 / BACKPRESSURE_BYTES_PER_SECOND);
             state.wait_while(delay, is_throttled);
@@ -314,36 +315,57 @@ impl State {
             if !is_open() {
                 return Ok(());
             }
+            self.update_backpressure()?;
             self.compact_slow_ranges()?;
         }
     }
 
-    /// Compacts one oversized table and returns whether it shrank by over 10%. Returns `None` if none is oversized.
-    fn compact_oversized_table(&self) -> Result<Option<bool>, rocksdb::Error> {
-        let Some(logical) = self.logical_bytes.get() else { return Ok(None) };
-        let logical = logical.load(Ordering::Relaxed);
-        let space = SpaceUsage {
-            logical,
+    /// `None` until the store has reported its size.
+    fn space_usage(&self) -> Option<SpaceUsage> {
+        Some(SpaceUsage {
+            logical: self.logical_bytes.get()?.load(Ordering::Relaxed),
             peak: self.peak_bytes.load(Ordering::Relaxed),
             free: self.free_bytes(),
             slack: self.slack_bytes,
-        };
-        for family in family_names().filter_map(|name| self.db.cf_handle(name)) {
-            let file_bytes = || {
-                let bytes = self.db.property_int_value_cf(family, properties::LIVE_SST_FILES_SIZE);
-                bytes.map(Option::unwrap_or_default)
-            };
-            let before = file_bytes()?;
-            let Some(room) = space.compaction_headroom(before) else { continue };
-            let written = self.written_bytes.load(Ordering::Relaxed);
-            self.backpressure_from.store(written + room, Ordering::Relaxed);
-            self.compact(family, None, None);
-            self.backpressure_from.store(u64::MAX, Ordering::Relaxed);
-            self.notify();
-            let added = self.written_bytes.load(Ordering::Relaxed) - written;
-            return Ok(Some(file_bytes()?.saturating_sub(added) < before / 10 * 9));
+        })
+    }
+
+    fn families(&self) -> impl Iterator<Item = &ColumnFamily> {
+        family_names().filter_map(|name| self.db.cf_handle(name))
+    }
+
+    fn file_bytes(&self, family: &ColumnFamily) -> Result<u64, rocksdb::Error> {
+        let bytes = self.db.property_int_value_cf(family, properties::LIVE_SST_FILES_SIZE)?;
+        Ok(bytes.unwrap_or_default())
+    }
+
+    /// Sets how much may be written unthrottled until the next call, which a compaction can delay for a long time.
+    fn update_backpressure(&self) -> Result<(), rocksdb::Error> {
+        let Some(space) = self.space_usage() else { return Ok(()) };
+        let mut largest = 0;
+        for family in self.families() {
+            largest = self.file_bytes(family)?.max(largest);
         }
-        self.peak_bytes.store(logical, Ordering::Relaxed);
+        let written = self.written_bytes.load(Ordering::Relaxed);
+        self.backpressure_from.store(written + space.headroom(largest), Ordering::Relaxed);
+        self.notify();
+        Ok(())
+    }
+
+    /// Compacts one oversized table and returns whether it shrank by over 10%. Returns `None` if none is oversized.
+    fn compact_oversized_table(&self) -> Result<Option<bool>, rocksdb::Error> {
+        let Some(space) = self.space_usage() else { return Ok(None) };
+        for family in self.families() {
+            let before = self.file_bytes(family)?;
+            if space.needs_compaction(before) {
+                let written = self.written_bytes.load(Ordering::Relaxed);
+                self.update_backpressure()?;
+                self.compact(family, None, None);
+                let added = self.written_bytes.load(Ordering::Relaxed) - written;
+                return Ok(Some(self.file_bytes(family)?.saturating_sub(added) < before / 10 * 9));
+            }
+        }
+        self.peak_bytes.store(space.logical, Ordering::Relaxed);
         Ok(None)
     }
 
@@ -409,19 +431,36 @@ mod tests {
     #[test]
     fn compaction_is_skipped_without_enough_free_space() {
         let full = SpaceUsage { logical: 1000, peak: 2000, free: 500, slack: 50 };
-        assert_eq!(full.compaction_headroom(2000), None);
-        assert!(SpaceUsage { logical: 300, ..full }.compaction_headroom(2000).is_some());
+        assert!(!full.needs_compaction(2000));
+        assert!(SpaceUsage { logical: 300, ..full }.needs_compaction(2000));
     }
 
     #[test]
     fn compaction_threshold_depends_on_logical_size_and_free_space() {
         let ample_space = SpaceUsage { logical: 1000, peak: 1200, free: 100_000, slack: 50 };
-        assert_eq!(ample_space.compaction_headroom(2050), None);
-        assert_eq!(ample_space.compaction_headroom(2051), Some(1599));
-        assert_eq!(ample_space.compaction_headroom(4000), Some(0));
+        assert!(!ample_space.needs_compaction(2050));
+        assert!(ample_space.needs_compaction(2051));
+        assert_eq!(ample_space.headroom(2051), 1599);
+        assert!(ample_space.needs_compaction(4000));
+        assert_eq!(ample_space.headroom(4000), 0);
         let low_space = SpaceUsage { free: 2000, ..ample_space };
-        assert_eq!(low_space.compaction_headroom(1550), None);
-        assert_eq!(low_space.compaction_headroom(1551), Some(500));
+        assert!(!low_space.needs_compaction(1550));
+        assert!(low_space.needs_compaction(1551));
+        assert_eq!(low_space.headroom(1551), 500);
+    }
+
+    #[test]
+    fn backpressure_outlasts_a_compaction_that_frees_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut options = rocksdb::Options::default();
+        options.create_if_missing(true);
+        let db = Arc::new(DB::open_cf(&options, directory.path(), ["default"]).unwrap());
+        db.put("pinned", "row").unwrap();
+        db.flush().unwrap();
+        let reclaimer = Reclaimer::start(db, directory.path(), 1).unwrap();
+        reclaimer.set_logical_bytes(0);
+        assert_eq!(reclaimer.state.compact_oversized_table().unwrap(), Some(false));
+        assert_eq!(reclaimer.state.backpressure_from.load(Ordering::Relaxed), 0);
     }
 
     #[test]
@@ -431,7 +470,7 @@ mod tests {
         let reclaimer = Reclaimer::start(db, directory.path(), 1 << 20).unwrap();
         let state = &reclaimer.state;
         // At the throttled rate, each of these writes would take a minute.
-        state.backpressure_from.store(1 << 30, Ordering::Relaxed);
+        state.backpressure_from.store((1 << 30) + 1, Ordering::Relaxed);
         reclaimer.admit_write(1 << 30).unwrap();
         thread::scope(|scope| {
             let write = scope.spawn(|| reclaimer.admit_write(1 << 30));
