@@ -460,6 +460,11 @@ fn try_range_aborts_when_over_budget() {
             assert!(response.is_none(), "{work:?}");
             assert!(work.rows < 4200 && work.record_bytes < 3 << 20, "{work:?}");
         }
+        let get =
+            RangeRequest { key: put("large", 0, b"").key, revision, ..RangeRequest::default() };
+        let get = RequestOp { request: Some(request_op::Request::RequestRange(get)) };
+        let txn = TxnRequest { success: vec![get; 50], ..TxnRequest::default() };
+        assert!(store.reader.try_read_only_txn(&txn).unwrap().is_none());
     });
 }
 

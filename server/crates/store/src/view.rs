@@ -175,7 +175,7 @@ impl View for BudgetedView<'_> {
     }
 
     fn charge(&self, rows: usize) -> Result<(), ScanError> {
-        self.rows_left.set(self.rows_left.get().checked_sub(rows).ok_or(ScanError::OverBudget)?);
+        self.rows_left.set(self.rows_left.take().checked_sub(rows).ok_or(ScanError::OverBudget)?);
         Ok(())
     }
 }
@@ -513,7 +513,7 @@ pub(crate) fn load_pairs(
     view.charge(lookups.len() * ROWS_PER_LOOKUP)?;
     let mut bytes = 0;
     for lookups in lookups.chunks(MULTI_GET_RECORDS) {
-        // Sizes are known only after a read, so charge for the previous chunk. The last chunk is never charged.
+        // Sizes are known only after a read, so charge for the previous chunk.
         view.charge(std::mem::take(&mut bytes) / BYTES_PER_ROW)?;
         let revisions: Vec<Revision> = lookups.iter().map(|(_, revision)| *revision).collect();
         for ((index, revision), record) in lookups.iter().zip(view.revisions(&revisions)?) {
@@ -522,5 +522,7 @@ pub(crate) fn load_pairs(
             loaded(*index, record.key_value);
         }
     }
+    // This read is complete. If it has exhausted the budget, only the next read of its transaction fails.
+    let _ = view.charge(bytes / BYTES_PER_ROW);
     Ok(())
 }
