@@ -88,6 +88,10 @@ bench: ## benchmark MetaStore against etcd; takes about an hour
 bench-clientv3: ## compare with etcd through its Go client; ARGUMENTS="--nodes 20000" runs the load of a large Kubernetes cluster
 	@tests/bench/clientv3.sh $(ARGUMENTS)
 
+.PHONY: bench-cacher
+bench-cacher: ## compare the latency of gets, lists and conflicting updates through the watch cache of Kubernetes 1.38
+	@tests/bench/cacher.sh $(ARGUMENTS)
+
 .PHONY: bench-degraded
 bench-degraded: ## compare etcd and MetaStore with high latency, slow links and slow disks; takes five minutes
 	@tests/bench-degraded.sh
