@@ -124,8 +124,8 @@ impl Bucket {
         encode(history, self.key.as_deref())
     }
 
-    pub fn decode(&self, name: &str, stored: &[u8]) -> anyhow::Result<History> {
-        decode(name, stored, self.key.as_deref())
+    pub fn decode(&self, name: &str, encoded: &[u8]) -> anyhow::Result<History> {
+        decode(name, encoded, self.key.as_deref())
     }
 
     /// Fetches a file. `None` if it does not exist.
@@ -138,7 +138,7 @@ impl Bucket {
     }
 
     pub async fn read(&self, name: &str) -> anyhow::Result<Option<History>> {
-        self.fetch(name).await?.map(|stored| self.decode(name, &stored)).transpose()
+        self.fetch(name).await?.map(|encoded| self.decode(name, &encoded)).transpose()
     }
 
     /// Creates a file, unless it exists. Returns whether it was created.
@@ -250,13 +250,13 @@ pub fn encode(history: &History, key: Option<&str>) -> anyhow::Result<Bytes> {
 ///
 /// # Errors
 /// [`UnreadableFile`] if the file is damaged or the key is wrong; callers may skip it. Any other error means that no key was given.
-pub fn decode(name: &str, stored: &[u8], key: Option<&str>) -> anyhow::Result<History> {
+pub fn decode(name: &str, encoded: &[u8], key: Option<&str>) -> anyhow::Result<History> {
     if name.ends_with(ENCRYPTED_SUFFIX) && key.is_none() {
         bail!("the archive is encrypted; use --age-key-file");
     }
     let history = tokio::task::block_in_place(|| {
         let mut plain = Vec::new();
-        artifact::read(stored, name, key, &mut plain)?;
+        artifact::read(encoded, name, key, &mut plain)?;
         let history = History::decode(Bytes::from(plain))?;
         anyhow::ensure!(history.base.revision > 0, "it is empty");
         Ok(history)

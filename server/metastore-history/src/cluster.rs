@@ -213,7 +213,7 @@ impl Cluster {
             ranges.push(range.clone());
         }
         // Scan keys only, because the selected objects are usually a small fraction of all objects.
-        if !selection.containers.is_empty() || matches!(subject, Some(Subject::Objects { .. })) {
+        if !selection.roots.is_empty() || matches!(subject, Some(Subject::Objects { .. })) {
             let collect = |pair: KeyValue| {
                 keys.extend(selection.contains(&pair.key).then(|| deep_copy(&pair).key));
                 true
@@ -315,7 +315,7 @@ impl Cluster {
                 Err(_) => bail!("the cluster has not sent revision {revision}"),
             }
         }
-        Ok(Some(Position::of(header.cluster_id, revision, events.iter())))
+        Ok(Some(Position::from_events(header.cluster_id, revision, events.iter())))
     }
 
     /// Whether the cluster has this position in its history.
@@ -360,7 +360,7 @@ impl Cluster {
         &self,
         range: &KeyRange,
         start_revision: i64,
-        has_previous: bool,
+        has_prev_kv: bool,
     ) -> anyhow::Result<Watch> {
         // Refresh an expired auth token with a unary call; a watch stream cannot do that.
         self.header(range).await?;
@@ -368,7 +368,7 @@ impl Cluster {
             key: range.start.clone(),
             range_end: range_end(range),
             start_revision,
-            prev_kv: has_previous,
+            prev_kv: has_prev_kv,
             fragment: true,
             ..WatchCreateRequest::default()
         });
@@ -378,14 +378,14 @@ impl Cluster {
         let mut request = Request::new(stream::iter([create]).chain(later));
         request.metadata_mut().insert(WATCH_BATCH_EVENTS_KEY, MetadataValue::from_static("true"));
         let responses = with_timeout(client.watch(request)).await?;
-        let (responses, received) = (responses.into_inner(), Instant::now());
+        let (responses, received_at) = (responses.into_inner(), Instant::now());
         Ok(Watch {
             responses,
             requests,
-            has_previous,
+            has_prev_kv,
             fragments: Vec::new(),
             budget: PrevKvBudget::default(),
-            received,
+            received_at,
             progress_revision: 0,
         })
     }
@@ -443,18 +443,18 @@ pub struct Watch {
     responses: Streaming<WatchResponse>,
     requests: mpsc::Sender<WatchRequest>,
     /// Whether the member sends previous values.
-    pub has_previous: bool,
+    pub has_prev_kv: bool,
     fragments: Vec<Event>,
     budget: PrevKvBudget,
     /// When the last response arrived.
-    pub received: Instant,
+    pub received_at: Instant,
     /// The member has reported that it has sent all events up to this revision.
     progress_revision: i64,
 }
 
 impl Watch {
     fn has_timed_out(&self) -> bool {
-        self.received.elapsed() > IDLE_TIMEOUT
+        self.received_at.elapsed() > IDLE_TIMEOUT
     }
 
     /// Waits for the next events. Never splits a revision. Cancel safe.
@@ -465,7 +465,7 @@ impl Watch {
         loop {
             let response = self.responses.message().await.map_err(RpcError)?;
             let response = response.context("the member closed the watch")?;
-            self.received = Instant::now();
+            self.received_at = Instant::now();
             if response.compact_revision > 0 {
                 bail!(Compacted(response.compact_revision));
             }

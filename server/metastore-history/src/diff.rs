@@ -31,7 +31,7 @@ pub fn show(registry: &Registry, pairs: &[&KeyValue], show_secrets: bool) -> any
     let mut output = std::io::stdout().lock();
     let mut unreadable = Vec::new();
     for pair in pairs {
-        registry.check_covers(pair)?;
+        registry.check_prefix(pair)?;
         let Some(value) = render(registry, pair, show_secrets) else {
             unreadable.push(printable(&pair.key));
             continue;

@@ -68,7 +68,11 @@ pub struct Position {
 
 impl Position {
     /// Returns the position of a revision. `events` must include all events of that revision.
-    pub fn of<'a>(cluster_id: u64, revision: i64, events: impl Iterator<Item = &'a Event>) -> Self {
+    pub fn from_events<'a>(
+        cluster_id: u64,
+        revision: i64,
+        events: impl Iterator<Item = &'a Event>,
+    ) -> Self {
         let mut hash = Sha256::new();
         for event in events.filter(|event| event.revision() == revision) {
             hash.update(event.pair.encode_length_delimited_to_vec());
@@ -136,7 +140,7 @@ impl History {
             return Some(self.base);
         }
         let is_in_file = (self.base.revision..=self.last_revision()).contains(&revision);
-        is_in_file.then(|| Position::of(self.base.cluster_id, revision, self.events()))
+        is_in_file.then(|| Position::from_events(self.base.cluster_id, revision, self.events()))
     }
 
     /// Removes the changes up to this revision, if the file has it.

@@ -12,13 +12,13 @@ use crate::selection::deep_copy;
 use crate::text::{HOUR_MS, MINUTE_MS, SECOND_MS, count, printable};
 
 /// The maximum gap between two changes in one incident, depending on how they are related.
-const CASCADE_MS: i64 = 24 * HOUR_MS;
-const SERIES_MS: i64 = 30 * SECOND_MS;
-const BURST_MS: i64 = 5 * SECOND_MS;
+const CASCADE_GAP_MS: i64 = 24 * HOUR_MS;
+const SERIES_GAP_MS: i64 = 30 * SECOND_MS;
+const BURST_GAP_MS: i64 = 5 * SECOND_MS;
 /// The assumed write rate when revisions have no timestamps.
 const REVISIONS_PER_SECOND: i64 = 4;
 /// The minimum number of edited keys for an incident to be listed.
-const BULK_EDITS: usize = 3;
+const BULK_EDIT_KEYS_MIN: usize = 3;
 /// After this many edits less than `ROUTINE_MS` apart, updates of a key count as routine.
 const ROUTINE_EDITS: u32 = 4;
 const ROUTINE_MS: i64 = 5 * MINUTE_MS;
@@ -98,7 +98,7 @@ impl Incident {
                 Some(name) => {
                     // If the value is unavailable, `kind` is the resource name. `min` prefers the capitalised kind.
                     let (_, number, kind) = kinds.entry(name.resource).or_insert((
-                        !name.is_container(),
+                        !name.is_namespace_or_crd(),
                         0,
                         &change.kind,
                     ));
@@ -117,8 +117,8 @@ impl Incident {
                 (_, number) => format!(" in {number} namespaces"),
             };
             let mut kinds: Vec<_> = kinds.into_values().collect();
-            kinds.sort_by_key(|(is_not_container, number, kind)| {
-                (*is_not_container, std::cmp::Reverse(*number), *kind)
+            kinds.sort_by_key(|(sorts_last, number, kind)| {
+                (*sorts_last, std::cmp::Reverse(*number), *kind)
             });
             let mut kinds: Vec<_> =
                 kinds.into_iter().map(|(_, number, kind)| pluralize(kind, number)).collect();
@@ -165,7 +165,7 @@ fn parent(key: &[u8]) -> &[u8] {
 enum Link {
     Revision(i64),
     Uid(String),
-    Container(Bytes),
+    NamespaceOrCrd(Bytes),
     Namespace(String),
     /// A namespace in which any object was deleted, directly or by a cascade.
     AffectedNamespace(String),
@@ -195,7 +195,7 @@ fn is_within(earlier: RevisionTime, later: RevisionTime, gap_ms: i64) -> bool {
 
 /// Whether two changes are close enough for one incident.
 pub fn are_adjacent(earlier: RevisionTime, later: RevisionTime) -> bool {
-    is_within(earlier, later, SERIES_MS)
+    is_within(earlier, later, SERIES_GAP_MS)
 }
 
 /// Finds the incidents in a stream of revisions.
@@ -243,7 +243,7 @@ impl Detector {
             let keys = incident
                 .non_routine_changes()
                 .filter(|(key, _)| !self.routinely_edited.contains(*key));
-            !incident.is_edit || keys.count() >= BULK_EDITS
+            !incident.is_edit || keys.count() >= BULK_EDIT_KEYS_MIN
         };
         let incidents = self.incidents.into_iter().flatten();
         let mut incidents: Vec<_> = incidents
@@ -260,10 +260,10 @@ impl Detector {
     pub fn add(&mut self, events: &[Event], when: RevisionTime) {
         // A revision that changes several keys is its own incident, unless it finishes deleting a namespace or a CRD.
         let is_cascade = |event: &Event| {
-            let mut containers = self.registry.containers(&event.pair.key);
+            let mut enclosing = self.registry.namespace_and_crd(&event.pair.key);
             event.is_deletion
-                && containers.any(|key| {
-                    self.anchor(false, &Link::Container(key), when, CASCADE_MS).is_some()
+                && enclosing.any(|key| {
+                    self.anchor(false, &Link::NamespaceOrCrd(key), when, CASCADE_GAP_MS).is_some()
                 })
         };
         let is_batch = events.len() > 1 && !events.iter().all(is_cascade);
@@ -338,7 +338,7 @@ impl Detector {
             return;
         }
         let version = event.previous.as_ref().map_or(0, |pair| pair.version);
-        let gap_ms = if is_edit { BURST_MS } else { SERIES_MS };
+        let gap_ms = if is_edit { BURST_GAP_MS } else { SERIES_GAP_MS };
         if is_batch {
             candidate.link(Link::Revision(when.revision), 0);
         }
@@ -351,8 +351,8 @@ impl Detector {
             None => {
                 let key = &event.pair.key;
                 let slash = key.iter().skip(1).position(|byte| *byte == b'/');
-                let tree = key[..slash.map_or(0, |slash| slash + 1)].to_vec();
-                candidate.link(Link::TopLevelPrefix(tree, is_batch), BURST_MS / 5);
+                let prefix = key[..slash.map_or(0, |slash| slash + 1)].to_vec();
+                candidate.link(Link::TopLevelPrefix(prefix, is_batch), BURST_GAP_MS / 5);
                 if !is_batch {
                     candidate.link(Link::Directory(parent(key).to_vec()), gap_ms);
                 }
@@ -362,9 +362,9 @@ impl Detector {
             candidate
                 .published_links
                 .extend(object.and_then(Object::uid).map(|uid| Link::Uid(uid.to_owned())));
-            candidate
-                .published_links
-                .extend(name.is_container().then(|| Link::Container(candidate.key.clone())));
+            candidate.published_links.extend(
+                name.is_namespace_or_crd().then(|| Link::NamespaceOrCrd(candidate.key.clone())),
+            );
         }
         self.assign(candidate, is_edit);
     }
@@ -470,11 +470,11 @@ impl Detector {
         let uids = uids.chain(volume.and_then(|volume| volume.claim).map(|(_, uid)| uid));
         let causes = uids
             .map(Link::Uid)
-            .chain(self.registry.containers(&candidate.key).map(Link::Container));
+            .chain(self.registry.namespace_and_crd(&candidate.key).map(Link::NamespaceOrCrd));
         for link in causes {
-            if let Some(earlier) = self.anchor(false, &link, when, CASCADE_MS) {
+            if let Some(earlier) = self.anchor(false, &link, when, CASCADE_GAP_MS) {
                 candidate.change.cause.get_or_insert_with(|| earlier.key.clone());
-                candidate.lookup_links.push((link, CASCADE_MS));
+                candidate.lookup_links.push((link, CASCADE_GAP_MS));
                 break;
             }
         }
@@ -484,10 +484,10 @@ impl Detector {
             // The owners of an encrypted object are unknown, so any recent deletion in its namespace may be the cause.
             if !object.is_some_and(Object::is_readable)
                 && candidate.change.cause.is_none()
-                && let Some(earlier) = self.anchor(false, &nearby, when, SERIES_MS)
+                && let Some(earlier) = self.anchor(false, &nearby, when, SERIES_GAP_MS)
             {
                 candidate.change.cause = Some(earlier.key.clone());
-                candidate.link(nearby, SERIES_MS);
+                candidate.link(nearby, SERIES_GAP_MS);
                 return false;
             }
             candidate.published_links.extend((!name.is_generated()).then_some(nearby));
@@ -506,7 +506,7 @@ impl Detector {
 
     /// Records that a deleted key exists again. If it has its old value, the deletion was undone.
     fn record_creation(&mut self, pair: &KeyValue) {
-        self.anchors.remove(&(false, Link::Container(pair.key.clone())));
+        self.anchors.remove(&(false, Link::NamespaceOrCrd(pair.key.clone())));
         let Some(index) = self.deleted.get(&pair.key).map(|index| self.resolve(*index)) else {
             return;
         };
@@ -607,7 +607,7 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
         return;
     }
     if name.namespace.is_none() {
-        candidate.link(Link::ClusterScoped, BURST_MS);
+        candidate.link(Link::ClusterScoped, BURST_GAP_MS);
     }
     let command = if candidate.change.edit_fingerprint.is_some() {
         candidate.by.clone()
@@ -615,7 +615,7 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
         Some(name.resource.to_owned())
     };
     if let Some(command) = command {
-        candidate.link(Link::Command(command), BURST_MS / 5);
+        candidate.link(Link::Command(command), BURST_GAP_MS / 5);
     }
     candidate.published_links.push(Link::AnyObject);
     // A Helm release record can be in a different namespace than the release's objects.
@@ -636,7 +636,7 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
     let has_application =
         candidate.lookup_links.iter().any(|(link, _)| matches!(link, Link::Application(_)));
     if !has_application && (name.resource == CRDS || name.resource.starts_with("clusterrole")) {
-        candidate.lookup_links.push((Link::AnyObject, BURST_MS / 5));
+        candidate.lookup_links.push((Link::AnyObject, BURST_GAP_MS / 5));
     }
 }
 

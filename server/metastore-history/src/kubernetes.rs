@@ -92,7 +92,7 @@ impl Registry {
     }
 
     /// Rejects a Kubernetes object outside this prefix. It would be treated as a plain key and skip the safety checks.
-    pub fn check_covers(&self, pair: &KeyValue) -> anyhow::Result<()> {
+    pub fn check_prefix(&self, pair: &KeyValue) -> anyhow::Result<()> {
         anyhow::ensure!(
             pair.key.starts_with(self.0.as_bytes()) || !has_magic(&pair.value),
             "{} is a Kubernetes object outside {}: set --kubernetes-prefix to the API server's --etcd-prefix",
@@ -118,7 +118,7 @@ impl Registry {
     }
 
     /// Returns the keys of an object's *containers*: its Namespace and its CRD. Deleting either deletes the object.
-    pub fn containers(&self, key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
+    pub fn namespace_and_crd(&self, key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
         let name = self.name(key);
         let namespace = name.and_then(|name| Some(self.key(NAMESPACES, name.namespace?)));
         let definition = name.and_then(|name| Some(self.key(CRDS, &name.crd_name()?)));
@@ -278,7 +278,7 @@ impl<'a> ObjectKey<'a> {
         self.resource.contains('.')
     }
 
-    pub fn is_container(&self) -> bool {
+    pub fn is_namespace_or_crd(&self) -> bool {
         [NAMESPACES, CRDS].contains(&self.resource)
     }
 
@@ -431,7 +431,7 @@ impl Encoding {
         matches!(self, Self::Encrypted(name) if name.starts_with(KMS_V1))
     }
 
-    pub fn of(value: &[u8]) -> Self {
+    pub fn detect(value: &[u8]) -> Self {
         if value.starts_with(ENCRYPTED) {
             let mut parts: Vec<_> = value.splitn(6, |byte| *byte == b':').collect();
             let payload = if parts.len() == 6 { parts.pop() } else { None };

@@ -185,12 +185,12 @@ impl Printer<'_> {
             .flat_map(Object::managers)
             .filter(|entry| Some(&entry.manager) == manager.map(|entry| &entry.manager));
         let latest_ms = latest.filter_map(|manager| manager.time).map(Time::milliseconds).max();
-        let is_old = managed_ms.is_some_and(|managed_ms| {
+        let is_stale = managed_ms.is_some_and(|managed_ms| {
             Some(managed_ms) < latest_ms
                 || when.time_ms.is_some_and(|time_ms| managed_ms < time_ms - MINUTE_MS)
         });
-        let is_direct =
-            (object.is_some() || before.is_some()) && (is_batch || was_deleted || is_old);
+        let is_direct_write =
+            (object.is_some() || before.is_some()) && (is_batch || was_deleted || is_stale);
         self.deleted
             .extend(before.as_ref().filter(|_| deletes).and_then(Object::uid).map(str::to_owned));
         if when.time_ms.is_some_and(|time_ms| time_ms < self.since_ms) {
@@ -211,7 +211,7 @@ impl Printer<'_> {
             bytes: if event.is_deletion { previous.as_ref() } else { Some(pair) }
                 .map(|pair| pair.value.len()),
             key: printable(&pair.key),
-            by: is_direct
+            by: is_direct_write
                 .then_some("a direct write to the store, such as an undo")
                 .or(user)
                 .or(manager.map(|manager| manager.manager.as_str()))

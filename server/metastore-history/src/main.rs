@@ -395,7 +395,7 @@ fn main() -> ExitCode {
     match outcome {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("Error: {}", text::cause(&error));
+            eprintln!("Error: {}", text::error_chain(&error));
             ExitCode::FAILURE
         }
     }

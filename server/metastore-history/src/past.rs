@@ -134,8 +134,8 @@ impl RestorePointSearch<'_> {
             let text = "this cluster does not continue the history in --from: it is a different cluster, it was restored, or you lack permission to check";
             past.warnings.insert(0, text.to_owned());
         }
-        self.trace_volumes(&mut past).await?;
-        self.trace_api_servers(&mut past).await?;
+        self.find_reclaimed_volumes(&mut past).await?;
+        self.detect_api_server_restarts(&mut past).await?;
         Ok(past)
     }
 
@@ -147,12 +147,12 @@ impl RestorePointSearch<'_> {
     ) -> anyhow::Result<PastState> {
         let registry = &self.selection.registry;
         let leases = registry.key("leases", API_SERVER_LEASES);
-        let mut wider = selection.clone();
+        let mut extended = selection.clone();
         if selection.has_objects() {
-            wider.prefixes =
+            extended.prefixes =
                 vec![registry.key(VOLUMES, ""), registry.key(SNAPSHOT_VOLUMES, ""), leases.clone()];
         }
-        let view = self.reader.state_at(&wider, point).await?;
+        let view = self.reader.state_at(&extended, point).await?;
         let mut past = PastState::new(selection, view.revision, view.state);
         let selected = past.state.values().filter(|pair| past.selection.contains(&pair.key));
         let volumes: Vec<_> =
@@ -191,7 +191,7 @@ impl RestorePointSearch<'_> {
         match (Self { reverts_edits, ..*self }).before_last_incident().await {
             Err(error) if error.is::<NoDeletion>() => Ok(past),
             before if is_deleted => before,
-            Err(error) => bail!("{}; {hint}", crate::text::cause(&error)),
+            Err(error) => bail!("{}; {hint}", crate::text::error_chain(&error)),
             Ok(before) if before.edited.is_empty() && !before.state.keys().any(is_missing) => {
                 Ok(past)
             }
@@ -260,7 +260,7 @@ impl RestorePointSearch<'_> {
         let Self { reader, selection, .. } = *self;
         let mut revisions = MARGIN_REVISIONS;
         loop {
-            let (start, mut last) = (reader.start_of_last(revisions), None);
+            let (start, mut last) = (reader.lookback_start(revisions), None);
             let collect = |events: &[Event], when: RevisionTime| {
                 if let Some(event) = events.iter().find(|event| selection.contains(&event.pair.key))
                     && (self.reverts_edits || selection.begins_deletion(event))
@@ -338,7 +338,7 @@ impl RestorePointSearch<'_> {
         };
         let mut revisions = 2 * MARGIN_REVISIONS;
         let (mut candidates, coverage) = loop {
-            let start = reader.start_of_last(revisions);
+            let start = reader.lookback_start(revisions);
             let (mut incidents, coverage) = self.detect(start).await?;
             incidents.retain(|(incident, _)| !hits(incident).is_empty());
             let is_candidate = |(incident, is_listed): &(Incident, bool)| {
@@ -427,15 +427,15 @@ impl RestorePointSearch<'_> {
         }
         let mut chosen = selection.narrowed(keys);
         if self.reverts_edits && !matches!(selection.subject, Subject::Incident(_)) {
-            (chosen.has_subject, chosen.containers) = (true, selection.containers.clone());
+            (chosen.has_subject, chosen.roots) = (true, selection.roots.clone());
         }
         // A deletion that is still in progress will delete more objects.
-        let is_container = |key: &&Bytes| {
+        let is_namespace_or_crd = |key: &&Bytes| {
             !is_range
                 && !incident.is_edit
-                && registry.name(key).is_some_and(|name| name.is_container())
+                && registry.name(key).is_some_and(|name| name.is_namespace_or_crd())
         };
-        chosen.containers.extend(chosen.keys.iter().filter(is_container).cloned());
+        chosen.roots.extend(chosen.keys.iter().filter(is_namespace_or_crd).cloned());
 
         let cause = self.summary(incident);
         let mut past = self
@@ -493,7 +493,7 @@ impl RestorePointSearch<'_> {
         {
             past.warnings.push(format!("the revisions before {} are not available, and the incident may have begun earlier", coverage.oldest));
         }
-        if past.selection.containers.is_empty()
+        if past.selection.roots.is_empty()
             && incident.first.revision < incident.last.revision
             && incident
                 .last
@@ -554,7 +554,7 @@ impl RestorePointSearch<'_> {
     }
 
     /// Finds out whether controllers have deleted the data of the volumes that the undo would restore.
-    async fn trace_volumes(&self, past: &mut PastState) -> anyhow::Result<()> {
+    async fn find_reclaimed_volumes(&self, past: &mut PastState) -> anyhow::Result<()> {
         let (cluster, registry) = (self.reader.cluster, &self.selection.registry);
         // Check every PV, because its reclaim policy may have been changed to `Delete` after the restore point.
         let is_volume = |key: &&Bytes| registry.name(key).is_some_and(|name| name.is_volume());
@@ -603,7 +603,7 @@ impl RestorePointSearch<'_> {
 
     /// Checks the history for API server starts since the restore point. Normally the current identity Leases show such
     /// starts. This check covers the case where all those Leases are gone, for example with `kube-system`.
-    async fn trace_api_servers(&self, past: &mut PastState) -> anyhow::Result<()> {
+    async fn detect_api_server_restarts(&self, past: &mut PastState) -> anyhow::Result<()> {
         let registry = &self.selection.registry;
         let known: HashSet<_> =
             past.api_servers.values().filter_map(|pair| registry.lease_holder(pair)).collect();

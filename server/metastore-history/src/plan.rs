@@ -77,7 +77,7 @@ pub enum Protection {
 }
 
 impl Protection {
-    fn of(object: &Object) -> Option<Self> {
+    fn for_object(object: &Object) -> Option<Self> {
         match object.name.resource {
             NAMESPACES => Some(Self::Namespaces),
             CRDS => Some(Self::Crds),
@@ -147,9 +147,9 @@ pub struct Write {
     /// Writes are grouped in waves. A pause between two waves lets the garbage collector process the earlier one.
     pub wave: usize,
     /// The key of the root owner. Writes that share it form a *family*, which is written in one transaction if it fits.
-    pub family: Bytes,
+    pub root_owner: Bytes,
     /// Whether this write must share a transaction with the previous one, as a PV does with its PVC.
-    pub is_in_previous_unit: bool,
+    pub is_atomic_with_previous: bool,
     /// Other keys that must still have these mod revisions, such as the PVC that a PV is bound to.
     pub guards: Vec<(Bytes, i64)>,
     /// The owners, the Namespace and the CRD, if the plan writes them. If one of those writes fails, so does this one.
@@ -189,9 +189,9 @@ impl Write {
             current: current.cloned(),
             pair: pair.cloned(),
             wave: 0,
-            family: subject.key.clone(),
+            root_owner: subject.key.clone(),
             key: subject.key,
-            is_in_previous_unit: false,
+            is_atomic_with_previous: false,
             guards: Vec::new(),
             prerequisites: Vec::new(),
             owner: None,
@@ -212,7 +212,7 @@ fn item(past: &PastState, pair: &KeyValue) -> Item {
         Some(namespace) => format!("{namespace}/{}", object.name.name),
         None => object.name.name.to_owned(),
     };
-    let is_protected = Protection::of(&object).is_some() && !object.name.is_transient();
+    let is_protected = Protection::for_object(&object).is_some() && !object.name.is_transient();
     Item { kind: object.kind, name: printable(name.as_bytes()), is_protected }
 }
 
@@ -266,7 +266,7 @@ pub async fn plan(
         encoding_cache,
         leases,
     };
-    past.state.values().chain(current.values()).try_for_each(|pair| registry.check_covers(pair))?;
+    past.state.values().chain(current.values()).try_for_each(|pair| registry.check_prefix(pair))?;
     planner.check_root()?;
     let (mut plan, mut writes) = (Plan::default(), Writes::new());
     let deletes = options.exact || past.is_revert();
@@ -336,9 +336,9 @@ impl Planner<'_> {
 
     fn check_root(&self) -> anyhow::Result<()> {
         let selection = &self.past.selection;
-        let is_complete =
-            |root: &&Bytes| selection.containers.contains(*root) && !self.options.exact;
-        let Some(root) = selection.root().filter(is_complete) else { return Ok(()) };
+        let is_selected_whole =
+            |root: &&Bytes| selection.roots.contains(*root) && !self.options.exact;
+        let Some(root) = selection.root().filter(is_selected_whole) else { return Ok(()) };
         let what = &selection.text;
         let Some(past) = self.past.state.get(root).and_then(|pair| self.registry.object(pair))
         else {
@@ -518,7 +518,7 @@ impl Planner<'_> {
             existing.as_ref().filter(|_| matches!(action, Action::Delete | Action::Replace))
         {
             let is_exempt = past.is_revert() && existing.name.is_transient();
-            match Protection::of(existing) {
+            match Protection::for_object(existing) {
                 Some(class) if !options.allow_delete.contains(&class) && !is_exempt => {
                     return reject(class.reason());
                 }

@@ -161,7 +161,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the start revision for searching an archive's last `revisions` revisions, or 1 to search everything.
-    pub fn start_of_last(&self, revisions: i64) -> i64 {
+    pub fn lookback_start(&self, revisions: i64) -> i64 {
         match (self.source, self.end) {
             (Source::Archive(timelines), Some(end)) => {
                 let start = end.position.revision.saturating_sub(revisions);

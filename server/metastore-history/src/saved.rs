@@ -27,6 +27,6 @@ pub fn write(path: &Path, writes: &History, key: Option<&str>) -> anyhow::Result
 }
 
 pub fn read(path: &Path, key: Option<&str>) -> anyhow::Result<History> {
-    let stored = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    decode(&path.to_string_lossy(), &stored, key)
+    let encoded = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    decode(&path.to_string_lossy(), &encoded, key)
 }

@@ -36,7 +36,7 @@ pub enum Subject {
     /// `key=KEY` or `prefix=PREFIX`.
     Range(KeyRange),
     /// `namespace/NAME` or `crd/NAME`, with the key of that object.
-    Container(Bytes),
+    NamespaceOrCrd(Bytes),
     /// `deployment/front`, or `deployments`.
     Objects { resource: String, name: Option<String> },
     /// `incident/ID`.
@@ -57,7 +57,7 @@ pub struct Selection {
     /// Whether the subject's own keys are selected. If not, only the following fields select keys.
     pub has_subject: bool,
     /// Namespaces and CRDs that are selected with all their objects.
-    pub containers: BTreeSet<Bytes>,
+    pub roots: BTreeSet<Bytes>,
     pub keys: BTreeSet<Bytes>,
     pub prefixes: Vec<Bytes>,
 }
@@ -93,12 +93,12 @@ impl Selection {
                     Subject::Incident(id.parse()?)
                 }
                 ("namespace" | "namespaces" | "ns", Some(name)) if is_word => {
-                    Subject::Container(registry.key(NAMESPACES, name))
+                    Subject::NamespaceOrCrd(registry.key(NAMESPACES, name))
                 }
                 (
                     "crd" | "crds" | "customresourcedefinition" | "customresourcedefinitions",
                     Some(name),
-                ) if is_word => Subject::Container(registry.key(CRDS, name)),
+                ) if is_word => Subject::NamespaceOrCrd(registry.key(CRDS, name)),
                 (resource, name) if is_word && resource != "incident" => Subject::Objects {
                     resource: resource.to_owned(),
                     name: name.map(str::to_owned),
@@ -108,40 +108,43 @@ impl Selection {
                 ),
             }
         };
-        Ok(Self::of(subject, printable(text), namespace, registry))
+        Ok(Self::new(subject, printable(text), namespace, registry))
     }
 
-    pub fn of(
+    pub fn new(
         subject: Subject,
         text: String,
         namespace: Option<String>,
         registry: Registry,
     ) -> Self {
-        let containers = match &subject {
-            Subject::Container(key) => BTreeSet::from([key.clone()]),
+        let roots = match &subject {
+            Subject::NamespaceOrCrd(key) => BTreeSet::from([key.clone()]),
             _ => BTreeSet::new(),
         };
         let (keys, prefixes) = Default::default();
-        Self { text, registry, subject, namespace, has_subject: true, containers, keys, prefixes }
+        Self { text, registry, subject, namespace, has_subject: true, roots, keys, prefixes }
     }
 
     /// Returns a selection of only these keys.
     pub fn narrowed(&self, keys: BTreeSet<Bytes>) -> Self {
-        let (containers, prefixes) = Default::default();
-        Self { has_subject: false, containers, keys, prefixes, ..self.clone() }
+        let (roots, prefixes) = Default::default();
+        Self { has_subject: false, roots, keys, prefixes, ..self.clone() }
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {
         self.keys.contains(key)
             || self.prefixes.iter().any(|prefix| key.starts_with(prefix))
-            || self.containers.contains(key)
+            || self.roots.contains(key)
             || self.is_in_namespace(key)
-                && (self.has_subject && self.is_subject(key)
-                    || !self.containers.is_empty()
-                        && self.registry.containers(key).any(|key| self.containers.contains(&key)))
+                && (self.has_subject && self.matches_subject(key)
+                    || !self.roots.is_empty()
+                        && self
+                            .registry
+                            .namespace_and_crd(key)
+                            .any(|key| self.roots.contains(&key)))
     }
 
-    fn is_subject(&self, key: &[u8]) -> bool {
+    fn matches_subject(&self, key: &[u8]) -> bool {
         match &self.subject {
             Subject::Range(range) => range.contains(key),
             Subject::Objects { resource, name } => self.registry.name(key).is_some_and(|parsed| {
@@ -149,7 +152,7 @@ impl Selection {
                     && parsed.matches_resource(resource)
             }),
             Subject::Incident(_) | Subject::Revert(_) => true,
-            Subject::Container(_) => false,
+            Subject::NamespaceOrCrd(_) => false,
         }
     }
 
@@ -172,7 +175,7 @@ impl Selection {
 
     /// Returns the key of the Namespace or the CRD that the user has named.
     pub fn root(&self) -> Option<&Bytes> {
-        if let Subject::Container(key) = &self.subject { Some(key) } else { None }
+        if let Subject::NamespaceOrCrd(key) = &self.subject { Some(key) } else { None }
     }
 
     pub fn is_single_key(&self) -> bool {
@@ -183,7 +186,7 @@ impl Selection {
     pub fn bounds(&self) -> KeyRange {
         match &self.subject {
             Subject::Range(range) => range.clone(),
-            Subject::Container(_) | Subject::Objects { .. } => {
+            Subject::NamespaceOrCrd(_) | Subject::Objects { .. } => {
                 prefix_range(self.registry.0.as_bytes())
             }
             Subject::Incident(_) | Subject::Revert(_) => KeyRange::all(),

@@ -92,7 +92,7 @@ impl Status {
                 problem = timeline.verify(end.position.revision, directory).await.err();
             }
             if let Some(problem) = problem {
-                let cause = crate::text::cause(&problem);
+                let cause = crate::text::error_chain(&problem);
                 status.error = if problem.is::<MissingRevisions>() {
                     cause
                 } else {

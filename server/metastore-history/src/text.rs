@@ -110,7 +110,7 @@ pub fn print(line: &str) -> bool {
 }
 
 /// Formats an error chain as one line, skipping causes that an outer message already includes.
-pub fn cause(error: &anyhow::Error) -> String {
+pub fn error_chain(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for part in error.chain().map(ToString::to_string) {
         if !text.contains(&part) {

@@ -254,9 +254,9 @@ impl Timeline {
             let fetches = stream::iter(timeline.files_between(after, until))
                 .map(|file| async { (self.bucket.fetch(&file.name).await, file) });
             let mut fetches = fetches.buffered(MAX_CONCURRENT_FETCHES);
-            while let Some((stored, file)) = fetches.next().await {
-                let Some(stored) = stored? else { continue };
-                let mut history = match self.bucket.decode(&file.name, &stored) {
+            while let Some((encoded, file)) = fetches.next().await {
+                let Some(encoded) = encoded? else { continue };
+                let mut history = match self.bucket.decode(&file.name, &encoded) {
                     Ok(history) if history.last_revision() <= after => continue,
                     Ok(history) => history,
                     // Another file may have the same revisions.
@@ -408,7 +408,7 @@ impl Timeline {
             let Some(earlier) = files.next().filter(|_| file.name == best.name) else {
                 return Err(error);
             };
-            eprintln!("{}; using the previous snapshot", crate::text::cause(&error));
+            eprintln!("{}; using the previous snapshot", crate::text::error_chain(&error));
             file = earlier;
         }
     }

@@ -55,7 +55,7 @@ const NO_REVISION: i64 = -1;
 /// Maximum number of kinds or names in one line of the plan.
 const MAX_SHOWN: usize = 8;
 
-const WRITTEN_SINCE: &str = "a client has written them since the plan, or changed a namespace, CRD, owner, volume or claim that they need";
+const WRITE_CONFLICT: &str = "a client has written them since the plan, or changed a namespace, CRD, owner, volume or claim that they need";
 const STORAGE_DELETED: Reason =
     plan::reason::loss("they were deleted during the undo, and their data may be gone");
 const OUTDATED: &str = "the cluster has changed since the plan, and they no longer pass its checks";
@@ -170,7 +170,7 @@ pub async fn preview(
                 undo.print_line("volumes are restored only with `metastore-history undo`");
             }
         }
-        Err(error) => undo.print_line(&text::cause(&error)),
+        Err(error) => undo.print_line(&text::error_chain(&error)),
     }
     let versions = past.state.values().filter(|pair| selection.contains(&pair.key));
     Ok(ReportRequest {
@@ -246,10 +246,10 @@ impl<'a> Undo<'a> {
         let progress = ProgressLines::with_message("Planning");
         let (mut plan, current) = self.plan(&flags.options).await?;
         drop(progress);
-        let terminating = self.terminating_containers(&plan, &current);
+        let terminating = self.terminating_roots(&plan, &current);
         let mut conflicts = Vec::new();
         for write in &plan.writes {
-            if self.is_written_since_dry_run(write).await {
+            if self.has_changed_since_dry_run(write).await {
                 conflicts.push(write.item.clone());
             }
         }
@@ -257,11 +257,11 @@ impl<'a> Undo<'a> {
         self.report.planned_at = header.revision;
         // Kubernetes objects depend on each other, so applying only part of the plan may be unsafe.
         if !conflicts.is_empty() && plan.writes.iter().any(|write| !write.item.kind.is_empty()) {
-            self.print_row("failed", &conflicts, true, WRITTEN_SINCE);
+            self.print_row("failed", &conflicts, true, WRITE_CONFLICT);
             bail!("nothing was written; repeat the undo to see a new plan");
         }
         plan.writes.retain(|write| !conflicts.contains(&write.item));
-        self.report_failures(Failures::from([(WRITTEN_SINCE.to_owned(), conflicts)]));
+        self.report_failures(Failures::from([(WRITE_CONFLICT.to_owned(), conflicts)]));
         if plan.writes.is_empty() {
             anyhow::ensure!(
                 !past.state.is_empty() || flags.options.exact || past.is_revert(),
@@ -310,7 +310,7 @@ impl<'a> Undo<'a> {
     }
 
     /// Whether the key has changed since the confirmed dry run, ignoring controller updates such as the status.
-    async fn is_written_since_dry_run(&self, write: &Write) -> bool {
+    async fn has_changed_since_dry_run(&self, write: &Write) -> bool {
         let (Some(revision), Some(live)) = (self.flags.planned_at, &write.current) else {
             return false;
         };
@@ -323,12 +323,12 @@ impl<'a> Undo<'a> {
     }
 
     /// Returns the terminating Namespaces and CRDs whose deletion the plan cancels.
-    fn terminating_containers(&self, plan: &Plan, current: &State) -> BTreeSet<Bytes> {
+    fn terminating_roots(&self, plan: &Plan, current: &State) -> BTreeSet<Bytes> {
         let registry = &self.past.selection.registry;
         let is_terminating = |write: &&Write| {
             write.action == Action::Create
                 && current.contains_key(&write.key)
-                && registry.name(&write.key).is_some_and(|name| name.is_container())
+                && registry.name(&write.key).is_some_and(|name| name.is_namespace_or_crd())
         };
         plan.writes.iter().filter(is_terminating).map(|write| write.key.clone()).collect()
     }
@@ -361,7 +361,7 @@ impl<'a> Undo<'a> {
                 Some(new) => plan.writes.push(new),
                 None => {
                     has_objects |= !write.item.kind.is_empty();
-                    let reason = if is_written { WRITTEN_SINCE } else { OUTDATED };
+                    let reason = if is_written { WRITE_CONFLICT } else { OUTDATED };
                     failed.entry(reason.to_owned()).or_default().push(write.item);
                 }
             }
@@ -369,10 +369,10 @@ impl<'a> Undo<'a> {
         self.report_failures(failed);
         self.report_new_losses(skipped);
         // The safety checks are only valid if the plan is applied in full.
-        let has_grown =
+        let has_new_objects =
             terminating.is_empty() && new.values().any(|write| !write.item.kind.is_empty());
         anyhow::ensure!(
-            !has_objects && !has_grown,
+            !has_objects && !has_new_objects,
             "the cluster has changed since the plan, so nothing was written; repeat the undo to see a new plan"
         );
         Ok(())
@@ -563,7 +563,7 @@ impl<'a> Undo<'a> {
     ) -> anyhow::Result<Vec<Write>> {
         let started = Instant::now();
         let (mut writes, mut done) = (plan.writes, Vec::<Write>::new());
-        let mut late_skips = BTreeMap::new();
+        let mut replan_skipped = BTreeMap::new();
         let confirmed: HashMap<_, _> =
             writes.iter().map(|write| (write.key.clone(), write.clone())).collect();
         for attempt in 1.. {
@@ -577,7 +577,7 @@ impl<'a> Undo<'a> {
                     self.send(batch).await?;
                 }
                 let new = self.plan(&self.flags.options).await?.0;
-                (writes, late_skips) = (new.writes, new.skipped);
+                (writes, replan_skipped) = (new.writes, new.skipped);
                 // A PV that disappeared during the deletion pass has lost its data, unless its policy was `Retain`.
                 let registry = &self.past.selection.registry;
                 let is_reclaimed = |write: &mut Write| {
@@ -592,7 +592,7 @@ impl<'a> Undo<'a> {
                     has_vanished && volumes.any(|volume| volume.deletes_data)
                 };
                 let reclaimed = writes.extract_if(.., is_reclaimed).map(|write| write.item);
-                late_skips.entry(RECLAIMED).or_default().extend(reclaimed);
+                replan_skipped.entry(RECLAIMED).or_default().extend(reclaimed);
                 let is_confirmed = |write: &Write| {
                     write.action == Action::Create
                         || confirmed.get(&write.key).is_some_and(|old| old.action == write.action)
@@ -610,7 +610,7 @@ impl<'a> Undo<'a> {
             };
             if !terminating.iter().any(is_pending) || attempt == MAX_ATTEMPTS {
                 self.report_failures(failed);
-                self.report_new_losses(late_skips);
+                self.report_new_losses(replan_skipped);
                 break;
             }
         }
@@ -648,10 +648,12 @@ impl<'a> Undo<'a> {
                     selection.registry.name(key).is_some_and(|name| !name.is_transient());
                 if is_persistent && past.state.contains_key(key) && selection.begins_deletion(event)
                 {
-                    let containers =
-                        selection.registry.containers(key).filter(|key| terminating.contains(key));
+                    let enclosing = selection
+                        .registry
+                        .namespace_and_crd(key)
+                        .filter(|key| terminating.contains(key));
                     pass_deadlines.extend(
-                        containers.map(|key| (key, deadline.min(Instant::now() + QUIET_PERIOD))),
+                        enclosing.map(|key| (key, deadline.min(Instant::now() + QUIET_PERIOD))),
                     );
                 }
             }
@@ -687,7 +689,7 @@ impl<'a> Undo<'a> {
         let stalled = current.values().filter_map(|live| {
             let set = registry.object(live)?;
             let is_stalled = set.name.resource == "replicasets"
-                && registry.containers(&live.key).any(|key| terminating.contains(&key))
+                && registry.namespace_and_crd(&live.key).any(|key| terminating.contains(&key))
                 && *lost_pods.get(set.uid()?)? > 0
                 && !registry.is_terminating(past.get(&live.key)?)
                 && !set.may_have_finalizers()
@@ -732,7 +734,7 @@ impl<'a> Undo<'a> {
         let created: BTreeMap<_, _> = done.drain(..).map(|write| (write.key, write.item)).collect();
         let is_in_scope = |key: &Bytes| {
             created.contains_key(key)
-                || registry.containers(key).any(|key| terminating.contains(&key))
+                || registry.namespace_and_crd(key).any(|key| terminating.contains(&key))
         };
         for repairs in 0..=MAX_REPAIRS {
             self.print_line(&format!(
@@ -745,9 +747,9 @@ impl<'a> Undo<'a> {
                 |key: &Bytes| current.get(key).is_none_or(|pair| registry.is_terminating(pair));
             // Deleting a PVC can reclaim its volume immediately, which invalidates the earlier safety checks.
             let needs_manual_undo = |key: &Bytes| {
-                registry
-                    .name(key)
-                    .is_some_and(|name| name.is_container() || name.is_claim() || name.is_volume())
+                registry.name(key).is_some_and(|name| {
+                    name.is_namespace_or_crd() || name.is_claim() || name.is_volume()
+                })
             };
             if let Some((_, item)) =
                 created.iter().find(|(key, _)| needs_manual_undo(key) && is_gone(key))
@@ -897,18 +899,18 @@ impl<'a> Undo<'a> {
                                     "their controllers have recreated them",
                                 );
                             } else {
-                                fail(WRITTEN_SINCE.into(), write);
+                                fail(WRITE_CONFLICT.into(), write);
                             }
                         }
                     }
                     Err(error) if !may_succeed_if_split(&error) => {
-                        let again = if self.past.is_revert() {
+                        let hint = if self.past.is_revert() {
                             String::new()
                         } else {
                             format!(" with --at={}, or with its incident", self.report.revision)
                         };
                         return Err(
-                            error.context(format!("the undo stopped partway; repeat it{again}"))
+                            error.context(format!("the undo stopped partway; repeat it{hint}"))
                         );
                     }
                     Err(error) => {
@@ -978,10 +980,9 @@ impl<'a> Undo<'a> {
             }
             // A PVC and its data are deleted with its owner or namespace, so check that neither was deleted again.
             let registry = &self.past.selection.registry;
-            let containers = registry.containers(&write.key).map(|key| (key, None));
+            let enclosing = registry.namespace_and_crd(&write.key).map(|key| (key, None));
             let owner = write.owner.clone().map(|(key, uid)| (key, Some(uid)));
-            for (key, uid) in containers.chain(owner).filter(|(key, _)| !unit_of.contains_key(key))
-            {
+            for (key, uid) in enclosing.chain(owner).filter(|(key, _)| !unit_of.contains_key(key)) {
                 let pair = self.cluster.get(key.clone(), 0).await?;
                 let object = pair.as_ref().and_then(|pair| registry.object(pair));
                 let is_safe = object.as_ref().is_none_or(|object| object.deletion_ms().is_none())
@@ -1054,7 +1055,7 @@ impl<'a> Undo<'a> {
 
 /// Splits writes into atomic units: a single write, or a PersistentVolume together with its PVC.
 fn atomic_units(writes: &[Write]) -> impl Iterator<Item = &[Write]> {
-    writes.chunk_by(|_, next| next.is_in_previous_unit)
+    writes.chunk_by(|_, next| next.is_atomic_with_previous)
 }
 
 fn nested_txns(response: &TxnResponse) -> impl Iterator<Item = &TxnResponse> {
@@ -1103,12 +1104,12 @@ fn batches(mut wave: &[Write]) -> Vec<&[Write]> {
     let mut batches = Vec::new();
     while !wave.is_empty() {
         let (mut keys, mut bytes) = (0, 0);
-        for family in wave.chunk_by(|a, b| a.family == b.family) {
-            bytes += family.iter().map(size).sum::<usize>();
-            if keys > 0 && (bytes > BATCH_BYTES || keys + family.len() > BATCH_KEYS) {
+        for tree in wave.chunk_by(|a, b| a.root_owner == b.root_owner) {
+            bytes += tree.iter().map(size).sum::<usize>();
+            if keys > 0 && (bytes > BATCH_BYTES || keys + tree.len() > BATCH_KEYS) {
                 break;
             }
-            keys += family.len();
+            keys += tree.len();
         }
         let (batch, rest) = wave.split_at(keys);
         batches.push(batch);

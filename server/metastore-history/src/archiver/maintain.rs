@@ -20,14 +20,14 @@ use crate::text::{DAY_MS, SECOND_MS, format_duration, milliseconds, now_ms};
 use crate::timeline::Timeline;
 
 /// Maximum size of a merged file, before compression.
-const MERGED_BYTES: usize = 64 << 20;
+const MERGED_BYTES_MAX: usize = 64 << 20;
 /// Snapshots are taken early once the change files since the last snapshot are this many times as large as it is.
 const SNAPSHOT_SIZE_RATIO: u64 = 4;
 /// If anything has changed, a snapshot is due after this many merge intervals: a day by default.
 const MERGES_PER_SNAPSHOT: u32 = 24;
 /// A standby archiver gives the active archiver this many upload intervals (ten minutes by default) to take a snapshot
 /// that is due. After that, the standby takes the snapshot itself.
-const STANDBY_INTERVALS: u32 = 120;
+const STANDBY_SNAPSHOT_DELAY_INTERVALS: u32 = 120;
 const DEFAULT_RETENTION_MS: i64 = 30 * DAY_MS;
 const TICK: Duration = Duration::from_millis(500);
 
@@ -44,17 +44,17 @@ pub async fn run(archiver: &Archiver) {
     let (mut due_since_ms, mut logged_retention_ms) = (None, None);
     loop {
         sleep(TICK).await;
-        let (stored, is_standby, timelines_started) = {
+        let (archived, is_standby, timelines_started) = {
             let progress = archiver.progress.lock();
-            (progress.stored, progress.is_standby, progress.timelines_started)
+            (progress.archived, progress.is_standby, progress.timelines_started)
         };
-        let Some((number, end)) = stored else { continue };
-        let is_new = std::mem::replace(&mut last_timeline, (number, timelines_started))
+        let Some((number, end)) = archived else { continue };
+        let is_new_timeline = std::mem::replace(&mut last_timeline, (number, timelines_started))
             != (number, timelines_started);
-        if now_ms() < next_check_ms && !is_new {
+        if now_ms() < next_check_ms && !is_new_timeline {
             continue;
         }
-        listed.take_if(|_| is_new);
+        listed.take_if(|_| is_new_timeline);
 
         let snapshot = async {
             let access_version = format!(
@@ -80,7 +80,7 @@ pub async fn run(archiver: &Archiver) {
                 due_since_ms = None;
             } else if !is_standby
                 || now_ms() - *due_since_ms.get_or_insert(now_ms())
-                    > intervals_ms(STANDBY_INTERVALS)
+                    > intervals_ms(STANDBY_SNAPSHOT_DELAY_INTERVALS)
             {
                 take_snapshot(
                     archiver,
@@ -170,8 +170,8 @@ async fn take_snapshot(
     ensure!(revision >= oldest_revision, "the member is behind the start of the timeline");
     // If the cluster was restored meanwhile, the snapshot does not belong to this timeline. This check also fails if
     // the bucket was unreachable for so long that the cluster has compacted the last archived revision.
-    let stored = archiver.progress.lock().stored.filter(|(number, _)| *number == timeline);
-    let is_same_history = match stored {
+    let archived = archiver.progress.lock().archived.filter(|(number, _)| *number == timeline);
+    let is_same_history = match archived {
         Some((_, end)) => cluster.has_position(end.position).await?,
         None => false,
     };
@@ -271,7 +271,7 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
             history.drop_until(end);
             if merged
                 .as_ref()
-                .is_some_and(|merged| merged.end() != history.base || bytes >= MERGED_BYTES)
+                .is_some_and(|merged| merged.end() != history.base || bytes >= MERGED_BYTES_MAX)
             {
                 replace_small_files(timeline, merged.take(), std::mem::take(&mut names)).await?;
                 bytes = 0;

@@ -171,7 +171,7 @@ pub struct PrevKvWatch<'a> {
     cache: Option<Arc<Mutex<PrevKvCache>>>,
     /// The next watch opens when the current one has reached this revision.
     switch_revision: Option<i64>,
-    step: Option<BoxFuture<'a, anyhow::Result<BackgroundResult>>>,
+    task: Option<BoxFuture<'a, anyhow::Result<BackgroundResult>>>,
 }
 
 impl<'a> PrevKvWatch<'a> {
@@ -181,15 +181,15 @@ impl<'a> PrevKvWatch<'a> {
         let watch = cluster.watch(&KeyRange::all(), revision + 1).await?;
         let may_fit = *cache_bytes > 0 && !progress.lock().has_outgrown_cache;
         let cache = may_fit.then(|| Arc::new(Mutex::new(PrevKvCache::new())));
-        let step = cache
+        let task = cache
             .clone()
             .map(|cache| async move { scan(cluster, &cache, *cache_bytes).await }.boxed());
-        Ok(Self { archiver, watch, revision, cache, switch_revision: None, step })
+        Ok(Self { archiver, watch, revision, cache, switch_revision: None, task })
     }
 
     /// Returns the time of the member's last response.
-    pub fn received(&self) -> Instant {
-        self.watch.received
+    pub fn received_at(&self) -> Instant {
+        self.watch.received_at
     }
 
     /// Waits for the next events. Never splits a revision. Cancel safe.
@@ -200,7 +200,7 @@ impl<'a> PrevKvWatch<'a> {
             }
             let mut events = tokio::select! {
                 events = self.watch.next() => events?,
-                Some(step) = OptionFuture::from(self.step.as_mut()) => self.handle_step(step)?,
+                Some(result) = OptionFuture::from(self.task.as_mut()) => self.finish_task(result)?,
             };
             // A new watch repeats what the old one has sent meanwhile.
             let repeated = events.partition_point(|event| event.revision() <= self.revision);
@@ -216,19 +216,19 @@ impl<'a> PrevKvWatch<'a> {
     /// Opens a watch with the opposite `prev_kv` setting, while the current one keeps running.
     fn open_next_watch(&mut self) {
         let (cluster, first) = (&self.archiver.cluster, self.revision + 1);
-        let with_previous = !self.watch.has_previous;
-        self.step = Some(Box::pin(async move {
-            let watch = cluster.watch_with(&KeyRange::all(), first, with_previous).await?;
+        let with_prev_kv = !self.watch.has_prev_kv;
+        self.task = Some(Box::pin(async move {
+            let watch = cluster.watch_with(&KeyRange::all(), first, with_prev_kv).await?;
             receive(Box::new(watch), i64::MAX).await
         }));
     }
 
-    fn handle_step(
+    fn finish_task(
         &mut self,
-        step: anyhow::Result<BackgroundResult>,
+        result: anyhow::Result<BackgroundResult>,
     ) -> anyhow::Result<Vec<Event>> {
-        self.step = None;
-        match step {
+        self.task = None;
+        match result {
             Ok(BackgroundResult::Scanned(revision)) => self.switch_revision = Some(revision),
             Ok(BackgroundResult::TooLarge) => self.disable_cache(),
             Ok(BackgroundResult::Received { watch, events, target_revision }) => {
@@ -236,11 +236,11 @@ impl<'a> PrevKvWatch<'a> {
                     .last()
                     .is_none_or(|last| last.revision() < target_revision.min(self.revision))
                 {
-                    self.step = Some(receive(watch, self.revision).boxed());
+                    self.task = Some(receive(watch, self.revision).boxed());
                     return Ok(Vec::new());
                 }
                 self.watch = *watch;
-                if self.watch.has_previous {
+                if self.watch.has_prev_kv {
                     self.cache = None;
                 } else {
                     tracing::info!("taking previous values from the cache");
@@ -248,8 +248,8 @@ impl<'a> PrevKvWatch<'a> {
                 return Ok(events);
             }
             Err(error) if error.is::<Compacted>() => self.switch_revision = Some(self.revision + 1),
-            Err(error) if self.watch.has_previous => {
-                let error = crate::text::cause(&error);
+            Err(error) if self.watch.has_prev_kv => {
+                let error = crate::text::error_chain(&error);
                 tracing::warn!(error, "cannot fill the cache; the member sends previous values");
                 self.cache = None;
             }
@@ -260,7 +260,7 @@ impl<'a> PrevKvWatch<'a> {
 
     fn pass_through_cache(&mut self, events: &mut [Event]) -> anyhow::Result<()> {
         let Some(mut cache) = self.cache.as_ref().map(|cache| cache.lock()) else { return Ok(()) };
-        if self.watch.has_previous {
+        if self.watch.has_prev_kv {
             events.iter().for_each(|event| cache.apply(event))
         } else {
             cache.fill_previous(events).context("an event contradicts the cached value")?
@@ -279,8 +279,8 @@ impl<'a> PrevKvWatch<'a> {
             return;
         }
         tracing::info!("the keys do not fit into --cache-bytes; the member sends previous values");
-        if self.watch.has_previous {
-            (self.cache, self.step, self.switch_revision) = (None, None, None)
+        if self.watch.has_prev_kv {
+            (self.cache, self.task, self.switch_revision) = (None, None, None)
         } else {
             self.open_next_watch()
         }

@@ -134,7 +134,7 @@ impl Recorder<'_> {
                         unconfirmed.push_back((requested_ms, header.revision, Instant::now()));
                     }
                     let pending = unconfirmed.front().filter(|(_, revision, _)| *revision > file.last_revision());
-                    if pending.is_some_and(|(.., since)| watch.received().max(*since).elapsed() > self.idle_timeout) {
+                    if pending.is_some_and(|(.., since)| watch.received_at().max(*since).elapsed() > self.idle_timeout) {
                         self.idle_timeout *= 2;
                         anyhow::bail!("the member has not sent revision {}", file.last_revision() + 1);
                     }
@@ -167,9 +167,9 @@ async fn write_files(archiver: &Archiver, mut queue: mpsc::Receiver<History>) {
     let mut ttls = HashMap::new();
     while let Some(mut file) = queue.recv().await {
         file.leases = fetch_leases(archiver, &file, &mut ttls).await;
-        let stored = archiver.bucket.encode(&file);
-        let push = || match &stored {
-            Ok(stored) => archiver.spool.push(&archiver.bucket.extension(), stored),
+        let encoded = archiver.bucket.encode(&file);
+        let push = || match &encoded {
+            Ok(encoded) => archiver.spool.push(&archiver.bucket.extension(), encoded),
             Err(error) => Err(anyhow::anyhow!("{error:#}")),
         };
         while let Err(error) = push() {

@@ -70,7 +70,11 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
                 metastore_client::Cluster::new(std::slice::from_ref(endpoint), options.clone())
             {
                 let Err(error) = serve(archiver, &Cluster(member)).await else { continue };
-                tracing::debug!(endpoint, error = text::cause(&error), "cannot serve the web UI");
+                tracing::debug!(
+                    endpoint,
+                    error = text::error_chain(&error),
+                    "cannot serve the web UI"
+                );
                 let is_etcd = error
                     .downcast_ref()
                     .is_some_and(|RpcError(status)| status.code() == tonic::Code::Unimplemented);
@@ -105,7 +109,7 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
         .await
     };
     // The clients of another cluster must not read this history.
-    let (_, end) = archiver.progress.lock().stored.context("nothing has been archived yet")?;
+    let (_, end) = archiver.progress.lock().archived.context("nothing has been archived yet")?;
     anyhow::ensure!(
         member.has_position(end.position).await?,
         "the member's history does not include the last archived revision"
@@ -124,7 +128,7 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
             let Some(lookup) = lookups.message().await? else { return Ok(()) };
             let result = lookup_key(archiver, &lookup).await;
             let result = result.unwrap_or_else(|error| ReportRequest {
-                error: text::cause(&error),
+                error: text::error_chain(&error),
                 ..ReportRequest::default()
             });
             send(ReportRequest { id: lookup.id, ..result }).await?;
@@ -139,8 +143,11 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
 async fn lookup_key(archiver: &Archiver, lookup: &Lookup) -> anyhow::Result<ReportRequest> {
     let mut report = ReportRequest::default();
     let search = async {
-        let (number, end) =
-            archiver.progress.lock().stored.context("the archiver has not stored anything yet")?;
+        let (number, end) = archiver
+            .progress
+            .lock()
+            .archived
+            .context("the archiver has not stored anything yet")?;
         let timeline = Timeline::open(&archiver.bucket, number)
             .await?
             .context("the timeline is missing from the bucket")?;

@@ -37,8 +37,8 @@ pub struct Archiver {
 #[derive(Default)]
 pub struct Progress {
     /// The number and end of the newest timeline. `None` until that timeline contains this cluster's changes.
-    pub stored: Option<(u32, TimelineEnd)>,
-    /// The uploaded files show that the archive is complete up to this time. The time in `stored` can be later, because
+    pub archived: Option<(u32, TimelineEnd)>,
+    /// The uploaded files show that the archive is complete up to this time. The time in `archived` can be later, because
     /// it also advances when a poll finds the cluster unchanged.
     pub uploaded_ms: i64,
     /// Where the latest watch started. Cleared once the archive up to there has been checked against the cluster.
@@ -61,7 +61,7 @@ pub struct Progress {
 impl Archiver {
     /// Records that the cluster had no change after `position` up to `time_ms`.
     pub fn confirm_unchanged(&self, position: Position, time_ms: i64) {
-        if let Some((_, end)) = &mut self.progress.lock().stored
+        if let Some((_, end)) = &mut self.progress.lock().archived
             && end.position == position
         {
             end.complete_ms = crate::text::latest_plausible(end.complete_ms, time_ms);
@@ -73,7 +73,7 @@ impl Archiver {
         let errors = &mut self.progress.lock().errors;
         match error {
             Some(error) => {
-                let cause = crate::text::cause(error);
+                let cause = crate::text::error_chain(error);
                 if errors.insert(task, cause.clone()).is_none_or(|before| before != cause) {
                     tracing::error!(error = cause, "cannot {task}; retrying");
                 }
@@ -91,7 +91,7 @@ impl Archiver {
             error: errors.collect::<Vec<_>>().join("; "),
             ..progress.listed_status.clone()
         };
-        if let Some((_, end)) = progress.stored {
+        if let Some((_, end)) = progress.archived {
             status.set_end(end);
             status.until = Some(crate::text::time(progress.uploaded_ms));
         }

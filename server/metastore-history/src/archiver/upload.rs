@@ -17,7 +17,7 @@ use crate::text::{latest_plausible, milliseconds, now_ms};
 use crate::timeline::{Damage, Timeline, TimelineEnd};
 
 /// A standby archiver uploads a file only after the file has been in the spool for this many upload intervals.
-const STANDBY_INTERVALS: u32 = 3;
+const STANDBY_DELAY_INTERVALS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
@@ -98,11 +98,11 @@ impl<'a> Uploader<'a> {
         loop {
             let spooled = spool.oldest().await;
             self.wait_if_standby(spooled.written).await;
-            let stored = Bytes::from(spool.read(&spooled));
-            let outcome = match bucket.decode(&spooled.name, &stored) {
+            let encoded = Bytes::from(spool.read(&spooled));
+            let outcome = match bucket.decode(&spooled.name, &encoded) {
                 Ok(file) => {
-                    let stored = spooled.name.ends_with(&bucket.extension()).then_some(stored);
-                    self.upload(file, stored, spooled.written).await
+                    let encoded = spooled.name.ends_with(&bucket.extension()).then_some(encoded);
+                    self.upload(file, encoded, spooled.written).await
                 }
                 // Skips a damaged file, but not one that is encrypted with another key: the right key can still read it.
                 Err(error)
@@ -135,23 +135,23 @@ impl<'a> Uploader<'a> {
     /// If this archiver is the standby, waits so that the other one can first upload the changes that were spooled at `written`.
     async fn wait_if_standby(&self, written: Instant) {
         if self.archiver.progress.lock().is_standby {
-            sleep_until(written + self.archiver.interval * STANDBY_INTERVALS).await;
+            sleep_until(written + self.archiver.interval * STANDBY_DELAY_INTERVALS).await;
         }
     }
 
-    /// Archives the changes in `file`, whose encoded form is `stored`. Returns the end of the archive if recording must
+    /// Archives the changes in `file`, whose encoded form is `encoded`. Returns the end of the archive if recording must
     /// restart from that position to fill a gap.
     async fn upload(
         &mut self,
         mut file: History,
-        mut stored: Option<Bytes>,
+        mut encoded: Option<Bytes>,
         written: Instant,
     ) -> anyhow::Result<Option<TimelineEnd>> {
         let Archiver { bucket, cluster, .. } = self.archiver;
         if now_ms() - self.last_processed_ms > self.intervals_ms(EXPIRY_INTERVALS) {
             self.newest = None;
         }
-        let mut is_listed = self.newest.is_none();
+        let mut has_fresh_listing = self.newest.is_none();
         loop {
             let NewestTimeline { number, end } = match self.newest.clone() {
                 Some(newest) => newest,
@@ -180,10 +180,10 @@ impl<'a> Uploader<'a> {
                 if continues && file.last_revision() > revision {
                     if file.base.revision < revision {
                         file.drop_until(revision);
-                        stored = None;
+                        encoded = None;
                     }
-                    let stored = stored.take().map_or_else(|| bucket.encode(&file), Ok)?;
-                    let end = self.write(number, &file, stored).await?;
+                    let encoded = encoded.take().map_or_else(|| bucket.encode(&file), Ok)?;
+                    let end = self.write(number, &file, encoded).await?;
                     self.newest = Some(NewestTimeline { number, end: Ok(end) });
                     // If the other archiver wrote this name first, its next file will have the remaining changes.
                     self.wait_if_standby(written).await;
@@ -194,13 +194,13 @@ impl<'a> Uploader<'a> {
                         complete_ms: latest_plausible(end.complete_ms, file.complete_ms),
                         ..end
                     };
-                    self.record_stored(number, end, file.changes.is_empty()).await?;
+                    self.record_archived(number, end, file.changes.is_empty()).await?;
                     return Ok(None);
                 }
             }
             // Another archiver may have filled the gap, or begun a timeline.
-            if !is_listed {
-                (self.newest, is_listed) = (None, true);
+            if !has_fresh_listing {
+                (self.newest, has_fresh_listing) = (None, true);
                 continue;
             }
             let reason = match end {
@@ -226,7 +226,7 @@ impl<'a> Uploader<'a> {
                 ),
             }
             let mut progress = self.archiver.progress.lock();
-            (progress.is_standby, progress.stored) = (!is_created, None);
+            (progress.is_standby, progress.archived) = (!is_created, None);
             progress.timelines_started += 1;
             (self.newest, self.heartbeat_ms) = (None, 0);
         }
@@ -270,20 +270,20 @@ impl<'a> Uploader<'a> {
         &mut self,
         timeline: u32,
         file: &History,
-        stored: Bytes,
+        encoded: Bytes,
     ) -> anyhow::Result<TimelineEnd> {
         let Archiver { bucket, progress, .. } = self.archiver;
         let name = bucket.changes_name(timeline, false, file.base.revision + 1);
         let is_standby = progress.lock().is_standby;
         let mut existing = if is_standby { bucket.fetch(&name).await? } else { None };
-        if existing.is_none() && !bucket.create(&name, stored.clone()).await? {
+        if existing.is_none() && !bucket.create(&name, encoded.clone()).await? {
             existing = Some(
                 bucket.fetch(&name).await?.with_context(|| format!("{name} is being written"))?,
             );
         }
         // An identical file is this archiver's own: the response to its upload was lost.
         let other = existing
-            .filter(|existing| *existing != stored)
+            .filter(|existing| *existing != encoded)
             .map(|existing| bucket.decode(&name, &existing))
             .transpose()?;
         match (is_standby, &other) {
@@ -295,7 +295,7 @@ impl<'a> Uploader<'a> {
         }
         let mut progress = progress.lock();
         progress.is_standby = other.is_some();
-        progress.uploaded_bytes += stored.len() as u64;
+        progress.uploaded_bytes += encoded.len() as u64;
         let written = other.as_ref().unwrap_or(file);
         anyhow::ensure!(
             written.last_revision() > file.base.revision,
@@ -307,7 +307,7 @@ impl<'a> Uploader<'a> {
     }
 
     /// Records the timeline's end in the archiver's progress, and periodically in `heartbeat.json`.
-    async fn record_stored(
+    async fn record_archived(
         &mut self,
         timeline: u32,
         end: TimelineEnd,
@@ -340,10 +340,10 @@ impl<'a> Uploader<'a> {
             self.heartbeat_ms = now_ms();
         }
         self.newest = Some(NewestTimeline { number: timeline, end: Ok(end) });
-        let Progress { stored, uploaded_ms, .. } = &mut *self.archiver.progress.lock();
+        let Progress { archived, uploaded_ms, .. } = &mut *self.archiver.progress.lock();
         *uploaded_ms = latest_plausible(*uploaded_ms, end.complete_ms);
-        let confirmed_ms = stored.map_or(0, |(_, before)| before.complete_ms);
-        *stored = Some((
+        let confirmed_ms = archived.map_or(0, |(_, before)| before.complete_ms);
+        *archived = Some((
             timeline,
             TimelineEnd { complete_ms: latest_plausible(end.complete_ms, confirmed_ms), ..end },
         ));

@@ -24,13 +24,13 @@ pub struct OwnershipIndex {
 
 /// The holders of values that must be unique after the plan: cluster IPs, node ports and disks.
 #[derive(Default)]
-struct UniqueValueOwners {
-    by_name: HashMap<String, Vec<Bytes>>,
-    /// Whether some objects could not be decoded, so that `by_name` may be incomplete.
+struct Allocations {
+    by_value: HashMap<String, Vec<Bytes>>,
+    /// Whether some objects could not be decoded, so that `by_value` may be incomplete.
     is_partial: bool,
 }
 
-type Verdict = anyhow::Result<Option<Reason>>;
+type CheckResult = anyhow::Result<Option<Reason>>;
 
 impl Planner<'_> {
     /// Returns the writes that would be unsafe if the whole plan were applied.
@@ -39,7 +39,7 @@ impl Planner<'_> {
         writes: &Writes,
     ) -> anyhow::Result<Vec<(Bytes, Reason)>> {
         let registry = self.registry;
-        let mut value_owners = HashMap::new();
+        let mut allocations = HashMap::new();
         let mut rejected = Vec::new();
         for write in writes.values() {
             let [restored, existing] =
@@ -55,14 +55,14 @@ impl Planner<'_> {
                 reason = self.check_object(write, restored, existing.as_ref(), writes).await?;
                 let resource = restored.name.resource;
                 if reason.is_none() && [SERVICES, VOLUMES].contains(&resource) {
-                    if !value_owners.contains_key(resource) {
-                        value_owners.insert(resource, self.value_owners(resource, writes).await?);
+                    if !allocations.contains_key(resource) {
+                        allocations.insert(resource, self.allocations(resource, writes).await?);
                     }
                     reason = self.check_unique(
                         write,
                         restored,
                         existing.as_ref(),
-                        &value_owners[resource],
+                        &allocations[resource],
                     );
                 }
             }
@@ -103,13 +103,13 @@ impl Planner<'_> {
         object: &Object<'_>,
         current: Option<&Object<'_>>,
         writes: &Writes,
-    ) -> Verdict {
+    ) -> CheckResult {
         let (registry, name) = (self.registry, object.name);
-        for key in registry.containers(&write.key) {
+        for key in registry.namespace_and_crd(&write.key) {
             let is_namespace = registry.name(&key).is_some_and(|name| name.resource == NAMESPACES);
             let pair = self.read_after_plan(&key, writes).await?;
             let reason = match pair.as_ref().filter(|pair| !registry.is_terminating(pair)) {
-                None => Some(if is_namespace { NO_NAMESPACE } else { NO_DEFINITION }),
+                None => Some(if is_namespace { NO_NAMESPACE } else { NO_CRD }),
                 Some(_) if is_namespace => None,
                 Some(definition) => self.check_version(object, definition, writes).await?,
             };
@@ -119,7 +119,7 @@ impl Planner<'_> {
         }
         if !object.is_readable() || current.is_some_and(|current| !current.is_readable()) {
             // An encrypted Namespace may be terminating, in which case its PVCs would be deleted.
-            let is_risky = name.is_container()
+            let is_risky = name.is_namespace_or_crd()
                 || name.is_claim()
                 || [SERVICES, "statefulsets"].contains(&name.resource);
             return Ok(if name.is_volume() {
@@ -138,7 +138,7 @@ impl Planner<'_> {
         } else if let Some(current) = current.filter(|_| name.resource == CRDS) {
             let (restored, existing) = (object.json(), current.json());
             let mut stored = existing["status"]["storedVersions"].as_array().into_iter().flatten();
-            Ok(stored.any(|name| version(&restored, name).is_none()).then_some(VERSION_IN_USE))
+            Ok(stored.any(|name| find_version(&restored, name).is_none()).then_some(VERSION_IN_USE))
         } else {
             Ok(None)
         }
@@ -150,7 +150,7 @@ impl Planner<'_> {
         object: &Object<'_>,
         definition: &KeyValue,
         writes: &Writes,
-    ) -> Verdict {
+    ) -> CheckResult {
         let crd = self.registry.object(definition).map(|crd| crd.json()).unwrap_or_default();
         if !object.is_readable() || crd.is_null() {
             let is_unchanged = writes.contains_key(&definition.key)
@@ -162,7 +162,7 @@ impl Planner<'_> {
                 || !self.past.may_be_other_cluster && definition.mod_revision <= self.past.revision;
             return Ok(self.unchecked_reason().filter(|_| !is_unchanged));
         }
-        let Some(stored) = version(&crd, &object.api_version.rsplit('/').next().into()) else {
+        let Some(stored) = find_version(&crd, &object.api_version.rsplit('/').next().into()) else {
             return Ok(Some(VERSION_REMOVED));
         };
         // A recreated CRD can have another kind or scope.
@@ -201,7 +201,7 @@ impl Planner<'_> {
         object: &Object<'_>,
         current: Option<&Object<'_>>,
         writes: &Writes,
-    ) -> Verdict {
+    ) -> CheckResult {
         let registry = self.registry;
         let Some(volume) = registry.volume(object) else { return Ok(Some(UNCHECKED_STORAGE)) };
         let live = current.and_then(|current| registry.volume(current));
@@ -240,9 +240,9 @@ impl Planner<'_> {
             {
                 // Even an existing PVC will disappear if its namespace is being deleted.
                 let mut survives = true;
-                for container in registry.containers(&key) {
+                for enclosing in registry.namespace_and_crd(&key) {
                     survives &= self
-                        .read_after_plan(&container, writes)
+                        .read_after_plan(&enclosing, writes)
                         .await?
                         .is_some_and(|pair| !registry.is_terminating(&pair));
                 }
@@ -257,7 +257,7 @@ impl Planner<'_> {
         claim: &Object<'_>,
         current: Option<&Object<'_>>,
         writes: &Writes,
-    ) -> Verdict {
+    ) -> CheckResult {
         let registry = self.registry;
         let spec = |object: &Object| object.json()["spec"].take();
         if current.is_some_and(|current| spec(current) != spec(claim)) {
@@ -270,7 +270,7 @@ impl Planner<'_> {
     }
 
     /// With `whenScaled: Delete`, the StatefulSet controller deletes PVCs whose ordinals are outside the replica range.
-    async fn check_stateful_set(&mut self, set: &Object<'_>, writes: &Writes) -> Verdict {
+    async fn check_stateful_set(&mut self, set: &Object<'_>, writes: &Writes) -> CheckResult {
         let spec = &set.json()["spec"];
         if spec["persistentVolumeClaimRetentionPolicy"]["whenScaled"] != "Delete" {
             return Ok(None);
@@ -304,20 +304,20 @@ impl Planner<'_> {
         ips.into_iter().chain(ports.iter().map(u64::to_string)).collect()
     }
 
-    async fn value_owners(
+    async fn allocations(
         &mut self,
         resource: &str,
         writes: &Writes,
-    ) -> anyhow::Result<UniqueValueOwners> {
-        let mut value_owners = UniqueValueOwners::default();
+    ) -> anyhow::Result<Allocations> {
+        let mut allocations = Allocations::default();
         for pair in self.resource_after(resource, writes).await?.values() {
             let Some(object) = self.registry.object(pair) else { continue };
-            value_owners.is_partial |= !object.is_readable();
+            allocations.is_partial |= !object.is_readable();
             for name in self.unique_values(&object) {
-                value_owners.by_name.entry(name).or_default().push(pair.key.clone());
+                allocations.by_value.entry(name).or_default().push(pair.key.clone());
             }
         }
-        Ok(value_owners)
+        Ok(allocations)
     }
 
     fn check_unique(
@@ -325,7 +325,7 @@ impl Planner<'_> {
         write: &Write,
         object: &Object,
         current: Option<&Object>,
-        value_owners: &UniqueValueOwners,
+        allocations: &Allocations,
     ) -> Option<Reason> {
         let held = current.map(|current| self.unique_values(current)).unwrap_or_default();
         let mut names = self.unique_values(object);
@@ -334,10 +334,10 @@ impl Planner<'_> {
         // Two PVs that shared a CSI volume handle at the restore point are not in conflict.
         let is_other =
             |key: &Bytes| *key != write.key && (is_service || !self.past.state.contains_key(key));
-        if names.iter().filter_map(|name| value_owners.by_name.get(name)).flatten().any(is_other) {
+        if names.iter().filter_map(|name| allocations.by_value.get(name)).flatten().any(is_other) {
             return Some(if is_service { ADDRESS_TAKEN } else { DISK_IN_USE });
         }
-        self.unchecked_reason().filter(|_| value_owners.is_partial && !names.is_empty())
+        self.unchecked_reason().filter(|_| allocations.is_partial && !names.is_empty())
     }
 
     /// Checks an object that is deleted or replaced.
@@ -346,7 +346,7 @@ impl Planner<'_> {
         write: &Write,
         object: &Object<'_>,
         writes: &Writes,
-    ) -> Verdict {
+    ) -> CheckResult {
         let (registry, name) = (self.registry, object.name);
         if !object.is_readable() && (name.is_claim() || name.is_volume()) {
             return Ok(Some(UNCHECKED_STORAGE));
@@ -436,10 +436,10 @@ impl Planner<'_> {
                 let is_regenerated = name.is_namespace_default()
                     || name.is_transient() && name.resource != "pods"
                     || name.is_generated() && !object.owners().is_empty();
-                for container in registry.containers(&key) {
+                for enclosing in registry.namespace_and_crd(&key) {
                     ownership_index
                         .contents
-                        .entry(container)
+                        .entry(enclosing)
                         .or_default()
                         .push((key.clone(), is_regenerated));
                 }
@@ -474,6 +474,6 @@ impl Planner<'_> {
     }
 }
 
-fn version<'a>(crd: &'a Value, name: &Value) -> Option<&'a Value> {
+fn find_version<'a>(crd: &'a Value, name: &Value) -> Option<&'a Value> {
     crd["spec"]["versions"].as_array()?.iter().find(|version| version["name"] == *name)
 }

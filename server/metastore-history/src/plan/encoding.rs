@@ -54,7 +54,7 @@ impl Planner<'_> {
                 (has_magic(&pair.value) || !usage.encodings.is_empty()).then_some(UNDECODABLE)
             );
         };
-        let encoding = Encoding::of(&pair.value);
+        let encoding = Encoding::detect(&pair.value);
         // Only alpha and beta versions get removed. Custom resources are checked against their CRD instead, and CRDs
         // themselves are stored as v1beta1.
         let version = &object.api_version;
@@ -125,7 +125,7 @@ impl Planner<'_> {
         if !usage.is_complete && !is_done(usage) {
             let collect = |pair: KeyValue| {
                 if let Some(object) = registry.object(&pair) {
-                    let encoding = Encoding::of(&pair.value);
+                    let encoding = Encoding::detect(&pair.value);
                     usage
                         .newer
                         .extend((pair.mod_revision > past.revision).then(|| encoding.clone()));

@@ -131,31 +131,34 @@ impl Planner<'_> {
             }
             for key in ready {
                 let mut owners = pending.remove(key).unwrap_or_default();
-                let is_owned_set = |owner: &&Bytes| {
+                let is_owned_stateful_set = |owner: &&Bytes| {
                     objects[*owner].name.resource == "statefulsets" && writes[*owner].may_have_owner
                 };
                 if objects[key].name.is_claim()
-                    && owners.iter().any(is_owned_set)
+                    && owners.iter().any(is_owned_stateful_set)
                     && let Some(value) = objects[key].without_owners()
                     && let Some(pair) = writes.get_mut(key).and_then(|write| write.pair.as_mut())
                 {
                     pair.value = value.into();
                     owners.clear();
                 }
-                let containers = registry.containers(key).filter(|key| writes.contains_key(key));
-                let prerequisites = owners.iter().copied().cloned().chain(containers).collect();
+                let enclosing =
+                    registry.namespace_and_crd(key).filter(|key| writes.contains_key(key));
+                let prerequisites = owners.iter().copied().cloned().chain(enclosing).collect();
                 let owner = owners.first().filter(|_| objects[key].name.is_claim());
                 let owner =
                     owner.map(|owner| ((*owner).clone(), objects[*owner].uid().map(str::to_owned)));
                 let owners = owners.into_iter();
                 let deepest = owners
-                    .filter_map(|owner| Some((*depths.get(owner)?, writes[owner].family.clone())))
+                    .filter_map(|owner| {
+                        Some((*depths.get(owner)?, writes[owner].root_owner.clone()))
+                    })
                     .max();
-                let (depth, family) =
-                    deepest.map_or((0, key.clone()), |(depth, family)| (depth + 1, family));
+                let (depth, root_owner) =
+                    deepest.map_or((0, key.clone()), |(depth, root_owner)| (depth + 1, root_owner));
                 if let Some(write) = writes.get_mut(key) {
-                    (write.wave, write.family, write.owner) =
-                        (depth.saturating_sub(1), family, owner);
+                    (write.wave, write.root_owner, write.owner) =
+                        (depth.saturating_sub(1), root_owner, owner);
                     write.prerequisites = prerequisites;
                 }
                 depths.insert(key, depth);
@@ -170,12 +173,14 @@ impl Planner<'_> {
         // If a wave needs several transactions, workloads are written after their `DEPENDENCIES`. Encrypted objects
         // follow, because any other object may be their owner. A Namespace is deleted after its objects.
         let rank = |write: &Write| {
-            let top = &writes[&write.family];
+            let top = &writes[&write.root_owner];
             match top.pair.as_ref().and_then(|pair| registry.object(pair)) {
                 _ if write.pair.is_none() => {
-                    5 + u8::from(registry.name(&write.key).is_some_and(|name| name.is_container()))
+                    5 + u8::from(
+                        registry.name(&write.key).is_some_and(|name| name.is_namespace_or_crd()),
+                    )
                 }
-                Some(object) if object.name.is_container() => 0,
+                Some(object) if object.name.is_namespace_or_crd() => 0,
                 Some(object) if object.name.is_namespace_default() => 1,
                 Some(object) if !object.is_readable() => 4,
                 Some(object) if DEPENDENCIES.contains(&object.name.resource) => 2,
@@ -184,7 +189,7 @@ impl Planner<'_> {
         };
         let mut sorted: Vec<_> = writes.values().cloned().collect();
         sorted.sort_by_cached_key(|write| {
-            (write.wave, rank(write), write.family.clone(), write.family != write.key)
+            (write.wave, rank(write), write.root_owner.clone(), write.root_owner != write.key)
         });
 
         let mut volumes: HashMap<Bytes, Vec<Write>> = HashMap::new();
@@ -202,12 +207,12 @@ impl Planner<'_> {
             }
         }
         let with_volumes = |claim: Write| {
-            let (wave, family) = (claim.wave, claim.family.clone());
+            let (wave, root_owner) = (claim.wave, claim.root_owner.clone());
             let volumes = volumes.remove(&claim.key).unwrap_or_default().into_iter();
             [claim].into_iter().chain(volumes.map(move |volume| Write {
                 wave,
-                family: family.clone(),
-                is_in_previous_unit: true,
+                root_owner: root_owner.clone(),
+                is_atomic_with_previous: true,
                 ..volume
             }))
         };

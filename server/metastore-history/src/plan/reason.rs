@@ -39,7 +39,7 @@ pub const WOULD_TERMINATE: Reason = loss(
 pub const NO_OWNER: Reason =
     loss("their owners are gone, so the garbage collector would delete them");
 pub const NO_NAMESPACE: Reason = loss("their namespaces are gone; undo namespace/NAME first");
-pub const NO_DEFINITION: Reason = loss("their CRDs are gone; undo crd/NAME first");
+pub const NO_CRD: Reason = loss("their CRDs are gone; undo crd/NAME first");
 pub const HAS_DEPENDENTS: Reason =
     loss("they own objects that stay, which the garbage collector would delete");
 pub const MAY_HAVE_DEPENDENTS: Reason = loss(
