@@ -39,7 +39,7 @@ struct Line {
     what: String,
     by: String,
     /// Whether all deleted keys exist again.
-    is_back: bool,
+    is_recreated: bool,
 }
 
 pub async fn run(
@@ -82,7 +82,7 @@ pub async fn run(
             audit.user(selection.registry.name(key)?, !incident.is_edit, first.time_ms?)
         });
         let by: Vec<_> = incident.by.iter().cloned().collect();
-        let is_back = incident.non_routine_changes().all(|(_, change)| change.is_recreated);
+        let is_recreated = incident.non_routine_changes().all(|(_, change)| change.is_recreated);
         Line {
             id: incident.id(),
             last_revision: last.revision,
@@ -95,7 +95,7 @@ pub async fn run(
             keys: incident.non_routine_changes().count(),
             what: incident.describe(&selection.registry, |_| true),
             by: user.map_or_else(|| by.join(", "), |user| printable(user.as_bytes())),
-            is_back,
+            is_recreated,
         }
     };
     let lines: Vec<_> = detector.incidents().into_iter().rev().filter(is_shown).map(line).collect();
@@ -140,7 +140,8 @@ fn print_table(lines: &[Line]) {
             .as_ref()
             .zip(line.seconds)
             .map(|(time, seconds)| format!("{tilde}{time} ({seconds} s)"));
-        let what = format!("{}{}", line.what, if line.is_back { " (all exist again)" } else { "" });
+        let what =
+            format!("{}{}", line.what, if line.is_recreated { " (all exist again)" } else { "" });
         [line.id.to_string(), when.unwrap_or("-".into()), what, line.by.clone()]
     };
     let rows: Vec<_> = [["ID", "WHEN", "WHAT", "BY"].map(str::to_owned)]
