@@ -54,8 +54,7 @@ pub struct Flags {
     /// Allow a --retention that is shorter than the stored retention. Older files are deleted at once
     #[arg(long, requires = "retention")]
     shorten_retention: bool,
-    /// Time between uploads, at least 100ms. If all members are lost, so are the last interval's changes and any upload
-    /// in flight
+    /// Upload interval, at least 100ms. Losing all members loses the last interval's changes and any upload in flight
     #[arg(long, default_value = "5s", value_parser = parse_interval, value_name = "DURATION")]
     interval: Duration,
     /// How often small files are merged. A snapshot is taken every 24 merge intervals, or up to once per interval under heavy
@@ -69,8 +68,7 @@ pub struct Flags {
     /// Maximum size of the spool. At this limit recording pauses, and a compaction during the pause leaves a gap in the archive
     #[arg(long, default_value_t = 2 << 30, value_name = "BYTES")]
     spool_bytes: u64,
-    /// Memory for caching the current value of each key. If all keys fit, the member need not read and send previous values. 0
-    /// disables the cache
+    /// Size of the cache of current values. If all keys fit, the watch does not need prev_kv. 0 disables the cache
     #[arg(long, default_value_t = 128 << 20, value_name = "BYTES")]
     cache_bytes: usize,
     /// Serve /metrics, /status and /healthz at this address, without TLS. These endpoints expose no keys [default: off]

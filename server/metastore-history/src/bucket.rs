@@ -26,7 +26,7 @@ const RETENTION: &str = "retention.json";
 pub struct TimelineStart {
     /// The revision before the first change.
     pub position: Position,
-    /// A time at which that revision was the newest.
+    /// A time at which that revision was the cluster's current revision.
     pub time_ms: i64,
     /// Why the previous timeline ended. Empty for the first timeline.
     pub reason: String,

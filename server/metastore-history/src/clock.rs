@@ -1,5 +1,4 @@
-//! Maps revisions to times. etcd records no commit times, so without an archive they are estimated from the timestamps
-//! in Kubernetes objects.
+//! Maps revisions to commit times. Without an archive, they are estimated from timestamps in Kubernetes objects.
 
 use crate::format::Event;
 use crate::kubernetes::Registry;
@@ -30,7 +29,7 @@ impl RevisionClock {
         Self { registry, time_ms: None }
     }
 
-    /// Returns the time of the next revision. `known_ms` comes from an archive.
+    /// Processes one revision's events and returns its time. `known_ms` is the archived time, if there is one.
     pub fn advance(&mut self, events: &[Event], known_ms: Option<i64>) -> RevisionTime {
         let revision = events.first().map_or(0, Event::revision);
         if known_ms.is_some() {

@@ -301,7 +301,7 @@ impl Cluster {
     pub async fn position(&self, revision: i64) -> anyhow::Result<Option<Position>> {
         let all = KeyRange::all();
         let Some(header) = self.try_header_at(&all, revision).await? else { return Ok(None) };
-        // A new store has no events at its first revision, and neither does one that was restored with a revision bump.
+        // The first revision of a new store has no events. The same holds after a restore with a revision bump.
         let mut events = Vec::new();
         if revision > 1 {
             let may_be_empty = self.try_header_at(&all, revision - 1).await?.is_none();
@@ -390,8 +390,7 @@ impl Cluster {
         })
     }
 
-    /// Replays the changes in `range` from `first_revision`, or from the compact revision if that is later. Returns the
-    /// actual start revision.
+    /// Replays `range` from `first_revision` or the compact revision, whichever is later. Returns that start revision.
     pub async fn replay(
         &self,
         range: &KeyRange,

@@ -25,8 +25,7 @@ fn is_secret(registry: &Registry, pair: &KeyValue) -> bool {
     registry.name(&pair.key).is_some_and(|name| name.resource == "secrets")
 }
 
-/// Prints Kubernetes objects as JSON and other values verbatim. If there are several pairs, each verbatim value is
-/// preceded by its key.
+/// Prints Kubernetes objects as JSON, and other values verbatim (after their key, if there are several pairs).
 pub fn show(registry: &Registry, pairs: &[&KeyValue], show_secrets: bool) -> anyhow::Result<()> {
     let mut output = std::io::stdout().lock();
     let mut unreadable = Vec::new();

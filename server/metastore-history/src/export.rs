@@ -43,7 +43,7 @@ pub struct Flags {
     /// Read only this timeline [default: the newest that has the restore point]
     #[arg(long, value_name = "NUMBER")]
     timeline: Option<u32>,
-    /// Compact only up to this revision, so that HashKV can be compared with a cluster with that compact revision [default: the restore point]
+    /// Compact only up to this revision. Match a cluster's compact revision to compare HashKV [default: the restore point]
     #[arg(
         long,
         value_name = "REVISION",
@@ -51,7 +51,7 @@ pub struct Flags {
         conflicts_with = "without"
     )]
     compact_revision: Option<i64>,
-    /// Exclude the keys with this prefix; may be repeated. The file's revision is then one higher
+    /// Exclude the keys with this prefix; may be repeated. This bumps the file's revision by one
     #[arg(long, value_name = "PREFIX")]
     without: Vec<std::ffi::OsString>,
 }

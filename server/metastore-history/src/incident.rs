@@ -41,7 +41,7 @@ pub struct Change {
     pub kind: String,
     /// Whether this is normal churn. A routine change can join an incident, but cannot start or extend one.
     pub is_routine: bool,
-    /// The key whose deletion caused this deletion: an owner, a Namespace, a CRD or a PVC.
+    /// The key from which this deletion cascaded: an owner, a Namespace, a CRD or a PVC.
     pub cause: Option<Bytes>,
     /// The mod revision of the key before the change, if it is known.
     pub previous_revision: Option<i64>,
@@ -89,7 +89,7 @@ impl Incident {
         keys
     }
 
-    /// Describes the changes to some keys: "deleted 8 objects in shop: Namespace, 6 Deployments, Secret".
+    /// Summarizes the keys matching `is_counted`: "deleted 8 objects in shop: Namespace, 6 Deployments, Secret".
     pub fn describe(&self, registry: &Registry, is_counted: impl Fn(&[u8]) -> bool) -> String {
         let verb = if self.is_edit { "changed" } else { "deleted" };
         let (mut kinds, mut namespaces, mut keys) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
@@ -160,7 +160,7 @@ fn parent(key: &[u8]) -> &[u8] {
     &key[..key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]
 }
 
-/// Something that two changes have in common.
+/// A correlation key: changes that share one and are close in time belong to the same incident.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Link {
     Revision(i64),
@@ -170,8 +170,7 @@ enum Link {
     /// A namespace in which any object was deleted, directly or by a cascade.
     AffectedNamespace(String),
     Application(String),
-    /// The resource (for a deletion) or the field manager (for an edit). This links the changes of one command that
-    /// spans many namespaces.
+    /// Correlates one command's changes across namespaces: deletions by resource, and edits by field manager.
     Command(String),
     ClusterScoped,
     AnyObject,
@@ -398,8 +397,7 @@ impl Detector {
                 return false;
             }
             let writer = object.writer(before);
-            // `managedFields` may not show a field removal or a second write within a second. Assume the latest
-            // manager.
+            // `managedFields` can miss field removals and writes in the same second. Fall back to the latest manager.
             let managers =
                 object.managers().iter().filter(|manager| manager.subresource.is_empty());
             let likely =
@@ -428,7 +426,7 @@ impl Detector {
         true
     }
 
-    /// Returns the hash of the value with which a key was last deleted.
+    /// Returns the hash of a key's value just before its last deletion.
     fn deleted_hash(&self, key: &Bytes) -> u64 {
         let incident = self
             .deleted

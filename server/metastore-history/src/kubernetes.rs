@@ -106,7 +106,7 @@ impl Registry {
         format!("{}{resource}/{name}", self.0).into()
     }
 
-    /// Splits a key. `None` if it is not the key of an object.
+    /// Parses a key. `None` if it is not the key of an object.
     pub fn name<'a>(&self, key: &'a [u8]) -> Option<ObjectKey<'a>> {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(&self.0)?;
         let (first, rest) = path.split_once('/')?;
@@ -117,7 +117,7 @@ impl Registry {
         Some(ObjectKey { resource, namespace, name })
     }
 
-    /// Returns the keys of an object's *containers*: its Namespace and its CRD. Deleting either deletes the object.
+    /// Returns the keys of an object's Namespace and CRD, if it has them. Deleting either cascades to the object.
     pub fn namespace_and_crd(&self, key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
         let name = self.name(key);
         let namespace = name.and_then(|name| Some(self.key(NAMESPACES, name.namespace?)));
@@ -125,7 +125,7 @@ impl Registry {
         namespace.into_iter().chain(definition)
     }
 
-    /// Reads an object. `None` if the key or the value is not that of an object.
+    /// Decodes a Kubernetes object. `None` if the pair is not one.
     pub fn object<'a>(&self, pair: &'a KeyValue) -> Option<Object<'a>> {
         let name = self.name(&pair.key)?;
         let plain = inflate(&pair.value)?;
@@ -426,7 +426,7 @@ pub enum Encoding {
 }
 
 impl Encoding {
-    /// Whether the prefix does not identify the encryption key. KMS v1 stores only the provider name.
+    /// Whether the encryption key is unidentifiable: KMS v1 stores only the provider name.
     pub fn lacks_key_id(&self) -> bool {
         matches!(self, Self::Encrypted(name) if name.starts_with(KMS_V1))
     }
@@ -454,8 +454,7 @@ pub fn has_magic(value: &[u8]) -> bool {
     [PROTOBUF, ENCRYPTED, COMPRESSED].iter().any(|magic| value.starts_with(magic))
 }
 
-/// Removes the compression frame of Kubernetes 1.38 (KEP-6264), if there is one. `None` if the frame is damaged, or its algorithm
-/// is unknown.
+/// Decompresses a value if it is compressed (KEP-6264, Kubernetes 1.38). `None` for a corrupt frame or an unknown algorithm.
 fn inflate(value: &[u8]) -> Option<Cow<'_, [u8]>> {
     if !value.starts_with(COMPRESSED) {
         return Some(value.into());

@@ -105,8 +105,7 @@ enum Command {
         #[command(flatten)]
         flags: incidents::Flags,
     },
-    /// Restores deleted or overwritten keys in the running cluster, after showing a plan and asking for confirmation. Exits with 3
-    /// if it restores less than was requested
+    /// Restores deleted or overwritten keys in the running cluster after you confirm a plan. Exits with status 3 if incomplete
     Undo {
         #[command(flatten)]
         keys: Keys,
@@ -144,7 +143,7 @@ enum Command {
         #[arg(long)]
         verify: bool,
     },
-    /// Writes one point in time of an archive to a snapshot file, which metastoreutl and etcdutl can restore
+    /// Exports the archived state at a point in time as a snapshot file, which metastoreutl and etcdutl can restore
     Export(export::Flags),
     /// Prints a shell completion script
     Completion { shell: clap_complete::Shell },

@@ -19,9 +19,9 @@ use crate::selection::{Selection, State, Subject, apply, deep_copy, prefix_range
 use crate::source::Source;
 use crate::text::{HOUR_MS, RestorePoint, SECOND_MS, now_ms, printable};
 
-/// A search begins this many revisions before an incident, so that it sees the incident's start.
+/// A search begins this many revisions before an incident, to include the incident's first change.
 pub const MARGIN_REVISIONS: i64 = 10_000;
-/// If the gap between the latest incident and an earlier one is within this window, it is unclear which one to undo.
+/// Incidents this close to the latest one make it ambiguous which one to undo.
 const AMBIGUITY_WINDOW_MS: i64 = HOUR_MS;
 /// An incident whose last change is within this window may still be in progress.
 const IN_PROGRESS_WINDOW_MS: i64 = 5 * SECOND_MS;
@@ -196,7 +196,7 @@ impl RestorePointSearch<'_> {
                 Ok(past)
             }
             Ok(PastState { revision, cause, .. }) => bail!(
-                "the snapshot may be from after the incident, so nothing was written: {}. --at={revision} goes back to before that; {hint}",
+                "the snapshot may be from after the incident, so nothing was written: {}. --at={revision} selects the state before it; {hint}",
                 cause.unwrap_or_default()
             ),
         }
@@ -240,7 +240,7 @@ impl RestorePointSearch<'_> {
             Source::Archive(timelines) if timelines.len() > 1 => {
                 "there is a gap before that; choose an older timeline with --timeline"
             }
-            Source::Archive(_) => "`log` shows the changes, and --at takes any restore point",
+            Source::Archive(_) => "`log` shows the changes, and --at accepts any restore point",
             _ => FROM_FLAG_HINT,
         }
     }
@@ -250,7 +250,7 @@ impl RestorePointSearch<'_> {
         let advice =
             hint.or(coverage.gaps.last().cloned()).unwrap_or_else(|| self.advice().to_owned());
         let (what, oldest) = (&self.selection.text, coverage.oldest);
-        let routine = if self.selection.is_single_key() { "" } else { ", apart from routine ones" };
+        let routine = if self.selection.is_single_key() { "" } else { " (ignoring routine churn)" };
         NoDeletion(format!("{what} has no {change} since revision {oldest}{routine}; {advice}"))
             .into()
     }
@@ -328,6 +328,7 @@ impl RestorePointSearch<'_> {
             return self.before_last_change_of_key().await;
         }
         let is_one_object = matches!(selection.subject, Subject::Objects { name: Some(_), .. });
+        // One entry per selected key that the incident changed: whether the key has been recreated.
         let hits = |incident: &Incident| {
             let changes =
                 incident.changes.iter().filter(|(_, change)| is_one_object || !change.is_routine);
@@ -375,8 +376,7 @@ impl RestorePointSearch<'_> {
         };
         let alternatives: Vec<_> =
             candidates.iter().map(|(other, _)| other).rev().filter(is_alternative).collect();
-        // Prefer the deletion of the Namespace or CRD itself, unless an earlier incident affected at least as many
-        // keys.
+        // Prefer the deletion of the Namespace or CRD itself if it affected more keys than each earlier incident.
         let is_unambiguous = selection.root().is_some_and(|root| last.changes.contains_key(root))
             && alternatives.iter().all(|other| hits(other).len() < hits(&last).len());
         if !alternatives.is_empty() && !is_unambiguous {
@@ -481,7 +481,7 @@ impl RestorePointSearch<'_> {
         {
             let rest = incident.describe(registry, |key| !past.selection.contains(key));
             past.warnings.push(format!(
-                "the same incident also {rest}. `undo incident/{}` includes that",
+                "the same incident also {rest}. `undo incident/{}` covers the whole incident",
                 incident.id()
             ));
         }
@@ -500,7 +500,7 @@ impl RestorePointSearch<'_> {
                 .time_ms
                 .is_some_and(|time_ms| now_ms() - time_ms < IN_PROGRESS_WINDOW_MS)
         {
-            past.warnings.push("the incident may still be in progress. Stop its client, and repeat the undo afterwards".into());
+            past.warnings.push("the incident may still be in progress. Stop the client that is causing it, and repeat the undo afterwards".into());
         }
         past.warnings.extend(coverage.gaps);
         Ok(PastState { cause: Some(cause), time_ms: incident.first.time_ms, ..past })

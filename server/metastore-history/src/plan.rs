@@ -28,7 +28,7 @@ pub struct Options {
     /// and reverts the edits of an incident
     #[arg(long)]
     pub overwrite: bool,
-    /// Like --overwrite, and also delete newer keys, so that all match the chosen restore point
+    /// Like --overwrite, and also delete newer keys, so that the selection matches the restore point exactly
     #[arg(long)]
     pub exact: bool,
     /// Let --exact or a revert delete these Kubernetes objects. No finalizer runs
@@ -146,7 +146,7 @@ pub struct Write {
     pub pair: Option<KeyValue>,
     /// Writes are grouped in waves. A pause between two waves lets the garbage collector process the earlier one.
     pub wave: usize,
-    /// The key of the root owner. Writes that share it form a *family*, which is written in one transaction if it fits.
+    /// The key of the root owner. Writes with the same root owner share one transaction if they fit.
     pub root_owner: Bytes,
     /// Whether this write must share a transaction with the previous one, as a PV does with its PVC.
     pub is_atomic_with_previous: bool,
@@ -154,8 +154,7 @@ pub struct Write {
     pub guards: Vec<(Bytes, i64)>,
     /// The owners, the Namespace and the CRD, if the plan writes them. If one of those writes fails, so does this one.
     pub prerequisites: Vec<Bytes>,
-    /// For a PVC, the key and the UID of its owner, if the plan creates that owner. If the owner were missing, the
-    /// garbage collector would delete the PVC, and its data could be lost.
+    /// The key and UID of a PVC's owner, if the plan creates it. Without the owner, garbage collection could destroy the data.
     pub owner: Option<(Bytes, Option<String>)>,
     /// Whether the object has an owner or is unreadable, so that the garbage collector may delete it.
     pub may_have_owner: bool,
@@ -234,7 +233,7 @@ struct Planner<'a> {
     options: &'a Options,
     past: &'a PastState,
     current: &'a State,
-    /// Keys outside the selection. This and the following fields cache reads of the cluster.
+    /// This and the following fields cache reads from the cluster.
     unselected_keys: HashMap<Bytes, Option<KeyValue>>,
     resources: HashMap<String, State>,
     /// All Kubernetes keys by object name.

@@ -160,7 +160,7 @@ impl<'a> Reader<'a> {
         Ok(older.is_empty())
     }
 
-    /// Returns the start revision for searching an archive's last `revisions` revisions, or 1 to search everything.
+    /// Returns the revision that is `revisions` before the archive's end, or 1 to search everything.
     pub fn lookback_start(&self, revisions: i64) -> i64 {
         match (self.source, self.end) {
             (Source::Archive(timelines), Some(end)) => {
@@ -247,7 +247,7 @@ impl<'a> Reader<'a> {
                     || self.cluster.replay(range, next, |events| visit(events, None)).await? > next
                 {
                     gaps.push(format!(
-                        "the archive ends at {}, revision {last}, which is behind this cluster; later deletions are not archived; if the archiver runs, wait for its next upload",
+                        "the archive ends at {}, revision {last}, which is behind this cluster; later deletions are not archived; if the archiver is running, wait for its next upload",
                         time(end.complete_ms)
                     ));
                 }

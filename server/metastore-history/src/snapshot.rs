@@ -130,8 +130,7 @@ impl Snapshot {
         Ok(state)
     }
 
-    /// Visits a range's events with their previous values, one revision at a time. Starts at revision `first`, or at
-    /// the compact revision if that is later.
+    /// Visits a range's events with previous values, one revision at a time, from `max(first, compact_revision)`.
     pub fn revisions(
         &self,
         range: &KeyRange,

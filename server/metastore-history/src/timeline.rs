@@ -318,7 +318,7 @@ impl Timeline {
 
     /// Returns the revision that was current at `time_ms`, which must not be later than `end`.
     pub async fn revision_at(&self, time_ms: i64, end: &TimelineEnd) -> anyhow::Result<i64> {
-        // Start at the last snapshot taken by `time_ms`, so that damage in earlier files cannot fail the search.
+        // Start at the last snapshot up to `time_ms`, so that damage in earlier files cannot fail the search.
         let snapshot = self.snapshots.iter().rfind(|snapshot| snapshot.time_ms <= time_ms);
         let mut low = snapshot.map_or(0, |snapshot| snapshot.revision).max(self.oldest_revision());
         let mut high = end.position.revision;
@@ -361,8 +361,7 @@ impl Timeline {
         Ok(revision)
     }
 
-    /// Returns the base snapshot for rebuilding `revision`. Prefers one taken by `time_ms`, so that later changes to
-    /// users and roles are not restored.
+    /// Returns the base snapshot for `revision`. Prefers one taken no later than `time_ms`, to exclude later auth changes.
     pub fn snapshot_for(
         &self,
         revision: i64,

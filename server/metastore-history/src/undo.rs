@@ -1,5 +1,4 @@
-//! `undo`: shows a plan, and writes past values into the running cluster. In this module, a *container* is a Namespace
-//! or a CRD: an object whose deletion also deletes its contents.
+//! `undo`: shows a plan, and writes past values into the running cluster.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -638,7 +637,7 @@ impl<'a> Undo<'a> {
                 .min(cluster.get(key.clone(), 0).await?.map_or(newest, |pair| pair.mod_revision));
         }
         let deadline = Instant::now() + PASS_TIMEOUT;
-        // For each container, when its deletion pass is considered finished if no more deletions arrive.
+        // For each Namespace or CRD, when its deletion pass is considered finished if no more deletions arrive.
         let mut pass_deadlines: HashMap<Bytes, Instant> = HashMap::new();
         let collect = |events: &[Event], pass_deadlines: &mut HashMap<Bytes, Instant>| {
             for event in events {
@@ -669,7 +668,7 @@ impl<'a> Undo<'a> {
         Ok(())
     }
 
-    /// Returns writes that delete stalled ReplicaSets: those in terminating namespaces that have lost Pods. After the
+    /// Returns deletions for stalled ReplicaSets: those in terminating namespaces that have lost Pods. After the
     /// API server rejects a Pod in such a namespace, the controller waits for that Pod until the ReplicaSet is deleted.
     fn stalled_replica_sets(&self, current: &State, terminating: &BTreeSet<Bytes>) -> Vec<Write> {
         let (past, registry) = (&self.past.state, &self.past.selection.registry);
@@ -907,7 +906,7 @@ impl<'a> Undo<'a> {
                         let hint = if self.past.is_revert() {
                             String::new()
                         } else {
-                            format!(" with --at={}, or with its incident", self.report.revision)
+                            format!(" with --at={}, or with incident/ID", self.report.revision)
                         };
                         return Err(
                             error.context(format!("the undo stopped partway; repeat it{hint}"))
@@ -1094,7 +1093,7 @@ fn conditional_txn(unit: &[Write]) -> TxnRequest {
     }
 }
 
-/// Splits a wave into transactions, keeping objects with the same top-level owner together.
+/// Splits a wave into transactions, keeping objects with the same root owner together.
 fn batches(mut wave: &[Write]) -> Vec<&[Write]> {
     let size = |write: &Write| {
         2 * write.key.len()

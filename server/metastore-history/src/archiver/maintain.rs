@@ -21,12 +21,11 @@ use crate::timeline::Timeline;
 
 /// Maximum size of a merged file, before compression.
 const MERGED_BYTES_MAX: usize = 64 << 20;
-/// Snapshots are taken early once the change files since the last snapshot are this many times as large as it is.
+/// A snapshot is due early once the changes since the last snapshot reach this multiple of that snapshot's size.
 const SNAPSHOT_SIZE_RATIO: u64 = 4;
 /// If anything has changed, a snapshot is due after this many merge intervals: a day by default.
 const MERGES_PER_SNAPSHOT: u32 = 24;
-/// A standby archiver gives the active archiver this many upload intervals (ten minutes by default) to take a snapshot
-/// that is due. After that, the standby takes the snapshot itself.
+/// A standby archiver takes a snapshot only once it is overdue by this many upload intervals: ten minutes by default.
 const STANDBY_SNAPSHOT_DELAY_INTERVALS: u32 = 120;
 const DEFAULT_RETENTION_MS: i64 = 30 * DAY_MS;
 const TICK: Duration = Duration::from_millis(500);
@@ -205,7 +204,7 @@ async fn retention_ms(archiver: &Archiver) -> anyhow::Result<i64> {
     Ok(longer_stored_ms.unwrap_or(requested_ms))
 }
 
-/// Merges the small files of all timelines, and deletes the files that the retention period no longer needs.
+/// Merges the small files of all timelines, and deletes the files that have expired.
 async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> {
     let timelines = Timeline::all(&archiver.bucket).await?;
     // The newest small files are not merged yet, because a standby archiver fetches them by name.
@@ -340,8 +339,7 @@ fn cutoff_ms(mut snapshots_ms: Vec<i64>, now_ms: i64, retention_ms: i64, gap_max
     later_ms.saturating_sub(remaining_ms)
 }
 
-/// Returns the files that are not needed for any restore point after `cutoff_ms`, in batches. The archive remains valid
-/// after each batch is deleted.
+/// Returns batches of files that no restore point after `cutoff_ms` needs. Deleting them in order keeps the archive valid.
 fn expired(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec<String>> {
     let mut batches = Vec::new();
     for (position, timeline) in timelines.iter().enumerate() {

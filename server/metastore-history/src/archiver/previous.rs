@@ -32,8 +32,7 @@ const KEYS_PAGE: usize = 1000;
 struct PrevKvCache {
     pairs: HashMap<Bytes, KeyValue>,
     bytes: usize,
-    /// The keys that were deleted during the scan. The scan may still return their old pairs, which must not be cached.
-    /// `None` once the scan has finished.
+    /// Tombstones for keys deleted during the scan, so that stale scan results are not cached. `None` after the scan.
     deleted: Option<HashSet<Vec<u8>>>,
 }
 
@@ -161,13 +160,13 @@ async fn receive(mut watch: Box<Watch>, target_revision: i64) -> anyhow::Result<
     Ok(BackgroundResult::Received { watch, events, target_revision })
 }
 
-/// The events of all keys, with their previous values.
+/// A watch on all keys whose events include previous values.
 pub struct PrevKvWatch<'a> {
     archiver: &'a Archiver,
     watch: Watch,
     /// The last revision that [`Self::next`] has returned.
     revision: i64,
-    /// `None` if the member sends the previous values for the rest of this watch.
+    /// `None` if the cache is disabled. Previous values then come from `prev_kv`.
     cache: Option<Arc<Mutex<PrevKvCache>>>,
     /// The next watch opens when the current one has reached this revision.
     switch_revision: Option<i64>,
@@ -202,7 +201,7 @@ impl<'a> PrevKvWatch<'a> {
                 events = self.watch.next() => events?,
                 Some(result) = OptionFuture::from(self.task.as_mut()) => self.finish_task(result)?,
             };
-            // A new watch repeats what the old one has sent meanwhile.
+            // Drop duplicates: a new watch overlaps with the one that it replaces.
             let repeated = events.partition_point(|event| event.revision() <= self.revision);
             events.drain(..repeated);
             let Some(last) = events.last().map(Event::revision) else { continue };
@@ -250,7 +249,7 @@ impl<'a> PrevKvWatch<'a> {
             Err(error) if error.is::<Compacted>() => self.switch_revision = Some(self.revision + 1),
             Err(error) if self.watch.has_prev_kv => {
                 let error = crate::text::error_chain(&error);
-                tracing::warn!(error, "cannot fill the cache; the member sends previous values");
+                tracing::warn!(error, "cannot fill the cache; falling back to prev_kv");
                 self.cache = None;
             }
             Err(error) => return Err(error),
@@ -278,7 +277,7 @@ impl<'a> PrevKvWatch<'a> {
         if std::mem::replace(&mut self.archiver.progress.lock().has_outgrown_cache, true) {
             return;
         }
-        tracing::info!("the keys do not fit into --cache-bytes; the member sends previous values");
+        tracing::info!("the keys do not fit into --cache-bytes; falling back to prev_kv");
         if self.watch.has_prev_kv {
             (self.cache, self.task, self.switch_revision) = (None, None, None)
         } else {

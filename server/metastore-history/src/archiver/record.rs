@@ -32,9 +32,9 @@ const LEASES_TIMEOUT: Duration = Duration::from_secs(2);
 const LEASES_MAX: usize = 100_000;
 
 const WATCH: &str = "watch the cluster";
-const SPOOL: &str = "add a spooled file";
+const SPOOL: &str = "write to the spool";
 
-/// Records the changes after `start`, or from now on, until `stop`. Flushes everything to the spool before it returns.
+/// Records the changes after `start` (default: now) until `stop` is cancelled, and flushes before returning.
 pub async fn run(archiver: &Archiver, start: Option<TimelineEnd>, stop: &CancellationToken) {
     let (files, queue) = mpsc::channel(1);
     let file = start.map(|end| History {

@@ -23,8 +23,7 @@ use crate::timeline::Timeline;
 use crate::{text, undo};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the archiver lists the members. An endpoint that runs etcd, which lacks the Archiver service, is retried
-/// at the same interval, because MetaStore may have replaced etcd there.
+/// Interval for refreshing the member list, and for retrying etcd endpoints in case they now run MetaStore.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout of a lookup in the bucket. It is short, because a user of the web UI is waiting.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -143,11 +142,8 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
 async fn lookup_key(archiver: &Archiver, lookup: &Lookup) -> anyhow::Result<ReportRequest> {
     let mut report = ReportRequest::default();
     let search = async {
-        let (number, end) = archiver
-            .progress
-            .lock()
-            .archived
-            .context("the archiver has not stored anything yet")?;
+        let (number, end) =
+            archiver.progress.lock().archived.context("nothing has been archived yet")?;
         let timeline = Timeline::open(&archiver.bucket, number)
             .await?
             .context("the timeline is missing from the bucket")?;

@@ -38,8 +38,7 @@ pub struct Archiver {
 pub struct Progress {
     /// The number and end of the newest timeline. `None` until that timeline contains this cluster's changes.
     pub archived: Option<(u32, TimelineEnd)>,
-    /// The uploaded files show that the archive is complete up to this time. The time in `archived` can be later, because
-    /// it also advances when a poll finds the cluster unchanged.
+    /// The uploaded files are complete up to this time. Unlike `archived`, it is not advanced by polls of an idle cluster.
     pub uploaded_ms: i64,
     /// Where the latest watch started. Cleared once the archive up to there has been checked against the cluster.
     pub unchecked_start: Option<Position>,
@@ -47,8 +46,7 @@ pub struct Progress {
     pub is_standby: bool,
     /// Total size of the change files that this process has written, or found written by another archiver.
     pub uploaded_bytes: u64,
-    /// How many timelines this process has started. The maintenance task uses this count to detect a new timeline,
-    /// because timeline numbers are reused after the bucket is emptied.
+    /// Lets maintenance detect a new timeline even if its number is reused, which happens after the bucket is emptied.
     pub timelines_started: u32,
     /// Whether the cache of previous values exceeded its limit. If so, later watches do not try to fill it.
     pub has_outgrown_cache: bool,

@@ -37,8 +37,7 @@ pub struct Uploader<'a> {
     cached_file: Option<History>,
     /// `None` if the bucket must be listed.
     newest: Option<NewestTimeline>,
-    /// When the last file was processed. After a long pause the archiver lists the bucket again: another one may have added and
-    /// merged files.
+    /// When the last file was processed. A long pause invalidates `newest`, since another archiver may have changed the bucket.
     last_processed_ms: i64,
     heartbeat_ms: i64,
     has_conditional_create: Option<bool>,
@@ -139,8 +138,7 @@ impl<'a> Uploader<'a> {
         }
     }
 
-    /// Archives the changes in `file`, whose encoded form is `encoded`. Returns the end of the archive if recording must
-    /// restart from that position to fill a gap.
+    /// Archives the changes in `file`. Returns the end of the archive if recording must restart there to fill a gap.
     async fn upload(
         &mut self,
         mut file: History,
@@ -208,8 +206,9 @@ impl<'a> Uploader<'a> {
                 Ok(end) => self.gap_reason(end, &file).await?,
                 Err(reason) => reason,
             };
-            let problem =
-                format!("{reason}; if that archiver still runs, give each cluster its own --to");
+            let problem = format!(
+                "{reason}; if that archiver is still running, give each cluster its own --to"
+            );
             self.ensure_single_writer(number, &problem).await?;
             let time_ms = file.changes.first().map_or(file.complete_ms, |first| first.after_ms);
             let start = TimelineStart { position: file.base, time_ms, reason };

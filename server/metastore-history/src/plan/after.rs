@@ -22,7 +22,7 @@ pub struct OwnershipIndex {
     unreadable: Vec<(Bytes, i64)>,
 }
 
-/// The holders of values that must be unique after the plan: cluster IPs, node ports and disks.
+/// Which objects hold each cluster IP, node port or CSI volume handle after the plan. These values must be unique.
 #[derive(Default)]
 struct Allocations {
     by_value: HashMap<String, Vec<Bytes>>,
@@ -96,7 +96,7 @@ impl Planner<'_> {
         Ok(state)
     }
 
-    /// Checks an object that is written. `current` is the one that it overwrites.
+    /// Checks an object to be restored. `current` is the object that it would overwrite.
     async fn check_object(
         &mut self,
         write: &Write,
@@ -395,8 +395,7 @@ impl Planner<'_> {
                 owners.extend(visited.insert(key).then_some(&uid[..]));
             }
         }
-        // Custom resources often own encrypted Secrets. Only objects written since the owner's creation can be
-        // dependents.
+        // Custom resources often own encrypted Secrets. Any written since the owner's creation may be dependents.
         let created = write.current.as_ref().map_or(0, |pair| pair.create_revision);
         let may_depend = |(key, revision): &(Bytes, i64)| {
             let namespace = registry.name(key).and_then(|name| name.namespace);

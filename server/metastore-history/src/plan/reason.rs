@@ -45,7 +45,7 @@ pub const HAS_DEPENDENTS: Reason =
 pub const MAY_HAVE_DEPENDENTS: Reason = loss(
     "they may own encrypted objects that stay, which the garbage collector would delete; --with-unchecked includes them",
 );
-pub const NOT_EMPTY: Reason = loss("they contain objects that stay");
+pub const NOT_EMPTY: Reason = loss("they contain objects that the undo does not delete");
 
 pub const NO_CLAIM: Reason =
     loss("their claims will not exist, and a volume is restored only with its claim");
@@ -61,7 +61,7 @@ pub const VOLUME_TAKEN: Reason = loss("their volumes belong to other claims now"
 pub const WOULD_RECLAIM: Reason = loss("a controller would delete the data of their volumes");
 pub const STILL_CLAIMED: Reason = loss("their claims will still exist");
 pub const STORAGE_CHANGE: Reason = loss(
-    "that would change their binding, their size, or their reclaim policy to Delete; use kubectl",
+    "restoring them would rebind or resize them, or set their reclaim policy to Delete; use kubectl",
 );
 pub const WOULD_SCALE_DOWN: Reason =
     loss("with fewer replicas, their retention policy would delete claims");
@@ -69,15 +69,15 @@ pub const ADDRESS_TAKEN: Reason =
     loss("other Services now use their cluster IPs or node ports; `show` prints them for kubectl");
 
 pub const UNKNOWN_KEY: Reason = loss(
-    "the API server may lack their encryption key, and could then not list their resource; check its --encryption-provider-config, and use --trust-encryption-keys",
+    "the API server may lack their encryption key, and would then fail to list their resource; check its --encryption-provider-config, and use --trust-encryption-keys",
 );
 pub const NOT_ENCRYPTED: Reason = loss(
-    "they are not encrypted, and an API server without the `identity` provider could not list their resource; check its --encryption-provider-config, and use --trust-encryption-keys",
+    "they are not encrypted, and an API server without the `identity` provider would fail to list their resource; check its --encryption-provider-config, and use --trust-encryption-keys",
 );
 pub const UNKNOWN_FORMAT: Reason = loss(
-    "no current object has their storage format or API version, so the API server may not decode them; --with-unchecked includes them",
+    "no current object has their storage format or API version, so the API server may be unable to decode them; --with-unchecked includes them",
 );
-pub const UNDECODABLE: Reason = loss("the API server could not decode them");
+pub const UNDECODABLE: Reason = loss("the API server would fail to decode them");
 pub const VERSION_REMOVED: Reason =
     loss("their CRDs no longer have their version; `show` prints them for kubectl");
 pub const VERSION_IN_USE: Reason =

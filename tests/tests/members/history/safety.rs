@@ -326,7 +326,7 @@ async fn values_that_would_break_the_api_server_are_omitted() {
             &text,
             "service ip, service port: other Services now use their cluster IPs or node ports",
         );
-        assert_contains(&text, "damaged: the API server could not decode them");
+        assert_contains(&text, "damaged: the API server would fail to decode them");
         let reserved =
             setup.client.get("/registry/ranges/servicenodeports").await.unwrap().0.unwrap();
         assert_eq!(reserved.value, bitmap(&[0b10, 0b100]));
