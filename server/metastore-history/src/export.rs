@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 use crate::bucket::Bucket;
 use crate::format::{History, Lease};
 use crate::progress::ProgressLines;
-use crate::snapshot::{COMPACT_ROWS, Row, RowVisitor, Snapshot, scratch_file};
+use crate::snapshot::{COMPACT_KEYS, Row, RowVisitor, Snapshot, scratch_file};
 use crate::text::RestorePoint;
 use crate::timeline::{Timeline, locate};
 
@@ -43,7 +43,7 @@ pub struct Flags {
     /// Read only this timeline [default: the newest that has the restore point]
     #[arg(long, value_name = "NUMBER")]
     timeline: Option<u32>,
-    /// Compact only up to this revision, so that HashKV can be compared with a cluster with that compact revision [default: the restore point]
+    /// Compact only up to this revision. Match a cluster's compact revision to compare HashKV [default: the restore point]
     #[arg(
         long,
         value_name = "REVISION",
@@ -51,7 +51,7 @@ pub struct Flags {
         conflicts_with = "without"
     )]
     compact_revision: Option<i64>,
-    /// Exclude the keys with this prefix; may be repeated. The file's revision is then one higher
+    /// Exclude the keys with this prefix; may be repeated. This bumps the file's revision by one
     #[arg(long, value_name = "PREFIX")]
     without: Vec<std::ffi::OsString>,
 }
@@ -259,7 +259,7 @@ impl Store {
             };
             if name == "meta" && self.compact_revision > 0 {
                 let revision = Revision::new(self.compact_revision, 0).to_key(false);
-                rows.extend(COMPACT_ROWS.map(|row| (row.to_vec(), revision.as_bytes().to_vec())));
+                rows.extend(COMPACT_KEYS.map(|row| (row.to_vec(), revision.as_bytes().to_vec())));
             }
             for (key, value) in &rows {
                 builder.row(key, value)?;

@@ -92,7 +92,7 @@ impl Registry {
     }
 
     /// Rejects a Kubernetes object outside this prefix. It would be treated as a plain key and skip the safety checks.
-    pub fn check_covers(&self, pair: &KeyValue) -> anyhow::Result<()> {
+    pub fn check_prefix(&self, pair: &KeyValue) -> anyhow::Result<()> {
         anyhow::ensure!(
             pair.key.starts_with(self.0.as_bytes()) || !has_magic(&pair.value),
             "{} is a Kubernetes object outside {}: set --kubernetes-prefix to the API server's --etcd-prefix",
@@ -106,7 +106,7 @@ impl Registry {
         format!("{}{resource}/{name}", self.0).into()
     }
 
-    /// Splits a key. `None` if it is not the key of an object.
+    /// Parses a key. `None` if it is not the key of an object.
     pub fn name<'a>(&self, key: &'a [u8]) -> Option<ObjectKey<'a>> {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(&self.0)?;
         let (first, rest) = path.split_once('/')?;
@@ -117,15 +117,15 @@ impl Registry {
         Some(ObjectKey { resource, namespace, name })
     }
 
-    /// Returns the keys of an object's *containers*: its Namespace and its CRD. Deleting either deletes the object.
-    pub fn containers(&self, key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
+    /// Returns the keys of an object's Namespace and CRD, if it has them. Deleting either cascades to the object.
+    pub fn namespace_and_crd(&self, key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
         let name = self.name(key);
         let namespace = name.and_then(|name| Some(self.key(NAMESPACES, name.namespace?)));
         let definition = name.and_then(|name| Some(self.key(CRDS, &name.crd_name()?)));
         namespace.into_iter().chain(definition)
     }
 
-    /// Reads an object. `None` if the key or the value is not that of an object.
+    /// Decodes a Kubernetes object. `None` if the pair is not one.
     pub fn object<'a>(&self, pair: &'a KeyValue) -> Option<Object<'a>> {
         let name = self.name(&pair.key)?;
         let plain = inflate(&pair.value)?;
@@ -278,7 +278,7 @@ impl<'a> ObjectKey<'a> {
         self.resource.contains('.')
     }
 
-    pub fn is_container(&self) -> bool {
+    pub fn is_namespace_or_crd(&self) -> bool {
         [NAMESPACES, CRDS].contains(&self.resource)
     }
 
@@ -426,12 +426,12 @@ pub enum Encoding {
 }
 
 impl Encoding {
-    /// Whether the prefix does not identify the encryption key. KMS v1 stores only the provider name.
+    /// Whether the encryption key is unidentifiable: KMS v1 stores only the provider name.
     pub fn lacks_key_id(&self) -> bool {
         matches!(self, Self::Encrypted(name) if name.starts_with(KMS_V1))
     }
 
-    pub fn of(value: &[u8]) -> Self {
+    pub fn detect(value: &[u8]) -> Self {
         if value.starts_with(ENCRYPTED) {
             let mut parts: Vec<_> = value.splitn(6, |byte| *byte == b':').collect();
             let payload = if parts.len() == 6 { parts.pop() } else { None };
@@ -454,8 +454,7 @@ pub fn has_magic(value: &[u8]) -> bool {
     [PROTOBUF, ENCRYPTED, COMPRESSED].iter().any(|magic| value.starts_with(magic))
 }
 
-/// Removes the compression frame of Kubernetes 1.38 (KEP-6264), if there is one. `None` if the frame is damaged, or its algorithm
-/// is unknown.
+/// Decompresses a value if it is compressed (KEP-6264, Kubernetes 1.38). `None` for a corrupt frame or an unknown algorithm.
 fn inflate(value: &[u8]) -> Option<Cow<'_, [u8]>> {
     if !value.starts_with(COMPRESSED) {
         return Some(value.into());

@@ -19,9 +19,9 @@ use crate::selection::{Selection, State, Subject, apply, deep_copy, prefix_range
 use crate::source::Source;
 use crate::text::{HOUR_MS, RestorePoint, SECOND_MS, now_ms, printable};
 
-/// A search begins this many revisions before an incident, so that it sees the incident's start.
+/// A search begins this many revisions before an incident, to include the incident's first change.
 pub const MARGIN_REVISIONS: i64 = 10_000;
-/// If the gap between the latest incident and an earlier one is within this window, it is unclear which one to undo.
+/// Incidents this close to the latest one make it ambiguous which one to undo.
 const AMBIGUITY_WINDOW_MS: i64 = HOUR_MS;
 /// An incident whose last change is within this window may still be in progress.
 const IN_PROGRESS_WINDOW_MS: i64 = 5 * SECOND_MS;
@@ -134,8 +134,8 @@ impl RestorePointSearch<'_> {
             let text = "this cluster does not continue the history in --from: it is a different cluster, it was restored, or you lack permission to check";
             past.warnings.insert(0, text.to_owned());
         }
-        self.trace_volumes(&mut past).await?;
-        self.trace_api_servers(&mut past).await?;
+        self.find_reclaimed_volumes(&mut past).await?;
+        self.detect_api_server_restarts(&mut past).await?;
         Ok(past)
     }
 
@@ -147,12 +147,12 @@ impl RestorePointSearch<'_> {
     ) -> anyhow::Result<PastState> {
         let registry = &self.selection.registry;
         let leases = registry.key("leases", API_SERVER_LEASES);
-        let mut wider = selection.clone();
+        let mut extended = selection.clone();
         if selection.has_objects() {
-            wider.prefixes =
+            extended.prefixes =
                 vec![registry.key(VOLUMES, ""), registry.key(SNAPSHOT_VOLUMES, ""), leases.clone()];
         }
-        let view = self.reader.state_at(&wider, point).await?;
+        let view = self.reader.state_at(&extended, point).await?;
         let mut past = PastState::new(selection, view.revision, view.state);
         let selected = past.state.values().filter(|pair| past.selection.contains(&pair.key));
         let volumes: Vec<_> =
@@ -191,12 +191,12 @@ impl RestorePointSearch<'_> {
         match (Self { reverts_edits, ..*self }).before_last_incident().await {
             Err(error) if error.is::<NoDeletion>() => Ok(past),
             before if is_deleted => before,
-            Err(error) => bail!("{}; {hint}", crate::text::cause(&error)),
+            Err(error) => bail!("{}; {hint}", crate::text::error_chain(&error)),
             Ok(before) if before.edited.is_empty() && !before.state.keys().any(is_missing) => {
                 Ok(past)
             }
             Ok(PastState { revision, cause, .. }) => bail!(
-                "the snapshot may be from after the incident, so nothing was written: {}. --at={revision} goes back to before that; {hint}",
+                "the snapshot may be from after the incident, so nothing was written: {}. --at={revision} selects the state before it; {hint}",
                 cause.unwrap_or_default()
             ),
         }
@@ -240,7 +240,7 @@ impl RestorePointSearch<'_> {
             Source::Archive(timelines) if timelines.len() > 1 => {
                 "there is a gap before that; choose an older timeline with --timeline"
             }
-            Source::Archive(_) => "`log` shows the changes, and --at takes any restore point",
+            Source::Archive(_) => "`log` shows the changes, and --at accepts any restore point",
             _ => FROM_FLAG_HINT,
         }
     }
@@ -250,7 +250,7 @@ impl RestorePointSearch<'_> {
         let advice =
             hint.or(coverage.gaps.last().cloned()).unwrap_or_else(|| self.advice().to_owned());
         let (what, oldest) = (&self.selection.text, coverage.oldest);
-        let routine = if self.selection.is_single_key() { "" } else { ", apart from routine ones" };
+        let routine = if self.selection.is_single_key() { "" } else { " (ignoring routine churn)" };
         NoDeletion(format!("{what} has no {change} since revision {oldest}{routine}; {advice}"))
             .into()
     }
@@ -260,7 +260,7 @@ impl RestorePointSearch<'_> {
         let Self { reader, selection, .. } = *self;
         let mut revisions = MARGIN_REVISIONS;
         loop {
-            let (start, mut last) = (reader.start_of_last(revisions), None);
+            let (start, mut last) = (reader.lookback_start(revisions), None);
             let collect = |events: &[Event], when: RevisionTime| {
                 if let Some(event) = events.iter().find(|event| selection.contains(&event.pair.key))
                     && (self.reverts_edits || selection.begins_deletion(event))
@@ -328,6 +328,7 @@ impl RestorePointSearch<'_> {
             return self.before_last_change_of_key().await;
         }
         let is_one_object = matches!(selection.subject, Subject::Objects { name: Some(_), .. });
+        // One entry per selected key that the incident changed: whether the key has been recreated.
         let hits = |incident: &Incident| {
             let changes =
                 incident.changes.iter().filter(|(_, change)| is_one_object || !change.is_routine);
@@ -338,7 +339,7 @@ impl RestorePointSearch<'_> {
         };
         let mut revisions = 2 * MARGIN_REVISIONS;
         let (mut candidates, coverage) = loop {
-            let start = reader.start_of_last(revisions);
+            let start = reader.lookback_start(revisions);
             let (mut incidents, coverage) = self.detect(start).await?;
             incidents.retain(|(incident, _)| !hits(incident).is_empty());
             let is_candidate = |(incident, is_listed): &(Incident, bool)| {
@@ -375,8 +376,7 @@ impl RestorePointSearch<'_> {
         };
         let alternatives: Vec<_> =
             candidates.iter().map(|(other, _)| other).rev().filter(is_alternative).collect();
-        // Prefer the deletion of the Namespace or CRD itself, unless an earlier incident affected at least as many
-        // keys.
+        // Prefer the deletion of the Namespace or CRD itself if it affected more keys than each earlier incident.
         let is_unambiguous = selection.root().is_some_and(|root| last.changes.contains_key(root))
             && alternatives.iter().all(|other| hits(other).len() < hits(&last).len());
         if !alternatives.is_empty() && !is_unambiguous {
@@ -427,15 +427,15 @@ impl RestorePointSearch<'_> {
         }
         let mut chosen = selection.narrowed(keys);
         if self.reverts_edits && !matches!(selection.subject, Subject::Incident(_)) {
-            (chosen.has_subject, chosen.containers) = (true, selection.containers.clone());
+            (chosen.has_subject, chosen.roots) = (true, selection.roots.clone());
         }
         // A deletion that is still in progress will delete more objects.
-        let is_container = |key: &&Bytes| {
+        let is_namespace_or_crd = |key: &&Bytes| {
             !is_range
                 && !incident.is_edit
-                && registry.name(key).is_some_and(|name| name.is_container())
+                && registry.name(key).is_some_and(|name| name.is_namespace_or_crd())
         };
-        chosen.containers.extend(chosen.keys.iter().filter(is_container).cloned());
+        chosen.roots.extend(chosen.keys.iter().filter(is_namespace_or_crd).cloned());
 
         let cause = self.summary(incident);
         let mut past = self
@@ -481,7 +481,7 @@ impl RestorePointSearch<'_> {
         {
             let rest = incident.describe(registry, |key| !past.selection.contains(key));
             past.warnings.push(format!(
-                "the same incident also {rest}. `undo incident/{}` includes that",
+                "the same incident also {rest}. `undo incident/{}` covers the whole incident",
                 incident.id()
             ));
         }
@@ -493,14 +493,14 @@ impl RestorePointSearch<'_> {
         {
             past.warnings.push(format!("the revisions before {} are not available, and the incident may have begun earlier", coverage.oldest));
         }
-        if past.selection.containers.is_empty()
+        if past.selection.roots.is_empty()
             && incident.first.revision < incident.last.revision
             && incident
                 .last
                 .time_ms
                 .is_some_and(|time_ms| now_ms() - time_ms < IN_PROGRESS_WINDOW_MS)
         {
-            past.warnings.push("the incident may still be in progress. Stop its client, and repeat the undo afterwards".into());
+            past.warnings.push("the incident may still be in progress. Stop the client that is causing it, and repeat the undo afterwards".into());
         }
         past.warnings.extend(coverage.gaps);
         Ok(PastState { cause: Some(cause), time_ms: incident.first.time_ms, ..past })
@@ -554,7 +554,7 @@ impl RestorePointSearch<'_> {
     }
 
     /// Finds out whether controllers have deleted the data of the volumes that the undo would restore.
-    async fn trace_volumes(&self, past: &mut PastState) -> anyhow::Result<()> {
+    async fn find_reclaimed_volumes(&self, past: &mut PastState) -> anyhow::Result<()> {
         let (cluster, registry) = (self.reader.cluster, &self.selection.registry);
         // Check every PV, because its reclaim policy may have been changed to `Delete` after the restore point.
         let is_volume = |key: &&Bytes| registry.name(key).is_some_and(|name| name.is_volume());
@@ -603,7 +603,7 @@ impl RestorePointSearch<'_> {
 
     /// Checks the history for API server starts since the restore point. Normally the current identity Leases show such
     /// starts. This check covers the case where all those Leases are gone, for example with `kube-system`.
-    async fn trace_api_servers(&self, past: &mut PastState) -> anyhow::Result<()> {
+    async fn detect_api_server_restarts(&self, past: &mut PastState) -> anyhow::Result<()> {
         let registry = &self.selection.registry;
         let known: HashSet<_> =
             past.api_servers.values().filter_map(|pair| registry.lease_holder(pair)).collect();

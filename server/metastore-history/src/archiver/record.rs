@@ -32,9 +32,9 @@ const LEASES_TIMEOUT: Duration = Duration::from_secs(2);
 const LEASES_MAX: usize = 100_000;
 
 const WATCH: &str = "watch the cluster";
-const SPOOL: &str = "add a spooled file";
+const SPOOL: &str = "write to the spool";
 
-/// Records the changes after `start`, or from now on, until `stop`. Flushes everything to the spool before it returns.
+/// Records the changes after `start` (default: now) until `stop` is cancelled, and flushes before returning.
 pub async fn run(archiver: &Archiver, start: Option<TimelineEnd>, stop: &CancellationToken) {
     let (files, queue) = mpsc::channel(1);
     let file = start.map(|end| History {
@@ -134,7 +134,7 @@ impl Recorder<'_> {
                         unconfirmed.push_back((requested_ms, header.revision, Instant::now()));
                     }
                     let pending = unconfirmed.front().filter(|(_, revision, _)| *revision > file.last_revision());
-                    if pending.is_some_and(|(.., since)| watch.received().max(*since).elapsed() > self.idle_timeout) {
+                    if pending.is_some_and(|(.., since)| watch.received_at().max(*since).elapsed() > self.idle_timeout) {
                         self.idle_timeout *= 2;
                         anyhow::bail!("the member has not sent revision {}", file.last_revision() + 1);
                     }
@@ -167,9 +167,9 @@ async fn write_files(archiver: &Archiver, mut queue: mpsc::Receiver<History>) {
     let mut ttls = HashMap::new();
     while let Some(mut file) = queue.recv().await {
         file.leases = fetch_leases(archiver, &file, &mut ttls).await;
-        let stored = archiver.bucket.encode(&file);
-        let push = || match &stored {
-            Ok(stored) => archiver.spool.push(&archiver.bucket.extension(), stored),
+        let encoded = archiver.bucket.encode(&file);
+        let push = || match &encoded {
+            Ok(encoded) => archiver.spool.push(&archiver.bucket.extension(), encoded),
             Err(error) => Err(anyhow::anyhow!("{error:#}")),
         };
         while let Err(error) = push() {

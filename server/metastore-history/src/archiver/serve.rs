@@ -23,8 +23,7 @@ use crate::timeline::Timeline;
 use crate::{text, undo};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the archiver lists the members. An endpoint that runs etcd, which lacks the Archiver service, is retried
-/// at the same interval, because MetaStore may have replaced etcd there.
+/// Interval for refreshing the member list, and for retrying etcd endpoints in case they now run MetaStore.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout of a lookup in the bucket. It is short, because a user of the web UI is waiting.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,7 +69,11 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
                 metastore_client::Cluster::new(std::slice::from_ref(endpoint), options.clone())
             {
                 let Err(error) = serve(archiver, &Cluster(member)).await else { continue };
-                tracing::debug!(endpoint, error = text::cause(&error), "cannot serve the web UI");
+                tracing::debug!(
+                    endpoint,
+                    error = text::error_chain(&error),
+                    "cannot serve the web UI"
+                );
                 let is_etcd = error
                     .downcast_ref()
                     .is_some_and(|RpcError(status)| status.code() == tonic::Code::Unimplemented);
@@ -105,7 +108,7 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
         .await
     };
     // The clients of another cluster must not read this history.
-    let (_, end) = archiver.progress.lock().stored.context("nothing has been archived yet")?;
+    let (_, end) = archiver.progress.lock().archived.context("nothing has been archived yet")?;
     anyhow::ensure!(
         member.has_position(end.position).await?,
         "the member's history does not include the last archived revision"
@@ -124,7 +127,7 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
             let Some(lookup) = lookups.message().await? else { return Ok(()) };
             let result = lookup_key(archiver, &lookup).await;
             let result = result.unwrap_or_else(|error| ReportRequest {
-                error: text::cause(&error),
+                error: text::error_chain(&error),
                 ..ReportRequest::default()
             });
             send(ReportRequest { id: lookup.id, ..result }).await?;
@@ -140,7 +143,7 @@ async fn lookup_key(archiver: &Archiver, lookup: &Lookup) -> anyhow::Result<Repo
     let mut report = ReportRequest::default();
     let search = async {
         let (number, end) =
-            archiver.progress.lock().stored.context("the archiver has not stored anything yet")?;
+            archiver.progress.lock().archived.context("nothing has been archived yet")?;
         let timeline = Timeline::open(&archiver.bucket, number)
             .await?
             .context("the timeline is missing from the bucket")?;
