@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
 use metastore_revision_model::{
@@ -565,7 +566,7 @@ impl Engine for RocksDbEngine {
         self.db.write_opt(batch, &self.write_options).map_err(self.map_error("writing"))?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         for range in deleted.into_iter().chain(detached) {
-            self.reclaimer.record_deletions(range);
+            self.reclaimer.record_deletions(range, Instant::now());
         }
         Ok(())
     }

@@ -148,7 +148,9 @@ struct State {
     backpressure_from: AtomicU64,
     failure: OnceLock<rocksdb::Error>,
     closed: AtomicBool,
-    /// Signals a burst of writes, the end of the backpressure, and `closed`.
+    /// Scans have wasted so much work that the thread should not wait for its next poll.
+    has_slow_scans: AtomicBool,
+    /// Signals a burst of writes, the end of the backpressure, `has_slow_scans` and `closed`.
     changed: (Mutex<()>, Condvar),
 }
 
@@ -171,6 +173,7 @@ impl Reclaimer {
             backpressure_from: AtomicU64::new(u64::MAX),
             failure: OnceLock::new(),
             closed: AtomicBool::new(false),
+            has_slow_scans: AtomicBool::new(false),
             changed: Default::default(),
         });
         let shared = Arc::clone(&state);
@@ -206,15 +209,16 @@ impl Reclaimer {
         }
     }
 
-    /// Records a bulk deletion. A large deletion arrives as several batches in ascending key order, so a range that
-    /// closely follows another in time is merged with it.
-    pub(crate) fn record_deletions(&self, mut new: SlowRange) {
-        let previous = self.state.last_deletions.lock().replace((new.clone(), Instant::now()));
-        if let Some((SlowRange { family, upper: Some(upper), .. }, time)) = previous
+    /// Records a bulk deletion. A large deletion arrives as several batches, so a range that closely follows another
+    /// in time is merged with it. The lowest keys come last, because only the others are spilled before the commit.
+    pub(crate) fn record_deletions(&self, mut new: SlowRange, now: Instant) {
+        let previous = self.state.last_deletions.lock().replace((new.clone(), now));
+        if let Some((SlowRange { family, lower, upper: Some(upper), .. }, time)) = previous
             && family == new.family
-            && time.elapsed() < POLL_INTERVAL
+            && now - time < POLL_INTERVAL
         {
             new.lower = upper.min(new.lower);
+            new.upper = new.upper.map(|upper| upper.max(lower));
         }
         self.record(new);
     }
@@ -229,6 +233,10 @@ impl Reclaimer {
             merged.upper = range.upper.zip(merged.upper).map(|(one, other)| one.max(other));
             merged.skipped += range.skipped;
             merged.deleted += range.deleted;
+        }
+        if merged.skipped / FLUSH_COST != (merged.skipped - new.skipped) / FLUSH_COST {
+            self.state.has_slow_scans.store(true, Ordering::Relaxed);
+            self.state.notify();
         }
         if ranges.len() == SLOW_RANGES_MAX {
             ranges.sort_unstable_by_key(|range| std::cmp::Reverse(range.waste()));
@@ -303,7 +311,11 @@ impl State {
             // Tombstones slow down every scan until they are compacted, so follow a bulk deletion closely.
             let interval =
                 if self.has_deleted_within(POLL_INTERVAL) { DELETION_PAUSE } else { POLL_INTERVAL };
-            self.wait_while(interval, || is_open() && bursts_written() == checked);
+            self.wait_while(interval, || {
+                is_open()
+                    && bursts_written() == checked
+                    && !self.has_slow_scans.swap(false, Ordering::Relaxed)
+            });
             checked = bursts_written();
             while is_open() && Instant::now() >= next_space_check {
                 match self.compact_oversized_table()? {
@@ -461,6 +473,19 @@ mod tests {
         reclaimer.set_logical_bytes(0);
         assert_eq!(reclaimer.state.compact_oversized_table().unwrap(), Some(false));
         assert_eq!(reclaimer.state.backpressure_from.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn the_batches_of_a_spilled_deletion_form_one_range() {
+        let directory = tempfile::tempdir().unwrap();
+        let db = Arc::new(DB::open_default(directory.path()).unwrap());
+        let reclaimer = Reclaimer::start(db, directory.path(), 1 << 20).unwrap();
+        let now = Instant::now();
+        for key in [b"b", b"c", b"a"] {
+            let keys = std::iter::repeat_n(&key[..], BULK_DELETION_ROWS as usize);
+            reclaimer.record_deletions(SlowRange::of_deletions("latest", keys).unwrap(), now);
+        }
+        assert_eq!(reclaimer.state.slow_ranges.lock().len(), 1);
     }
 
     #[test]
