@@ -4,7 +4,7 @@ use std::io;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, StreamExt};
 use metastore_etcd_files::export::{FileReceiver, export};
 use metastore_proto::etcdserverpb::SnapshotResponse;
 use metastore_proto::human_bytes;
@@ -17,8 +17,9 @@ use tonic::Status;
 
 /// Bytes of the database in each message, as in etcd.
 const CHUNK_BYTES: usize = 32 * 1024;
-/// Messages buffered for the client. A full buffer applies backpressure to the export.
-const QUEUED_MESSAGES_MAX: usize = 8;
+/// Messages are handed to the connection in batches, to save thread wakeups. One batch is queued, which applies
+/// backpressure to the export.
+const BATCH_MESSAGES: usize = 8;
 
 /// Streams a snapshot of the engine's current state, labelled with this storage version. Dropping the stream cancels
 /// the export.
@@ -26,7 +27,7 @@ pub fn snapshot_stream(
     engine: SharedEngine,
     storage_version: String,
 ) -> impl Stream<Item = Result<SnapshotResponse, Status>> {
-    let (messages, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
+    let (messages, stream) = mpsc::channel(1);
     // A slow client blocks the export, so it must not run on a runtime thread.
     tokio::task::spawn_blocking(move || {
         let mut sender = Sender::new(messages, storage_version);
@@ -38,12 +39,15 @@ pub fn snapshot_stream(
             Err(error) => sender.fail(&error.to_string()),
         }
     });
-    ReceiverStream::new(stream)
+    ReceiverStream::new(stream).flat_map(futures::stream::iter)
 }
+
+type Batch = Vec<Result<SnapshotResponse, Status>>;
 
 /// Splits the exported database file into `SnapshotResponse` messages.
 struct Sender {
-    messages: mpsc::Sender<Result<SnapshotResponse, Status>>,
+    messages: mpsc::Sender<Batch>,
+    batch: Batch,
     chunk: Vec<u8>,
     hash: Sha256,
     total_bytes: u64,
@@ -53,12 +57,10 @@ struct Sender {
 }
 
 impl Sender {
-    fn new(
-        messages: mpsc::Sender<Result<SnapshotResponse, Status>>,
-        storage_version: String,
-    ) -> Self {
+    fn new(messages: mpsc::Sender<Batch>, storage_version: String) -> Self {
         Self {
             messages,
+            batch: Batch::new(),
             chunk: Vec::new(),
             hash: Sha256::new(),
             total_bytes: 0,
@@ -68,14 +70,20 @@ impl Sender {
         }
     }
 
-    fn send(&self, blob: Bytes) -> io::Result<()> {
+    fn send(&mut self, blob: Bytes) -> io::Result<()> {
         let message = SnapshotResponse {
             header: None,
             remaining_bytes: self.total_bytes - self.sent_bytes,
             blob,
             version: self.storage_version.clone(),
         };
-        self.messages.blocking_send(Ok(message)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        self.batch.push(Ok(message));
+        if self.batch.len() < BATCH_MESSAGES && self.sent_bytes < self.total_bytes {
+            return Ok(());
+        }
+        self.messages
+            .blocking_send(std::mem::take(&mut self.batch))
+            .map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
     fn send_chunk(&mut self) -> io::Result<()> {
@@ -112,7 +120,7 @@ impl Sender {
     fn fail(self, reason: &str) {
         tracing::warn!(error = reason, "failed to export the database");
         // The client may already be gone.
-        let _ = self.messages.blocking_send(Err(Status::unknown(reason.to_owned())));
+        let _ = self.messages.blocking_send(vec![Err(Status::unknown(reason.to_owned()))]);
     }
 }
 

@@ -10,8 +10,10 @@ use crate::bolt_page::{
     KIND_FREE_LIST, KIND_LEAF, KIND_META, Meta, PAGE_BYTES,
 };
 
-/// Minimum elements per page, whatever their size. bbolt's rebalancing relies on every branch having two children.
-const LEAF_ELEMENTS_MIN: usize = 1;
+/// A leaf grows by overflow pages until at most this fraction of it is padding. One 4 KiB value per leaf would double
+/// the size of the file.
+const LEAF_PADDING_DIVISOR: usize = 8;
+/// Minimum elements per branch page, whatever their size. bbolt's rebalancing relies on it.
 const BRANCH_ELEMENTS_MIN: usize = 2;
 /// The empty freelist page, after the two meta pages.
 const FREE_LIST_PAGE: u64 = 2;
@@ -370,12 +372,15 @@ impl Tree {
         if self.levels.len() == level {
             self.levels.push(Level::default());
         }
-        let elements_min = match level {
-            0 => LEAF_ELEMENTS_MIN,
-            _ => BRANCH_ELEMENTS_MIN,
-        };
         let open = &self.levels[level].open;
-        if open.elements.len() >= elements_min && open.bytes_with(key, entry) > PAGE_BYTES {
+        let is_full = if level == 0 {
+            let padded = open.bytes.next_multiple_of(PAGE_BYTES);
+            open.bytes_with(key, entry) > padded
+                && padded - open.bytes <= padded / LEAF_PADDING_DIVISOR
+        } else {
+            open.elements.len() >= BRANCH_ELEMENTS_MIN && open.bytes_with(key, entry) > PAGE_BYTES
+        };
+        if is_full {
             self.close_page(pages, level)?;
         }
         self.levels[level].open.push(key, entry);

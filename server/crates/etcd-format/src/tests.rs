@@ -100,7 +100,16 @@ fn leaf_counts_around_a_branch_split_round_trip() {
     // One row fills a leaf page and 100 children fill a branch page, so some of these counts could leave the last
     // branch page with a single child.
     for count in (95..108).chain(195..210) {
-        let contents = Contents::from([("a".to_owned(), numbered_rows(count, 20, 3000))]);
+        let contents = Contents::from([("a".to_owned(), numbered_rows(count, 20, 3900))]);
+        assert_round_trip(&contents);
+    }
+}
+
+#[test]
+fn files_have_little_padding() {
+    for value_bytes in [1500, 2100, 4096, 9000] {
+        let contents = Contents::from([("key".to_owned(), numbered_rows(200, 17, value_bytes))]);
+        assert!(build(&contents).len() < 200 * value_bytes * 5 / 4, "{value_bytes}");
         assert_round_trip(&contents);
     }
 }
