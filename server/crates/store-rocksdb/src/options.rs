@@ -203,7 +203,9 @@ impl RocksDbSettings {
         // is the exception: its tombstones and its new records span the whole base level, which must be rewritten. Keep
         // that level small.
         options.set_max_bytes_for_level_base(32 * MEBIBYTE as u64);
-        options.set_target_file_size_base(64 * MEBIBYTE as u64);
+        // These limits make RocksDB split such a file, instead of moving it down until it overlaps the whole history.
+        options.set_target_file_size_base(16 * MEBIBYTE as u64);
+        options.set_max_compaction_bytes(64 * MEBIBYTE as u64);
         // Use the same compression on all levels: recompressing prevents trivial moves, and the extra rewrite costs
         // more than zstd saves.
         Ok(options)
