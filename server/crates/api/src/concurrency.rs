@@ -5,14 +5,13 @@
 
 use bytes::Bytes;
 use http::{Extensions, HeaderMap};
-use metastore_grpc::in_process::{InProcessClient, Responses, one_message};
+use metastore_grpc::in_process::{InProcessClient, Responses};
 use metastore_grpc::rpc;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse,
-    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
-    WatchCreateRequest, WatchRequest, WatchResponse, compare, range_request, request_op,
-    response_op,
+    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchResponse,
+    compare, range_request, request_op, response_op,
 };
 use metastore_proto::mvccpb::event::EventType;
 use metastore_proto::{EncodedKeyValue, KeyValue};
@@ -121,14 +120,7 @@ impl Session {
 
     /// Starts a watch at a revision. Errors are reported by [`Watch::next`].
     pub async fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Watch {
-        let request = WatchRequest::create(WatchCreateRequest {
-            key,
-            range_end,
-            start_revision,
-            ..Default::default()
-        });
-        let responses = self.caller.call(rpc::WATCH.path(), one_message(&request));
-        Watch { responses: responses.await }
+        Watch { responses: self.caller.watch(key, range_end, start_revision).await }
     }
 }
 

@@ -12,12 +12,13 @@ use futures::future::BoxFuture;
 use http::{Extensions, HeaderMap, HeaderValue, Method, Request, Response, header};
 use http_body::Body as HttpBody;
 use http_body_util::{BodyExt, Full};
+use metastore_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use prost::Message;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::body::{RequestBody, ResponseBody};
-use crate::frame;
+use crate::{frame, rpc};
 
 /// The headers with a client's credentials.
 const CREDENTIAL_HEADERS: [&str; 2] = ["authorization", "token"];
@@ -65,6 +66,12 @@ impl<S: LocalService> InProcessClient<S> {
         let mut responses = self.call(path, one_message(request)).await;
         let message = responses.single_message().await?;
         Resp::decode(message).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// Starts a watch at a revision.
+    pub async fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Responses {
+        let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+        self.call(rpc::WATCH.path(), one_message(&WatchRequest::create(create))).await
     }
 
     /// A call with a stream of framed messages as its body.

@@ -8,8 +8,8 @@ use metastore_proto::etcdserverpb::request_op::Request as Op;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use metastore_proto::internal::Command;
 use metastore_proto::internal::command::Request;
+use metastore_store::reference_model::execute;
 use metastore_store::{Applier, MemoryEngine, ReadError, Reader, StoreOptions, open};
 
 /// The number of live keys is constant: each transaction deletes one and creates another.
@@ -21,12 +21,6 @@ const TRANSACTIONS: i64 = 20_000;
 fn key(number: i64) -> String {
     // The range of live keys keeps moving, so that blocks of the count index are split and merged during reads.
     format!("key-{:05}", number.rem_euclid(KEYS))
-}
-
-fn execute(applier: &mut Applier, request: Request) {
-    let command = Command { request: Some(request), ..Command::default() };
-    let result = applier.execute(&command, 1).expect("the engine works");
-    result.expect("the command succeeds");
 }
 
 fn put_op(number: i64) -> RequestOp {

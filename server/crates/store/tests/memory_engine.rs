@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use metastore_proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
-use metastore_proto::internal::Command;
 use metastore_proto::internal::command::Request;
 use metastore_revision_model::Revision;
 use metastore_store::engine::ReadView;
+use metastore_store::reference_model::execute;
 use metastore_store::{Applier, Engine, MemoryEngine, Reader, StoreOptions, Table, open};
 
 const FILE: &str = "memory-engine.snapshot";
@@ -17,12 +17,6 @@ fn store(engine: MemoryEngine) -> (Arc<MemoryEngine>, Applier, Reader) {
     let engine = Arc::new(engine);
     let (applier, reader) = open(engine.clone(), StoreOptions::default()).expect("the store opens");
     (engine, applier, reader)
-}
-
-fn execute(applier: &mut Applier, request: Request) {
-    let command = Command { request: Some(request), ..Command::default() };
-    let result = applier.execute(&command, 1).expect("the engine works");
-    result.expect("the command succeeds");
 }
 
 fn put(applier: &mut Applier, key: String, value: &'static str) {

@@ -5,12 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body_util::StreamBody;
-use metastore_grpc::in_process::{LocalService, Responses, one_message};
+use metastore_grpc::in_process::{LocalService, Responses};
 use metastore_grpc::{ResponseBody, rpc};
 use metastore_proto::error_text::EtcdError;
-use metastore_proto::etcdserverpb::{
-    RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse,
-};
+use metastore_proto::etcdserverpb::{RangeRequest, WatchResponse};
 use metastore_proto::mvccpb::event::EventType;
 use metastore_revision_model::key_encoding;
 use prost::Message;
@@ -63,14 +61,7 @@ fn cancel_status(reason: String) -> Status {
 
 impl<S: LocalService> RequestContext<S> {
     pub(super) async fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Watch {
-        let request = WatchRequest::create(WatchCreateRequest {
-            key,
-            range_end,
-            start_revision,
-            ..Default::default()
-        });
-        let responses = self.caller.call(rpc::WATCH.path(), one_message(&request));
-        Watch { responses: responses.await }
+        Watch { responses: self.caller.watch(key, range_end, start_revision).await }
     }
 
     /// The last revision that the client has seen.

@@ -226,7 +226,8 @@ fn check_history_index(reader: &Reader) {
     assert_eq!(rows, reader.key_count().expect("the engine works"));
 }
 
-fn execute(applier: &mut Applier, request: Request) {
+/// Executes a request, and panics if it fails.
+pub fn execute(applier: &mut Applier, request: Request) {
     let command = Command { request: Some(request), ..Command::default() };
     let result = applier.execute(&command, 1).expect("the engine works");
     result.expect("the command succeeds");
