@@ -1,12 +1,12 @@
-//! Newtypes for Raft terms, log indexes and member ids. Wire and disk formats use plain integers.
+//! Newtypes for Raft terms, log indexes, member ids and lease ids. Wire and disk formats use plain integers.
 
 use std::fmt;
 
 macro_rules! newtype {
-    ($name:ident, $doc:literal) => {
+    ($name:ident($integer:ty), $doc:literal) => {
         #[doc = $doc]
         #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub struct $name(pub u64);
+        pub struct $name(pub $integer);
 
         newtype!($name: Debug, Display);
     };
@@ -20,13 +20,14 @@ macro_rules! newtype {
     )*};
 }
 
-newtype!(Term, "A Raft term of this cluster.");
+newtype!(Term(u64), "A Raft term of this cluster.");
 newtype!(
-    LogIndex,
+    LogIndex(u64),
     "The index of a Raft log entry. It counts from 0, while etcd's API counts from 1."
 );
-newtype!(MemberId, "The id of a cluster member. etcd prints it in hexadecimal: use `{:x}`.");
+newtype!(MemberId(u64), "The id of a cluster member. etcd prints it in hexadecimal: use `{:x}`.");
 newtype!(MemberId: LowerHex);
+newtype!(LeaseId(i64), "The id of a lease.");
 
 impl crate::internal::MemberRecord {
     /// The member's id.

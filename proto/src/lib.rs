@@ -28,7 +28,7 @@ pub mod version;
 pub use go_duration::{format_duration, parse_duration};
 pub use go_numbers::{ParseError, parse_boolean, parse_signed, parse_unsigned};
 pub use human_bytes::human_bytes;
-pub use ids::{LogIndex, MemberId, Term};
+pub use ids::{LeaseId, LogIndex, MemberId, Term};
 pub use keep_alive::ping_interval;
 pub use request_error::RequestError;
 

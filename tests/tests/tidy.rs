@@ -82,7 +82,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("store", "proto revision-model"),
     ("store-rocksdb", "revision-model store"),
     ("watch", "proto revision-model store"),
-    ("lease", ""),
+    ("lease", "proto"),
     ("auth", "proto store"),
     // Consensus: knows nothing about keys.
     ("raft-log", ""),

@@ -12,13 +12,13 @@ use metastore_etcd_files::etcd_directory::seeds;
 use metastore_etcd_files::export::{FileReceiver, export};
 use metastore_etcd_files::format::BoltFile;
 use metastore_etcd_files::import::{ImportTarget, NewMember, RestoredAuth, auth_rows, import};
-use metastore_proto::MemberId;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseCheckpoint, LeaseCheckpointRequest,
     LeaseGrantRequest, PutRequest,
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, LeaseRevokeCommand, MemberRecord};
+use metastore_proto::{LeaseId, MemberId};
 use metastore_store::engine::Table;
 use metastore_store::{Applier, MemoryEngine, Reader, StoreOptions};
 use proptest::prelude::*;
@@ -160,7 +160,7 @@ fn fingerprint(reader: &Reader) -> Vec<String> {
     let mut leases = reader.leases().expect("the engine works");
     leases.sort_by_key(|lease| lease.id);
     for lease in leases {
-        let keys = reader.lease_keys(lease.id).expect("the engine works");
+        let keys = reader.lease_keys(LeaseId(lease.id)).expect("the engine works");
         fingerprint.push(format!("{lease:?} {keys:?}"));
     }
     fingerprint
@@ -244,7 +244,7 @@ fn a_mirror_imports_leases_with_their_full_ttl() {
         let member = NewMember { mirror_state, ..new_member() };
         import_member(EngineKind::Memory, &file, &data, &member);
         let imported = OpenDirectory::open(&data, None).expect("an intact directory");
-        let lease = imported.reader.lease(1).expect("the engine works");
+        let lease = imported.reader.lease(LeaseId(1)).expect("the engine works");
         assert_eq!(lease.expect("a lease").remaining_ttl, remaining_ttl);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use metastore_keyspace::lease::LeaseId;
+use metastore_proto::LeaseId;
 use metastore_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;

@@ -6,7 +6,7 @@ use futures::{Stream, StreamExt};
 use http::{Request, Response};
 use metastore_grpc::{RequestBody, ResponseBody, call, counters, rpc};
 use metastore_keyspace::quota::LEASE_COST;
-use metastore_lease::LeaseId;
+use metastore_proto::LeaseId;
 use metastore_proto::codec::SmallBufferCodec;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
@@ -68,7 +68,7 @@ pub async fn time_to_live(
     let mut response = keyspace.lease_time_to_live(&request).await?;
     if request.keys {
         // Check permissions on the keys in the response, because the lease's keys may have changed since the read.
-        keyspace.check_leases_read(&[request.id], &response, &call.credentials).await?;
+        keyspace.check_leases_read(&[LeaseId(request.id)], &response, &call.credentials).await?;
     }
     keyspace.complete_header(&mut response.header);
     Ok(response)
@@ -80,7 +80,7 @@ pub async fn leases(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesRes
     keyspace.check_leases_read(&leases, &*keyspace.reader(), &call.credentials).await?;
     Ok(LeaseLeasesResponse {
         header: Some(keyspace.header()),
-        leases: leases.into_iter().map(|id| LeaseStatus { id }).collect(),
+        leases: leases.into_iter().map(|LeaseId(id)| LeaseStatus { id }).collect(),
     })
 }
 

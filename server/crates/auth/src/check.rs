@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use metastore_proto::LeaseId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::request_op;
 use metastore_proto::etcdserverpb::{
@@ -30,24 +31,24 @@ pub trait LeaseKeys {
     ///
     /// # Errors
     /// [`EngineError`] if the read fails. Do not treat the lease as empty.
-    fn keys_of_lease(&self, id: i64) -> Result<Vec<Bytes>, EngineError>;
+    fn keys_of_lease(&self, id: LeaseId) -> Result<Vec<Bytes>, EngineError>;
 }
 
 impl LeaseKeys for Applier {
-    fn keys_of_lease(&self, id: i64) -> Result<Vec<Bytes>, EngineError> {
+    fn keys_of_lease(&self, id: LeaseId) -> Result<Vec<Bytes>, EngineError> {
         self.lease_keys(id)
     }
 }
 
 impl LeaseKeys for Reader {
-    fn keys_of_lease(&self, id: i64) -> Result<Vec<Bytes>, EngineError> {
+    fn keys_of_lease(&self, id: LeaseId) -> Result<Vec<Bytes>, EngineError> {
         self.lease_keys(id)
     }
 }
 
 /// Lets permissions be checked against exactly the keys in the response.
 impl LeaseKeys for LeaseTimeToLiveResponse {
-    fn keys_of_lease(&self, _id: i64) -> Result<Vec<Bytes>, EngineError> {
+    fn keys_of_lease(&self, _id: LeaseId) -> Result<Vec<Bytes>, EngineError> {
         Ok(self.keys.clone())
     }
 }
@@ -172,7 +173,7 @@ impl AuthState {
         &self,
         identity: Option<&Identity>,
         leases: &impl LeaseKeys,
-        id: i64,
+        id: LeaseId,
     ) -> Result<(), ReadError> {
         // Skip reading the keys for an administrator, or while authentication is disabled.
         if self.check_admin(identity).is_ok() {
@@ -192,7 +193,7 @@ impl AuthState {
         &self,
         identity: Option<&Identity>,
         leases: &impl LeaseKeys,
-        id: i64,
+        id: LeaseId,
     ) -> Result<(), ReadError> {
         if self.check_admin(identity).is_ok() {
             return Ok(());
@@ -212,7 +213,7 @@ impl AuthState {
         self.check_write(identity, &put.key)?;
         if put.lease != 0 {
             // A user who may not revoke the lease must not attach keys to it either.
-            self.check_lease_write(identity, leases, put.lease)?;
+            self.check_lease_write(identity, leases, LeaseId(put.lease))?;
         }
         if put.prev_kv {
             self.check_range(identity, &put.key, b"")?;
@@ -295,7 +296,7 @@ impl AuthState {
             // Only revocations by clients are checked. The server sets `expired_in_term` when it revokes an expired
             // lease.
             Request::LeaseRevoke(revoke) if revoke.expired_in_term == 0 => {
-                self.check_lease_write(identity, leases, revoke.id)
+                self.check_lease_write(identity, leases, LeaseId(revoke.id))
             }
             request if changes_auth(request) => Ok(self.check_admin(identity)?),
             _ => Ok(()),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use metastore_auth::{AuthState, Change, Identity, LeaseKeys, TokenChange};
+use metastore_proto::LeaseId;
 use metastore_proto::authpb::permission::Type::{Read, Readwrite, Write};
 use metastore_proto::authpb::{Permission, UserAddOptions, permission};
 use metastore_proto::error_text::EtcdError::{self, *};
@@ -303,7 +304,7 @@ fn authentication_requires_and_protects_root() {
 struct Leases;
 
 impl LeaseKeys for Leases {
-    fn keys_of_lease(&self, id: i64) -> Result<Vec<Bytes>, EngineError> {
+    fn keys_of_lease(&self, LeaseId(id): LeaseId) -> Result<Vec<Bytes>, EngineError> {
         Ok(match id {
             1 => vec![Bytes::from_static(b"w1")],
             2 => vec![Bytes::from_static(b"w1"), Bytes::from_static(b"r1")],
@@ -483,9 +484,12 @@ fn lease_access_follows_key_permissions() {
     let store = store_with_auth();
     let state = &store.state;
     let alice = store.identity("alice");
-    assert_eq!(denial(state.check_lease_write(Some(&alice), &Leases, 1)), None);
-    assert_eq!(denial(state.check_lease_read(Some(&alice), &Leases, 1)), Some(PermissionDenied));
-    assert_eq!(denial(state.check_lease_read(Some(&alice), &Leases, 3)), None);
+    assert_eq!(denial(state.check_lease_write(Some(&alice), &Leases, LeaseId(1))), None);
+    assert_eq!(
+        denial(state.check_lease_read(Some(&alice), &Leases, LeaseId(1))),
+        Some(PermissionDenied)
+    );
+    assert_eq!(denial(state.check_lease_read(Some(&alice), &Leases, LeaseId(3))), None);
 }
 
 #[test]

@@ -29,6 +29,7 @@ use http_body_util::Full;
 use metastore_grpc::in_process::{Responses, one_message, streamed};
 use metastore_grpc::{CallType, frame, rpc};
 use metastore_network::stream::BoxedStream;
+use metastore_proto::LeaseId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchCreateRequest,
@@ -343,7 +344,7 @@ impl Cluster {
     /// The cluster's status, or `Unavailable` if no endpoint responded. Safe to retry.
     pub async fn renew_lease(
         &self,
-        id: i64,
+        LeaseId(id): LeaseId,
         timeout: Duration,
     ) -> Result<LeaseKeepAliveResponse, Status> {
         let path = rpc::LEASE_KEEP_ALIVE.path();
@@ -791,7 +792,7 @@ mod tests {
         let watch = cluster.stream(rpc::WATCH.path(), &HeaderMap::new(), Body::empty()).await;
         let mut events = watch.expect("a watch").into_body();
         tokio::spawn(async move { while events.frame().await.is_some() {} });
-        let renewal = cluster.renew_lease(7, Duration::from_secs(1));
+        let renewal = cluster.renew_lease(LeaseId(7), Duration::from_secs(1));
         let renewed = tokio::time::timeout(Duration::from_secs(30), renewal).await;
         assert_eq!(renewed.expect("the renewal ends").expect("it succeeds").id, 7);
         assert!(!cluster.0.endpoints.load()[0].has_failed.load(Ordering::Relaxed));

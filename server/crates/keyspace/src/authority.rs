@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use metastore_auth::changes_auth;
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::response_op::Response;
 use metastore_proto::etcdserverpb::{
@@ -25,6 +24,7 @@ use metastore_proto::etcdserverpb::{
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::mirror_state::Stage;
 use metastore_proto::internal::{Command, MirrorBatch, UserChangePasswordCommand};
+use metastore_proto::{LeaseId, RequestError};
 use metastore_store::CommandResponse;
 use metastore_telemetry::metrics::RequestKind;
 use tokio::time::Instant;
@@ -49,7 +49,7 @@ pub trait Source: Send + Sync {
     fn newest_revision(&self) -> BoxFuture<'_, Result<i64, RequestError>>;
 
     /// Renews a lease on the source. Returns the TTL in seconds, or 0 for an unknown lease.
-    fn renew_lease(&self, id: i64) -> BoxFuture<'_, Result<i64, RequestError>>;
+    fn renew_lease(&self, id: LeaseId) -> BoxFuture<'_, Result<i64, RequestError>>;
 
     /// Queries a lease's remaining TTL.
     fn lease_time_to_live(

@@ -4,13 +4,11 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, VecDeque};
 use std::time::Duration;
 
+use metastore_proto::LeaseId;
+
 use crate::limits::{
     CHECKPOINT_INTERVAL, PENDING_REVOKES_MAX, REVOKES_PER_SECOND, revoke_retry_interval,
 };
-
-/// The id of a lease. Messages and the store hold the plain integer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LeaseId(pub i64);
 
 /// A new leader schedules at most this many expiries per second, leaving the rest of the rate limit for other leases.
 const PROMOTION_REVOKES_PER_SECOND: usize = REVOKES_PER_SECOND as usize * 3 / 4;
@@ -150,7 +148,7 @@ struct Entry {
 /// ```
 ///
 /// ```
-/// # use {metastore_lease::LeaseId, std::time::Duration as D};
+/// # use {metastore_proto::LeaseId, std::time::Duration as D};
 /// let mut queue = metastore_lease::ExpiryQueue::new(Default::default());
 /// queue.promote(D::ZERO, D::ZERO);
 /// queue.grant(LeaseId(7), 5, D::ZERO);

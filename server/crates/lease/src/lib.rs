@@ -13,8 +13,7 @@ mod expiry_queue;
 mod limits;
 
 pub use expiry_queue::{
-    DueCheckpoint, ExpiryOptions, ExpiryQueue, LeaseError, LeaseId, LeaseState, RemainingTime,
-    Renewal,
+    DueCheckpoint, ExpiryOptions, ExpiryQueue, LeaseError, LeaseState, RemainingTime, Renewal,
 };
 pub use limits::{
     CHECKPOINT_BATCH_MAX, CHECKPOINT_INTERVAL, MAXIMUM_TTL_SECONDS, PENDING_REVOKES_MAX,

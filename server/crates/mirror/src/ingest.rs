@@ -26,7 +26,7 @@ use metastore_proto::internal::mirror_state::Stage;
 use metastore_proto::internal::user_table::Row;
 use metastore_proto::internal::{MirrorBatch, MirrorHealth, UserTable};
 use metastore_proto::mvccpb::Event;
-use metastore_proto::{COMMAND_BYTES_MAX, RequestError};
+use metastore_proto::{COMMAND_BYTES_MAX, LeaseId, RequestError};
 use metastore_store::{MirrorError, ReadError, StoredEvent};
 use metastore_telemetry::metrics::METRICS;
 use prost::Message;
@@ -456,7 +456,7 @@ impl Mirror {
         let reader = self.keyspace.reader();
         let mut granted = Vec::new();
         for id in leases {
-            if reader.lease(id).map_err(RequestError::from)?.is_none() {
+            if reader.lease(LeaseId(id)).map_err(RequestError::from)?.is_none() {
                 granted.extend(self.fetch_lease(id).await?);
             }
         }
@@ -481,7 +481,8 @@ impl Mirror {
 
     pub(crate) async fn sync_leases(&self) -> Result<(), IngestError> {
         // Read local leases first, so that one granted in between is not mistaken for a revoked one.
-        let local: HashSet<i64> = self.keyspace.leases().ids_by_expiry().into_iter().collect();
+        let local: HashSet<i64> =
+            self.keyspace.leases().ids_by_expiry().iter().map(|id| id.0).collect();
         let response: LeaseLeasesResponse =
             self.source.invoke(&rpc::LEASE_LEASES, &LeaseLeasesRequest {}).await?;
         let remote: HashSet<i64> = response.leases.iter().map(|lease| lease.id).collect();

@@ -26,7 +26,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::CutoverStep;
 use metastore_proto::internal::cutover_step::Step;
-use metastore_proto::{KeyValue, RequestError};
+use metastore_proto::{KeyValue, LeaseId, RequestError};
 use metastore_store::RevisionEvents;
 use parking_lot::Mutex;
 
@@ -113,7 +113,7 @@ impl Mirror {
             let ids: Vec<i64> = leases.lock().iter().copied().collect();
             for ids in ids.chunks(LEASE_CONCURRENCY) {
                 // A failed renewal is retried in the next round.
-                join_all(ids.iter().map(|id| self.source.renew_lease(*id))).await;
+                join_all(ids.iter().map(|id| self.source.renew_lease(LeaseId(*id)))).await;
             }
             tokio::time::sleep(RENEW_INTERVAL).await;
         }
@@ -296,7 +296,7 @@ impl<'a> Replay<'a> {
     }
 
     async fn grant(&self, id: i64) -> Result<(), IngestError> {
-        let lease = self.mirror.keyspace.reader().lease(id);
+        let lease = self.mirror.keyspace.reader().lease(LeaseId(id));
         let lease = lease.map_err(RequestError::from)?;
         let request = LeaseGrantRequest {
             id,
@@ -312,7 +312,7 @@ impl<'a> Replay<'a> {
     /// deletes no keys.
     async fn copy_leases(&self) -> Result<(), IngestError> {
         let local = self.mirror.keyspace.leases().ids_by_expiry();
-        let local: HashSet<i64> = local.into_iter().collect();
+        let local: HashSet<i64> = local.iter().map(|id| id.0).collect();
         let remote = self.leases.lock().clone();
         let granted: Vec<i64> = local.difference(&remote).copied().collect();
         for ids in granted.chunks(LEASE_CONCURRENCY) {

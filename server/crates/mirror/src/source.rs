@@ -27,7 +27,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::retry::is_member_unavailable;
-use metastore_proto::{LogIndex, RequestError};
+use metastore_proto::{LeaseId, LogIndex, RequestError};
 use metastore_store::CommandResponse;
 use parking_lot::Mutex;
 use prost::Message;
@@ -422,7 +422,7 @@ impl Source for SourceCluster {
         async move { Ok(request.await?) }.boxed()
     }
 
-    fn renew_lease(&self, id: i64) -> BoxFuture<'_, Result<i64, RequestError>> {
+    fn renew_lease(&self, id: LeaseId) -> BoxFuture<'_, Result<i64, RequestError>> {
         async move {
             let response = self.cluster.renew_lease(id, CALL_TIMEOUT);
             let response = tokio::time::timeout(CALL_TIMEOUT, response).await;

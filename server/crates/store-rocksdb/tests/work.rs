@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use metastore_proto::LeaseId;
 use metastore_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
@@ -450,7 +451,7 @@ fn tombstones_that_slow_scans_are_compacted_without_client_writes() {
     let reader = store.reader;
     let first = RangeRequest { limit: 1, ..list("lock/") };
     let scans: [&dyn Fn(); 2] = [&|| assert_eq!(reader.range(&first).unwrap().count, 0), &|| {
-        assert!(reader.lease_keys(1).unwrap().is_empty())
+        assert!(reader.lease_keys(LeaseId(1)).unwrap().is_empty())
     }];
     assert_eq!(reader.try_range(&first).unwrap(), None, "tombstones count against the budget");
     for scan in scans {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use metastore_proto::EncodedKeyValue;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::request_op::Request as OpRequest;
 use metastore_proto::etcdserverpb::{
@@ -17,6 +16,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, LeaseRevokeCommand};
+use metastore_proto::{EncodedKeyValue, LeaseId};
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 
 use crate::counters::UncommittedCounts;
@@ -281,7 +281,7 @@ impl Applier {
     }
 
     /// Looks up a lease, including uncommitted grants and revocations.
-    pub fn lease(&self, id: i64) -> Option<LeaseRecord> {
+    pub fn lease(&self, LeaseId(id): LeaseId) -> Option<LeaseRecord> {
         self.leases.get(&id).copied()
     }
 
@@ -289,7 +289,7 @@ impl Applier {
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
-    pub fn lease_keys(&self, id: i64) -> Result<Vec<Bytes>, EngineError> {
+    pub fn lease_keys(&self, LeaseId(id): LeaseId) -> Result<Vec<Bytes>, EngineError> {
         let rows = self.overlay.scan_rows(Table::LeaseKeys, &id.to_be_bytes())?;
         rows.iter().map(|(key, _)| Ok(lease_rows::attached_key(key)?)).collect()
     }
@@ -920,7 +920,7 @@ impl Applier {
         }
         self.state.bytes_added += LEASE_BYTES;
         self.set_lease(LeaseRecord { id: grant.id, granted_ttl: grant.ttl, remaining_ttl: 0 });
-        self.lease_changes.push(LeaseChange::Granted { id: grant.id, ttl: grant.ttl });
+        self.lease_changes.push(LeaseChange::Granted { id: LeaseId(grant.id), ttl: grant.ttl });
         Ok(CommandResponse::LeaseGrant(LeaseGrantResponse {
             header: header(self.state.revision),
             id: grant.id,
@@ -943,7 +943,7 @@ impl Applier {
         }
         let mut write = self.begin();
         let mut chunk = DeletionChunk::default();
-        for key in self.lease_keys(revoke.id)? {
+        for key in self.lease_keys(LeaseId(revoke.id))? {
             let Some(live) = self.live_metadata(&key)? else {
                 return Err(EngineError::Corrupt(format!(
                     "lease {:016x} has a key that does not exist",
@@ -960,7 +960,7 @@ impl Applier {
         let row = LeaseRecord::row_key(revoke.id);
         self.overlay.set_row(Table::Lease, row, None);
         self.state.bytes_added -= LEASE_BYTES;
-        self.lease_changes.push(LeaseChange::Revoked { id: revoke.id });
+        self.lease_changes.push(LeaseChange::Revoked { id: LeaseId(revoke.id) });
         let revision = self.finish(write);
         Ok(Ok(CommandResponse::LeaseRevoke(LeaseRevokeResponse { header: header(revision) })))
     }
@@ -973,7 +973,8 @@ impl Applier {
             };
             let remaining_ttl = checkpoint.remaining_ttl;
             self.set_lease(LeaseRecord { remaining_ttl, ..*lease });
-            self.lease_changes.push(LeaseChange::Checkpointed { id: checkpoint.id, remaining_ttl });
+            self.lease_changes
+                .push(LeaseChange::Checkpointed { id: LeaseId(checkpoint.id), remaining_ttl });
         }
         Ok(CommandResponse::LeaseCheckpoint(LeaseCheckpointResponse {
             header: header(self.state.revision),

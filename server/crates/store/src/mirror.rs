@@ -7,7 +7,7 @@ use metastore_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRe
 use metastore_proto::internal::{LeaseRevokeCommand, MirrorBatch};
 use metastore_proto::mvccpb::Event;
 use metastore_proto::mvccpb::event::EventType;
-use metastore_proto::{EncodedKeyValue, KeyValue};
+use metastore_proto::{EncodedKeyValue, KeyValue, LeaseId};
 
 use crate::applier::Applier;
 use crate::engine::EngineError;
@@ -72,7 +72,7 @@ impl Applier {
         }
         for id in &batch.revoked_leases {
             // Skip a lease that still has keys: their delete events may be in flight.
-            if self.lease_keys(*id)?.is_empty() {
+            if self.lease_keys(LeaseId(*id))?.is_empty() {
                 let revoke = LeaseRevokeCommand { id: *id, expired_in_term: 0 };
                 // An error means that the lease is already gone.
                 let _ = self.execute_lease_revoke(&revoke, 0)?;
@@ -145,7 +145,7 @@ impl Applier {
                 ..PutRequest::default()
             };
             self.put(&mut write, &put)?;
-            if pair.lease != 0 && self.lease(pair.lease).is_none() {
+            if pair.lease != 0 && self.lease(LeaseId(pair.lease)).is_none() {
                 // The lease has already expired in the source cluster, so a later event will delete the key.
                 self.detach(&pair.key, pair.lease);
             }

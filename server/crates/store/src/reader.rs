@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use metastore_proto::EncodedKeyValue;
 use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::request_op::Request;
@@ -14,6 +13,7 @@ use metastore_proto::etcdserverpb::response_op::Response;
 use metastore_proto::etcdserverpb::{
     RangeRequest, RangeResponse, ResponseOp, TxnRequest, TxnResponse,
 };
+use metastore_proto::{EncodedKeyValue, LeaseId};
 use metastore_revision_model::{KeyRange, Revision, RevisionRecord};
 
 use crate::applier::{branch, header};
@@ -397,7 +397,7 @@ impl Reader {
     ///
     /// # Errors
     /// [`EngineError`] if the read fails. Its variants say how to recover.
-    pub fn lease(&self, id: i64) -> Result<Option<LeaseRecord>, EngineError> {
+    pub fn lease(&self, LeaseId(id): LeaseId) -> Result<Option<LeaseRecord>, EngineError> {
         let key = LeaseRecord::row_key(id);
         match self.shared.engine.get_row(Table::Lease, &key)? {
             Some(row) => Ok(Some(LeaseRecord::decode(&key, &row)?)),
@@ -418,7 +418,7 @@ impl Reader {
     ///
     /// # Errors
     /// [`EngineError`] if the read fails. Its variants say how to recover.
-    pub fn lease_keys(&self, id: i64) -> Result<Vec<Bytes>, EngineError> {
+    pub fn lease_keys(&self, LeaseId(id): LeaseId) -> Result<Vec<Bytes>, EngineError> {
         let rows = self.scan_rows(Table::LeaseKeys, &id.to_be_bytes())?;
         rows.iter().map(|(key, _)| Ok(lease_rows::attached_key(key)?)).collect()
     }

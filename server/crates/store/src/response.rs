@@ -1,12 +1,12 @@
 //! Results of executing and committing commands.
 
 use bytes::Bytes;
-use metastore_proto::EncodedKeyValue;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     CompactionResponse, DeleteRangeResponse, LeaseCheckpointResponse, LeaseGrantResponse,
     LeaseRevokeResponse, PutResponse, TxnResponse,
 };
+use metastore_proto::{EncodedKeyValue, LeaseId};
 use metastore_revision_model::{KeyRange, RecordError, Revision};
 
 use crate::encoding::{self, KeyValueRef};
@@ -102,19 +102,19 @@ pub enum LeaseChange {
     /// A lease was granted.
     Granted {
         /// The lease id.
-        id: i64,
+        id: LeaseId,
         /// The TTL in seconds.
         ttl: i64,
     },
     /// A lease was revoked, and its keys were deleted.
     Revoked {
         /// The lease id.
-        id: i64,
+        id: LeaseId,
     },
     /// A lease's remaining TTL was checkpointed.
     Checkpointed {
         /// The lease id.
-        id: i64,
+        id: LeaseId,
         /// The remaining seconds, or 0 for the full TTL.
         remaining_ttl: i64,
     },

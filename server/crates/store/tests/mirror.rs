@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use metastore_proto::LeaseId;
 use metastore_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, MirrorBatch};
@@ -36,10 +37,10 @@ fn to_batch(committed: &Committed) -> MirrorBatch {
     };
     for change in &committed.lease_changes {
         match *change {
-            LeaseChange::Granted { id, ttl } => {
+            LeaseChange::Granted { id: LeaseId(id), ttl } => {
                 batch.granted_leases.push(LeaseGrantRequest { id, ttl });
             }
-            LeaseChange::Revoked { id } => batch.revoked_leases.push(id),
+            LeaseChange::Revoked { id } => batch.revoked_leases.push(id.0),
             LeaseChange::Checkpointed { .. } => {}
         }
     }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use metastore_proto::LeaseId;
 use metastore_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -117,7 +118,7 @@ async fn keep_alive(context: Context) -> Result<(), Failure> {
         parse_id(&only_argument(&context, "lease keep-alive needs one argument: the lease ID")?)?;
     let client = context.client().await?;
     if context.arguments.boolean("once") {
-        let response = client.endpoints.renew_lease(id, client.command_timeout);
+        let response = client.endpoints.renew_lease(LeaseId(id), client.command_timeout);
         let response = response.await.map_err(bad_connection)?;
         if response.ttl <= 0 {
             return Err(Failure::new(
@@ -155,7 +156,7 @@ pub(super) async fn renew_until_expired(
             loop {
                 let sent = Instant::now();
                 // Time out after half the TTL, so that if one member hangs, there is still time to try another.
-                match client.endpoints.renew_lease(id, ttl / 2).await {
+                match client.endpoints.renew_lease(LeaseId(id), ttl / 2).await {
                     Ok(response) => return (sent, response),
                     Err(_) => sleep(RETRY_INTERVAL).await,
                 }

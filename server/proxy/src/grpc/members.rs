@@ -13,6 +13,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use metastore_client::Cluster;
 use metastore_grpc::rpc;
+use metastore_proto::LeaseId;
 use metastore_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, Member, MemberListResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, WatchCreateRequest,
@@ -185,7 +186,11 @@ impl Members {
         let mut renewed = Instant::now();
         while renewed.elapsed() < lifetime {
             tokio::time::sleep(lifetime / 3).await;
-            match tokio::time::timeout(lifetime, self.upstream.renew_lease(id, lifetime / 3)).await
+            match tokio::time::timeout(
+                lifetime,
+                self.upstream.renew_lease(LeaseId(id), lifetime / 3),
+            )
+            .await
             {
                 Ok(Ok(response)) if response.ttl == 0 => return,
                 Ok(Ok(_)) => renewed = Instant::now(),

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use metastore_lease::{LeaseError, LeaseId, RemainingTime, Renewal};
-use metastore_proto::Term;
+use metastore_lease::{LeaseError, RemainingTime, Renewal};
 use metastore_proto::internal::{Command, LeaseRevokeCommand, command::Request};
+use metastore_proto::{LeaseId, Term};
 use metastore_replication::{Consensus, ReadIndexError};
 use prost::Message;
 

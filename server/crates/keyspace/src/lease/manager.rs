@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use metastore_lease::{
-    CHECKPOINT_BATCH_MAX, ExpiryOptions, ExpiryQueue, LeaseError, LeaseId, LeaseState,
-    RemainingTime, Renewal, revoke_retry_interval,
+    CHECKPOINT_BATCH_MAX, ExpiryOptions, ExpiryQueue, LeaseError, LeaseState, RemainingTime,
+    Renewal, revoke_retry_interval,
 };
-use metastore_proto::Term;
 use metastore_proto::etcdserverpb::LeaseCheckpoint;
+use metastore_proto::{LeaseId, Term};
 use metastore_store::engine::EngineError;
 use metastore_store::{LeaseChange, Reader};
 use metastore_telemetry::metrics::METRICS;
@@ -87,10 +87,10 @@ impl LeaseManager {
         let queue = &mut state.queue;
         for change in changes {
             match change {
-                LeaseChange::Granted { id, ttl } => queue.grant(LeaseId(*id), *ttl, now),
-                LeaseChange::Revoked { id } => queue.revoke(LeaseId(*id)),
+                LeaseChange::Granted { id, ttl } => queue.grant(*id, *ttl, now),
+                LeaseChange::Revoked { id } => queue.revoke(*id),
                 LeaseChange::Checkpointed { id, remaining_ttl } => {
-                    queue.checkpoint(LeaseId(*id), *remaining_ttl, now);
+                    queue.checkpoint(*id, *remaining_ttl, now);
                 }
             }
         }
@@ -154,8 +154,8 @@ impl LeaseManager {
     }
 
     /// All lease ids, earliest expiry first.
-    pub fn ids_by_expiry(&self) -> Vec<i64> {
-        self.state.lock().queue.ids_by_expiry().into_iter().map(|id| id.0).collect()
+    pub fn ids_by_expiry(&self) -> Vec<LeaseId> {
+        self.state.lock().queue.ids_by_expiry()
     }
 
     /// The expired leases that the leader of `term` should revoke now.
@@ -194,7 +194,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn deadlines_of_an_earlier_term_are_ignored() {
         let leases = LeaseManager::new(Duration::from_secs(1), false);
-        leases.apply(&[LeaseChange::Granted { id: 7, ttl: 5 }]);
+        leases.apply(&[LeaseChange::Granted { id: LeaseId(7), ttl: 5 }]);
         leases.promote(Term(1), Duration::ZERO);
         tokio::time::advance(Duration::from_secs(6)).await;
         assert!(leases.due(Term(3), 10).is_empty(), "not promoted yet");
@@ -210,7 +210,7 @@ mod tests {
     async fn an_expired_lease_stays_expired_within_its_term() {
         let leases = LeaseManager::new(Duration::from_secs(1), false);
         for id in [7, 8] {
-            leases.apply(&[LeaseChange::Granted { id, ttl: 5 * id }]);
+            leases.apply(&[LeaseChange::Granted { id: LeaseId(id), ttl: 5 * id }]);
         }
         leases.promote(Term(1), Duration::ZERO);
         tokio::time::advance(Duration::from_secs(36)).await;

@@ -8,15 +8,14 @@ pub use self::manager::LeaseManager;
 use std::time::Duration;
 
 use metastore_auth::LeaseKeys;
-pub use metastore_lease::LeaseId;
 use metastore_lease::{LeaseError, Renewal};
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     LeaseCheckpoint, LeaseCheckpointRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 };
 use metastore_proto::peer::{LeaseRenewRequest, LeaseTtlRequest};
+use metastore_proto::{LeaseId, RequestError};
 use metastore_replication::{LeaderCallError, LeaderOnlyHandler};
 
 use crate::auth::Credentials;
@@ -33,7 +32,7 @@ impl LeaderOnlyHandler<LeaseRenewRequest> for Keyspace {
         Ok(LeaseKeepAliveResponse {
             header: None,
             id: request.id,
-            ttl: self.renew_lease_as_leader(request.id).await?,
+            ttl: self.renew_lease_as_leader(LeaseId(request.id)).await?,
         })
     }
 }
@@ -66,7 +65,7 @@ impl LeaderOnlyHandler<LeaseTtlRequest> for Keyspace {
                 granted_ttl: lease.granted_ttl,
                 keys: Vec::new(),
             }),
-            Err(LeaseError::NotFound) => Ok(unknown_lease(request.id)),
+            Err(LeaseError::NotFound) => Ok(unknown_lease(id)),
             Err(LeaseError::NotPrimary | LeaseError::Expired) => Err(LeaderCallError::NotLeader),
         }
     }
@@ -74,7 +73,7 @@ impl LeaderOnlyHandler<LeaseTtlRequest> for Keyspace {
 
 impl Keyspace {
     /// Renews a lease if this member is the leader. Returns the new TTL in seconds, or 0 for an unknown lease.
-    async fn renew_lease_as_leader(&self, id: i64) -> Result<i64, LeaderCallError> {
+    async fn renew_lease_as_leader(&self, id: LeaseId) -> Result<i64, LeaderCallError> {
         let mut has_caught_up = false;
         if self.replication.is_leader() && !self.options.fast_keep_alive {
             self.wait_for_apply().await?;
@@ -82,7 +81,7 @@ impl Keyspace {
         let leases = &self.state.leases;
         loop {
             let changed = leases.changed();
-            match leadership::renew(&self.replication.consensus, leases, LeaseId(id)) {
+            match leadership::renew(&self.replication.consensus, leases, id) {
                 Ok(Renewal::Renewed { ttl }) => return Ok(ttl),
                 // Clear the checkpointed remaining TTL, or a later leader would use it and expire the lease early.
                 Ok(Renewal::ClearCheckpointFirst) => self.clear_checkpoint(id).await?,
@@ -99,7 +98,7 @@ impl Keyspace {
         }
     }
 
-    async fn clear_checkpoint(&self, id: i64) -> Result<(), EtcdError> {
+    async fn clear_checkpoint(&self, LeaseId(id): LeaseId) -> Result<(), EtcdError> {
         let request =
             LeaseCheckpointRequest { checkpoints: vec![LeaseCheckpoint { id, remaining_ttl: 0 }] };
         match self.propose(request, &Credentials::None).await {
@@ -118,7 +117,7 @@ impl Keyspace {
     /// Checks that a client may renew a lease, which requires write access to all its keys.
     async fn check_lease_renew(
         &self,
-        id: i64,
+        id: LeaseId,
         credentials: &Credentials,
     ) -> Result<(), RequestError> {
         if !self.auth().is_enabled() {
@@ -147,7 +146,7 @@ impl Keyspace {
     /// `invalid auth token`, `user name is empty`, `permission denied`, or a storage error. Reject the request.
     pub async fn check_leases_read(
         &self,
-        ids: &[i64],
+        ids: &[LeaseId],
         keys: &impl LeaseKeys,
         credentials: &Credentials,
     ) -> Result<(), RequestError> {
@@ -181,11 +180,11 @@ impl Keyspace {
     /// `no leader` or `request timed out`, which are safe to retry; an auth error such as `permission denied`.
     pub async fn renew_lease(
         &self,
-        LeaseId(id): LeaseId,
+        id: LeaseId,
         credentials: &Credentials,
     ) -> Result<i64, RequestError> {
         self.check_lease_renew(id, credentials).await?;
-        let request = LeaseRenewRequest { id, keyspace: DEFAULT_KEYSPACE };
+        let request = LeaseRenewRequest { id: id.0, keyspace: DEFAULT_KEYSPACE };
         let timeout = self.replication.request_timeout();
         let local = || async {
             let call = self.replication.call_leader(&request, self, timeout);
@@ -215,7 +214,7 @@ impl Keyspace {
         let mut response = self.replication.call_leader(&call, self, timeout).await?;
         if request.keys && response.ttl >= 0 {
             self.replication.catch_up_with_leader().await?;
-            let (id, reader) = (request.id, self.reader());
+            let (id, reader) = (LeaseId(request.id), self.reader());
             // A lease can have many keys, so do not block the runtime.
             let keys = tokio::task::spawn_blocking(move || reader.lease_keys(id));
             response.keys = keys.await.map_err(|_| EtcdError::Stopped)??;
@@ -227,6 +226,6 @@ impl Keyspace {
     }
 }
 
-fn unknown_lease(id: i64) -> LeaseTimeToLiveResponse {
+fn unknown_lease(LeaseId(id): LeaseId) -> LeaseTimeToLiveResponse {
     LeaseTimeToLiveResponse { header: None, id, ttl: -1, granted_ttl: 0, keys: Vec::new() }
 }

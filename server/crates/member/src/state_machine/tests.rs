@@ -24,7 +24,7 @@ use metastore_proto::internal::{
     MemberPublish, MirrorBatch, UserAddCommand,
 };
 use metastore_proto::mvccpb::Event;
-use metastore_proto::{KeyValue, MemberId};
+use metastore_proto::{KeyValue, LeaseId, MemberId};
 use metastore_store::validate;
 use metastore_tokens::TokenProvider;
 use metastore_watch::HubOptions;
@@ -340,7 +340,7 @@ fn a_lease_granted_just_before_a_cutover_survives_it() {
         granted_leases: vec![LeaseGrantRequest { id: 7, ttl: 60 }],
         ..MirrorBatch::default()
     })));
-    let lease = member.machine.keyspace().reader().lease(7).unwrap();
+    let lease = member.machine.keyspace().reader().lease(LeaseId(7)).unwrap();
     assert_eq!(lease.map(|lease| lease.granted_ttl), Some(60));
 }
 

@@ -3,13 +3,13 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use metastore_proto::EncodedKeyValue;
 use metastore_proto::etcdserverpb::request_op::Request as OpRequest;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use metastore_proto::internal::Command;
 use metastore_proto::internal::command::Request;
+use metastore_proto::{EncodedKeyValue, LeaseId};
 use metastore_revision_model::{KeyRange, Revision};
 
 use super::{KeyDistribution, RandomCommands, ReferenceModel};
@@ -490,10 +490,10 @@ impl Run {
 
     fn check_leases(&mut self) {
         let id = self.random.lease_id();
-        let lease = self.reader.lease(id).expect("the engine works");
+        let lease = self.reader.lease(LeaseId(id)).expect("the engine works");
         let ttls = lease.map(|lease| (lease.granted_ttl, lease.remaining_ttl));
         assert_eq!(ttls, self.model.leases().get(&id).copied());
-        let keys = self.reader.lease_keys(id).expect("the engine works");
+        let keys = self.reader.lease_keys(LeaseId(id)).expect("the engine works");
         assert_eq!(keys, self.model.lease_keys(id));
         assert_eq!(
             self.reader.leases().expect("the engine works").len(),

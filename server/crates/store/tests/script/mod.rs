@@ -15,7 +15,6 @@
 
 use std::sync::Arc;
 
-use metastore_proto::EncodedKeyValue;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::compare::TargetUnion;
 use metastore_proto::etcdserverpb::request_op::Request as Op;
@@ -27,6 +26,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, LeaseRevokeCommand};
+use metastore_proto::{EncodedKeyValue, LeaseId};
 use metastore_store::{
     Applier, CommandResponse, MemoryEngine, PrefixStats, ReadError, Reader, StoreOptions, open,
     validate,
@@ -92,8 +92,8 @@ impl Store {
                 return show_read(self.reader.read_only_txn(&request), |r| show_txn(&r));
             }
             "lease" => {
-                let lease = self.reader.lease(number(1)).expect("the engine works");
-                let keys = self.reader.lease_keys(number(1)).expect("the engine works");
+                let lease = self.reader.lease(LeaseId(number(1))).expect("the engine works");
+                let keys = self.reader.lease_keys(LeaseId(number(1))).expect("the engine works");
                 let keys: Vec<String> = keys.iter().map(|key| text(key)).collect();
                 return match lease {
                     Some(lease) => {
