@@ -199,7 +199,7 @@ fn summarize_etcd_directory(directory: &EtcdDirectory) -> Result<Value, Failure>
         ("kind", json!("etcd data directory")),
         ("memberId", json!(format!("{:x}", member.identity.member_id))),
         ("clusterId", json!(format!("{:x}", member.identity.cluster_id))),
-        ("term", json!(member.vote.0)),
+        ("term", json!(member.vote.0.0)),
         ("index", json!(last.map_or(member.position.index, |last| last.index) + 1)),
         ("indexTerm", json!(last.map_or(member.position.term, |last| last.term))),
         ("appliedIndex", json!(member.position.index + 1)),

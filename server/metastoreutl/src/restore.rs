@@ -15,8 +15,8 @@ use metastore_etcd_files::format::digest::DigestCheck;
 use metastore_etcd_files::format::{BoltFile, digest};
 use metastore_etcd_files::import::{ImportTarget, NewMember, RestoredAuth, import};
 use metastore_options::InitialCluster;
-use metastore_proto::MemberId;
 use metastore_proto::internal::MemberRecord;
+use metastore_proto::{MemberId, Term};
 
 use super::{EXIT_ERROR, Failure, MemberArguments, RestoreArguments, progress};
 
@@ -231,7 +231,7 @@ impl RestoredCluster {
             },
             member_list,
             position,
-            vote: (FIRST_TERM, voted_for),
+            vote: (Term(FIRST_TERM), MemberId(voted_for)),
             entries: Vec::new(),
             committed: position,
             revision_bump: self.revision_bump,

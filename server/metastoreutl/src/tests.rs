@@ -18,7 +18,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, LeaseRevokeCommand, MemberRecord};
-use metastore_proto::{LeaseId, MemberId};
+use metastore_proto::{LeaseId, MemberId, Term};
 use metastore_store::engine::Table;
 use metastore_store::{Applier, MemoryEngine, Reader, StoreOptions};
 use proptest::prelude::*;
@@ -64,7 +64,7 @@ fn key(number: u8) -> String {
 fn execute(applier: &mut Applier, request: Request) {
     let command = Command { request: Some(request), ..Command::default() };
     // Random commands may be rejected.
-    let _ = applier.execute(&command, 1).expect("the engine works");
+    let _ = applier.execute(&command, Term(1)).expect("the engine works");
     applier.commit().expect("the engine works");
 }
 
@@ -142,7 +142,7 @@ fn new_member() -> NewMember {
         },
         member_list,
         position,
-        vote: (1, 7),
+        vote: (Term(1), MemberId(7)),
         entries: Vec::new(),
         committed: position,
         revision_bump: 0,

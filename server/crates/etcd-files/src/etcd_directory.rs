@@ -11,7 +11,7 @@ use metastore_consensus::state_machine::LogPosition;
 use metastore_data_directory::engines::EngineKind;
 use metastore_data_directory::identity::{Identity, SeedMember};
 use metastore_data_directory::members::MemberList;
-use metastore_proto::{MemberId, human_bytes};
+use metastore_proto::{MemberId, Term, human_bytes};
 
 use super::error::{ImportError, io_error};
 use super::etcd_entries::{CONF_CHANGE, is_cluster_request, translate};
@@ -240,7 +240,7 @@ fn new_member(
         .map_or(position, |entry| LogPosition { term: entry.term, index: entry.index });
     let term = log.state.term.unwrap_or_default();
     let last_term = entries.last().map_or(position.term, |entry| entry.term);
-    let vote =
+    let (term, voted_for) =
         if term >= last_term { (term, log.state.vote.unwrap_or_default()) } else { (last_term, 0) };
     Ok(NewMember {
         identity: Identity {
@@ -252,7 +252,7 @@ fn new_member(
         },
         member_list,
         position,
-        vote,
+        vote: (Term(term), MemberId(voted_for)),
         entries,
         committed,
         revision_bump: 0,

@@ -23,7 +23,7 @@ use metastore_data_directory::engines::{EngineDirectory, EngineKind};
 use metastore_data_directory::identity::Identity;
 use metastore_data_directory::members::MemberList;
 use metastore_data_directory::{applied_position, identity as identity_file, marker, members};
-use metastore_proto::{authpb, peer};
+use metastore_proto::{MemberId, Term, authpb, peer};
 use metastore_raft_log::{LogEntry, LogIdentity, LogOptions, RaftLog, RealDisk};
 use metastore_revision_model::Revision;
 use metastore_store::engine::{SharedEngine, Table};
@@ -57,7 +57,7 @@ pub struct NewMember {
     /// The last entry applied to the database.
     pub position: LogPosition,
     /// Raft's `(currentTerm, votedFor)`. `votedFor` is 0 if the member has not voted in that term.
-    pub vote: (u64, u64),
+    pub vote: (Term, MemberId),
     /// Log entries after `position`.
     pub entries: Vec<LogEntry>,
     /// The last committed entry that the member has recorded.
@@ -483,7 +483,7 @@ fn create_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
         member_id: member.identity.member_id.0,
     };
     let log = RaftLog::open(Arc::new(RealDisk), directory, identity, LogOptions::default())?;
-    let (term, voted_for) = member.vote;
+    let (Term(term), MemberId(voted_for)) = member.vote;
     let vote = peer::Vote {
         term,
         // Store "no vote" as a self-vote. This is safe: it only stops the member from voting for others in this term.

@@ -271,7 +271,7 @@ impl<'a> Batch<'a> {
             _ => {}
         }
         let started = Instant::now();
-        let result = self.applier.execute(command, term.0)?;
+        let result = self.applier.execute(command, term)?;
         let (took, expected) = (started.elapsed(), self.state.warning_apply_duration);
         if took > expected {
             slow_requests::warn_slow_command(took, expected, command, &result);

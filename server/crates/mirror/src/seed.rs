@@ -14,10 +14,10 @@ use metastore_etcd_files::format::{BoltFile, FileError};
 use metastore_etcd_files::import::{ImportTarget, NewMember, RestoredAuth, import};
 use metastore_grpc::rpc;
 use metastore_keyspace::mirror::initial_row;
-use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType, ResponseHeader};
 use metastore_proto::internal::MemberRecord;
+use metastore_proto::{RequestError, Term};
 
 use crate::SourceCluster;
 
@@ -122,7 +122,7 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
             ..MemberList::default()
         },
         position,
-        vote: (position.term, id.0),
+        vote: (Term(position.term), id),
         entries: Vec::new(),
         committed: position,
         revision_bump: 0,

@@ -16,7 +16,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, LeaseRevokeCommand};
-use metastore_proto::{EncodedKeyValue, LeaseId};
+use metastore_proto::{EncodedKeyValue, LeaseId, Term};
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 
 use crate::counters::UncommittedCounts;
@@ -219,7 +219,7 @@ impl Applier {
     ///
     /// # Panics
     /// If the command is not a key-value, compaction or lease command.
-    pub fn execute(&mut self, command: &Command, term: u64) -> Result<CommandResult, EngineError> {
+    pub fn execute(&mut self, command: &Command, term: Term) -> Result<CommandResult, EngineError> {
         let preload = self.shared.preload_prev_kv.load(Ordering::Relaxed);
         self.previous_bytes_left = if preload { PREVIOUS_BYTES_PER_COMMAND } else { 0 };
         let result = self.execute_request(command, term);
@@ -230,7 +230,7 @@ impl Applier {
     fn execute_request(
         &mut self,
         command: &Command,
-        term: u64,
+        term: Term,
     ) -> Result<CommandResult, EngineError> {
         match &command.request {
             Some(Request::Put(put)) => self.execute_put(put),
@@ -932,10 +932,10 @@ impl Applier {
     pub(crate) fn execute_lease_revoke(
         &mut self,
         revoke: &LeaseRevokeCommand,
-        term: u64,
+        term: Term,
     ) -> Result<CommandResult, EngineError> {
         // A deposed leader may have seen the lease expire although its successor renewed it (etcd #15247).
-        if revoke.expired_in_term != 0 && revoke.expired_in_term != term {
+        if revoke.expired_in_term != 0 && revoke.expired_in_term != term.0 {
             return Ok(Err(EtcdError::LeaderChanged));
         }
         if self.leases.remove(&revoke.id).is_none() {

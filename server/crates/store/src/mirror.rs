@@ -7,7 +7,7 @@ use metastore_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRe
 use metastore_proto::internal::{LeaseRevokeCommand, MirrorBatch};
 use metastore_proto::mvccpb::Event;
 use metastore_proto::mvccpb::event::EventType;
-use metastore_proto::{EncodedKeyValue, KeyValue, LeaseId};
+use metastore_proto::{EncodedKeyValue, KeyValue, LeaseId, Term};
 
 use crate::applier::Applier;
 use crate::engine::EngineError;
@@ -75,7 +75,7 @@ impl Applier {
             if self.lease_keys(LeaseId(*id))?.is_empty() {
                 let revoke = LeaseRevokeCommand { id: *id, expired_in_term: 0 };
                 // An error means that the lease is already gone.
-                let _ = self.execute_lease_revoke(&revoke, 0)?;
+                let _ = self.execute_lease_revoke(&revoke, Term(0))?;
             }
         }
         let revision = batch.compact_revision;

@@ -21,7 +21,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::Command;
 use metastore_proto::internal::command::Request;
-use metastore_proto::{EncodedKeyValue, KeyValue};
+use metastore_proto::{EncodedKeyValue, KeyValue, Term};
 
 use crate::response::{CommandResponse, CommandResult};
 
@@ -129,7 +129,7 @@ impl ReferenceModel {
     }
 
     /// Executes a command that has passed validation.
-    pub fn execute(&mut self, command: &Command, term: u64) -> CommandResult {
+    pub fn execute(&mut self, command: &Command, Term(term): Term) -> CommandResult {
         let mut changes = Changes { base_revision: self.revision, count: 0 };
         let response = match command.request.as_ref().expect("a command is set") {
             Request::Put(put) => {
@@ -208,7 +208,7 @@ impl ReferenceModel {
         let mut scratch = self.clone();
         let command =
             Command { request: Some(Request::Txn(request.clone())), ..Command::default() };
-        match scratch.execute(&command, 0)? {
+        match scratch.execute(&command, Term(0))? {
             CommandResponse::Txn(response) => Ok(response),
             other => panic!("unexpected response to a transaction: {other:?}"),
         }

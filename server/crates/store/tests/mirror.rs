@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use metastore_proto::LeaseId;
 use metastore_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, MirrorBatch};
 use metastore_proto::mvccpb::Event;
 use metastore_proto::mvccpb::event::EventType;
+use metastore_proto::{LeaseId, Term};
 use metastore_store::reference_model::{KeyDistribution, RandomCommands};
 use metastore_store::{
     Applier, Committed, LeaseChange, MemoryEngine, MirrorError, Reader, StoreOptions, open,
@@ -56,7 +56,7 @@ fn a_mirror_has_the_same_history_at_every_revision() {
         for _ in 0..300 {
             let command = random.command(source.revision());
             // A rejected command changes nothing.
-            let _ = source.execute(&command, 1).expect("the engine works");
+            let _ = source.execute(&command, Term(1)).expect("the engine works");
             let committed = source.commit().expect("the engine works");
             let mut batch = to_batch(&committed);
             batch.compact_revision = source.compact_revision().max(0);
@@ -82,7 +82,7 @@ fn gaps_and_divergence_are_rejected_without_side_effects() {
     let mut changes = ["a", "a", "b"].map(|key| {
         let put = PutRequest { key: key.into(), ..PutRequest::default() };
         let command = Command { request: Some(Request::Put(put)), ..Command::default() };
-        source.execute(&command, 1).expect("the engine works").expect("a plain put");
+        source.execute(&command, Term(1)).expect("the engine works").expect("a plain put");
         to_batch(&source.commit().expect("the engine works"))
     });
     let gap = MirrorError::Gap { current: 1, received: 3 };

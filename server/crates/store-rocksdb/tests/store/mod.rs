@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use metastore_proto::Term;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest,
 };
@@ -26,7 +27,7 @@ impl Store {
 
     pub fn execute(&mut self, request: Request) {
         let command = Command { request: Some(request), ..Command::default() };
-        let result = self.applier.execute(&command, 1).expect("the engine works");
+        let result = self.applier.execute(&command, Term(1)).expect("the engine works");
         result.expect("the command succeeds");
     }
 

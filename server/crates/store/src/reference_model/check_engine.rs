@@ -9,7 +9,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::Command;
 use metastore_proto::internal::command::Request;
-use metastore_proto::{EncodedKeyValue, LeaseId};
+use metastore_proto::{EncodedKeyValue, LeaseId, Term};
 use metastore_revision_model::{KeyRange, Revision};
 
 use super::{KeyDistribution, RandomCommands, ReferenceModel};
@@ -229,7 +229,7 @@ fn check_history_index(reader: &Reader) {
 /// Executes a request, and panics if it fails.
 pub fn execute(applier: &mut Applier, request: Request) {
     let command = Command { request: Some(request), ..Command::default() };
-    let result = applier.execute(&command, 1).expect("the engine works");
+    let result = applier.execute(&command, Term(1)).expect("the engine works");
     result.expect("the command succeeds");
 }
 
@@ -278,7 +278,7 @@ impl Run {
         let hash = self.reader.hash().expect("the engine works");
         for _ in 0..self.random.below(4 * BATCH_COMMANDS_MAX) {
             let command = self.random.command(self.applier.revision());
-            let _ = self.applier.execute(&command, 7).expect("the engine works");
+            let _ = self.applier.execute(&command, Term(7)).expect("the engine works");
             self.check_range();
         }
         self.check_leases();
@@ -286,7 +286,7 @@ impl Run {
     }
 
     fn execute_batch(&mut self) {
-        const TERM: u64 = 7;
+        const TERM: Term = Term(7);
         let before = self.model.revision();
         let published = self.model.clone();
         let count = 1 + self.random.below(BATCH_COMMANDS_MAX);

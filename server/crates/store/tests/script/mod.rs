@@ -26,14 +26,14 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, LeaseRevokeCommand};
-use metastore_proto::{EncodedKeyValue, LeaseId};
+use metastore_proto::{EncodedKeyValue, LeaseId, Term};
 use metastore_store::{
     Applier, CommandResponse, MemoryEngine, PrefixStats, ReadError, Reader, StoreOptions, open,
     validate,
 };
 
 /// The Raft term of every command.
-const TERM: u64 = 5;
+const TERM: Term = Term(5);
 
 /// Runs a script on a fresh store and checks each response. Every statement is committed. Garbage is collected only by
 /// `gc`.
