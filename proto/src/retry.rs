@@ -8,6 +8,19 @@ use tonic::{Code, Status};
 use crate::error_text::EtcdError;
 use crate::rpc::{self, Rpc};
 
+/// grpc-go's error prefix for a request that was never sent.
+pub const UNSENT_PREFIX: &str = "connection error: desc = \"transport: Error while dialing: ";
+
+/// Whether the request was never sent, and so had no effect. Only the text shows this if a gRPC proxy reports it.
+pub fn is_unsent(status: &Status) -> bool {
+    status.message().starts_with(UNSENT_PREFIX)
+}
+
+/// Whether a message exceeded a gRPC size limit. The status code is ambiguous: a full database has the same one.
+pub fn is_message_too_large(status: &Status) -> bool {
+    status.message().contains("message larger than max")
+}
+
 /// Whether the call with this path is safe to retry.
 pub fn is_idempotent(path: &str) -> bool {
     rpc::find(path).is_some_and(Rpc::is_idempotent)

@@ -13,7 +13,7 @@ use metastore_proto::etcdserverpb::response_op::Response;
 use metastore_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse,
 };
-use metastore_proto::retry::is_member_unavailable;
+use metastore_proto::retry::{is_member_unavailable, is_message_too_large};
 use metastore_proto::v1::{ArchivedVersion, ReportRequest};
 use metastore_proto::{KeyValue, rpc};
 use serde::Serialize;
@@ -1123,7 +1123,5 @@ fn may_succeed_if_split(error: &anyhow::Error) -> bool {
     [TooManyOps, RequestTooLarge, LeaseNotFound, PermissionDenied]
         .into_iter()
         .any(|expected| is_etcd_error(error, expected))
-        || error
-            .downcast_ref()
-            .is_some_and(|RpcError(status)| status.message().contains("message larger than max"))
+        || error.downcast_ref().is_some_and(|RpcError(status)| is_message_too_large(status))
 }

@@ -36,7 +36,8 @@ use metastore_proto::etcdserverpb::{
     WatchRequest, WatchResponse,
 };
 use metastore_proto::retry::{
-    is_idempotent, is_member_unavailable, is_rejected_by_learner, is_rejected_without_leader,
+    UNSENT_PREFIX, is_idempotent, is_member_unavailable, is_rejected_by_learner,
+    is_rejected_without_leader,
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -47,6 +48,7 @@ use tonic::body::Body;
 pub use body::trailers;
 pub use credentials::{Credentials, needs_login};
 pub use endpoint::DialError;
+pub use metastore_proto::retry::is_unsent;
 pub use options::DialOptions;
 
 use body::{ReplayBuffer, responses};
@@ -62,8 +64,6 @@ const RETRY_TIME_MAX: Duration = RETRY_BACKOFF.saturating_mul(ROUNDS_MAX);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum retries after `AuthOldRevision`.
 const OLD_REVISION_RETRIES_MAX: u32 = 10;
-/// grpc-go's error prefix for a request that was never sent.
-const UNSENT_PREFIX: &str = "connection error: desc = \"transport: Error while dialing: ";
 /// Header that makes a leaderless member reject the request immediately instead of waiting for an election.
 const REQUIRE_LEADER: &str = "hasleader";
 const API_VERSION: &str = "client-api-version";
@@ -83,11 +83,6 @@ pub fn forwarded_headers(headers: &HeaderMap) -> HeaderMap {
         }
     }
     forwarded
-}
-
-/// Whether the request failed before any endpoint started reading it, and so had no effect.
-pub fn is_unsent(status: &Status) -> bool {
-    status.message().starts_with(UNSENT_PREFIX)
 }
 
 /// A response, and the endpoint that sent it.
