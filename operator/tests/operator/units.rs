@@ -52,7 +52,7 @@ fn identity_round_trips_through_its_config_map() {
             storage_bytes: 1 << 30,
             source: RestoreSource::from_artifact(BackupStore::default(), "n/a/1/b.db"),
             min_revision: 5,
-            is_clearing: true,
+            is_retiring_members: true,
         }),
     };
     let map = ConfigMap { data: Some(identity_data(&identity)), ..ConfigMap::default() };

@@ -97,7 +97,7 @@ pub fn change_identity(
             }
         }
         IdentityChange::Rebootstrap(seed) => {
-            if !identity.restore.as_ref().is_some_and(|r| r.is_clearing) {
+            if !identity.restore.as_ref().is_some_and(|r| r.is_retiring_members) {
                 return identity;
             }
             return Identity {
@@ -113,7 +113,7 @@ pub fn change_identity(
                 bad_template: identity.bad_template,
                 restore: identity
                     .restore
-                    .map(|record| RestoreRecord { is_clearing: false, ..record }),
+                    .map(|record| RestoreRecord { is_retiring_members: false, ..record }),
                 ..Identity::default()
             };
         }

@@ -350,7 +350,7 @@ fn stale_restore_step_is_a_no_op() {
         storage_bytes: 1 << 30,
         source: RestoreSource::from_artifact(BackupStore::default(), "n/c/8/a.db"),
         min_revision: 5,
-        is_clearing: true,
+        is_retiring_members: true,
     };
     let restored = observed.identity.clone().unwrap();
     for stale in

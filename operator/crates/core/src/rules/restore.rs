@@ -26,15 +26,17 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
     // If the identity ConfigMap is lost mid-restore, `create_identity` waits for manual intervention.
     observed.identity.as_ref()?;
     let step = match &context.identity.restore {
-        Some(record) if record.is_clearing => retire_all_members(observed).unwrap_or_else(|| {
-            if observed.members.is_empty() {
-                let change = IdentityChange::Rebootstrap(observed.next_member_name.clone());
-                let why = "bootstrapping the cluster from the backup";
-                Step::act(Action::UpdateIdentity(change), why)
-            } else {
-                Step::hold(Scope::Cluster, "the old members are being deleted")
-            }
-        }),
+        Some(record) if record.is_retiring_members => {
+            retire_all_members(observed).unwrap_or_else(|| {
+                if observed.members.is_empty() {
+                    let change = IdentityChange::Rebootstrap(observed.next_member_name.clone());
+                    let why = "bootstrapping the cluster from the backup";
+                    Step::act(Action::UpdateIdentity(change), why)
+                } else {
+                    Step::hold(Scope::Cluster, "the old members are being deleted")
+                }
+            })
+        }
         // The seed must restart with the regular template before the restore is complete.
         Some(_) if observed.members.iter().any(is_restoring) => return None,
         Some(record) if context.identity.cluster_id.is_some() && has_restarted(observed) => {
@@ -134,7 +136,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         source: source.clone(),
         // Add a margin, because clients may have written after the newest revision that the operator observed.
         min_revision: (newest + DEFAULT_BUMP_REVISION).max(record.map_or(0, |r| r.min_revision)),
-        is_clearing: true,
+        is_retiring_members: true,
     }));
     let why = "the backup is verified: retiring the members";
     Some(Step::act(Action::UpdateIdentity(change), why))

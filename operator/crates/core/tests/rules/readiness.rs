@@ -125,7 +125,7 @@ fn a_restore_in_place_succeeds_only_after_the_last_restart_of_its_member() {
         storage_bytes: 0,
         source: RestoreSource::default(),
         min_revision: 0,
-        is_clearing: false,
+        is_retiring_members: false,
     });
     let finished = Action::UpdateIdentity(IdentityChange::RestoreFinished);
     assert_eq!(decide(&spec, &observed, now()).action, finished);

@@ -676,7 +676,7 @@ impl World {
     fn assert_not_a_member(&self, name: &str, deletes: bool) {
         let identity = self.identity.as_ref().unwrap();
         let survivor = identity.recovering.clone();
-        let is_restoring = identity.restore.as_ref().is_some_and(|r| r.is_clearing);
+        let is_restoring = identity.restore.as_ref().is_some_and(|r| r.is_retiring_members);
         if (is_restoring || survivor.is_some_and(|survivor| survivor != name)) && !deletes {
             return;
         }
