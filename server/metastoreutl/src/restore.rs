@@ -14,7 +14,7 @@ use metastore_etcd_files::etcd_output::create_directory;
 use metastore_etcd_files::format::digest::DigestCheck;
 use metastore_etcd_files::format::{BoltFile, digest};
 use metastore_etcd_files::import::{ImportTarget, NewMember, RestoredAuth, import};
-use metastore_options::InitialCluster;
+use metastore_options::{InitialCluster, default_data_dir};
 use metastore_proto::internal::MemberRecord;
 use metastore_proto::{MemberId, Term};
 
@@ -36,15 +36,10 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         initial_memory_map_size: _,
     } = arguments;
     let restored = RestoredCluster::new(member)?;
-    let data_directory = match data_dir {
-        Some(directory) => directory.clone(),
-        None => {
-            // This must match the default of the server that is installed under the same kind of name.
-            let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
-            let suffix = if program.ends_with("etcdutl") { "etcd" } else { "metastore" };
-            PathBuf::from(format!("{}.{suffix}", member.name))
-        }
-    };
+    let data_directory = data_dir.clone().unwrap_or_else(|| {
+        let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+        default_data_dir(&member.name, program.ends_with("etcdutl")).into()
+    });
     reject_existing(&data_directory, wal_dir.as_deref())?;
     tracing::info!(
         path = %filename.display(),

@@ -40,7 +40,7 @@ pub use mirror::MirrorSettings;
 pub use options::{Group, OPTIONS, OptionSpec, Options, Status, is_legacy};
 pub use settings::Settings;
 pub use typed::{AutoCompaction, Config};
-pub use validate::METRICS_NEED_TLS;
+pub use validate::{METRICS_NEED_TLS, default_data_dir};
 pub use value::{ClusterState, Engine, Kind, Value, ValueError};
 
 /// What the process should do.

@@ -458,9 +458,12 @@ fn warn_about_sizes(options: &Options, notices: &mut Vec<Notice>) {
     }
 }
 
-/// Resolves the default `--data-dir`: `<name>.etcd` if the binary is invoked as `etcd`, so that it is a drop-in
-/// replacement, and `<name>.metastore` otherwise. Fails if only the other one has data, since the member would start
-/// with an empty store.
+/// The default `--data-dir` of a member. A binary invoked under etcd's name uses etcd's, to be a drop-in replacement.
+pub fn default_data_dir(name: &str, is_invoked_as_etcd: bool) -> String {
+    format!("{name}.{}", if is_invoked_as_etcd { "etcd" } else { "metastore" })
+}
+
+/// Applies [`default_data_dir`]. Fails if only the other default has data, since the member would start empty.
 fn resolve_data_dir(
     program: &str,
     options: &mut Options,
@@ -470,8 +473,7 @@ fn resolve_data_dir(
         return Ok(());
     }
     let is_etcd = Path::new(program).file_stem().is_some_and(|stem| stem == "etcd");
-    let suffixes = if is_etcd { ["etcd", "metastore"] } else { ["metastore", "etcd"] };
-    let [directory, other] = suffixes.map(|suffix| format!("{}.{suffix}", options.name));
+    let [directory, other] = [is_etcd, !is_etcd].map(|etcd| default_data_dir(&options.name, etcd));
     let has_data = |directory: &str| Path::new(directory).join("member").exists();
     if has_data(&other) && !has_data(&directory) {
         return Err(ConfigError::invalid(format!(
