@@ -6,9 +6,7 @@ use super::feature_gates::FEATURE_GATES;
 use super::options::{Group, OPTIONS, OptionSpec, Status, is_legacy};
 
 /// The usage summary, printed for `--help` and after a command-line error.
-#[must_use]
-pub fn usage_text() -> String {
-    "Usage:
+pub const USAGE: &str = "Usage:
 
   metastore [flags]
     Start a member.
@@ -26,8 +24,12 @@ pub fn usage_text() -> String {
 Commands:
   gateway     Forward TCP connections to the members of a cluster
   grpc-proxy  Run a caching gRPC proxy in front of a cluster
-"
-    .to_owned()
+";
+
+/// The subcommands that [`USAGE`] lists.
+pub fn commands<'a>() -> impl Iterator<Item = &'a str> {
+    let rows = USAGE.lines().skip_while(|line| *line != "Commands:").skip(1);
+    rows.filter_map(|row| row.split_whitespace().next())
 }
 
 /// The flags by group, in the layout of etcd's help.

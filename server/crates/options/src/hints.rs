@@ -24,7 +24,7 @@ pub fn for_unknown_flag(name: &str) -> String {
 
 /// Suggests the most similar subcommand, if there is one.
 pub fn for_unknown_command(name: &str) -> String {
-    most_similar(name, ["gateway", "grpc-proxy", "--version", "--help"])
+    most_similar(name, super::help::commands().chain(["--version", "--help"]))
         .map_or_else(String::new, |command| format!("\nHint: did you mean `metastore {command}`?"))
 }
 

@@ -35,7 +35,7 @@ use metastore_telemetry::log;
 pub use bootstrap::{AddressMismatch, InitialCluster, same_addresses};
 pub use discovery::DiscoverySettings;
 pub use feature_gates::{FEATURE_GATES, FeatureGate, FeatureGates, GateError};
-pub use help::{help_text, reference_page, usage_text};
+pub use help::{help_text, reference_page};
 pub use mirror::MirrorSettings;
 pub use options::{Group, OPTIONS, OptionSpec, Options, Status, is_legacy};
 pub use settings::Settings;
@@ -206,10 +206,10 @@ fn read(
     let line = match flags::parse(arguments) {
         Ok(line) => line,
         Err(flags::FlagError::Help) => {
-            return Ok(Parsed::Print { stdout: help_text(), stderr: usage_text() });
+            return Ok(Parsed::Print { stdout: help_text(), stderr: help::USAGE.to_owned() });
         }
         Err(flags::FlagError::Invalid(text)) => {
-            return Err(ConfigError::Usage(format!("{text}\n{}", usage_text())));
+            return Err(ConfigError::Usage(format!("{text}\n{}", help::USAGE)));
         }
     };
     if let Some(argument) = line.positional {
