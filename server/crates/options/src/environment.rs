@@ -35,8 +35,7 @@ pub fn apply(
                 settings.set_text(target, value).map_err(|error| {
                     ConfigError::invalid(format!("invalid value {value:?} for {variable}: {error}"))
                 })?;
-                // ETCD_DISCOVERY_USER may be `name:password`.
-                let is_secret = variable.ends_with("_PASSWORD") || variable.ends_with("_USER");
+                let is_secret = matches!(target, SettingKey::Option(option) if option.is_secret());
                 notices.push(
                     Notice::info("recognized and used environment variable")
                         .with("variable-name", variable)

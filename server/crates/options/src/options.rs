@@ -179,6 +179,16 @@ impl OptionSpec {
         format!("{prefix}_{}", self.name.to_uppercase().replace('-', "_"))
     }
 
+    /// Whether the raw value must not be logged. A user may be given as `name:password`.
+    pub(crate) fn is_secret(&self) -> bool {
+        self.name.ends_with("-password") || self.name.ends_with("-user")
+    }
+
+    /// Whether the option is a password or a password file. The effective configuration omits these.
+    pub(crate) fn is_password(&self) -> bool {
+        self.name.contains("password")
+    }
+
     /// The path of the key in the configuration file.
     #[must_use]
     pub const fn file_path(&self) -> &'static str {

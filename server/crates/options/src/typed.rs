@@ -88,7 +88,7 @@ impl Config {
     pub fn effective(&self) -> Vec<(&'static str, String)> {
         OPTIONS
             .iter()
-            .filter(|option| !is_legacy(option) && !option.name.contains("password"))
+            .filter(|option| !is_legacy(option) && !option.is_password())
             .map(|option| (option.name, self.effective_value(option.name)))
             .collect()
     }
