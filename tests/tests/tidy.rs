@@ -277,14 +277,7 @@ fn pure_crates_have_no_clock_thread_socket_or_randomness() {
             Some(part) => format!("operator/crates/{part}/src"),
             None => format!("server/crates/{}/src", name.trim_start_matches("metastore-")),
         };
-        for path in files_with_extension(&dir, "rs") {
-            let text = read(&path);
-            for (number, line) in production_lines(&path, &text) {
-                if let Some(found) = FORBIDDEN.iter().find(|forbidden| line.contains(**forbidden)) {
-                    problems.push(format!("{}:{number} has {found}", path.display()));
-                }
-            }
-        }
+        problems.extend(find_forbidden(&files_with_extension(&dir, "rs"), FORBIDDEN));
     }
     assert_no_violations(
         &problems,
@@ -305,16 +298,8 @@ fn keyspace_has_no_socket_file_or_process() {
         "std::process",
         "std::env",
     ];
-    let mut problems = Vec::new();
-    for path in files_with_extension("server/crates/keyspace/src", "rs") {
-        for (number, line) in production_lines(&path, &read(&path)) {
-            if let Some(found) = FORBIDDEN.iter().find(|found| line.contains(**found)) {
-                problems.push(format!("{}:{number} has {found}", path.display()));
-            }
-        }
-    }
     assert_no_violations(
-        &problems,
+        &find_forbidden(&files_with_extension("server/crates/keyspace/src", "rs"), FORBIDDEN),
         "sockets, files and processes belong to the member, not to the keyspace:",
     );
 }
@@ -365,20 +350,11 @@ fn operator_decision_logic_stays_in_the_core_crate() {
         "spec.maintenance",
         "spec.upgrade",
     ];
-    let mut problems = Vec::new();
-    for path in files_with_extension("operator/src", "rs") {
-        // The kubectl plugin writes specs.
-        if path.components().any(|part| part.as_os_str() == "bin") {
-            continue;
-        }
-        for (number, line) in production_lines(&path, &read(&path)) {
-            if let Some(found) = FORBIDDEN.iter().find(|found| line.contains(**found)) {
-                problems.push(format!("{}:{number} has {found}", path.display()));
-            }
-        }
-    }
+    let mut files = files_with_extension("operator/src", "rs");
+    // The kubectl plugin writes specs.
+    files.retain(|path| !path.components().any(|part| part.as_os_str() == "bin"));
     assert_no_violations(
-        &problems,
+        &find_forbidden(&files, FORBIDDEN),
         "decisions based on a cluster's state and policies belong in operator/crates/core:",
     );
 }
@@ -413,6 +389,18 @@ fn every_channel_of_the_server_is_bounded() {
         &problems,
         "an unbounded queue can exhaust memory; give it a named capacity, and document what happens when it is full:",
     );
+}
+
+/// Describes each line of production code that contains a forbidden text.
+fn find_forbidden(files: &[PathBuf], forbidden: &[&str]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for path in files {
+        for (number, line) in production_lines(path, &read(path)) {
+            let found = forbidden.iter().find(|text| line.contains(**text));
+            problems.extend(found.map(|text| format!("{}:{number} has {text}", path.display())));
+        }
+    }
+    problems
 }
 
 /// Returns whether a file contains only test code.
