@@ -9,7 +9,7 @@ use metastore_consensus::state_machine::LogPosition;
 use metastore_consensus::{Recovery, StorageHealth};
 use metastore_proto::storage_status::{CORRUPT, REPAIRING};
 use metastore_raft_log::LogState;
-use metastore_store::EngineError;
+use metastore_store::engine::{self, EngineError};
 use metastore_telemetry::log::Level;
 use metastore_telemetry::recent::event;
 use parking_lot::Mutex;
@@ -206,7 +206,8 @@ impl Health {
     /// Records corruption, unless equally or more severe corruption is already recorded.
     pub fn report(&self, part: CorruptionKind, reason: &str) {
         // Strip the generic advice from log and engine errors. `Health::problem` adds more specific advice.
-        let reason = reason.split("; unless it repairs itself").next().unwrap_or(reason);
+        let reason = reason.split(metastore_raft_log::CORRUPTION_ADVICE).next().unwrap_or(reason);
+        let reason = reason.split(engine::CORRUPTION_ADVICE).next().unwrap_or(reason);
         let mut is_new = false;
         self.update_best_effort(|record| {
             let known = record.corruption.as_ref();

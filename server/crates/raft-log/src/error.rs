@@ -5,6 +5,10 @@ use std::path::{Path, PathBuf};
 
 use crate::types::LogPosition;
 
+/// The generic advice that ends the message of [`LogError::Corrupt`].
+pub const CORRUPTION_ADVICE: &str = "; unless it repairs itself, replace this member, or restore a snapshot; keep its data \
+    directory until then";
+
 /// A log error.
 ///
 /// Only [`LogError::Purged`] and [`LogError::Missing`] leave the log usable; after any other the
@@ -58,8 +62,7 @@ pub enum LogError {
         expected: u32,
     },
     /// Acknowledged data is damaged or missing. A torn write cannot explain it, so the log is not truncated.
-    #[error("raft log: {} is damaged at offset {offset}: {reason}; unless it repairs itself, replace this member, \
-        or restore a snapshot; keep its data directory until then", path.display())]
+    #[error("raft log: {} is damaged at offset {offset}: {reason}{CORRUPTION_ADVICE}", path.display())]
     Corrupt {
         /// The segment file.
         path: PathBuf,

@@ -46,6 +46,6 @@ mod types;
 mod writer;
 
 pub use disk::{Disk, DiskFile, DiskLock, RealDisk};
-pub use error::LogError;
+pub use error::{CORRUPTION_ADVICE, LogError};
 pub use log::RaftLog;
 pub use types::{Completion, LogEntry, LogIdentity, LogOptions, LogPosition, LogState, Observer};

@@ -70,6 +70,10 @@ impl Table {
     }
 }
 
+/// The generic advice that ends the message of [`EngineError::Corrupt`].
+pub const CORRUPTION_ADVICE: &str = "; unless it repairs itself, replace this member, or restore a snapshot; keep its data \
+    directory until then";
+
 /// A storage engine error. After a failed write the on-disk state is unknown, so the member must stop.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
@@ -77,10 +81,7 @@ pub enum EngineError {
     #[error(transparent)]
     Damaged(#[from] RecordError),
     /// Stored data has a wrong checksum, is missing, or cannot be read from the disk. Repair or replace the member.
-    #[error(
-        "storage engine: {0}; unless it repairs itself, replace this member, or restore a snapshot; keep its data \
-         directory until then"
-    )]
+    #[error("storage engine: {0}{CORRUPTION_ADVICE}")]
     Corrupt(String),
     /// The disk or the database library failed. Report the message to the administrator.
     #[error("storage engine: {0}")]
