@@ -272,12 +272,7 @@ impl ArchiveFixture {
     }
 
     async fn compact(&self, revision: i64) {
-        self.client
-            .kv
-            .clone()
-            .compact(pb::CompactionRequest { revision, physical: true })
-            .await
-            .unwrap();
+        crate::maintenance::compact(&self.client, revision).await;
     }
 
     /// Writes one more revision, and compacts at that revision.

@@ -47,7 +47,7 @@ async fn disarm_all(client: &Client) {
     }
 }
 
-async fn compact(client: &Client, revision: i64) {
+pub async fn compact(client: &Client, revision: i64) {
     let request = pb::CompactionRequest { revision, physical: true };
     client.kv.clone().compact(request).await.unwrap();
 }

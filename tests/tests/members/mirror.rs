@@ -22,6 +22,8 @@ use metastore_tests::{
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use crate::maintenance::compact;
+
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a change may take to be mirrored on a busy machine.
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(60);
@@ -58,11 +60,6 @@ async fn put_with_lease(client: &Client, key: impl Into<Bytes>, lease: i64) {
     let request =
         pb::PutRequest { key: key.into(), value: "value".into(), lease, ..Default::default() };
     client.kv.clone().put(request).await.unwrap();
-}
-
-async fn compact(client: &Client, revision: i64) {
-    let request = pb::CompactionRequest { revision, physical: true };
-    client.kv.clone().compact(request).await.unwrap();
 }
 
 async fn leases(client: &Client) -> Vec<i64> {

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::Client;
 
+use crate::maintenance::compact;
+
 /// Enough for a two-level B+tree.
 const PUTS: u32 = 300;
 /// Larger than a bbolt page.
@@ -33,10 +35,6 @@ async fn delete(client: &Client, key: &str, range_end: &str) {
 
 async fn grant(client: &Client, id: i64, ttl: i64) {
     client.lease.clone().lease_grant(pb::LeaseGrantRequest { id, ttl }).await.unwrap();
-}
-
-async fn compact(client: &Client, revision: i64) {
-    client.kv.clone().compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
 }
 
 /// Writes, overwrites, deletes, attaches leases and compacts, with history before and after the compact revision.
