@@ -233,7 +233,7 @@ async fn connect(settings: &AgentSettings) -> anyhow::Result<MemberClient> {
 /// Waits until the member responds, even with a rejection. CNI plugins take a while to apply policies to a new Pod.
 ///
 /// # Errors
-/// Returns the last [`CallError`] if the member is still unreachable after the timeout. Fail the Job.
+/// Returns the last `CallError` if the member is still unreachable after the timeout. Fail the Job.
 pub async fn wait_until_reachable(client: &MemberClient) -> Result<(), CallError> {
     let started = tokio::time::Instant::now();
     loop {
