@@ -29,13 +29,15 @@ use http_body_util::Full;
 use metastore_grpc::in_process::{Responses, one_message, streamed};
 use metastore_grpc::{CallType, frame, rpc};
 use metastore_network::stream::BoxedStream;
+use metastore_proto::LeaseId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchCreateRequest,
     WatchRequest, WatchResponse,
 };
 use metastore_proto::retry::{
-    is_idempotent, is_member_unavailable, is_rejected_by_learner, is_rejected_without_leader,
+    UNSENT_PREFIX, is_idempotent, is_member_unavailable, is_rejected_by_learner,
+    is_rejected_without_leader,
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -46,6 +48,7 @@ use tonic::body::Body;
 pub use body::trailers;
 pub use credentials::{Credentials, needs_login};
 pub use endpoint::DialError;
+pub use metastore_proto::retry::is_unsent;
 pub use options::DialOptions;
 
 use body::{ReplayBuffer, responses};
@@ -61,8 +64,6 @@ const RETRY_TIME_MAX: Duration = RETRY_BACKOFF.saturating_mul(ROUNDS_MAX);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum retries after `AuthOldRevision`.
 const OLD_REVISION_RETRIES_MAX: u32 = 10;
-/// grpc-go's error prefix for a request that was never sent.
-const UNSENT_PREFIX: &str = "connection error: desc = \"transport: Error while dialing: ";
 /// Header that makes a leaderless member reject the request immediately instead of waiting for an election.
 const REQUIRE_LEADER: &str = "hasleader";
 const API_VERSION: &str = "client-api-version";
@@ -82,11 +83,6 @@ pub fn forwarded_headers(headers: &HeaderMap) -> HeaderMap {
         }
     }
     forwarded
-}
-
-/// Whether the request failed before any endpoint started reading it, and so had no effect.
-pub fn is_unsent(status: &Status) -> bool {
-    status.message().starts_with(UNSENT_PREFIX)
 }
 
 /// A response, and the endpoint that sent it.
@@ -343,7 +339,7 @@ impl Cluster {
     /// The cluster's status, or `Unavailable` if no endpoint responded. Safe to retry.
     pub async fn renew_lease(
         &self,
-        id: i64,
+        LeaseId(id): LeaseId,
         timeout: Duration,
     ) -> Result<LeaseKeepAliveResponse, Status> {
         let path = rpc::LEASE_KEEP_ALIVE.path();
@@ -791,7 +787,7 @@ mod tests {
         let watch = cluster.stream(rpc::WATCH.path(), &HeaderMap::new(), Body::empty()).await;
         let mut events = watch.expect("a watch").into_body();
         tokio::spawn(async move { while events.frame().await.is_some() {} });
-        let renewal = cluster.renew_lease(7, Duration::from_secs(1));
+        let renewal = cluster.renew_lease(LeaseId(7), Duration::from_secs(1));
         let renewed = tokio::time::timeout(Duration::from_secs(30), renewal).await;
         assert_eq!(renewed.expect("the renewal ends").expect("it succeeds").id, 7);
         assert!(!cluster.0.endpoints.load()[0].has_failed.load(Ordering::Relaxed));

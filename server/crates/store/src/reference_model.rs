@@ -21,12 +21,12 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::Command;
 use metastore_proto::internal::command::Request;
-use metastore_proto::{EncodedKeyValue, KeyValue};
+use metastore_proto::{EncodedKeyValue, KeyValue, Term};
 
 use crate::response::{CommandResponse, CommandResult};
 
 pub use check_engine::{
-    check_engine, check_old_reads, check_read_before_publication, check_wrong_key_counts,
+    check_engine, check_old_reads, check_read_before_publication, check_wrong_key_counts, execute,
 };
 pub use random_commands::{KeyDistribution, RandomCommands};
 
@@ -129,7 +129,7 @@ impl ReferenceModel {
     }
 
     /// Executes a command that has passed validation.
-    pub fn execute(&mut self, command: &Command, term: u64) -> CommandResult {
+    pub fn execute(&mut self, command: &Command, Term(term): Term) -> CommandResult {
         let mut changes = Changes { base_revision: self.revision, count: 0 };
         let response = match command.request.as_ref().expect("a command is set") {
             Request::Put(put) => {
@@ -208,7 +208,7 @@ impl ReferenceModel {
         let mut scratch = self.clone();
         let command =
             Command { request: Some(Request::Txn(request.clone())), ..Command::default() };
-        match scratch.execute(&command, 0)? {
+        match scratch.execute(&command, Term(0))? {
             CommandResponse::Txn(response) => Ok(response),
             other => panic!("unexpected response to a transaction: {other:?}"),
         }

@@ -3,13 +3,13 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use metastore_proto::EncodedKeyValue;
 use metastore_proto::etcdserverpb::request_op::Request as OpRequest;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use metastore_proto::internal::Command;
 use metastore_proto::internal::command::Request;
+use metastore_proto::{EncodedKeyValue, LeaseId, Term};
 use metastore_revision_model::{KeyRange, Revision};
 
 use super::{KeyDistribution, RandomCommands, ReferenceModel};
@@ -226,9 +226,10 @@ fn check_history_index(reader: &Reader) {
     assert_eq!(rows, reader.key_count().expect("the engine works"));
 }
 
-fn execute(applier: &mut Applier, request: Request) {
+/// Executes a request, and panics if it fails.
+pub fn execute(applier: &mut Applier, request: Request) {
     let command = Command { request: Some(request), ..Command::default() };
-    let result = applier.execute(&command, 1).expect("the engine works");
+    let result = applier.execute(&command, Term(1)).expect("the engine works");
     result.expect("the command succeeds");
 }
 
@@ -277,7 +278,7 @@ impl Run {
         let hash = self.reader.hash().expect("the engine works");
         for _ in 0..self.random.below(4 * BATCH_COMMANDS_MAX) {
             let command = self.random.command(self.applier.revision());
-            let _ = self.applier.execute(&command, 7).expect("the engine works");
+            let _ = self.applier.execute(&command, Term(7)).expect("the engine works");
             self.check_range();
         }
         self.check_leases();
@@ -285,7 +286,7 @@ impl Run {
     }
 
     fn execute_batch(&mut self) {
-        const TERM: u64 = 7;
+        const TERM: Term = Term(7);
         let before = self.model.revision();
         let published = self.model.clone();
         let count = 1 + self.random.below(BATCH_COMMANDS_MAX);
@@ -489,10 +490,10 @@ impl Run {
 
     fn check_leases(&mut self) {
         let id = self.random.lease_id();
-        let lease = self.reader.lease(id).expect("the engine works");
+        let lease = self.reader.lease(LeaseId(id)).expect("the engine works");
         let ttls = lease.map(|lease| (lease.granted_ttl, lease.remaining_ttl));
         assert_eq!(ttls, self.model.leases().get(&id).copied());
-        let keys = self.reader.lease_keys(id).expect("the engine works");
+        let keys = self.reader.lease_keys(LeaseId(id)).expect("the engine works");
         assert_eq!(keys, self.model.lease_keys(id));
         assert_eq!(
             self.reader.leases().expect("the engine works").len(),
