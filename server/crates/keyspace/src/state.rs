@@ -202,7 +202,7 @@ impl<'a> Batch<'a> {
         &mut self.applier
     }
 
-    /// Executes the command of the entry at `index` and `term`. Set `is_local` if this member awaits the result.
+    /// Executes the command of the entry at `index` and `term`. Set `is_local` if this member received the request.
     /// Returns the client's error, if any.
     ///
     /// # Errors
@@ -214,7 +214,9 @@ impl<'a> Batch<'a> {
         index: LogIndex,
         is_local: bool,
     ) -> Result<Option<EtcdError>, EngineError> {
-        let applied = self.apply(command, term, index)?;
+        // A request is registered before it is proposed. If it is missing, it was cancelled or predates a restart.
+        let is_awaited = is_local && self.state.pending.contains(command.request_id);
+        let applied = self.apply(command, term, index, is_awaited)?;
         let revision = self.applier.compact_revision();
         if revision != self.last_compaction {
             self.state.compaction.queue_hash(self.last_compaction, revision);
@@ -222,7 +224,7 @@ impl<'a> Batch<'a> {
             self.has_compaction = true;
         }
         let rejection = applied.as_ref().err().copied();
-        if is_local {
+        if is_awaited {
             self.results.push((command.request_id, applied));
         }
         Ok(rejection)
@@ -233,6 +235,7 @@ impl<'a> Batch<'a> {
         command: &Command,
         term: Term,
         index: LogIndex,
+        is_awaited: bool,
     ) -> Result<Applied, EngineError> {
         let Some(request) = &command.request else {
             return Ok(Ok(CommandOutput::Done));
@@ -271,7 +274,11 @@ impl<'a> Batch<'a> {
             _ => {}
         }
         let started = Instant::now();
-        let result = self.applier.execute(command, term.0)?;
+        let result = if is_awaited {
+            self.applier.execute(command, term.0)?
+        } else {
+            self.applier.execute_without_response(command, term.0)?
+        };
         let (took, expected) = (started.elapsed(), self.state.warning_apply_duration);
         if took > expected {
             slow_requests::warn_slow_command(took, expected, command, &result);

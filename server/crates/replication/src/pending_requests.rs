@@ -38,6 +38,11 @@ impl<T> PendingRequests<T> {
         PendingRequest { table: self, id, receiver, is_completed: false }
     }
 
+    /// Whether the request with this ID is still pending.
+    pub fn contains(&self, id: u64) -> bool {
+        self.waiting.lock().contains_key(&id)
+    }
+
     /// Completes the request with this ID, if it is still pending.
     pub fn complete(&self, id: u64, response: T) {
         let sender = self.waiting.lock().remove(&id);

@@ -64,6 +64,8 @@ pub struct Applier {
     previous_bytes_left: usize,
     /// See [`Committed::counts_rebuilt`].
     counts_rebuilt: bool,
+    /// False during [`Self::execute_without_response`].
+    pub(crate) needs_response: bool,
     pub(crate) op_counts: UncommittedCounts,
 }
 
@@ -137,6 +139,7 @@ impl Applier {
             negative_cache: HashSet::new(),
             previous_bytes_left: 0,
             counts_rebuilt: false,
+            needs_response: true,
             op_counts: UncommittedCounts::default(),
         }
     }
@@ -224,6 +227,22 @@ impl Applier {
         self.previous_bytes_left = if preload { PREVIOUS_BYTES_PER_COMMAND } else { 0 };
         let result = self.execute_request(command, term);
         self.op_counts.finish_command();
+        result
+    }
+
+    /// Like [`execute`](Self::execute), with the same checks, writes and metrics, but skips the unbounded reads that
+    /// only serve the response. The result lacks ranges and `prev_kvs`, so it must not be sent to a client.
+    ///
+    /// # Errors
+    /// See [`execute`](Self::execute).
+    pub fn execute_without_response(
+        &mut self,
+        command: &Command,
+        term: u64,
+    ) -> Result<CommandResult, EngineError> {
+        self.needs_response = false;
+        let result = self.execute(command, term);
+        self.needs_response = true;
         result
     }
 
@@ -614,11 +633,12 @@ impl Applier {
         self.op_counts.ranges += u64::from(delete.prev_kv);
         let mut rest = Some(KeyRange::new(delete.key.clone(), delete.range_end.clone()));
         let mut response = DeleteRangeResponse::default();
+        let needs_previous = delete.prev_kv && self.needs_response;
         while let Some(range) = rest {
             let chunk;
             (chunk, rest) = self.first_live_keys(&range)?;
             response.deleted += chunk.keys.len() as i64;
-            self.delete_chunk(write, chunk, delete.prev_kv.then_some(&mut response.prev_kvs))?;
+            self.delete_chunk(write, chunk, needs_previous.then_some(&mut response.prev_kvs))?;
         }
         Ok(DeleteRangeResponse { header: header(write.revision()), ..response })
     }

@@ -126,7 +126,12 @@ impl Applier {
             let response = match &op.request {
                 Some(Request::RequestRange(range)) => {
                     self.op_counts.ranges += 1;
-                    Some(Response::ResponseRange(self.range(write, range)?))
+                    // Skipping the read cannot change the outcome: `check_txn` has checked its revision.
+                    if self.needs_response {
+                        Some(Response::ResponseRange(self.range(write, range)?))
+                    } else {
+                        None
+                    }
                 }
                 Some(Request::RequestPut(put)) => {
                     let reads = put.ignore_value || put.ignore_lease || put.prev_kv;

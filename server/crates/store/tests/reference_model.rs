@@ -4,11 +4,12 @@
 use std::sync::Arc;
 
 use metastore_mutations::{seed, seeds};
-use metastore_store::MemoryEngine;
+use metastore_proto::etcdserverpb::response_op::Response;
 use metastore_store::reference_model::{
-    KeyDistribution, check_engine, check_old_reads, check_read_before_publication,
+    KeyDistribution, RandomCommands, check_engine, check_old_reads, check_read_before_publication,
     check_wrong_key_counts,
 };
+use metastore_store::{CommandResponse, MemoryEngine, StoreOptions, open};
 
 fn check(shape: KeyDistribution, runs: u64, steps: usize) {
     for seed in seeds(runs).with_regressions(&[10574899296831887561]) {
@@ -45,4 +46,37 @@ fn wrong_key_counts_are_rebuilt() {
 #[test]
 fn old_revisions_of_a_long_history_are_read_correctly() {
     check_old_reads(Arc::new(MemoryEngine::new()), seed());
+}
+
+#[test]
+fn skipping_responses_changes_no_errors_writes_or_counters() {
+    let store = || {
+        let options = StoreOptions::default();
+        let (applier, _) = open(Arc::new(MemoryEngine::new()), options.clone()).unwrap();
+        (applier, options.counters)
+    };
+    let commit = |applier: &mut metastore_store::Applier| -> Vec<_> {
+        let events = applier.commit().unwrap().events.into_iter().flat_map(|batch| batch.events);
+        events.map(|event| (event.revision, event.previous, event.key_value.0)).collect()
+    };
+    let (mut proposer, proposer_counters) = store();
+    let (mut peer, peer_counters) = store();
+    let mut random = RandomCommands::new(seed(), KeyDistribution::Narrow);
+    for _ in 0..2000 {
+        let command = random.command(proposer.revision());
+        let expected = proposer.execute(&command, 1).unwrap();
+        let actual = peer.execute_without_response(&command, 1).unwrap();
+        assert_eq!(actual.as_ref().err(), expected.as_ref().err());
+        assert_eq!(commit(&mut peer), commit(&mut proposer));
+        match actual {
+            Ok(CommandResponse::DeleteRange(delete)) => assert!(delete.prev_kvs.is_empty()),
+            Ok(CommandResponse::Txn(txn)) => {
+                for op in txn.responses {
+                    assert!(!matches!(op.response, Some(Response::ResponseRange(_))));
+                }
+            }
+            _ => {}
+        }
+    }
+    assert_eq!(peer_counters.values(), proposer_counters.values());
 }
