@@ -66,6 +66,10 @@ pub fn consensus_options(
     options.heartbeat_interval = config.heartbeat_interval;
     options.election_timeout = config.election_timeout;
     options.pre_vote = config.pre_vote;
+    let memory = MemoryBudget::from_option(config.memory_budget_bytes);
+    // A single large request must not look like a backlog on the log disk.
+    options.in_flight_bytes_max =
+        memory.proposals.max(receive_bytes_max(config)).min(options.in_flight_bytes_max);
     if let Some(entries) = config.snapshot_count {
         options.snapshot_entries = entries;
     }

@@ -20,6 +20,8 @@ pub struct MemoryBudget {
     pub metadata_cache: usize,
     /// Deletions buffered per apply batch before they spill to disk. Budgeted as in-flight request memory.
     pub deletions: usize,
+    /// Raft proposals in flight. Budgeted as in-flight request memory.
+    pub proposals: usize,
     /// Recent events, for watchers that are a little behind.
     pub recent_events: usize,
     /// Events between the apply thread and the watch hub.
@@ -54,6 +56,7 @@ impl MemoryBudget {
             ),
             metadata_cache: size(share(32, 256)),
             deletions: size(share(32, 256)),
+            proposals: size(share(8, 64)),
             recent_events: size(share(32, 16)),
             watch_inbox: size(share(8, 64)),
             is_low_memory,
@@ -97,6 +100,12 @@ mod tests {
         }
         assert!(MemoryBudget::of(8192 * MEBIBYTE).engine as u64 > 3072 * MEBIBYTE);
         assert_eq!(MemoryBudget::of(1), MemoryBudget::of(BYTES_MIN));
+    }
+
+    #[test]
+    fn small_budgets_admit_fewer_proposals() {
+        let proposals = |mebibytes: u64| MemoryBudget::of(mebibytes * MEBIBYTE).proposals >> 20;
+        assert_eq!([128, 512, 8192].map(proposals), [16, 64, 64]);
     }
 
     #[test]
