@@ -104,7 +104,15 @@ async fn prepare_range(
 async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, RequestError> {
     let keyspace = call.keyspace();
     if is_bounded(request) {
-        return read_inline(keyspace, request).await;
+        if keyspace.list_budget().is_none() || !is_list(request) {
+            return read_inline(keyspace, request).await;
+        }
+        // A page of few keys can still be large. It bypasses the list budget only if it can be read inline.
+        if !keyspace.read_latency().is_high()
+            && let Some(response) = keyspace.reader().try_range(request)?
+        {
+            return Ok(response);
+        }
     }
     if let Some(budget) = keyspace.list_budget()
         && !request.count_only
@@ -169,7 +177,7 @@ async fn reserve_list_memory<'a>(
     let keyspace = call.keyspace();
     let mut keys = 0_u64;
     for range in ranges {
-        if is_bounded(range) {
+        if !is_list(range) {
             continue;
         }
         let count = count_keys(keyspace, range.key.clone(), range.range_end.clone()).await?;
@@ -404,6 +412,13 @@ async fn run_blocking<T: Send + 'static>(
         Ok(result) => result,
         Err(_) => Err(EtcdError::Stopped.into()),
     }
+}
+
+/// Whether the read can hold more than one key-value pair in memory.
+fn is_list(request: &RangeRequest) -> bool {
+    !request.range_end.is_empty()
+        && !request.count_only
+        && (request.limit != 1 || !is_bounded(request))
 }
 
 fn is_bounded(request: &RangeRequest) -> bool {
