@@ -27,7 +27,7 @@ use crate::memory_budget::MemoryBudget;
 /// The allowance for gRPC overhead on top of `--max-request-bytes`; etcd's `grpcOverheadBytes`.
 const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 const MEBIBYTE: u64 = 1 << 20;
-/// Log bytes between snapshots, unless `--snapshot-count` is set. The memory engine replays this much in under a
+/// Minimum log bytes between snapshots, unless `--snapshot-count` is set. The memory engine replays this much in under a
 /// second at startup.
 const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
 /// Log bytes between Raft snapshots with RocksDB, which flushes on its own and only replays unflushed entries. A

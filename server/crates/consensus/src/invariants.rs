@@ -307,6 +307,10 @@ impl StateMachine for Invariants {
         self.state_machine.build_snapshot()
     }
 
+    fn snapshot_write_bytes(&self) -> u64 {
+        self.state_machine.snapshot_write_bytes()
+    }
+
     fn current_snapshot(&self) -> Option<SnapshotFiles> {
         self.state_machine.current_snapshot()
     }

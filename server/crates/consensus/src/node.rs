@@ -329,7 +329,7 @@ impl Node {
             }),
             snapshots: SnapshotService {
                 raft: raft.clone(),
-                state_machine,
+                state_machine: state_machine.clone(),
                 recovery: recovery.clone(),
                 counters: counters.clone(),
                 progress_timeout: options.snapshot_progress_timeout,
@@ -368,6 +368,7 @@ impl Node {
                 single_member,
                 log: log.clone(),
                 snapshot_at_bytes: AtomicU64::new(0),
+                state_machine,
                 sender,
                 last_leader: None,
                 last_ping: Instant::now(),
@@ -442,6 +443,7 @@ struct PeriodicWork {
     log: Arc<dyn EntryLog>,
     /// [`AppliedWatermark::payload_bytes`] when the last snapshot was triggered.
     snapshot_at_bytes: AtomicU64,
+    state_machine: Arc<dyn StateMachine>,
     sender: watch::Sender<ConsensusStatus>,
     last_leader: Option<MemberId>,
     last_ping: Instant,
@@ -614,7 +616,7 @@ impl PeriodicWork {
         let new_bytes = bytes.saturating_sub(self.snapshot_at_bytes.load(Ordering::Relaxed));
         let has_enough_entries =
             self.leadership.entries_since_snapshot() >= self.options.snapshot_entries;
-        let is_due = (has_enough_entries && new_bytes >= self.options.snapshot_log_bytes)
+        let is_due = (has_enough_entries && new_bytes >= self.snapshot_threshold_bytes())
             || self.log_needs_snapshot()
             || self.leadership.snapshot_requested.load(Ordering::Relaxed);
         // A new snapshot purges the log, but a follower receiving the previous snapshot needs the entries after it. If
@@ -626,6 +628,14 @@ impl PeriodicWork {
             self.leadership.snapshot_requested.store(false, Ordering::Relaxed);
             // Fails only when the core has stopped.
             let _ = self.raft.trigger().snapshot().await;
+        }
+    }
+
+    /// Minimum command bytes between snapshots. Grows with the snapshot's size, to limit write amplification.
+    fn snapshot_threshold_bytes(&self) -> u64 {
+        match self.options.snapshot_log_bytes {
+            0 => 0,
+            bytes => bytes.max(self.state_machine.snapshot_write_bytes()),
         }
     }
 

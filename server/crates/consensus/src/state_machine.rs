@@ -76,6 +76,11 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Builds a durable snapshot of the current state. Called on a blocking thread.
     fn build_snapshot(&self) -> Result<SnapshotFiles, StateMachineError>;
 
+    /// Roughly how many bytes building a snapshot would write; 0 if snapshots are incremental. Must not block.
+    fn snapshot_write_bytes(&self) -> u64 {
+        0
+    }
+
     /// The latest durable snapshot, whether built or installed. Must be cheap.
     fn current_snapshot(&self) -> Option<SnapshotFiles>;
 

@@ -342,6 +342,10 @@ impl state_machine::StateMachine for StateMachine {
         self.build().map_err(|error| self.report_error(&error))
     }
 
+    fn snapshot_write_bytes(&self) -> u64 {
+        if self.engine().is_persistent() { 0 } else { self.keyspace.reader().logical_bytes() }
+    }
+
     fn current_snapshot(&self) -> Option<SnapshotFiles> {
         let snapshot = self.snapshot.lock().clone();
         // If the directory was deleted manually, a new snapshot gets built.
