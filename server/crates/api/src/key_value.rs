@@ -277,7 +277,8 @@ async fn read_only_txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, 
     }
     let request = Arc::new(request);
     let read_started = Instant::now();
-    let inline = is_bounded_txn(&request).then(|| reader.try_read_only_txn(&request));
+    let may_run_inline = is_bounded_txn(&request) && !keyspace.read_latency().is_high();
+    let inline = may_run_inline.then(|| reader.try_read_only_txn(&request));
     let result = if let Some(result) = inline.and_then(Result::transpose) {
         result.map_err(RequestError::from)
     } else {
@@ -405,7 +406,7 @@ fn observe_range(started: Instant, success: bool) {
     METRICS.range_duration[usize::from(success)].observe(started.elapsed().as_secs_f64());
 }
 
-async fn run_blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
 ) -> Result<T, RequestError> {
     match tokio::task::spawn_blocking(work).await {

@@ -25,6 +25,7 @@ use tower::service_fn;
 
 use crate::Services;
 use crate::admission::{AllowedClients, Call, StreamCall, reserve_stream, with_reservation};
+use crate::key_value::run_blocking;
 
 /// As in etcd, an exceeded quota is reported before a missing permission.
 pub async fn grant(
@@ -76,8 +77,20 @@ pub async fn time_to_live(
 
 pub async fn leases(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Status> {
     let keyspace = call.keyspace();
-    let leases = keyspace.leases().ids_by_expiry();
-    keyspace.check_leases_read(&leases, &*keyspace.reader(), &call.credentials).await?;
+    let mut leases = keyspace.leases().ids_by_expiry();
+    if keyspace.auth().is_enabled() {
+        let identity = keyspace.identify(&call.credentials).await?;
+        let (state, reader) = (keyspace.auth().state(), keyspace.reader());
+        // For a non-root user, this reads the keys of every lease.
+        leases = run_blocking(move || {
+            state.check_authenticated(identity.as_ref())?;
+            for id in &leases {
+                state.check_lease_read(identity.as_ref(), &*reader, *id)?;
+            }
+            Ok(leases)
+        })
+        .await?;
+    }
     Ok(LeaseLeasesResponse {
         header: Some(keyspace.header()),
         leases: leases.into_iter().map(|id| LeaseStatus { id }).collect(),
