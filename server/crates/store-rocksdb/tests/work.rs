@@ -397,6 +397,18 @@ fn a_large_delete_does_not_load_all_values_for_watchers() {
 }
 
 #[test]
+fn a_batch_preloads_a_bounded_amount_of_previous_values() {
+    on_both_engines(|engine, mut store| {
+        store.put_all("pod", 0..200, &[0; 64 << 10]);
+        store.reader.set_preload_prev_kv(true);
+        let ((), work) = engine.measure(|| store.put_all("pod", 0..200, b""));
+        assert!((8 << 20..9 << 20).contains(&work.record_bytes), "{work:?}");
+        let next_batch = store.delete_prefix("pod");
+        assert!(next_batch.events[0].events.iter().all(|event| event.previous_key_value.is_some()));
+    });
+}
+
+#[test]
 fn a_large_delete_is_spilled_and_stays_atomic_for_reads_exports_and_checkpoints() {
     const KEYS: usize = 1500;
     let directory = tempfile::tempdir().unwrap();

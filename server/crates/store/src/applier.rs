@@ -40,6 +40,8 @@ use crate::view::{ScanError, count_live};
 /// How many bytes of `prev_kv` a command preloads for watchers. Limited because the keys may not be watched at all. The
 /// watch hub loads the rest on demand.
 const PREVIOUS_BYTES_PER_COMMAND: usize = 1 << 20;
+/// The same limit for a whole batch, unless `deletion_bytes_max` is lower.
+const PREVIOUS_BYTES_PER_BATCH: usize = 8 << 20;
 /// The size limit of the in-memory log of recent key creations and deletions. A count query may scan that whole log
 /// under a lock, which takes about 1 ms.
 const KEY_CHANGES_BYTES_MAX: usize = 8 << 20;
@@ -60,8 +62,10 @@ pub struct Applier {
     deletion_bytes_max: usize,
     /// Negative cache: keys that the prefetch did not find, so that creating them needs no second lookup.
     negative_cache: HashSet<Bytes>,
-    /// What is left of [`PREVIOUS_BYTES_PER_COMMAND`]; 0 if no watcher wants `prev_kv`.
-    previous_bytes_left: usize,
+    /// The bytes of `prev_kv` preloaded in this batch.
+    previous_bytes: usize,
+    /// The current command preloads until `previous_bytes` reaches this; 0 if no watcher wants `prev_kv`.
+    previous_bytes_max: usize,
     /// See [`Committed::counts_rebuilt`].
     counts_rebuilt: bool,
     pub(crate) op_counts: UncommittedCounts,
@@ -135,7 +139,8 @@ impl Applier {
             deletion_bytes: 0,
             deletion_bytes_max: options.deletion_bytes_max,
             negative_cache: HashSet::new(),
-            previous_bytes_left: 0,
+            previous_bytes: 0,
+            previous_bytes_max: 0,
             counts_rebuilt: false,
             op_counts: UncommittedCounts::default(),
         }
@@ -221,7 +226,10 @@ impl Applier {
     /// If the command is not a key-value, compaction or lease command.
     pub fn execute(&mut self, command: &Command, term: u64) -> Result<CommandResult, EngineError> {
         let preload = self.shared.preload_prev_kv.load(Ordering::Relaxed);
-        self.previous_bytes_left = if preload { PREVIOUS_BYTES_PER_COMMAND } else { 0 };
+        let batch_max =
+            self.deletion_bytes_max.clamp(PREVIOUS_BYTES_PER_COMMAND, PREVIOUS_BYTES_PER_BATCH);
+        let command_max = self.previous_bytes + PREVIOUS_BYTES_PER_COMMAND;
+        self.previous_bytes_max = if preload { command_max.min(batch_max) } else { 0 };
         let result = self.execute_request(command, term);
         self.op_counts.finish_command();
         result
@@ -329,6 +337,7 @@ impl Applier {
     pub(crate) fn write(&mut self) -> Result<BlockChanges, EngineError> {
         self.negative_cache.clear();
         self.deletion_bytes = 0;
+        self.previous_bytes = 0;
         self.op_counts.publish(&self.shared.counters);
         let changes = match self.block_changes()? {
             Some(changes) => changes,
@@ -709,10 +718,9 @@ impl Applier {
                 previous_pair.filter(|_| live.is_some_and(|live| live.revision == event.previous));
             event.previous_key_value = match known {
                 Some(pair) => Some(pair.clone()),
-                None if self.previous_bytes_left > 0 => {
+                None if self.previous_bytes < self.previous_bytes_max => {
                     let pair = self.pair_at(event.previous)?;
-                    self.previous_bytes_left =
-                        self.previous_bytes_left.saturating_sub(pair.0.len());
+                    self.previous_bytes += pair.0.len();
                     Some(pair)
                 }
                 None => None,

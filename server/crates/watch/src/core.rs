@@ -420,14 +420,21 @@ impl Core {
         let bytes_max = self.options.chunk_bytes_max();
         let taken = self.inbox.take(self.dispatched_revision, bytes_max, RESPONSE_REVISIONS_MAX);
         let made_progress = !taken.revisions.is_empty() || taken.resume_at.is_some();
-        let first = self.dispatched_revision + 1;
+        let mut first = self.dispatched_revision + 1;
         // The store omits the events of a large deletion if no watcher covers its range. A watcher that was created
         // after that check must read those events from the history.
         for omitted in taken.revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
             self.unsync_where(|selector| selector.overlaps(omitted));
         }
+        let mut bytes = 0;
         for revision in taken.revisions {
-            self.collect(&revision)?;
+            bytes += self.collect(&revision)?;
+            // The inbox did not count the previous values that were loaded just now.
+            if bytes > bytes_max {
+                self.deliver(first);
+                first = revision.revision + 1;
+                bytes = 0;
+            }
             self.ring.push(Arc::new(revision));
         }
         self.deliver(first);
@@ -439,8 +446,10 @@ impl Core {
         Ok(made_progress)
     }
 
-    /// Adds a revision's events to the builders of the matching groups.
-    fn collect(&mut self, revision: &RevisionEvents) -> Result<(), EngineError> {
+    /// Adds a revision's events to the builders of the matching groups. Returns their encoded size, counting each
+    /// event once.
+    fn collect(&mut self, revision: &RevisionEvents) -> Result<usize, EngineError> {
+        let mut bytes = 0;
         for event in &revision.events {
             let mut encoder = EventEncoder::new(event, None);
             let mut failure = None;
@@ -462,8 +471,9 @@ impl Core {
             if let Some(error) = failure {
                 return Err(error);
             }
+            bytes += encoder.with_previous.or(encoder.plain).map_or(0, |encoded| encoded.len());
         }
-        Ok(())
+        Ok(bytes)
     }
 
     /// Sends the builders' contents, which start no earlier than revision `first`.

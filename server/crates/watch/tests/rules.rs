@@ -838,3 +838,33 @@ fn watchers_from_scattered_revisions_share_their_scans() {
         |(number, start)| (start..6002).filter(|revision| (revision - 2) % 60 == number).count();
     assert_eq!(events, starts.map(expected).collect::<Vec<_>>());
 }
+
+fn small_queues() -> HubOptions {
+    HubOptions {
+        stream_queue_bytes_max: 10_000,
+        history_bytes_max: 40_000,
+        ..HubOptions::default()
+    }
+}
+
+#[test]
+fn previous_values_loaded_on_demand_count_against_the_size_limits() {
+    let mut store = Fixture::with(small_queues());
+    store.commit((0..100).map(|number| put(&format!("k{number}"), &"v".repeat(3000))));
+    store.publish();
+    let mut client = store.client();
+    client.create(&with_prev_kv(watch_prefix("k")));
+    store.reader.set_preload_prev_kv(false);
+    store.commit((0..100).map(|number| delete(&format!("k{number}"))));
+    store.publish();
+    store.run_until_idle();
+    let statistics = store.hub.statistics();
+    assert!(statistics.queued_bytes <= 10_000, "{statistics:?}");
+    let mut events = 0;
+    while let Some(response) = client.next() {
+        assert!(response.events.iter().all(|event| event.prev_kv.is_some()));
+        events += response.events.len();
+        store.run_until_idle();
+    }
+    assert_eq!(events, 100);
+}
