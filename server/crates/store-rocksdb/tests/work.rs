@@ -409,6 +409,25 @@ fn a_batch_preloads_a_bounded_amount_of_previous_values() {
 }
 
 #[test]
+fn an_event_scan_loads_a_bounded_amount_of_previous_values() {
+    on_both_engines(|engine, mut store| {
+        store.put_all("pod", 0..100, &[0; 64 << 10]);
+        let mut next = store.reader.revision() + 1;
+        store.put_all("pod", 0..100, b"");
+        let mut loaded = 0;
+        while next <= store.reader.revision() {
+            let read = || store.reader.events(next, i64::MAX, 256 << 10, &|_| true, true).unwrap();
+            let (scan, work) = engine.measure(read);
+            assert!(work.record_bytes < 512 << 10, "{work:?}");
+            let events = scan.batches.iter().flat_map(|batch| &batch.events);
+            loaded += events.filter(|event| event.previous_key_value.is_some()).count();
+            next = scan.next;
+        }
+        assert_eq!(loaded, 100);
+    });
+}
+
+#[test]
 fn a_large_delete_is_spilled_and_stays_atomic_for_reads_exports_and_checkpoints() {
     const KEYS: usize = 1500;
     let directory = tempfile::tempdir().unwrap();

@@ -34,6 +34,8 @@ use crate::view::{BudgetedView, ScanError, View, count_live};
 const CHANGES_PER_KEY: usize = 16;
 /// The maximum number of attempts for a read that races with compactions, which is rare.
 const ATTEMPTS_MAX: usize = 100;
+/// The number of events whose previous values share a multi-get, rounded up to whole revisions.
+const PREVIOUS_GROUP_EVENTS_MAX: usize = 16;
 
 /// Why a read failed.
 #[derive(Debug, thiserror::Error)]
@@ -273,7 +275,7 @@ impl Reader {
     }
 
     /// Reads the events in revisions `from..=to` whose keys match `key_filter`. Stops after the revision that reaches
-    /// `max_bytes`, so it always covers at least one.
+    /// `max_bytes`, so it always covers at least one. Previous values have a separate limit of about `max_bytes`.
     ///
     /// # Errors
     /// [`EtcdError::Compacted`] if `from` is below the compact revision (cancel the watcher), or [`ReadError::Engine`].
@@ -318,7 +320,7 @@ impl Reader {
         }
         let mut scan = collector.finish(to);
         hide_superseded(&mut scan, self.compact_revision());
-        self.resolve_previous(&mut scan, with_previous)?;
+        self.resolve_previous_up_to(&mut scan, max_bytes, with_previous)?;
         // Check again: a concurrent compaction may have removed records from the scan.
         check()?;
         Ok(scan)
@@ -579,12 +581,42 @@ impl Reader {
         Ok(count)
     }
 
+    /// Resolves previous values in groups of whole revisions, and truncates the scan after the group that reaches
+    /// `max_bytes`. Their sizes are unknown in advance, so the groups start small and double.
+    fn resolve_previous_up_to(
+        &self,
+        scan: &mut EventScan,
+        max_bytes: usize,
+        with_pairs: bool,
+    ) -> Result<(), EngineError> {
+        let (mut end, mut bytes, mut group_events) = (0, 0, 1);
+        while end < scan.batches.len() {
+            if end > 0 && bytes >= max_bytes {
+                scan.next = scan.batches[end].revision;
+                scan.batches.truncate(end);
+                break;
+            }
+            let (start, mut events) = (end, 0);
+            while end < scan.batches.len() && events < group_events {
+                events += scan.batches[end].events.len();
+                end += 1;
+            }
+            bytes += self.resolve_previous(&mut scan.batches[start..end], with_pairs)?;
+            group_events = PREVIOUS_GROUP_EVENTS_MAX.min(2 * group_events);
+        }
+        Ok(())
+    }
+
     /// Resolves [`StoredEvent::previous`] to what a watcher should see: the key's state one main revision earlier, if
-    /// that is still readable.
-    fn resolve_previous(&self, scan: &mut EventScan, with_pairs: bool) -> Result<(), EngineError> {
+    /// that is still readable. Returns the bytes loaded.
+    fn resolve_previous(
+        &self,
+        batches: &mut [RevisionEvents],
+        with_pairs: bool,
+    ) -> Result<usize, EngineError> {
         let compact_revision = self.compact_revision();
         let mut resolved: Vec<&mut StoredEvent> = Vec::new();
-        for event in scan.batches.iter_mut().flat_map(|batch| &mut batch.events) {
+        for event in batches.iter_mut().flat_map(|batch| &mut batch.events) {
             let main = event.revision.main;
             // etcd reads at `main` - 1. If that revision is compacted, it omits `prev_kv`, even if the record exists.
             if event.created || main - 1 < compact_revision {
@@ -602,15 +634,19 @@ impl Reader {
                 resolved.push(event);
             }
         }
+        if resolved.is_empty() {
+            return Ok(0);
+        }
         let revisions: Vec<Revision> = resolved.iter().map(|event| event.previous).collect();
         let records = self.shared.engine.multi_get_revisions(&revisions)?;
+        let bytes = records.iter().flatten().map(|(_, record)| record.key_value.0.len()).sum();
         for (event, record) in resolved.into_iter().zip(records) {
             match record {
                 Some((false, record)) => event.previous_key_value = Some(record.key_value),
                 Some((true, _)) | None => event.previous = Revision::NONE,
             }
         }
-        Ok(())
+        Ok(bytes)
     }
 }
 

@@ -231,15 +231,36 @@ impl CatchUpPlan {
         compact_revision: i64,
     ) -> Result<(), EngineError> {
         for revision in revisions {
-            if self.bytes > 0 && self.bytes + memory_bytes(revision) > self.bytes_max {
+            if !self.try_collect(revision, compact_revision)? {
                 self.full = true;
                 self.next = revision.revision;
                 return Ok(());
             }
-            self.collect(revision, compact_revision)?;
         }
         self.next = next;
         Ok(())
+    }
+
+    /// Collects a revision if it fits. The first one with events always does.
+    fn try_collect(
+        &mut self,
+        revision: &RevisionEvents,
+        compact_revision: i64,
+    ) -> Result<bool, EngineError> {
+        let before = self.bytes;
+        if before > 0 && before + memory_bytes(revision) > self.bytes_max {
+            return Ok(false);
+        }
+        self.collect(revision, compact_revision)?;
+        // The estimate excludes previous values that are loaded on demand.
+        if before > 0 && self.bytes > self.bytes_max {
+            for group in &mut self.groups {
+                group.builder.pop_revision(revision.revision);
+            }
+            self.bytes = before;
+            return Ok(false);
+        }
+        Ok(true)
     }
 
     fn collect(

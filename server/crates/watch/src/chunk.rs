@@ -33,6 +33,14 @@ impl ChunkBuilder {
         self.parts.push((revision, encoded));
     }
 
+    /// Removes the events of `revision`, if it is the last one.
+    pub(crate) fn pop_revision(&mut self, revision: i64) {
+        self.revisions -= usize::from(!self.is_new_revision(revision));
+        while !self.is_new_revision(revision) {
+            self.parts.pop();
+        }
+    }
+
     /// Whether an event of `revision` would exceed `revisions_max` revisions.
     pub(crate) fn is_full_for(&self, revision: i64, revisions_max: usize) -> bool {
         self.revisions == revisions_max && self.is_new_revision(revision)

@@ -863,6 +863,7 @@ fn previous_values_loaded_on_demand_count_against_the_size_limits() {
     let mut events = 0;
     while let Some(response) = client.next() {
         assert!(response.events.iter().all(|event| event.prev_kv.is_some()));
+        assert!(prost::Message::encoded_len(&response) <= 40_000);
         events += response.events.len();
         store.run_until_idle();
     }
