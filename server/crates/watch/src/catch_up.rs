@@ -134,7 +134,7 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
             core.cancel_compacted(first, compact_revision);
         } else if !core.has_room(first) {
             core.catch_up.remove(next, ticket);
-            core.pause(first, next);
+            core.pause(first, next, ticket);
         } else {
             break next;
         }
@@ -163,7 +163,7 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
         };
         core.catch_up.remove(next, ticket);
         if !core.has_room(key) {
-            core.pause(key, next);
+            core.pause(key, next, ticket);
             continue;
         }
         core.watchers[key].state = WatcherState::Reading { next, ticket };
@@ -318,14 +318,12 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
         let scanned = &scanned[planned.group];
         if scanned.next <= planned.next {
             // The scan ended before this watcher's revision, so it has not had its turn.
-            let PlanWatcher { watcher, next, ticket, .. } = *planned;
-            core.catch_up.restore(watcher, next, ticket);
-            core.watchers[watcher].state = WatcherState::Queued { next, ticket };
+            core.restore(planned.watcher, planned.next, planned.ticket);
             continue;
         }
         let events = scanned.chunk.since(planned.next);
         if !events.is_empty() && !core.push_history(planned.watcher, scanned.next - 1, events) {
-            core.pause(planned.watcher, planned.next);
+            core.pause(planned.watcher, planned.next, planned.ticket);
             continue;
         }
         let next = scanned.next;

@@ -19,10 +19,15 @@ pub(crate) struct CatchUpQueue {
 
 impl CatchUpQueue {
     pub(crate) fn push(&mut self, watcher: WatcherKey, next: i64) -> u64 {
-        let ticket = self.next_ticket;
-        self.next_ticket += 1;
+        let ticket = self.new_ticket();
         self.restore(watcher, next, ticket);
         ticket
+    }
+
+    /// Allocates a position at the back of the queue.
+    pub(crate) fn new_ticket(&mut self) -> u64 {
+        self.next_ticket += 1;
+        self.next_ticket - 1
     }
 
     pub(crate) fn remove(&mut self, next: i64, ticket: u64) {

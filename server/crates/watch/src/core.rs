@@ -58,8 +58,8 @@ pub(crate) enum WatcherState {
     Queued { next: i64, ticket: u64 },
     /// A catch-up scan is reading the history for this watcher. `ticket` is its queue sequence number.
     Reading { next: i64, ticket: u64 },
-    /// Its stream is full (backpressure). Becomes `Queued` once the client reads.
-    Paused { next: i64 },
+    /// Its stream is full (backpressure). Becomes `Queued` once the client reads, with the same `ticket`.
+    Paused { next: i64, ticket: u64 },
 }
 
 #[derive(Debug)]
@@ -275,7 +275,7 @@ impl Core {
             stream: stream_id,
             watch_id,
             group,
-            state: WatcherState::Paused { next: start },
+            state: WatcherState::Paused { next: start, ticket: 0 },
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             is_idle: true,
@@ -506,7 +506,8 @@ impl Core {
         }
         for (watcher, next) in full {
             self.unsync(watcher);
-            self.pause(watcher, next);
+            let ticket = self.catch_up.new_ticket();
+            self.pause(watcher, next, ticket);
         }
     }
 
@@ -644,21 +645,27 @@ impl Core {
         self.watchers[key].state = WatcherState::Queued { next, ticket };
     }
 
+    /// Requeues a watcher that has not had its turn at its old position.
+    pub(crate) fn restore(&mut self, key: WatcherKey, next: i64, ticket: u64) {
+        self.catch_up.restore(key, next, ticket);
+        self.watchers[key].state = WatcherState::Queued { next, ticket };
+    }
+
     /// Whether the watcher's stream can take a catch-up response.
     pub(crate) fn has_room(&self, key: WatcherKey) -> bool {
         self.streams.get(&self.watchers[key].stream).is_none_or(|stream| stream.queue.has_room())
     }
 
     /// Pauses the watcher until its stream has room.
-    pub(crate) fn pause(&mut self, key: WatcherKey, next: i64) {
+    pub(crate) fn pause(&mut self, key: WatcherKey, next: i64, ticket: u64) {
         let Some(stream) = self.streams.get_mut(&self.watchers[key].stream) else {
             return;
         };
         if stream.queue.pause() {
-            return self.enqueue(key, next);
+            return self.restore(key, next, ticket);
         }
         stream.paused.push(key);
-        self.watchers[key].state = WatcherState::Paused { next };
+        self.watchers[key].state = WatcherState::Paused { next, ticket };
     }
 
     /// Requeues a stream's paused watchers, now that it has room.
@@ -667,10 +674,10 @@ impl Core {
             return;
         };
         for key in std::mem::take(&mut stream.paused) {
-            if let Some(Watcher { state: WatcherState::Paused { next }, .. }) =
+            if let Some(Watcher { state: WatcherState::Paused { next, ticket }, .. }) =
                 self.watchers.get(key)
             {
-                self.enqueue(key, *next);
+                self.restore(key, *next, *ticket);
             }
         }
     }

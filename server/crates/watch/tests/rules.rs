@@ -869,3 +869,20 @@ fn previous_values_loaded_on_demand_count_against_the_size_limits() {
     }
     assert_eq!(events, 100);
 }
+
+#[test]
+fn no_watcher_of_a_slow_stream_starves() {
+    let mut store = Fixture::with(small_queues());
+    store.commit((0..1500).map(|_| put("k", &"v".repeat(1000))));
+    store.publish();
+    let mut client = store.client();
+    for start in [2, 500, 1000] {
+        client.create(&from(watch("k"), start));
+    }
+    let mut responses = [0; 3];
+    for _ in 0..12 {
+        store.run_until_idle();
+        responses[client.next().unwrap().watch_id as usize] += 1;
+    }
+    assert!(responses.iter().all(|count| *count >= 2), "{responses:?}");
+}
