@@ -132,7 +132,7 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
         } else if !core.ring.covers(next) && next < compact_revision {
             core.catch_up.remove(next, ticket);
             core.cancel_compacted(first, compact_revision);
-        } else if !core.has_room(first) {
+        } else if core.should_pause(first) {
             core.catch_up.remove(next, ticket);
             core.pause(first, next, ticket);
         } else {
@@ -162,7 +162,7 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
             unreachable!("watchers in the queue are queued");
         };
         core.catch_up.remove(next, ticket);
-        if !core.has_room(key) {
+        if core.should_pause(key) {
             core.pause(key, next, ticket);
             continue;
         }
@@ -322,6 +322,7 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
             continue;
         }
         let events = scanned.chunk.since(planned.next);
+        core.watchers[planned.watcher].had_events = !events.is_empty();
         if !events.is_empty() && !core.push_history(planned.watcher, scanned.next - 1, events) {
             core.pause(planned.watcher, planned.next, planned.ticket);
             continue;

@@ -72,6 +72,8 @@ pub(crate) struct Watcher {
     progress_notify: bool,
     /// No events were sent since the last periodic progress tick.
     is_idle: bool,
+    /// While unsynced: whether its last catch-up turn, or the live delivery that paused it, had events for it.
+    pub(crate) had_events: bool,
     /// The first revision for which this watcher may get a progress notification.
     progress_from: i64,
     is_batched: bool,
@@ -279,6 +281,7 @@ impl Core {
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             is_idle: true,
+            had_events: false,
             progress_from: if start == 0 { visible } else { start },
             is_batched,
         });
@@ -506,6 +509,7 @@ impl Core {
         }
         for (watcher, next) in full {
             self.unsync(watcher);
+            self.watchers[watcher].had_events = true;
             let ticket = self.catch_up.new_ticket();
             self.pause(watcher, next, ticket);
         }
@@ -608,6 +612,7 @@ impl Core {
         if group.members.is_empty() {
             self.index.insert(&group.selector.range, watcher.group);
         }
+        watcher.had_events = false;
         watcher.state = WatcherState::Synced { position: group.members.len() };
         group.members.push(SyncedWatcher {
             watcher: key,
@@ -651,9 +656,12 @@ impl Core {
         self.watchers[key].state = WatcherState::Queued { next, ticket };
     }
 
-    /// Whether the watcher's stream can take a catch-up response.
-    pub(crate) fn has_room(&self, key: WatcherKey) -> bool {
-        self.streams.get(&self.watchers[key].stream).is_none_or(|stream| stream.queue.has_room())
+    /// Whether a scan would probably find events that the watcher's stream has no room for. A watcher without events
+    /// needs no room, and must advance so that a compaction does not cancel it.
+    pub(crate) fn should_pause(&self, key: WatcherKey) -> bool {
+        let watcher = &self.watchers[key];
+        watcher.had_events
+            && self.streams.get(&watcher.stream).is_some_and(|stream| !stream.queue.has_room())
     }
 
     /// Pauses the watcher until its stream has room.

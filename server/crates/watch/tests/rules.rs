@@ -886,3 +886,16 @@ fn no_watcher_of_a_slow_stream_starves() {
     }
     assert!(responses.iter().all(|count| *count >= 2), "{responses:?}");
 }
+
+#[test]
+fn a_watcher_without_events_syncs_on_a_full_stream() {
+    let mut store = Fixture::with(small_queues());
+    let mut client = store.client();
+    client.create(&watch("k"));
+    store.put("k", &"v".repeat(10_000));
+    store.run_until_idle();
+    client.stream.create(&from(watch("quiet"), 1));
+    store.run_until_idle();
+    let statistics = store.hub.statistics();
+    assert_eq!((statistics.watchers, statistics.slow_watchers), (2, 0));
+}
