@@ -22,7 +22,7 @@ pub struct MemoryBudget {
     pub deletions: usize,
     /// Recent events, for watchers that are a little behind.
     pub recent_events: usize,
-    /// Events between the apply thread and the watch hub.
+    /// Events between the apply thread and the watch hub. Unread large catch-up responses may use as much again.
     pub watch_inbox: usize,
     /// Whether the allocator should spend CPU time to save memory.
     pub is_low_memory: bool,

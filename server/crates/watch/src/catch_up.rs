@@ -303,11 +303,14 @@ impl CatchUpPlan {
 /// Delivers the scanned events to the watchers that still need them.
 fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
     let scan_end = plan.next;
+    // The stream queues bound small turns.
+    let is_large = plan.bytes > core.options.chunk_bytes_max();
+    let track = |chunk| if is_large { core.large_chunks.track(chunk) } else { chunk };
     let scanned: Vec<ScanResult> = plan
         .groups
         .iter_mut()
         .map(|group| ScanResult {
-            chunk: core.large_chunks.track(group.builder.finish()),
+            chunk: track(group.builder.finish()),
             next: group.next.unwrap_or(scan_end),
         })
         .collect();
@@ -323,7 +326,9 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
         }
         let events = scanned.chunk.since(planned.next);
         core.watchers[planned.watcher].had_events = !events.is_empty();
-        if !events.is_empty() && !core.push_history(planned.watcher, scanned.next - 1, events) {
+        if !events.is_empty()
+            && !core.push_history(planned.watcher, scanned.next - 1, events, is_large)
+        {
             core.pause(planned.watcher, planned.next, planned.ticket);
             continue;
         }

@@ -74,15 +74,13 @@ impl ChunkBuilder {
     }
 }
 
-/// Tracks the memory of oversized chunks that are still referenced.
-#[derive(Clone, Debug)]
+/// Tracks the memory that the chunks of large catch-up turns still hold.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct LargeChunks {
     bytes: Arc<AtomicUsize>,
-    /// Chunks up to this size are not counted, since the stream queues bound them.
-    threshold_bytes: usize,
 }
 
-/// A large chunk's bytes, subtracted from the total on drop.
+/// A tracked chunk's bytes, subtracted from the total on drop.
 struct TrackedBytes {
     content: Bytes,
     bytes: Arc<AtomicUsize>,
@@ -101,17 +99,13 @@ impl Drop for TrackedBytes {
 }
 
 impl LargeChunks {
-    pub(crate) fn above(threshold_bytes: usize) -> Self {
-        Self { bytes: Arc::default(), threshold_bytes }
-    }
-
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Adds an oversized chunk to the total until its last reference is dropped.
+    /// Adds a chunk to the total until its last reference is dropped.
     pub(crate) fn track(&self, mut chunk: Chunk) -> Chunk {
-        if chunk.bytes.len() > self.threshold_bytes {
+        if !chunk.bytes.is_empty() {
             self.bytes.fetch_add(chunk.bytes.len(), Ordering::Relaxed);
             chunk.bytes = Bytes::from_owner(TrackedBytes {
                 content: chunk.bytes,
@@ -197,19 +191,17 @@ mod tests {
 
     #[test]
     fn large_chunks_are_counted_until_their_last_slice_is_dropped() {
-        let large = LargeChunks::above(3);
+        let large = LargeChunks::default();
         let chunk_of = |text: &'static str| {
             let mut builder = ChunkBuilder::default();
             builder.push(1, text.into());
             builder.push(2, "z".into());
             large.track(builder.finish())
         };
-        let small = chunk_of("ab");
-        assert_eq!(large.bytes(), 0);
         let chunk = chunk_of("abcdef");
         assert_eq!(large.bytes(), 7);
         let part = chunk.since(2);
-        drop((small, chunk));
+        drop(chunk);
         assert_eq!((&part[..], large.bytes()), (&b"z"[..], 7));
         drop(part);
         assert_eq!(large.bytes(), 0);

@@ -40,10 +40,6 @@ pub(crate) const RESPONSE_REVISIONS_MAX: usize = 1000;
 /// per revision to a synced watcher, and clients that read a response after each write rely on that.
 const UNBATCHED_REVISIONS_MAX: usize = 16;
 
-/// The memory budget for large catch-up responses that clients have not read yet. While the budget is exceeded,
-/// catch-up responses get the smaller size limit of live responses, so that stalled clients cannot exhaust memory.
-const LARGE_CHUNK_BYTES_MAX: usize = 64 << 20;
-
 /// A stream with more queued bytes than this gets no periodic progress notifications, since its client is not reading.
 const PROGRESS_BACKLOG_BYTES_MAX: usize = 64 << 10;
 
@@ -155,7 +151,7 @@ impl Core {
                 options.recent_events_max,
                 options.recent_bytes_max,
             ),
-            large_chunks: LargeChunks::above(options.chunk_bytes_max()),
+            large_chunks: LargeChunks::default(),
             options,
             history,
             epoch: 0,
@@ -691,9 +687,19 @@ impl Core {
     }
 
     /// Sends historical events to an unsynced watcher. Returns false if its stream is full. The queue may exceed its
-    /// limit by one turn, so that the events of the stream's other watchers in that turn need not be read again.
-    pub(crate) fn push_history(&mut self, key: WatcherKey, revision: i64, events: Bytes) -> bool {
-        let turn_bytes = self.history_bytes_max() - self.options.chunk_bytes_max();
+    /// limit by one large turn, so that the events of the stream's other watchers in that turn need not be read again.
+    pub(crate) fn push_history(
+        &mut self,
+        key: WatcherKey,
+        revision: i64,
+        events: Bytes,
+        is_large_turn: bool,
+    ) -> bool {
+        let turn_bytes = if is_large_turn {
+            self.history_bytes_max() - self.options.chunk_bytes_max()
+        } else {
+            0
+        };
         let watcher = &mut self.watchers[key];
         let Some(stream) = self.streams.get(&watcher.stream) else {
             return true;
@@ -717,7 +723,7 @@ impl Core {
     /// The current size limit for a catch-up response.
     pub(crate) fn history_bytes_max(&self) -> usize {
         let live_limit = self.options.chunk_bytes_max();
-        if self.large_chunks.bytes() < LARGE_CHUNK_BYTES_MAX {
+        if self.large_chunks.bytes() < self.options.large_chunk_bytes_max() {
             live_limit.max(self.options.history_bytes_max)
         } else {
             live_limit

@@ -899,3 +899,20 @@ fn a_watcher_without_events_syncs_on_a_full_stream() {
     let statistics = store.hub.statistics();
     assert_eq!((statistics.watchers, statistics.slow_watchers), (2, 0));
 }
+
+#[test]
+fn small_responses_of_large_turns_count_against_the_memory_budget() {
+    let mut store = Fixture::with(HubOptions { inbox_bytes_max: 50_000, ..small_queues() });
+    store.commit((0..400).map(|number| put(&format!("k{}", number % 20), &"v".repeat(1000))));
+    store.publish();
+    let mut clients: Vec<_> = (0..10).map(|_| store.client()).collect();
+    for client in &mut clients {
+        for number in 0..20 {
+            client.create(&from(watch(&format!("k{number}")), 2));
+        }
+        store.run_until_idle();
+    }
+    // The queues, the budget, and the turn that exceeds it.
+    let statistics = store.hub.statistics();
+    assert!(statistics.queued_bytes <= 10 * 10_000 + 50_000 + 40_000, "{statistics:?}");
+}
