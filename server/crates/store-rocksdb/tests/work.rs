@@ -398,6 +398,37 @@ fn a_large_delete_does_not_load_all_values_for_watchers() {
 }
 
 #[test]
+fn a_batch_preloads_a_bounded_amount_of_previous_values() {
+    on_both_engines(|engine, mut store| {
+        store.put_all("pod", 0..200, &[0; 64 << 10]);
+        store.reader.set_preload_prev_kv(true);
+        let ((), work) = engine.measure(|| store.put_all("pod", 0..200, b""));
+        assert!((8 << 20..9 << 20).contains(&work.record_bytes), "{work:?}");
+        let next_batch = store.delete_prefix("pod");
+        assert!(next_batch.events[0].events.iter().all(|event| event.previous_key_value.is_some()));
+    });
+}
+
+#[test]
+fn an_event_scan_loads_a_bounded_amount_of_previous_values() {
+    on_both_engines(|engine, mut store| {
+        store.put_all("pod", 0..100, &[0; 64 << 10]);
+        let mut next = store.reader.revision() + 1;
+        store.put_all("pod", 0..100, b"");
+        let mut loaded = 0;
+        while next <= store.reader.revision() {
+            let read = || store.reader.events(next, i64::MAX, 256 << 10, &|_| true, true).unwrap();
+            let (scan, work) = engine.measure(read);
+            assert!(work.record_bytes < 512 << 10, "{work:?}");
+            let events = scan.batches.iter().flat_map(|batch| &batch.events);
+            loaded += events.filter(|event| event.previous_key_value.is_some()).count();
+            next = scan.next;
+        }
+        assert_eq!(loaded, 100);
+    });
+}
+
+#[test]
 fn a_large_delete_is_spilled_and_stays_atomic_for_reads_exports_and_checkpoints() {
     const KEYS: usize = 1500;
     let directory = tempfile::tempdir().unwrap();

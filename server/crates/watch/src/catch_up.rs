@@ -132,9 +132,9 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
         } else if !core.ring.covers(next) && next < compact_revision {
             core.catch_up.remove(next, ticket);
             core.cancel_compacted(first, compact_revision);
-        } else if !core.has_room(first) {
+        } else if core.should_pause(first) {
             core.catch_up.remove(next, ticket);
-            core.pause(first, next);
+            core.pause(first, next, ticket);
         } else {
             break next;
         }
@@ -162,8 +162,8 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
             unreachable!("watchers in the queue are queued");
         };
         core.catch_up.remove(next, ticket);
-        if !core.has_room(key) {
-            core.pause(key, next);
+        if core.should_pause(key) {
+            core.pause(key, next, ticket);
             continue;
         }
         core.watchers[key].state = WatcherState::Reading { next, ticket };
@@ -231,15 +231,36 @@ impl CatchUpPlan {
         compact_revision: i64,
     ) -> Result<(), EngineError> {
         for revision in revisions {
-            if self.bytes > 0 && self.bytes + memory_bytes(revision) > self.bytes_max {
+            if !self.try_collect(revision, compact_revision)? {
                 self.full = true;
                 self.next = revision.revision;
                 return Ok(());
             }
-            self.collect(revision, compact_revision)?;
         }
         self.next = next;
         Ok(())
+    }
+
+    /// Collects a revision if it fits. The first one with events always does.
+    fn try_collect(
+        &mut self,
+        revision: &RevisionEvents,
+        compact_revision: i64,
+    ) -> Result<bool, EngineError> {
+        let before = self.bytes;
+        if before > 0 && before + memory_bytes(revision) > self.bytes_max {
+            return Ok(false);
+        }
+        self.collect(revision, compact_revision)?;
+        // The estimate excludes previous values that are loaded on demand.
+        if before > 0 && self.bytes > self.bytes_max {
+            for group in &mut self.groups {
+                group.builder.pop_revision(revision.revision);
+            }
+            self.bytes = before;
+            return Ok(false);
+        }
+        Ok(true)
     }
 
     fn collect(
@@ -282,11 +303,14 @@ impl CatchUpPlan {
 /// Delivers the scanned events to the watchers that still need them.
 fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
     let scan_end = plan.next;
+    // The stream queues bound small turns.
+    let is_large = plan.bytes > core.options.chunk_bytes_max();
+    let track = |chunk| if is_large { core.large_chunks.track(chunk) } else { chunk };
     let scanned: Vec<ScanResult> = plan
         .groups
         .iter_mut()
         .map(|group| ScanResult {
-            chunk: core.large_chunks.track(group.builder.finish()),
+            chunk: track(group.builder.finish()),
             next: group.next.unwrap_or(scan_end),
         })
         .collect();
@@ -297,14 +321,15 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
         let scanned = &scanned[planned.group];
         if scanned.next <= planned.next {
             // The scan ended before this watcher's revision, so it has not had its turn.
-            let PlanWatcher { watcher, next, ticket, .. } = *planned;
-            core.catch_up.restore(watcher, next, ticket);
-            core.watchers[watcher].state = WatcherState::Queued { next, ticket };
+            core.restore(planned.watcher, planned.next, planned.ticket);
             continue;
         }
         let events = scanned.chunk.since(planned.next);
-        if !events.is_empty() && !core.push_history(planned.watcher, scanned.next - 1, events) {
-            core.pause(planned.watcher, planned.next);
+        core.watchers[planned.watcher].had_events = !events.is_empty();
+        if !events.is_empty()
+            && !core.push_history(planned.watcher, scanned.next - 1, events, is_large)
+        {
+            core.pause(planned.watcher, planned.next, planned.ticket);
             continue;
         }
         let next = scanned.next;

@@ -40,10 +40,6 @@ pub(crate) const RESPONSE_REVISIONS_MAX: usize = 1000;
 /// per revision to a synced watcher, and clients that read a response after each write rely on that.
 const UNBATCHED_REVISIONS_MAX: usize = 16;
 
-/// The memory budget for large catch-up responses that clients have not read yet. While the budget is exceeded,
-/// catch-up responses get the smaller size limit of live responses, so that stalled clients cannot exhaust memory.
-const LARGE_CHUNK_BYTES_MAX: usize = 64 << 20;
-
 /// A stream with more queued bytes than this gets no periodic progress notifications, since its client is not reading.
 const PROGRESS_BACKLOG_BYTES_MAX: usize = 64 << 10;
 
@@ -58,8 +54,8 @@ pub(crate) enum WatcherState {
     Queued { next: i64, ticket: u64 },
     /// A catch-up scan is reading the history for this watcher. `ticket` is its queue sequence number.
     Reading { next: i64, ticket: u64 },
-    /// Its stream is full (backpressure). Becomes `Queued` once the client reads.
-    Paused { next: i64 },
+    /// Its stream is full (backpressure). Becomes `Queued` once the client reads, with the same `ticket`.
+    Paused { next: i64, ticket: u64 },
 }
 
 #[derive(Debug)]
@@ -72,6 +68,8 @@ pub(crate) struct Watcher {
     progress_notify: bool,
     /// No events were sent since the last periodic progress tick.
     is_idle: bool,
+    /// While unsynced: whether its last catch-up turn, or the live delivery that paused it, had events for it.
+    pub(crate) had_events: bool,
     /// The first revision for which this watcher may get a progress notification.
     progress_from: i64,
     is_batched: bool,
@@ -153,7 +151,7 @@ impl Core {
                 options.recent_events_max,
                 options.recent_bytes_max,
             ),
-            large_chunks: LargeChunks::above(options.chunk_bytes_max()),
+            large_chunks: LargeChunks::default(),
             options,
             history,
             epoch: 0,
@@ -275,10 +273,11 @@ impl Core {
             stream: stream_id,
             watch_id,
             group,
-            state: WatcherState::Paused { next: start },
+            state: WatcherState::Paused { next: start, ticket: 0 },
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             is_idle: true,
+            had_events: false,
             progress_from: if start == 0 { visible } else { start },
             is_batched,
         });
@@ -420,14 +419,21 @@ impl Core {
         let bytes_max = self.options.chunk_bytes_max();
         let taken = self.inbox.take(self.dispatched_revision, bytes_max, RESPONSE_REVISIONS_MAX);
         let made_progress = !taken.revisions.is_empty() || taken.resume_at.is_some();
-        let first = self.dispatched_revision + 1;
+        let mut first = self.dispatched_revision + 1;
         // The store omits the events of a large deletion if no watcher covers its range. A watcher that was created
         // after that check must read those events from the history.
         for omitted in taken.revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
             self.unsync_where(|selector| selector.overlaps(omitted));
         }
+        let mut bytes = 0;
         for revision in taken.revisions {
-            self.collect(&revision)?;
+            bytes += self.collect(&revision)?;
+            // The inbox did not count the previous values that were loaded just now.
+            if bytes > bytes_max {
+                self.deliver(first);
+                first = revision.revision + 1;
+                bytes = 0;
+            }
             self.ring.push(Arc::new(revision));
         }
         self.deliver(first);
@@ -439,8 +445,10 @@ impl Core {
         Ok(made_progress)
     }
 
-    /// Adds a revision's events to the builders of the matching groups.
-    fn collect(&mut self, revision: &RevisionEvents) -> Result<(), EngineError> {
+    /// Adds a revision's events to the builders of the matching groups. Returns their encoded size, counting each
+    /// event once.
+    fn collect(&mut self, revision: &RevisionEvents) -> Result<usize, EngineError> {
+        let mut bytes = 0;
         for event in &revision.events {
             let mut encoder = EventEncoder::new(event, None);
             let mut failure = None;
@@ -462,8 +470,9 @@ impl Core {
             if let Some(error) = failure {
                 return Err(error);
             }
+            bytes += encoder.with_previous.or(encoder.plain).map_or(0, |encoded| encoded.len());
         }
-        Ok(())
+        Ok(bytes)
     }
 
     /// Sends the builders' contents, which start no earlier than revision `first`.
@@ -496,7 +505,9 @@ impl Core {
         }
         for (watcher, next) in full {
             self.unsync(watcher);
-            self.pause(watcher, next);
+            self.watchers[watcher].had_events = true;
+            let ticket = self.catch_up.new_ticket();
+            self.pause(watcher, next, ticket);
         }
     }
 
@@ -597,6 +608,7 @@ impl Core {
         if group.members.is_empty() {
             self.index.insert(&group.selector.range, watcher.group);
         }
+        watcher.had_events = false;
         watcher.state = WatcherState::Synced { position: group.members.len() };
         group.members.push(SyncedWatcher {
             watcher: key,
@@ -634,21 +646,30 @@ impl Core {
         self.watchers[key].state = WatcherState::Queued { next, ticket };
     }
 
-    /// Whether the watcher's stream can take a catch-up response.
-    pub(crate) fn has_room(&self, key: WatcherKey) -> bool {
-        self.streams.get(&self.watchers[key].stream).is_none_or(|stream| stream.queue.has_room())
+    /// Requeues a watcher that has not had its turn at its old position.
+    pub(crate) fn restore(&mut self, key: WatcherKey, next: i64, ticket: u64) {
+        self.catch_up.restore(key, next, ticket);
+        self.watchers[key].state = WatcherState::Queued { next, ticket };
+    }
+
+    /// Whether a scan would probably find events that the watcher's stream has no room for. A watcher without events
+    /// needs no room, and must advance so that a compaction does not cancel it.
+    pub(crate) fn should_pause(&self, key: WatcherKey) -> bool {
+        let watcher = &self.watchers[key];
+        watcher.had_events
+            && self.streams.get(&watcher.stream).is_some_and(|stream| !stream.queue.has_room())
     }
 
     /// Pauses the watcher until its stream has room.
-    pub(crate) fn pause(&mut self, key: WatcherKey, next: i64) {
+    pub(crate) fn pause(&mut self, key: WatcherKey, next: i64, ticket: u64) {
         let Some(stream) = self.streams.get_mut(&self.watchers[key].stream) else {
             return;
         };
         if stream.queue.pause() {
-            return self.enqueue(key, next);
+            return self.restore(key, next, ticket);
         }
         stream.paused.push(key);
-        self.watchers[key].state = WatcherState::Paused { next };
+        self.watchers[key].state = WatcherState::Paused { next, ticket };
     }
 
     /// Requeues a stream's paused watchers, now that it has room.
@@ -657,18 +678,28 @@ impl Core {
             return;
         };
         for key in std::mem::take(&mut stream.paused) {
-            if let Some(Watcher { state: WatcherState::Paused { next }, .. }) =
+            if let Some(Watcher { state: WatcherState::Paused { next, ticket }, .. }) =
                 self.watchers.get(key)
             {
-                self.enqueue(key, *next);
+                self.restore(key, *next, *ticket);
             }
         }
     }
 
     /// Sends historical events to an unsynced watcher. Returns false if its stream is full. The queue may exceed its
-    /// limit by one turn, so that the events of the stream's other watchers in that turn need not be read again.
-    pub(crate) fn push_history(&mut self, key: WatcherKey, revision: i64, events: Bytes) -> bool {
-        let turn_bytes = self.history_bytes_max() - self.options.chunk_bytes_max();
+    /// limit by one large turn, so that the events of the stream's other watchers in that turn need not be read again.
+    pub(crate) fn push_history(
+        &mut self,
+        key: WatcherKey,
+        revision: i64,
+        events: Bytes,
+        is_large_turn: bool,
+    ) -> bool {
+        let turn_bytes = if is_large_turn {
+            self.history_bytes_max() - self.options.chunk_bytes_max()
+        } else {
+            0
+        };
         let watcher = &mut self.watchers[key];
         let Some(stream) = self.streams.get(&watcher.stream) else {
             return true;
@@ -692,7 +723,7 @@ impl Core {
     /// The current size limit for a catch-up response.
     pub(crate) fn history_bytes_max(&self) -> usize {
         let live_limit = self.options.chunk_bytes_max();
-        if self.large_chunks.bytes() < LARGE_CHUNK_BYTES_MAX {
+        if self.large_chunks.bytes() < self.options.large_chunk_bytes_max() {
             live_limit.max(self.options.history_bytes_max)
         } else {
             live_limit

@@ -838,3 +838,81 @@ fn watchers_from_scattered_revisions_share_their_scans() {
         |(number, start)| (start..6002).filter(|revision| (revision - 2) % 60 == number).count();
     assert_eq!(events, starts.map(expected).collect::<Vec<_>>());
 }
+
+fn small_queues() -> HubOptions {
+    HubOptions {
+        stream_queue_bytes_max: 10_000,
+        history_bytes_max: 40_000,
+        ..HubOptions::default()
+    }
+}
+
+#[test]
+fn previous_values_loaded_on_demand_count_against_the_size_limits() {
+    let mut store = Fixture::with(small_queues());
+    store.commit((0..100).map(|number| put(&format!("k{number}"), &"v".repeat(3000))));
+    store.publish();
+    let mut client = store.client();
+    client.create(&with_prev_kv(watch_prefix("k")));
+    store.reader.set_preload_prev_kv(false);
+    store.commit((0..100).map(|number| delete(&format!("k{number}"))));
+    store.publish();
+    store.run_until_idle();
+    let statistics = store.hub.statistics();
+    assert!(statistics.queued_bytes <= 10_000, "{statistics:?}");
+    let mut events = 0;
+    while let Some(response) = client.next() {
+        assert!(response.events.iter().all(|event| event.prev_kv.is_some()));
+        assert!(prost::Message::encoded_len(&response) <= 40_000);
+        events += response.events.len();
+        store.run_until_idle();
+    }
+    assert_eq!(events, 100);
+}
+
+#[test]
+fn no_watcher_of_a_slow_stream_starves() {
+    let mut store = Fixture::with(small_queues());
+    store.commit((0..1500).map(|_| put("k", &"v".repeat(1000))));
+    store.publish();
+    let mut client = store.client();
+    for start in [2, 500, 1000] {
+        client.create(&from(watch("k"), start));
+    }
+    let mut responses = [0; 3];
+    for _ in 0..12 {
+        store.run_until_idle();
+        responses[client.next().unwrap().watch_id as usize] += 1;
+    }
+    assert!(responses.iter().all(|count| *count >= 2), "{responses:?}");
+}
+
+#[test]
+fn a_watcher_without_events_syncs_on_a_full_stream() {
+    let mut store = Fixture::with(small_queues());
+    let mut client = store.client();
+    client.create(&watch("k"));
+    store.put("k", &"v".repeat(10_000));
+    store.run_until_idle();
+    client.stream.create(&from(watch("quiet"), 1));
+    store.run_until_idle();
+    let statistics = store.hub.statistics();
+    assert_eq!((statistics.watchers, statistics.slow_watchers), (2, 0));
+}
+
+#[test]
+fn small_responses_of_large_turns_count_against_the_memory_budget() {
+    let mut store = Fixture::with(HubOptions { inbox_bytes_max: 50_000, ..small_queues() });
+    store.commit((0..400).map(|number| put(&format!("k{}", number % 20), &"v".repeat(1000))));
+    store.publish();
+    let mut clients: Vec<_> = (0..10).map(|_| store.client()).collect();
+    for client in &mut clients {
+        for number in 0..20 {
+            client.create(&from(watch(&format!("k{number}")), 2));
+        }
+        store.run_until_idle();
+    }
+    // The queues, the budget, and the turn that exceeds it.
+    let statistics = store.hub.statistics();
+    assert!(statistics.queued_bytes <= 10 * 10_000 + 50_000 + 40_000, "{statistics:?}");
+}
