@@ -1,11 +1,14 @@
 package main
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
@@ -313,8 +316,14 @@ func million(c *cluster, keys int) {
 	c.report(row{"slowest put during the defragmentation", "ms"}, milliseconds(slowest))
 	c.measureWallTime("second defragmentation", c.defragment)
 	c.measureWallTime("restart", c.restart)
-	// This request times out on etcd.
-	if c.server.name != "etcd" {
-		c.deleteAll("delete by prefix", "/million/", keys)
-	}
+	c.measureCPU("delete by prefix", 1, 1, func(int) {
+		// The request can time out on either server. It is still applied.
+		if _, err := c.Delete(c.ctx, "/million/", prefix); !errors.Is(err, rpctypes.ErrTimeout) {
+			check(err)
+		}
+		left := retry(c, func(ctx context.Context) (*clientv3.GetResponse, error) {
+			return c.Get(ctx, "/million/", prefix, clientv3.WithCountOnly())
+		})
+		expect("keys left", int(left.Count), 0)
+	})
 }
