@@ -202,7 +202,7 @@ pub fn member(
         KeyspaceOptions {
             lease_ttl_min: lease_ttl_min(config),
             fast_keep_alive: gates.is_enabled("FastLeaseKeepAlive"),
-            prioritises_revokes: gates.is_enabled("PriorityRequest"),
+            prioritize_revokes: gates.is_enabled("PriorityRequest"),
             txn_operations_max: config.max_txn_ops,
             request_bytes_max: config.max_request_bytes,
             warning_apply_duration: config.warning_apply_duration,
@@ -216,7 +216,7 @@ pub fn member(
                 config.client_max_streams,
                 config.client_max_inflight_bytes,
             ],
-            lists_bytes_max: config.max_list_bytes,
+            list_budget_bytes: config.max_list_bytes,
         },
     );
     let if_enabled = |gate: &str, interval: Duration| gates.is_enabled(gate).then_some(interval);

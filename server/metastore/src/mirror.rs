@@ -156,7 +156,7 @@ pub async fn wait_for_missing_source(keyspace: &Keyspace, source: &Source) -> St
     if let Ok(Some(_)) = source {
         return std::future::pending().await;
     }
-    keyspace.mirror().until_mirroring().await;
+    keyspace.mirror().wait_until_mirroring().await;
     match source {
         Err(error) => error.to_string(),
         Ok(_) => "this cluster is mirroring another one: start this member with --mirror-endpoints, like the others".to_owned(),

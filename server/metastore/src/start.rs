@@ -474,7 +474,7 @@ fn routes(config: &Config, member: &Arc<Member>, mirror: Option<Arc<Mirror>>) ->
     let options = ServicesOptions {
         receive_bytes_max,
         warning_duration: config.warning_unary_request_duration,
-        has_early_progress: config.enable_early_watch_progress,
+        early_progress: config.enable_early_watch_progress,
     };
     let limits = Limits { receive_bytes_max, request_bytes_max: config.max_request_bytes };
     let services = Services::new(Arc::clone(member), mirror, options);

@@ -118,7 +118,7 @@ impl Services {
     }
 
     /// Returns the per-client limits and the key that identifies this client, or `None` if limits are disabled.
-    pub fn limits_of(
+    pub fn limits_for(
         &self,
         headers: &HeaderMap,
         extensions: &Extensions,
@@ -195,7 +195,7 @@ impl Call {
                 }
                 None
             }
-            _ => match services.limits_of(&parts.headers, &extensions, remote) {
+            _ => match services.limits_for(&parts.headers, &extensions, remote) {
                 None => None,
                 Some((limits, client)) => {
                     let bytes = message.len() as u64;
@@ -236,7 +236,7 @@ impl Call {
             counted,
             rpc,
             remote,
-            request: RequestExcerpt::of(message),
+            request: RequestExcerpt::new(message),
             started: Instant::now(),
             reservation,
         };
@@ -368,13 +368,13 @@ impl StreamCall {
     pub fn interrupted(&self) -> BoxFuture<'static, EtcdError> {
         let replication = &self.member().replication;
         let (drained, leaderless) = (replication.drained(), replication.leaderless());
-        let until_stalled = self.keyspace().until_stalled();
+        let stalled = self.keyspace().wait_for_stall();
         let requires_leader = self.requires_leader;
         Box::pin(async move {
             tokio::select! {
                 () = drained => EtcdError::Stopped,
                 () = leaderless, if requires_leader => EtcdError::NoLeader,
-                () = until_stalled, if requires_leader => EtcdError::NoLeader,
+                () = stalled, if requires_leader => EtcdError::NoLeader,
             }
         })
     }
@@ -434,7 +434,7 @@ pub fn reserve_stream(
     request: &Request<RequestBody>,
     remote: Option<SocketAddr>,
 ) -> Result<Option<Reservation>, EtcdError> {
-    match services.limits_of(request.headers(), request.extensions(), remote) {
+    match services.limits_for(request.headers(), request.extensions(), remote) {
         None => Ok(None),
         Some((limits, client)) => limits.reserve(&client, Resource::Streams, 1).map(Some),
     }

@@ -99,7 +99,7 @@ impl Session {
         max_create_revision: i64,
     ) -> Result<(), Status> {
         loop {
-            let mut request = first_by_creation(prefix, range_request::SortOrder::Descend);
+            let mut request = first_by_create_rev(prefix, range_request::SortOrder::Descend);
             request.max_create_revision = max_create_revision;
             let response = self.range(request).await?;
             let Some(last) = response.kvs.first() else {
@@ -162,7 +162,7 @@ pub fn decode(pair: &EncodedKeyValue) -> Result<KeyValue, Status> {
 }
 
 /// Appends the separator to a lock or election name.
-pub fn prefix_of(name: &[u8]) -> Bytes {
+pub fn waiter_prefix(name: &[u8]) -> Bytes {
     Bytes::from([name, b"/"].concat())
 }
 
@@ -173,7 +173,7 @@ pub fn waiter_key(prefix: &[u8], lease: i64) -> Bytes {
 }
 
 /// A request for the oldest (ascending) or newest (descending) key under `prefix`.
-pub fn first_by_creation(prefix: &Bytes, order: range_request::SortOrder) -> RangeRequest {
+pub fn first_by_create_rev(prefix: &Bytes, order: range_request::SortOrder) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),
         range_end: prefix_end(prefix),
@@ -251,7 +251,7 @@ pub struct WaiterGuard {
 
 impl WaiterGuard {
     /// Creates a guard that executes `request` on drop, unless [`WaiterGuard::disarm`] is called.
-    pub fn armed(session: &Session, request: TxnRequest) -> Self {
+    pub fn new(session: &Session, request: TxnRequest) -> Self {
         Self { session: session.clone(), request: Some(request) }
     }
 

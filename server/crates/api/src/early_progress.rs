@@ -48,7 +48,7 @@ impl EarlyProgress {
     }
 
     /// Starts tracking a watch stream from `remote`.
-    pub fn stream(&self, remote: SocketAddr, stream: StreamControl) -> TrackedStream {
+    pub fn track(&self, remote: SocketAddr, stream: StreamControl) -> TrackedStream {
         TrackedStream { clients: self.clone(), remote, stream }
     }
 }

@@ -59,7 +59,7 @@ async fn run_campaign(
     request: CampaignRequest,
 ) -> Result<CampaignResponse, Status> {
     let lease = session.lease(request.lease).await?;
-    let prefix = concurrency::prefix_of(&request.name);
+    let prefix = concurrency::waiter_prefix(&request.name);
     let key = concurrency::waiter_key(&prefix, lease);
     let registered = session
         .txn(TxnRequest {
@@ -80,7 +80,7 @@ async fn run_campaign(
             return Err(status);
         }
     }
-    let guard = WaiterGuard::armed(session, resign_txn(&key, create_revision));
+    let guard = WaiterGuard::new(session, resign_txn(&key, create_revision));
     let wait_result = session.wait_for_predecessors(&prefix, create_revision - 1).await;
     // etcd only withdraws a candidate whose client disconnected, not after other failures.
     guard.disarm();
@@ -93,7 +93,7 @@ async fn run_campaign(
 
 /// Streams the leader after each change. As in etcd, a failed read or watch ends the stream without an error.
 fn leaders(session: Session, prefix: Bytes) -> impl Stream<Item = LeaderResponse> + Send {
-    let first = concurrency::first_by_creation(&prefix, range_request::SortOrder::Ascend);
+    let first = concurrency::first_by_create_rev(&prefix, range_request::SortOrder::Ascend);
     async_stream::stream! {
         loop {
             let Ok(range) = session.range(first.clone()).await else { return };
@@ -156,8 +156,8 @@ pub async fn proclaim(call: &Call, request: ProclaimRequest) -> Result<ProclaimR
 }
 
 pub async fn leader(call: &Call, request: LeaderRequest) -> Result<LeaderResponse, Status> {
-    let prefix = concurrency::prefix_of(&request.name);
-    let first = concurrency::first_by_creation(&prefix, range_request::SortOrder::Ascend);
+    let prefix = concurrency::waiter_prefix(&request.name);
+    let first = concurrency::first_by_create_rev(&prefix, range_request::SortOrder::Ascend);
     let response = session(call).range(first).await?;
     let kv = response
         .kvs
@@ -180,7 +180,7 @@ pub async fn observe(
 ) -> Result<BoxStream<'static, Result<LeaderResponse, Status>>, Status> {
     let session = Session::new(&call.services, &call.headers, &call.extensions);
     let interrupted = call.interrupted();
-    let leaders = leaders(session, concurrency::prefix_of(&request.name));
+    let leaders = leaders(session, concurrency::waiter_prefix(&request.name));
     Ok(async_stream::stream! {
         tokio::pin!(leaders, interrupted);
         loop {

@@ -28,7 +28,7 @@ pub fn request_message(message: &[u8]) {
     }
     let _ = decode::<WatchRequest>(message);
     let txn = descriptors::message("etcdserverpb.TxnRequest");
-    let _ = slow_requests::text(txn, message);
+    let _ = slow_requests::format_encoded(txn, message);
 }
 
 /// Decodes a request and asserts that it round-trips.

@@ -273,7 +273,7 @@ async fn read_only_txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, 
     let reader = keyspace.reader();
     let identity = authorize_txn(call, &request, &reader).await?;
     if let Some(budget) = keyspace.list_budget() {
-        Box::pin(reserve_list_memory(call, budget, ranges_of(&request))).await?;
+        Box::pin(reserve_list_memory(call, budget, range_ops(&request))).await?;
     }
     let request = Arc::new(request);
     let read_started = Instant::now();
@@ -347,7 +347,7 @@ pub async fn range_stream(
 }
 
 /// The top-level range operations of a transaction. A read-only transaction has no nested ones.
-fn ranges_of(request: &TxnRequest) -> impl Iterator<Item = &RangeRequest> {
+fn range_ops(request: &TxnRequest) -> impl Iterator<Item = &RangeRequest> {
     let operations = request.success.iter().chain(&request.failure);
     operations.filter_map(|operation| match operation.request.as_ref()? {
         request_op::Request::RequestRange(range) => Some(range),
@@ -440,8 +440,8 @@ fn is_bounded_txn(request: &TxnRequest) -> bool {
     };
     let mut compares = request.compare.iter();
     compares.all(|compare| compare.range_end.is_empty())
-        && ranges_of(request).all(is_bounded)
-        && ranges_of(request).map(keys).sum::<i64>() <= INLINE_KEYS_MAX
+        && range_ops(request).all(is_bounded)
+        && range_ops(request).map(keys).sum::<i64>() <= INLINE_KEYS_MAX
 }
 
 /// Passes the chunks through, then fails the stream if users or roles changed meanwhile.

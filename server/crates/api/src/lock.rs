@@ -11,10 +11,12 @@ use crate::concurrency::{self, Session, WaiterGuard};
 /// Joins the queue and waits until the caller holds the lock.
 async fn acquire(session: &Session, name: &[u8], lease: i64) -> Result<LockResponse, Status> {
     let lease = session.lease(lease).await?;
-    let prefix = concurrency::prefix_of(name);
+    let prefix = concurrency::waiter_prefix(name);
     let key = concurrency::waiter_key(&prefix, lease);
-    let owner =
-        concurrency::get(concurrency::first_by_creation(&prefix, range_request::SortOrder::Ascend));
+    let owner = concurrency::get(concurrency::first_by_create_rev(
+        &prefix,
+        range_request::SortOrder::Ascend,
+    ));
     let queued = session
         .txn(TxnRequest {
             compare: vec![concurrency::create_revision_is(&key, 0)],
@@ -44,7 +46,7 @@ async fn wait_for_lock(
     key: &Bytes,
     create_revision: i64,
 ) -> Result<Option<ResponseHeader>, Status> {
-    let guard = WaiterGuard::armed(
+    let guard = WaiterGuard::new(
         session,
         TxnRequest { success: vec![concurrency::delete(key)], ..Default::default() },
     );

@@ -16,7 +16,7 @@ pub struct ServicesOptions {
     /// `--warning-unary-request-duration`: a call that takes longer is logged.
     pub warning_duration: Duration,
     /// `--enable-early-watch-progress`.
-    pub has_early_progress: bool,
+    pub early_progress: bool,
 }
 
 /// All services of a member.
@@ -43,7 +43,7 @@ impl Services {
             member,
             mirror,
             options,
-            early_progress: options.has_early_progress.then(EarlyProgress::default),
+            early_progress: options.early_progress.then(EarlyProgress::default),
         }))
     }
 

@@ -32,7 +32,7 @@ pub fn snapshot_stream(
     tokio::task::spawn_blocking(move || {
         let mut sender = Sender::new(messages, storage_version);
         match export(&engine, &mut sender) {
-            Ok(()) => sender.end(),
+            Ok(()) => sender.finish(),
             Err(error) if error.is_disconnected() => {
                 tracing::info!("the client disconnected before the database snapshot was complete");
             }
@@ -94,7 +94,7 @@ impl Sender {
     }
 
     /// Sends the final message: the SHA-256 digest of the file.
-    fn end(mut self) {
+    fn finish(mut self) {
         if !self.chunk.is_empty() && self.send_chunk().is_err() {
             return;
         }

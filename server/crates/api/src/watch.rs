@@ -52,7 +52,7 @@ pub async fn serve(
     remote: Option<SocketAddr>,
 ) -> Response<ResponseBody> {
     let (parts, body) = request.into_parts();
-    let reservations = match services.limits_of(&parts.headers, &parts.extensions, remote) {
+    let reservations = match services.limits_for(&parts.headers, &parts.extensions, remote) {
         None => None,
         Some((limits, client)) => match limits.reserve(&client, Resource::Streams, 1) {
             Ok(stream) => Some(Reservations {
@@ -80,7 +80,7 @@ pub async fn serve(
     let early_progress = call.services.early_progress();
     let tracked = early_progress
         .zip(remote)
-        .map(|(progress, remote)| progress.stream(remote, outputs.control()));
+        .map(|(progress, remote)| progress.track(remote, outputs.control()));
     let decoder = SmallBufferCodec::<WatchResponse, WatchRequest>::default().decoder();
     let requests = Streaming::new_request(decoder, body, None, Some(bytes_max));
     let body = WatchBody {

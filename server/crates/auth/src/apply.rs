@@ -238,7 +238,7 @@ impl AuthState {
         let mut change = Change::default();
         change.put_role(name, &role);
         self.roles.insert(name.to_owned(), Arc::new(role));
-        self.refresh_users_of(name);
+        self.refresh_users_with_role(name);
         self.advance_revision(&mut change);
         change
     }

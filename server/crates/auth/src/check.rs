@@ -31,24 +31,24 @@ pub trait LeaseKeys {
     ///
     /// # Errors
     /// [`EngineError`] if the read fails. Do not treat the lease as empty.
-    fn keys_of_lease(&self, id: LeaseId) -> Result<Vec<Bytes>, EngineError>;
+    fn attached_keys(&self, id: LeaseId) -> Result<Vec<Bytes>, EngineError>;
 }
 
 impl LeaseKeys for Applier {
-    fn keys_of_lease(&self, id: LeaseId) -> Result<Vec<Bytes>, EngineError> {
+    fn attached_keys(&self, id: LeaseId) -> Result<Vec<Bytes>, EngineError> {
         self.lease_keys(id)
     }
 }
 
 impl LeaseKeys for Reader {
-    fn keys_of_lease(&self, id: LeaseId) -> Result<Vec<Bytes>, EngineError> {
+    fn attached_keys(&self, id: LeaseId) -> Result<Vec<Bytes>, EngineError> {
         self.lease_keys(id)
     }
 }
 
 /// Lets permissions be checked against exactly the keys in the response.
 impl LeaseKeys for LeaseTimeToLiveResponse {
-    fn keys_of_lease(&self, _id: LeaseId) -> Result<Vec<Bytes>, EngineError> {
+    fn attached_keys(&self, _id: LeaseId) -> Result<Vec<Bytes>, EngineError> {
         Ok(self.keys.clone())
     }
 }
@@ -179,7 +179,7 @@ impl AuthState {
         if self.check_admin(identity).is_ok() {
             return Ok(());
         }
-        for key in leases.keys_of_lease(id)? {
+        for key in leases.attached_keys(id)? {
             self.check_write(identity, &key)?;
         }
         Ok(())
@@ -198,7 +198,7 @@ impl AuthState {
         if self.check_admin(identity).is_ok() {
             return Ok(());
         }
-        for key in leases.keys_of_lease(id)? {
+        for key in leases.attached_keys(id)? {
             self.check_range(identity, &key, b"")?;
         }
         Ok(())

@@ -29,7 +29,7 @@ fn end_reaches(end: Option<&[u8]>, other: Option<&[u8]>) -> bool {
 }
 
 impl Interval {
-    fn of(permission: &Permission) -> Self {
+    fn new(permission: &Permission) -> Self {
         let start = permission.key.clone();
         let end = match &permission.range_end[..] {
             [] => Some(successor(&start)),
@@ -48,7 +48,7 @@ fn successor(key: &[u8]) -> Bytes {
 impl KeySet {
     /// The union of the permissions' ranges.
     pub fn union<'a>(permissions: impl IntoIterator<Item = &'a Permission>) -> Self {
-        let mut intervals: Vec<Interval> = permissions.into_iter().map(Interval::of).collect();
+        let mut intervals: Vec<Interval> = permissions.into_iter().map(Interval::new).collect();
         intervals.sort_by(|a, b| a.start.cmp(&b.start));
         let mut merged: Vec<Interval> = Vec::with_capacity(intervals.len());
         for interval in intervals {

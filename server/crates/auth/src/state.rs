@@ -171,7 +171,7 @@ impl AuthState {
     }
 
     /// Recomputes the permissions of all users who have `role`.
-    pub(crate) fn refresh_users_of(&mut self, role: &str) {
+    pub(crate) fn refresh_users_with_role(&mut self, role: &str) {
         let affected: Vec<(String, authpb::User)> = self
             .users
             .iter()

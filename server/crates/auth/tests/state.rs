@@ -304,7 +304,7 @@ fn authentication_requires_and_protects_root() {
 struct Leases;
 
 impl LeaseKeys for Leases {
-    fn keys_of_lease(&self, LeaseId(id): LeaseId) -> Result<Vec<Bytes>, EngineError> {
+    fn attached_keys(&self, LeaseId(id): LeaseId) -> Result<Vec<Bytes>, EngineError> {
         Ok(match id {
             1 => vec![Bytes::from_static(b"w1")],
             2 => vec![Bytes::from_static(b"w1"), Bytes::from_static(b"r1")],

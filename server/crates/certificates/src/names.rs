@@ -40,9 +40,9 @@ impl Name {
     }
 
     /// Whether this is a URI without a host name or an email address without `@`, which no constraint can match.
-    fn is_without_domain(&self) -> bool {
+    fn lacks_domain(&self) -> bool {
         match self {
-            Self::Uri(uri) => host_of(uri).is_none(),
+            Self::Uri(uri) => uri_host(uri).is_none(),
             Self::Email(address) => !address.contains('@'),
             Self::Dns(_) | Self::Ip(_) => false,
         }
@@ -53,7 +53,7 @@ impl Name {
         Some(match (subtree, self) {
             (Self::Dns(domain), Self::Dns(name)) => is_in_domain(name, domain),
             (Self::Uri(domain), Self::Uri(uri)) => {
-                host_of(uri).is_some_and(|host| is_in_domain(host, domain))
+                uri_host(uri).is_some_and(|host| is_in_domain(host, domain))
             }
             (Self::Ip(subtree), Self::Ip(address)) => {
                 let (network, mask) = subtree.split_at(subtree.len() / 2);
@@ -112,7 +112,7 @@ impl ConstraintSubtrees {
     /// Checks the names of a certificate issued under this CA.
     pub(crate) fn check(&self, names: &[Name]) -> Result<(), ConstraintError> {
         for name in names {
-            if name.is_without_domain() {
+            if name.lacks_domain() {
                 return Err(ConstraintError::Unmatchable(name.clone()));
             }
             let mut permitted =
@@ -164,7 +164,7 @@ fn is_in_domain(name: &str, domain: &str) -> bool {
 }
 
 /// A URI's host name, or `None` if the host is missing or is an IP address.
-fn host_of(uri: &str) -> Option<&str> {
+fn uri_host(uri: &str) -> Option<&str> {
     let (_, rest) = uri.split_once("://")?;
     let authority = rest.split(['/', '?', '#']).next()?;
     let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
@@ -211,8 +211,8 @@ mod tests {
         ] {
             assert_eq!(name.is_in(&subtree), expected, "{name:?} {subtree:?}");
         }
-        assert!(uri("urn:x").is_without_domain());
-        assert!(uri("https://10.0.0.1/").is_without_domain());
+        assert!(uri("urn:x").lacks_domain());
+        assert!(uri("https://10.0.0.1/").lacks_domain());
         assert!(wildcard_matches(&dns("*.example"), &dns("a.example")));
         assert!(!wildcard_matches(&dns("*.example"), &dns("b.a.example")));
     }

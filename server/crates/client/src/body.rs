@@ -39,21 +39,21 @@ impl ReplayBuffer {
 
     /// Returns a body that replays all messages. Further reads by the previous attempt fail.
     pub fn next_attempt(&self) -> Body {
-        let mut source = self.0.lock();
-        source.attempt += 1;
-        source.has_started = false;
-        let attempt = source.attempt;
-        drop(source);
-        Body::new(Replay { source: Arc::clone(&self.0), attempt, position: 0 })
+        let mut state = self.0.lock();
+        state.attempt += 1;
+        state.has_started = false;
+        let attempt = state.attempt;
+        drop(state);
+        Body::new(Replay { state: Arc::clone(&self.0), attempt, position: 0 })
     }
 
     /// Cancels the current attempt unless it has started reading. Returns whether it was cancelled.
     pub fn cancel_if_unsent(&self) -> bool {
-        let mut source = self.0.lock();
-        if !source.has_started {
-            source.attempt += 1;
+        let mut state = self.0.lock();
+        if !state.has_started {
+            state.attempt += 1;
         }
-        !source.has_started
+        !state.has_started
     }
 
     /// Stops buffering because an endpoint has responded.
@@ -64,7 +64,7 @@ impl ReplayBuffer {
 
 /// Replays a request's messages from the start.
 struct Replay {
-    source: Arc<Mutex<ReplayState>>,
+    state: Arc<Mutex<ReplayState>>,
     attempt: usize,
     position: usize,
 }
@@ -78,29 +78,29 @@ impl HttpBody for Replay {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
-        let source = &mut *this.source.lock();
-        if source.attempt != this.attempt {
+        let state = &mut *this.state.lock();
+        if state.attempt != this.attempt {
             return Poll::Ready(Some(Err(Status::cancelled("the attempt was cancelled"))));
         }
-        source.has_started = true;
-        if let Some(message) = source.buffered.get(this.position) {
+        state.has_started = true;
+        if let Some(message) = state.buffered.get(this.position) {
             this.position += 1;
             return Poll::Ready(Some(Ok(Frame::data(message.clone()))));
         }
-        let frame = ready!(Pin::new(&mut source.unread).poll_frame(context));
-        if !source.has_response
+        let frame = ready!(Pin::new(&mut state.unread).poll_frame(context));
+        if !state.has_response
             && let Some(Ok(frame)) = &frame
             && let Some(message) = frame.data_ref()
         {
-            source.buffered.push(message.clone());
+            state.buffered.push(message.clone());
             this.position += 1;
         }
         Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
-        let source = self.source.lock();
-        self.position == source.buffered.len() && source.unread.is_end_stream()
+        let state = self.state.lock();
+        self.position == state.buffered.len() && state.unread.is_end_stream()
     }
 }
 

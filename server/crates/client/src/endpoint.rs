@@ -99,7 +99,7 @@ impl Endpoint {
             transport = transport
                 .http2_keep_alive_interval(metastore_proto::ping_interval(options.keepalive_time))
                 .keep_alive_timeout(options.keepalive_timeout)
-                .keep_alive_while_idle(options.pings_while_idle);
+                .keep_alive_while_idle(options.keepalive_while_idle);
         }
         let dial_target = target.clone().with_alpn(&["h2"]);
         let [received_bytes, sent_bytes] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
@@ -164,7 +164,7 @@ impl Endpoint {
     }
 
     /// Waits until the endpoint is marked as failed.
-    pub async fn until_failed(&self) {
+    pub async fn wait_for_failure(&self) {
         while !self.has_failed.load(Ordering::Relaxed) {
             tokio::time::sleep(PROBE_INTERVAL).await;
         }

@@ -504,16 +504,16 @@ impl Cluster {
         let may_retry = is_idempotent(path);
         let deadline = Instant::now() + RETRY_TIME_MAX;
         let mut rounds = 0;
-        let mut avoids_leaderless =
+        let mut skip_leaderless =
             (is_unary || path == rpc::RANGE_STREAM.path()) && preferred.is_none();
         loop {
             let mut last_error = Status::unavailable("there is no address available");
-            let mut is_any_leaderless = false;
-            let mut is_any_reached = false;
+            let mut any_leaderless = false;
+            let mut any_reached = false;
             let endpoints = self.endpoints_by_preference(preferred);
             let count = endpoints.len();
             // A watch on a leaderless member gets no events.
-            let requires_leader = path == rpc::WATCH.path() || avoids_leaderless && count > 1;
+            let requires_leader = path == rpc::WATCH.path() || skip_leaderless && count > 1;
             for (position, endpoint) in endpoints.into_iter().enumerate() {
                 if let Some(chosen) = parts.extensions.get::<ChosenEndpoint>() {
                     chosen.store(Some(Arc::new((endpoint.clone(), endpoint.transferred_bytes()))));
@@ -537,7 +537,7 @@ impl Cluster {
                     Err(status) => status,
                 };
                 let is_leaderless = is_rejected_without_leader(&status);
-                is_any_leaderless |= is_leaderless;
+                any_leaderless |= is_leaderless;
                 let is_rejected = count > 1 && (is_leaderless || is_rejected_by_learner(&status));
                 let is_unsent =
                     !is_rejected && is_member_unavailable(&status) && messages.cancel_if_unsent();
@@ -546,20 +546,20 @@ impl Cluster {
                     last_error =
                         Status::unavailable(format!("{UNSENT_PREFIX}{}\"", status.message()));
                 } else if is_rejected || may_retry && is_member_unavailable(&status) {
-                    is_any_reached = true;
+                    any_reached = true;
                     last_error = status;
                 } else {
                     return Err(status);
                 }
             }
-            if avoids_leaderless && is_any_leaderless {
+            if skip_leaderless && any_leaderless {
                 // No endpoint with a leader served the request. Retry without requiring a leader.
-                avoids_leaderless = false;
+                skip_leaderless = false;
                 continue;
             }
             rounds += 1;
             // Without a quorum, one round can outlast the deadline, so limit the number of rounds instead.
-            let waits_for_quorum = may_retry && timeout.is_none() && is_any_reached;
+            let waits_for_quorum = may_retry && timeout.is_none() && any_reached;
             if Instant::now() >= deadline && (!waits_for_quorum || rounds >= ROUNDS_MAX) {
                 return Err(last_error);
             }
@@ -610,7 +610,7 @@ impl ClusterWatch {
         let message = tokio::select! {
             biased;
             message = self.responses.next_message() => message,
-            Some(()) = OptionFuture::from(endpoint.map(Endpoint::until_failed)) => {
+            Some(()) = OptionFuture::from(endpoint.map(Endpoint::wait_for_failure)) => {
                 return Err(Status::unavailable("the watch's endpoint does not respond"));
             }
         };

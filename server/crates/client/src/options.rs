@@ -20,7 +20,7 @@ pub struct DialOptions {
     /// Timeout for a keepalive ping.
     pub keepalive_timeout: Duration,
     /// Whether to also ping while no request is in flight.
-    pub pings_while_idle: bool,
+    pub keepalive_while_idle: bool,
     /// Maximum size of a forwarded request.
     pub send_bytes_max: usize,
     /// Maximum size of a forwarded response.
@@ -40,7 +40,7 @@ impl Default for DialOptions {
             dial_timeout: Duration::from_secs(5),
             keepalive_time: Duration::ZERO,
             keepalive_timeout: Duration::from_secs(20),
-            pings_while_idle: false,
+            keepalive_while_idle: false,
             send_bytes_max: 2 << 20,
             receive_bytes_max: i32::MAX as usize,
             failover_timeout: None,

@@ -156,7 +156,7 @@ impl SmallBuckets {
         view: &dyn ReadView,
         member_list: &MemberList,
     ) -> Result<(), ExportError> {
-        let revisions = StoreRevisions::of(view)?;
+        let revisions = StoreRevisions::from_view(view)?;
         for (name, revision) in [
             ("scheduledCompactRev", revisions.compact_revision),
             ("finishedCompactRev", revisions.finished_compact_revision),

@@ -108,7 +108,7 @@ impl Alarms {
     }
 
     /// Whether any member raised `NOSPACE`. Costs one atomic load.
-    pub fn is_full(&self) -> bool {
+    pub fn is_nospace(&self) -> bool {
         self.raised.load(Ordering::Relaxed) & NO_SPACE != 0
     }
 
@@ -148,7 +148,7 @@ impl Alarms {
                 let mut alarms = BTreeSet::clone(&self.current.load());
                 if alarms.insert(alarm) {
                     applier.put_row(Table::Alarms, row_key(alarm), Bytes::new());
-                    tracing::warn!(alarm = text(&to_message(&alarm)), "alarm raised");
+                    tracing::warn!(alarm = format_alarm(&to_message(&alarm)), "alarm raised");
                     self.replace(alarms);
                 }
             }
@@ -158,7 +158,7 @@ impl Alarms {
                     return Vec::new();
                 }
                 applier.delete_row(Table::Alarms, row_key(alarm));
-                tracing::info!(alarm = text(&to_message(&alarm)), "alarm disarmed");
+                tracing::info!(alarm = format_alarm(&to_message(&alarm)), "alarm disarmed");
                 self.replace(alarms);
             }
         }
@@ -167,7 +167,7 @@ impl Alarms {
 }
 
 /// Formats an alarm as etcd does in `Status.errors` and in logs.
-pub fn text(alarm: &AlarmMember) -> String {
+pub fn format_alarm(alarm: &AlarmMember) -> String {
     let mut text = String::new();
     if alarm.member_id != 0 {
         text = format!("memberID:{}", alarm.member_id);
@@ -214,11 +214,11 @@ mod tests {
 
         let loaded = Alarms::load(&reader).expect("loads");
         assert_eq!(loaded.list(0), alarms.list(0));
-        assert!(loaded.is_full() && loaded.is_corrupt());
+        assert!(loaded.is_nospace() && loaded.is_corrupt());
         let disarm = |alarm, member| request(AlarmAction::Deactivate, alarm, member);
         assert_eq!(loaded.apply(&mut applier, &disarm(AlarmType::Nospace, 2)), []);
         assert_eq!(loaded.apply(&mut applier, &disarm(AlarmType::Corrupt, 2)).len(), 1);
-        assert!(!loaded.is_corrupt() && loaded.is_full());
+        assert!(!loaded.is_corrupt() && loaded.is_nospace());
         applier.commit().expect("commits");
         assert_eq!(Alarms::load(&reader).expect("loads").list(0), loaded.list(0));
     }
@@ -259,8 +259,8 @@ mod tests {
     #[test]
     fn the_text_matches_etcd() {
         let alarm = AlarmMember { member_id: 7, alarm: AlarmType::Nospace as i32 };
-        assert_eq!(text(&alarm), "memberID:7 alarm:NOSPACE");
+        assert_eq!(format_alarm(&alarm), "memberID:7 alarm:NOSPACE");
         let whole_cluster = AlarmMember { member_id: 0, alarm: AlarmType::Corrupt as i32 };
-        assert_eq!(text(&whole_cluster), "alarm:CORRUPT");
+        assert_eq!(format_alarm(&whole_cluster), "alarm:CORRUPT");
     }
 }

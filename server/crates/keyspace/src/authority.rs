@@ -46,7 +46,7 @@ pub trait Source: Send + Sync {
     ) -> BoxFuture<'_, Result<(CommandOutput, i64), RequestError>>;
 
     /// The source's current revision. Linearizable: it covers every write acknowledged before the call.
-    fn newest_revision(&self) -> BoxFuture<'_, Result<i64, RequestError>>;
+    fn latest_revision(&self) -> BoxFuture<'_, Result<i64, RequestError>>;
 
     /// Renews a lease on the source. Returns the TTL in seconds, or 0 for an unknown lease.
     fn renew_lease(&self, id: LeaseId) -> BoxFuture<'_, Result<i64, RequestError>>;
@@ -108,12 +108,13 @@ impl Keyspace {
             match mirror.stage() {
                 None | Some(Stage::Authoritative) => return Ok(None),
                 Some(Stage::CuttingOver) => {
-                    let cutover_done = mirror.until(|| mirror.stage() != Some(Stage::CuttingOver));
+                    let cutover_done =
+                        mirror.wait_until(|| mirror.stage() != Some(Stage::CuttingOver));
                     let cutover_done = tokio::time::timeout(timeout, cutover_done).await;
                     cutover_done.map_err(|_| RequestError::NotProposed)?;
                 }
                 Some(Stage::Mirroring) if mirror.stall().is_some() => {
-                    self.until_caught_up().await?;
+                    self.wait_for_catch_up().await?;
                 }
                 Some(Stage::Mirroring) => {
                     let identity = self.identify(credentials).await?;
@@ -151,7 +152,7 @@ impl Keyspace {
         if has_changed_keys(&output) {
             self.state.mirror.forwarded.lock().push(revision);
         }
-        let published = self.state.mirror.until_published(revision);
+        let published = self.state.mirror.wait_for_revision(revision);
         match tokio::time::timeout(self.replication.request_timeout(), published).await {
             Ok(true) => {}
             // The write landed after the last revision that the cutover included.
@@ -193,18 +194,18 @@ impl Keyspace {
     }
 
     async fn linearize_mirror(&self) -> Result<(), RequestError> {
-        self.until_caught_up().await?;
+        self.wait_for_catch_up().await?;
         let source = self.source()?;
         // Another member may already have cut over. In that case only our own log matters.
-        let newest = async {
+        let latest = async {
             tokio::select! {
-                newest = source.newest_revision() => newest,
-                () = self.state.mirror.until_authoritative() => Ok(0),
+                latest = source.latest_revision() => latest,
+                () = self.state.mirror.wait_until_authoritative() => Ok(0),
             }
         };
-        let (local, newest) = tokio::join!(self.replication.linearize(), newest);
+        let (local, latest) = tokio::join!(self.replication.linearize(), latest);
         local?;
-        let published = self.state.mirror.until_published(newest?);
+        let published = self.state.mirror.wait_for_revision(latest?);
         match tokio::time::timeout(self.replication.request_timeout(), published).await {
             Ok(_) => Ok(()),
             Err(_) => Err(EtcdError::Timeout.into()),
@@ -231,7 +232,7 @@ impl Keyspace {
             tokio::select! {
                 output = output => if self.is_mirroring() == is_mirroring { return output },
                 // The cluster that we called is no longer authoritative, and may never respond.
-                () = self.state.mirror.until(|| self.is_mirroring() != is_mirroring) => {}
+                () = self.state.mirror.wait_until(|| self.is_mirroring() != is_mirroring) => {}
             }
         }
     }

@@ -92,7 +92,7 @@ impl Compaction {
             if reader.logical_bytes() > HASHED_BYTES_MAX {
                 continue;
             }
-            let hash = reader.hash_of_compaction(compact_revision, revision)?;
+            let hash = reader.compaction_hash(compact_revision, revision)?;
             let mut hashes = self.hashes.lock();
             hashes.insert(revision, CompactionHash { hash, compact_revision });
             if hashes.len() > HASHES_MAX {

@@ -88,7 +88,7 @@ pub struct KeyspaceOptions {
     /// The `FastLeaseKeepAlive` feature gate. Without it, a renewal waits until all committed entries are applied.
     pub fast_keep_alive: bool,
     /// The `PriorityRequest` feature gate. With it, an overloaded member still accepts lease revocations.
-    pub prioritises_revokes: bool,
+    pub prioritize_revokes: bool,
     /// `--max-txn-ops`.
     pub txn_operations_max: usize,
     /// `--max-request-bytes`.
@@ -100,7 +100,7 @@ pub struct KeyspaceOptions {
     /// Per-client limits on watches, streams and bytes. 0 means unlimited.
     pub per_client_limits: [u64; 3],
     /// The memory budget shared by all large range reads, in bytes. 0 means unlimited.
-    pub lists_bytes_max: u64,
+    pub list_budget_bytes: u64,
 }
 
 /// The id of the keyspace that every member hosts, and so far the only one.
@@ -139,7 +139,7 @@ impl Keyspace {
             state,
             replication,
             client_limits: ClientLimits::new(options.per_client_limits),
-            list_budget: ListBudget::new(options.lists_bytes_max),
+            list_budget: ListBudget::new(options.list_budget_bytes),
             read_latency: ReadLatency::default(),
             source: OnceLock::new(),
             options,
@@ -269,7 +269,7 @@ impl Keyspace {
     ) -> Result<CommandOutput, RequestError> {
         // Backpressure. Revocations get priority, because they reduce the load.
         let has_priority =
-            matches!(request, Request::LeaseRevoke(_)) && self.options.prioritises_revokes;
+            matches!(request, Request::LeaseRevoke(_)) && self.options.prioritize_revokes;
         self.replication.check_backlog(if has_priority {
             PRIORITY_BACKLOG_ENTRIES_MAX
         } else {

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::cutover_step::Step;
 use metastore_proto::internal::mirror_state::Stage;
-use metastore_proto::internal::{CutoverStep, MirrorBatch, MirrorHealth, MirrorState as Record};
+use metastore_proto::internal::{CutoverStep, MirrorBatch, MirrorHealth, MirrorState};
 use metastore_proto::{LogIndex, MemberId, RequestError, Term};
 use metastore_replication::LEADERLESS_ELECTIONS_MAX;
 use metastore_store::engine::{EngineError, Table};
@@ -40,14 +40,14 @@ const MIRROR_ROW: &[u8] = b"server/following";
 
 /// The initial `meta` row of a mirror just seeded from a cluster in Raft term `term`.
 pub fn initial_row(term: u64) -> (Bytes, Bytes) {
-    let record = Record { term, ..Record::default() };
+    let record = MirrorState { term, ..MirrorState::default() };
     let row = Bytes::from_static(MIRROR_ROW);
     (row, record.encode_to_vec().into())
 }
 
 /// The replicated mirroring state. Written by the apply thread, read by any thread.
 pub struct MirrorTracker {
-    record: ArcSwap<Option<Record>>,
+    record: ArcSwap<Option<MirrorState>>,
     /// Whether the source cluster is authoritative. Cached from `record`, so that a request needs only one atomic load.
     is_mirroring: AtomicBool,
     /// Whether this cluster is authoritative and no rollback is in progress.
@@ -96,17 +96,17 @@ impl MirrorTracker {
     /// [`EngineError`] if the read fails or the row is corrupt. The member must stop.
     pub fn reload(&self, reader: &Reader) -> Result<(), EngineError> {
         let row = reader.get_row(Table::Meta, MIRROR_ROW)?;
-        let record = row.map(Record::decode).transpose().map_err(|error| {
+        let record = row.map(MirrorState::decode).transpose().map_err(|error| {
             EngineError::Corrupt(format!("the stored mirror state is corrupt ({error})"))
         })?;
         self.replace(record);
         Ok(())
     }
 
-    fn replace(&self, record: Option<Record>) {
+    fn replace(&self, record: Option<MirrorState>) {
         let is_mirroring = record.as_ref().is_some_and(is_source_authoritative);
         let is_authoritative =
-            matches!(record.as_ref().map(Record::stage), None | Some(Stage::Authoritative));
+            matches!(record.as_ref().map(MirrorState::stage), None | Some(Stage::Authoritative));
         self.record.store(Arc::new(record));
         self.is_mirroring.store(is_mirroring, Ordering::Release);
         self.is_authoritative.store(is_authoritative, Ordering::Release);
@@ -146,13 +146,13 @@ impl MirrorTracker {
     }
 
     /// The persisted mirror state, or `None` if this cluster has never been a mirror.
-    pub fn record(&self) -> Option<Record> {
+    pub fn record(&self) -> Option<MirrorState> {
         Option::clone(&self.record.load())
     }
 
     /// The stage, or `None` if this cluster has never been a mirror.
     pub fn stage(&self) -> Option<Stage> {
-        self.record.load().as_ref().as_ref().map(Record::stage)
+        self.record.load().as_ref().as_ref().map(MirrorState::stage)
     }
 
     /// Maps the local Raft term to the term in response headers, which must never decrease for the same cluster id.
@@ -168,17 +168,17 @@ impl MirrorTracker {
     }
 
     /// Waits until another cluster is authoritative.
-    pub async fn until_mirroring(&self) {
-        self.until(|| self.is_mirroring()).await;
+    pub async fn wait_until_mirroring(&self) {
+        self.wait_until(|| self.is_mirroring()).await;
     }
 
     /// Waits until this cluster is authoritative and no rollback is in progress.
-    pub async fn until_authoritative(&self) {
-        self.until(|| self.is_authoritative()).await;
+    pub async fn wait_until_authoritative(&self) {
+        self.wait_until(|| self.is_authoritative()).await;
     }
 
     /// Waits until `condition` holds, rechecking it whenever the mirror state changes.
-    pub(crate) async fn until(&self, condition: impl Fn() -> bool + Send) {
+    pub(crate) async fn wait_until(&self, condition: impl Fn() -> bool + Send) {
         let mut changed = self.changed.subscribe();
         // Cannot fail: `self` owns the sender.
         let _ = changed.wait_for(|()| condition()).await;
@@ -194,16 +194,16 @@ impl MirrorTracker {
     }
 
     /// Waits until a source revision is visible. Returns false if it never will be, because the cutover came first.
-    pub async fn until_published(&self, revision: i64) -> bool {
+    pub async fn wait_for_revision(&self, revision: i64) -> bool {
         let mut published = self.published.subscribe();
-        let is_too_late = || {
+        let is_past_cutover = || {
             self.is_authoritative()
                 && revision > self.record().map_or(0, |record| record.last_revision)
         };
         tokio::select! {
             biased;
             reached = published.wait_for(|published| *published >= revision) => reached.is_ok(),
-            () = self.until(is_too_late) => false,
+            () = self.wait_until(is_past_cutover) => false,
         }
     }
 
@@ -241,7 +241,7 @@ impl MirrorTracker {
         };
         if *is_permanent && let Some(record) = self.record() {
             let permanent_error = problem.clone();
-            let record = Record { permanent_error, ..record };
+            let record = MirrorState { permanent_error, ..record };
             self.write(applier, record);
         } else if Some(index) > self.startup_index {
             self.stall_detector.record_report(problem.clone(), std::time::Instant::now());
@@ -254,7 +254,7 @@ impl MirrorTracker {
         if let Some(record) = self.record()
             && record.replayed_auth_changes != replayed_auth_changes
         {
-            let record = Record { replayed_auth_changes, ..record };
+            let record = MirrorState { replayed_auth_changes, ..record };
             self.write(applier, record);
         }
     }
@@ -264,7 +264,7 @@ impl MirrorTracker {
         if let Some(record) = self.record()
             && term > record.term
         {
-            self.write(applier, Record { term, ..record });
+            self.write(applier, MirrorState { term, ..record });
         }
     }
 
@@ -274,7 +274,7 @@ impl MirrorTracker {
             Some(record) => record,
             // A cluster that has never been a mirror can become one, too.
             None if step.is_rollback => {
-                Record { stage: Stage::Authoritative as i32, ..Record::default() }
+                MirrorState { stage: Stage::Authoritative as i32, ..MirrorState::default() }
             }
             None => return false,
         };
@@ -325,14 +325,14 @@ impl MirrorTracker {
         true
     }
 
-    fn write(&self, applier: &mut Applier, record: Record) {
+    fn write(&self, applier: &mut Applier, record: MirrorState) {
         let row = Bytes::from_static(MIRROR_ROW);
         applier.put_row(Table::Meta, row, record.encode_to_vec().into());
         self.replace(Some(record));
     }
 }
 
-fn is_source_authoritative(record: &Record) -> bool {
+fn is_source_authoritative(record: &MirrorState) -> bool {
     match record.stage() {
         Stage::Mirroring => true,
         Stage::CuttingOver => !record.is_rollback,
@@ -351,7 +351,7 @@ impl Keyspace {
     ///
     /// # Errors
     /// [`RequestError::Unavailable`] if the stall is permanent or outlasts the request timeout. Safe to retry.
-    pub async fn until_caught_up(&self) -> Result<(), RequestError> {
+    pub async fn wait_for_catch_up(&self) -> Result<(), RequestError> {
         let mirror = &self.state.mirror;
         let mut stall = mirror.stall_detector.watch();
         let resolved =
@@ -365,7 +365,7 @@ impl Keyspace {
     }
 
     /// Resolves once the mirror has been stalled for as long as it takes a leaderless member to report `no leader`.
-    pub fn until_stalled(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub fn wait_for_stall(&self) -> impl Future<Output = ()> + Send + use<> {
         let timeout = LEADERLESS_ELECTIONS_MAX * self.replication.election_timeout();
         let mut stall = self.state.mirror.stall_detector.watch();
         async move {

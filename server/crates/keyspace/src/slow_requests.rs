@@ -27,7 +27,7 @@ pub fn warn_slow_command(
     request: &Command,
     result: &Result<CommandResponse, EtcdError>,
 ) {
-    let request = text_of("metastore.internal.Command", request);
+    let request = format_message("metastore.internal.Command", request);
     let (response, error) = match result {
         Ok(response) => (format!("size:{}", response_size(response)), None),
         Err(error) => (String::new(), Some(error.text())),
@@ -42,7 +42,7 @@ pub fn warn_slow_range(
     request: &RangeRequest,
     response: &RangeResponse,
 ) {
-    let request = text_of("etcdserverpb.RangeRequest", request);
+    let request = format_message("etcdserverpb.RangeRequest", request);
     let (count, size) = (response.kvs.len(), response.encoded_len());
     let response = format!("range_response_count:{count} size:{size}");
     warn(took, expected, "read-only range ", &request, &response, None);
@@ -55,7 +55,7 @@ pub fn warn_slow_read_only_txn(
     request: &TxnRequest,
     response: &TxnResponse,
 ) {
-    let request = text_of("etcdserverpb.TxnRequest", request);
+    let request = format_message("etcdserverpb.TxnRequest", request);
     let (count, size) = (response.responses.len(), response.encoded_len());
     let response = format!("responses:{count} size:{size}");
     warn(took, expected, "read-only txn ", &request, &response, None);
@@ -84,7 +84,7 @@ fn warn(
 /// The part of a unary request that is retained for logging, in case the call turns out to be slow.
 pub struct RequestExcerpt {
     /// The encoded request, or its first [`Self::BYTES_MAX`] bytes.
-    start: Bytes,
+    head: Bytes,
     request_bytes: usize,
 }
 
@@ -92,13 +92,13 @@ impl RequestExcerpt {
     const BYTES_MAX: usize = 16 * 1024;
 
     /// Copies only the start of a large request, so that its buffer can be freed once the command is encoded.
-    pub fn of(request: Bytes) -> Self {
+    pub fn new(request: Bytes) -> Self {
         let request_bytes = request.len();
-        let start = match request.get(..Self::BYTES_MAX) {
+        let head = match request.get(..Self::BYTES_MAX) {
             None => request,
-            Some(start) => Bytes::copy_from_slice(start),
+            Some(head) => Bytes::copy_from_slice(head),
         };
-        Self { start, request_bytes }
+        Self { head, request_bytes }
     }
 }
 
@@ -118,7 +118,7 @@ pub fn warn_slow_unary<A: Message + 'static>(
     let [request_count, response_count] = response.map_or([-1; 2], |response| counts(response));
     let content = request.and_then(|request| {
         let method = descriptors::method(path)?;
-        Some(text(method.input(), &request.start))
+        Some(format_encoded(method.input(), &request.head))
     });
     tracing::warn!(
         "start time" = timestamp(started.unwrap_or(SystemTime::UNIX_EPOCH)),
@@ -159,12 +159,12 @@ fn response_size(response: &CommandResponse) -> usize {
     }
 }
 
-fn text_of(name: &str, message: &impl Message) -> String {
-    text(descriptors::message(name), &message.encode_to_vec())
+fn format_message(name: &str, message: &impl Message) -> String {
+    format_encoded(descriptors::message(name), &message.encode_to_vec())
 }
 
 /// Formats the fields that are set: `key:"a" lease:7`. If `encoded` is truncated, the cut-off field is omitted.
-pub fn text(descriptor: MessageDescriptor, encoded: &[u8]) -> String {
+pub fn format_encoded(descriptor: MessageDescriptor, encoded: &[u8]) -> String {
     let mut message = DynamicMessage::new(descriptor);
     let is_complete = message.merge(encoded).is_ok();
     let mut text = String::new();
@@ -251,7 +251,7 @@ mod tests {
             ..Command::default()
         };
         assert_eq!(
-            text_of("metastore.internal.Command", &command),
+            format_message("metastore.internal.Command", &command),
             r#"request_id:5 username:"root" auth_revision:3 txn:<compare:<result:GREATER target:VALUE key:"key" value_size:6> success:<request_put:<key:"key\001" value_size:6 lease:7 prev_kv:true>>>"#
         );
     }
@@ -259,11 +259,11 @@ mod tests {
     #[test]
     fn only_the_start_of_a_long_request_is_kept() {
         let request = Bytes::from(put(&[7; RequestExcerpt::BYTES_MAX]).encode_to_vec());
-        let excerpt = RequestExcerpt::of(request.clone());
+        let excerpt = RequestExcerpt::new(request.clone());
         assert!(request.is_unique());
         assert_eq!(excerpt.request_bytes, request.len());
         let put = descriptors::message("etcdserverpb.PutRequest");
-        assert_eq!(text(put, &excerpt.start), r#"key:"key\001" …"#);
+        assert_eq!(format_encoded(put, &excerpt.head), r#"key:"key\001" …"#);
     }
 
     #[test]

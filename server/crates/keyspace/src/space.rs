@@ -55,7 +55,7 @@ impl QuotaUsage {
     }
 
     /// Waits until [`QuotaUsage::report_if_over_quota`] requests an alarm.
-    pub async fn over_quota(&self) {
+    pub async fn wait_until_over_quota(&self) {
         self.over_quota.notified().await;
     }
 }
@@ -66,13 +66,13 @@ mod tests {
 
     #[test]
     fn a_request_must_stay_below_the_quota() {
-        let gauge = QuotaUsage::new(Some(1000));
-        gauge.set(700);
-        assert!(gauge.has_room_for(299));
-        assert!(!gauge.has_room_for(300));
-        assert!(!gauge.has_room_for(u64::MAX));
-        gauge.set(100);
-        assert!(gauge.has_room_for(300), "a compaction makes room");
+        let usage = QuotaUsage::new(Some(1000));
+        usage.set(700);
+        assert!(usage.has_room_for(299));
+        assert!(!usage.has_room_for(300));
+        assert!(!usage.has_room_for(u64::MAX));
+        usage.set(100);
+        assert!(usage.has_room_for(300), "a compaction makes room");
         assert!(QuotaUsage::new(None).has_room_for(u64::MAX));
     }
 }

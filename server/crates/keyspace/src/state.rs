@@ -124,10 +124,10 @@ impl State {
         &self,
         batch_revisions: usize,
         sleep_interval: Duration,
-        fatal: impl Fn(String),
+        on_fatal_error: impl Fn(String),
     ) {
         let (reader, update_size) = (|| self.reader(), || self.update_size());
-        self.compaction.run(reader, update_size, batch_revisions, sleep_interval, fatal);
+        self.compaction.run(reader, update_size, batch_revisions, sleep_interval, on_fatal_error);
     }
 
     /// Updates the quota gauge. Call this whenever the logical size changes.
@@ -368,11 +368,11 @@ impl WrittenBatch<'_> {
         state.auth.publish(auth);
         state.update_size();
         let may_have_grown = !committed.events.is_empty() || !committed.lease_changes.is_empty();
-        if may_have_grown && !state.alarms.is_full() {
+        if may_have_grown && !state.alarms.is_nospace() {
             state.space.report_if_over_quota();
         }
         state.leases.apply(&committed.lease_changes);
-        count_leases(&committed.lease_changes);
+        record_lease_metrics(&committed.lease_changes);
         state.hub.publish(committed.events, committed.revision);
         state.mirror.publish(committed.revision);
         if has_compaction {
@@ -384,7 +384,7 @@ impl WrittenBatch<'_> {
     }
 }
 
-fn count_leases(changes: &[LeaseChange]) {
+fn record_lease_metrics(changes: &[LeaseChange]) {
     for change in changes {
         match change {
             LeaseChange::Granted { ttl, .. } => {

@@ -30,7 +30,7 @@ impl Member {
         if status.leader.is_none() {
             errors.push(EtcdError::NoLeader.text().to_owned());
         }
-        errors.extend(keyspace.alarms().list(0).iter().map(alarms::text));
+        errors.extend(keyspace.alarms().list(0).iter().map(alarms::format_alarm));
         errors.extend(self.health.problem());
         let stall = keyspace.mirror().stall();
         errors.extend(stall.map(|stall| stall.to_string()));

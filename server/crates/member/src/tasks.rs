@@ -176,10 +176,10 @@ async fn begin_leadership(member: &Arc<Member>, term: Term, bootstrap: Option<Bo
     let promote_lessor = async {
         loop {
             // While mirroring, the source cluster decides when leases expire.
-            mirror.until_authoritative().await;
+            mirror.wait_until_authoritative().await;
             promote_lessor_and_bootstrap(member, term, bootstrap.clone()).await;
             tokio::select! {
-                () = mirror.until_mirroring() => {}
+                () = mirror.wait_until_mirroring() => {}
                 _ = status.wait_for(|status| status.term != term) => return,
             }
         }
@@ -367,10 +367,10 @@ pub async fn notify_watch_progress(member: Arc<Member>) {
 pub async fn monitor_quota(member: Arc<Member>) {
     loop {
         tokio::select! {
-            () = member.keyspace.space().over_quota() => {}
+            () = member.keyspace.space().wait_until_over_quota() => {}
             () = member.replication.stopped() => return,
         }
-        if member.keyspace.alarms().is_full() || member.keyspace.space().has_room_for(0) {
+        if member.keyspace.alarms().is_nospace() || member.keyspace.space().has_room_for(0) {
             continue;
         }
         if let Err(error) = member.keyspace.raise_no_space_if_full(0).await {

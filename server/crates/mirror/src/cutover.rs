@@ -95,7 +95,7 @@ pub(crate) fn new_cutover_id() -> u64 {
 impl Mirror {
     /// Returns everything that currently blocks a cutover.
     pub async fn blockers(&self, accepts_direct_writers: bool) -> Vec<String> {
-        if let Err(error) = self.keyspace.until_caught_up().await {
+        if let Err(error) = self.keyspace.wait_for_catch_up().await {
             return vec![error.to_string()];
         }
         if self.keyspace.mirror().stage() != Some(Stage::Mirroring) {
@@ -356,7 +356,7 @@ impl Mirror {
         let response = self.alarms(AlarmAction::Activate, cutover_id, AlarmType::Corrupt);
         let header = response.await?.header.unwrap_or_default();
         let last_revision = header.revision;
-        self.keyspace.mirror().until_published(last_revision).await;
+        self.keyspace.mirror().wait_for_revision(last_revision).await;
         // The source can no longer change, so this sync is final.
         self.sync_compactions().await?;
         self.sync_leases().await?;

@@ -98,7 +98,7 @@ impl Mirror {
         let replication = self.keyspace.replication();
         while !replication.is_stopping() {
             tokio::select! {
-                () = self.keyspace.mirror().until_mirroring() => self.run_while_mirroring().await,
+                () = self.keyspace.mirror().wait_until_mirroring() => self.run_while_mirroring().await,
                 () = replication.stopped() => return,
             }
         }
@@ -117,7 +117,7 @@ impl Mirror {
             tokio::select! {
                 () = self.run_as_leader(), if is_leader => {}
                 () = self.volunteer_as_leader(), if !is_leader => {}
-                () = self.keyspace.mirror().until_authoritative() => {}
+                () = self.keyspace.mirror().wait_until_authoritative() => {}
                 () = replication.stopped() => return,
                 changed = status.wait_for(|status| role(status) != before) => if changed.is_err() { return },
             }
@@ -258,7 +258,7 @@ impl Mirror {
             let responses_received = self.responses_received.load(Ordering::Relaxed);
             let newest = self.check_source().await?;
             METRICS.mirror_source_revision.set(newest);
-            let published = self.keyspace.mirror().until_published(newest);
+            let published = self.keyspace.mirror().wait_for_revision(newest);
             let is_caught_up = tokio::time::timeout(LAG_MAX, published).await.is_ok();
             let has_progress =
                 responses_received != self.responses_received.load(Ordering::Relaxed);

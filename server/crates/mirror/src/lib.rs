@@ -102,7 +102,7 @@ impl Mirror {
     /// Keeps a connection to every source endpoint, so that a leader change or a failover needs no new connection.
     async fn maintain_connections(self: Arc<Self>) {
         loop {
-            self.keyspace.mirror().until_mirroring().await;
+            self.keyspace.mirror().wait_until_mirroring().await;
             self.source.connect_all().await;
             if !self.keyspace.replication().sleep(CONNECT_INTERVAL).await {
                 return;

@@ -417,7 +417,7 @@ impl Source for SourceCluster {
         .boxed()
     }
 
-    fn newest_revision(&self) -> BoxFuture<'_, Result<i64, RequestError>> {
+    fn latest_revision(&self) -> BoxFuture<'_, Result<i64, RequestError>> {
         let request = self.batched_revision();
         async move { Ok(request.await?) }.boxed()
     }

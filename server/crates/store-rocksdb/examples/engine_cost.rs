@@ -254,7 +254,7 @@ impl Bench {
     }
 
     fn print_memory(&self, state: &str) -> Result<(), EngineError> {
-        let used = self.engine.memory_use()?;
+        let used = self.engine.memory_usage()?;
         println!(
             "-- {state}: resident {} MiB (peak {}), memtables {} MiB, cache {} MiB, readers {} KiB, \
              database {} MiB",

@@ -21,7 +21,7 @@ use rocksdb::{
     FlushOptions, ReadOptions, WriteOptions, properties,
 };
 
-use crate::error::{io_failed, operation_failed};
+use crate::error::{io_error, operation_error};
 use crate::old_files::PinnedSstFiles;
 use crate::open::{self, sync_directory};
 use crate::options::{
@@ -73,7 +73,7 @@ pub struct RocksDbEngine {
 
 /// The engine's memory usage in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemoryUse {
+pub struct MemoryUsage {
     /// The memtables of all column families, including those being flushed.
     pub memtables: u64,
     /// The block cache: blocks, filters and indexes, and the memtables, which are charged to it.
@@ -112,16 +112,16 @@ impl RocksDbEngine {
     /// If the database is locked by another process, is corrupt, belongs to another application or a newer version, or
     /// on an I/O error. Retrying does not help; the message tells the administrator what to do.
     pub fn open(directory: &Path, options: &RocksDbOptions) -> Result<Self, EngineError> {
-        let translated = options.to_settings();
+        let settings = options.to_settings();
         // Free this space first: on a full disk, RocksDB could not create the files that it needs to open the database.
         PinnedSstFiles::remove_leftovers(directory)
-            .map_err(|error| io_failed("removing replaced files in", directory, error))?;
-        let db = Arc::new(open::open(directory, &translated)?);
+            .map_err(|error| io_error("removing replaced files in", directory, error))?;
+        let db = Arc::new(open::open(directory, &settings)?);
         let engine = Self {
             directory: directory.to_owned(),
-            reclaimer: Reclaimer::start(Arc::clone(&db), directory, translated.slack_bytes)?,
+            reclaimer: Reclaimer::start(Arc::clone(&db), directory, settings.slack_bytes)?,
             db,
-            cache: translated.cache,
+            cache: settings.cache,
             write_options: write_options(),
             inline_bytes: options.inline_bytes,
             written_bytes: AtomicU64::new(0),
@@ -151,8 +151,8 @@ impl RocksDbEngine {
     ///
     /// # Errors
     /// [`EngineError`] if a RocksDB property cannot be read. Safe to retry.
-    pub fn memory_use(&self) -> Result<MemoryUse, EngineError> {
-        Ok(MemoryUse {
+    pub fn memory_usage(&self) -> Result<MemoryUsage, EngineError> {
+        Ok(MemoryUsage {
             memtables: self.sum_property(properties::CUR_SIZE_ALL_MEM_TABLES)?,
             cache: self.cache.get_usage() as u64,
             table_readers: self.sum_property(properties::ESTIMATE_TABLE_READERS_MEM)?,
@@ -170,7 +170,7 @@ impl RocksDbEngine {
 
     fn map_error(&self, action: &str) -> impl Fn(rocksdb::Error) -> EngineError {
         move |error| {
-            let error = operation_failed(action, &self.directory, &error);
+            let error = operation_error(action, &self.directory, &error);
             if error.is_corruption() {
                 (self.on_corruption)(&error);
             }
@@ -399,7 +399,7 @@ impl RocksDbEngine {
         // Each new key-value pair may be written twice: to `revisions` and inline to `latest`.
         let pairs_bytes: usize =
             put_revisions.iter().map(|(_, _, record)| record.key_value.0.len()).sum();
-        let mut translated = rocksdb::WriteBatch::with_capacity_bytes(
+        let mut raw_batch = rocksdb::WriteBatch::with_capacity_bytes(
             2 * pairs_bytes + put_revisions.len() * RECORD_OVERHEAD_BYTES + BATCH_OVERHEAD_BYTES,
         );
         let family = self.family(REVISIONS);
@@ -408,10 +408,10 @@ impl RocksDbEngine {
             value.clear();
             value.push(if tombstone { TOMBSTONE } else { LIVE });
             record.encode_to(&mut value);
-            translated.put_cf(family, revision.to_key(false).as_bytes(), &value);
+            raw_batch.put_cf(family, revision.to_key(false).as_bytes(), &value);
         }
         for (revision, _) in delete_revisions {
-            translated.delete_cf(family, revision.to_key(false).as_bytes());
+            raw_batch.delete_cf(family, revision.to_key(false).as_bytes());
         }
         let family = self.family(LATEST);
         for (key, row) in latest {
@@ -419,19 +419,19 @@ impl RocksDbEngine {
                 Some(row) => {
                     value.clear();
                     row.encode_to(&mut value, self.inline_bytes);
-                    translated.put_cf(family, &key, &value);
+                    raw_batch.put_cf(family, &key, &value);
                 }
-                None => translated.delete_cf(family, &key),
+                None => raw_batch.delete_cf(family, &key),
             }
         }
         for (table, key, row) in rows {
             let family = self.family(table.name());
             match row {
-                Some(row) => translated.put_cf(family, &key, &row),
-                None => translated.delete_cf(family, &key),
+                Some(row) => raw_batch.put_cf(family, &key, &row),
+                None => raw_batch.delete_cf(family, &key),
             }
         }
-        translated
+        raw_batch
     }
 }
 
@@ -555,11 +555,13 @@ impl Engine for RocksDbEngine {
             return Ok(());
         }
         let deleted = batch.latest.iter().filter(|(_, row)| row.is_none());
-        let deleted = SlowRange::of_deletions(LATEST, deleted.map(|(key, _)| &key[..]));
+        let deleted = SlowRange::from_deletions(LATEST, deleted.map(|(key, _)| &key[..]));
         let detached =
             batch.rows.iter().filter(|(table, _, row)| *table == Table::LeaseKeys && row.is_none());
-        let detached =
-            SlowRange::of_deletions(Table::LeaseKeys.name(), detached.map(|(_, key, _)| &key[..]));
+        let detached = SlowRange::from_deletions(
+            Table::LeaseKeys.name(),
+            detached.map(|(_, key, _)| &key[..]),
+        );
         let batch = self.to_rocksdb_batch(batch);
         let bytes = batch.size_in_bytes() as u64;
         self.reclaimer.admit_write(bytes)?;
@@ -618,7 +620,7 @@ impl Engine for RocksDbEngine {
             let family = self.family(name);
             // Hard-link the SST files so that the replaced ones can be freed gradually. If linking fails, they are
             // freed as RocksDB deletes them. Release the links after each table, to avoid doubling the disk usage.
-            let old_files = PinnedSstFiles::hold(&self.directory).ok();
+            let old_files = PinnedSstFiles::pin(&self.directory).ok();
             // The bottommost level has nothing to reclaim, unless a trivial move brought tombstones there.
             for last_level in
                 [BottommostLevelCompaction::Skip, BottommostLevelCompaction::ForceOptimized]
@@ -632,7 +634,7 @@ impl Engine for RocksDbEngine {
             }
             if let Some(old_files) = old_files {
                 old_files.release().map_err(|error| {
-                    io_failed("removing replaced files in", &self.directory, error)
+                    io_error("removing replaced files in", &self.directory, error)
                 })?;
             }
         }
@@ -757,12 +759,12 @@ fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
 
 /// Syncs a checkpoint's files, its directory and the parent directory.
 fn sync_checkpoint(directory: &Path) -> Result<(), EngineError> {
-    let failed = |error| io_failed("syncing the checkpoint in", directory, error);
+    let failed = |error| io_error("syncing the checkpoint in", directory, error);
     for entry in fs::read_dir(directory).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         fs::File::open(&path)
             .and_then(|file| file.sync_all())
-            .map_err(|error| io_failed("syncing", &path, error))?;
+            .map_err(|error| io_error("syncing", &path, error))?;
     }
     sync_directory(directory)?;
     match directory.parent() {

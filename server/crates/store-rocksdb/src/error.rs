@@ -5,7 +5,7 @@ use std::path::Path;
 use metastore_store::engine::EngineError;
 
 /// Converts the error of an operation on an open database.
-pub(crate) fn operation_failed(
+pub(crate) fn operation_error(
     action: &str,
     directory: &Path,
     error: &rocksdb::Error,
@@ -49,7 +49,7 @@ fn advice(text: &str) -> String {
 }
 
 /// Converts an error from opening a database.
-pub(crate) fn open_failed(directory: &Path, error: &rocksdb::Error) -> EngineError {
+pub(crate) fn open_error(directory: &Path, error: &rocksdb::Error) -> EngineError {
     let text = error.as_ref();
     if text.contains("lock file") || text.contains("lock hold by current process") {
         return EngineError::Storage(format!(
@@ -61,7 +61,7 @@ pub(crate) fn open_failed(directory: &Path, error: &rocksdb::Error) -> EngineErr
     classify(&format!("the database in {} cannot be opened", directory.display()), text)
 }
 
-pub(crate) fn io_failed(action: &str, path: &Path, source: std::io::Error) -> EngineError {
+pub(crate) fn io_error(action: &str, path: &Path, source: std::io::Error) -> EngineError {
     EngineError::Io { context: format!("{action} {}", path.display()), source }
 }
 

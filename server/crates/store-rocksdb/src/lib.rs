@@ -19,7 +19,7 @@ mod open;
 mod options;
 mod reclaim;
 
-pub use engine::{MemoryUse, RocksDbEngine};
+pub use engine::{MemoryUsage, RocksDbEngine};
 pub use old_files::remove_directory_slowly;
 pub use open::verify_checkpoint;
 pub use options::RocksDbOptions;

@@ -27,7 +27,7 @@ impl PinnedSstFiles {
     ///
     /// # Errors
     /// On an I/O error, or if the file system does not support hard links.
-    pub(crate) fn hold(directory: &Path) -> io::Result<Self> {
+    pub(crate) fn pin(directory: &Path) -> io::Result<Self> {
         let old_files = Self(directory.join(LINKS_DIRECTORY));
         old_files.unlink_all()?;
         let linked = old_files.link_sst_files(directory);
@@ -139,12 +139,12 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_hold_leaves_no_links_behind() {
+    fn a_failed_pin_leaves_no_links_behind() {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("000007.sst"), "x").unwrap();
         // Hard-linking a directory always fails.
         fs::create_dir(root.path().join("000008.sst")).unwrap();
-        assert!(PinnedSstFiles::hold(root.path()).is_err());
+        assert!(PinnedSstFiles::pin(root.path()).is_err());
         assert!(!root.path().join(LINKS_DIRECTORY).exists());
     }
 
@@ -169,12 +169,12 @@ mod tests {
     }
 
     #[test]
-    fn hold_links_sst_files_until_release() {
+    fn sst_files_stay_pinned_until_release() {
         let root = tempfile::tempdir().unwrap();
         let table = root.path().join("000007.sst");
         large_file(&table);
         fs::write(root.path().join("CURRENT"), "").unwrap();
-        let old_files = PinnedSstFiles::hold(root.path()).unwrap();
+        let old_files = PinnedSstFiles::pin(root.path()).unwrap();
         let names: Vec<_> = fs::read_dir(root.path().join(LINKS_DIRECTORY)).unwrap().collect();
         assert_eq!(names.len(), 1, "only SST files are linked");
         assert_eq!(fs::metadata(&table).unwrap().nlink(), 2);
@@ -189,7 +189,7 @@ mod tests {
         let table = root.path().join("000007.sst");
         fs::write(&table, "x").unwrap();
         for _ in 0..2 {
-            drop(PinnedSstFiles::hold(root.path()).unwrap());
+            drop(PinnedSstFiles::pin(root.path()).unwrap());
             assert!(root.path().join(LINKS_DIRECTORY).exists(), "links must remain");
         }
         PinnedSstFiles::remove_leftovers(root.path()).unwrap();

@@ -12,7 +12,7 @@ use rocksdb::{
 };
 use rustix::fs::{Mode, OFlags};
 
-use crate::error::{io_failed, open_failed, operation_failed};
+use crate::error::{io_error, open_error, operation_error};
 use crate::options::{DEFAULT, RocksDbSettings, family_names, write_options};
 
 /// The format version that this binary writes. Increment it when the column families or row formats change.
@@ -36,7 +36,7 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
         return create(directory, options);
     }
     let existing: BTreeSet<String> = DB::list_cf(&Options::default(), directory)
-        .map_err(|error| open_failed(directory, &error))?
+        .map_err(|error| open_error(directory, &error))?
         .into_iter()
         .collect();
     let expected: BTreeSet<String> = family_names().map(str::to_owned).collect();
@@ -52,7 +52,7 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
     // The column families differ, so check whether a newer version wrote them. Open read-only, since the directory may
     // not be ours.
     let db = DB::open_for_read_only(&Options::default(), directory, false)
-        .map_err(|error| open_failed(directory, &error))?;
+        .map_err(|error| open_error(directory, &error))?;
     let missing: Vec<_> = expected.difference(&existing).collect();
     let unknown: Vec<_> = existing.difference(&expected).collect();
     let is_index = |name: &str| {
@@ -66,7 +66,7 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
             drop(db);
             let mut db = open_database(directory, options, true, &unknown)?;
             for name in unknown {
-                db.drop_cf(name).map_err(|error| open_failed(directory, &error))?;
+                db.drop_cf(name).map_err(|error| open_error(directory, &error))?;
             }
             Ok(db)
         }
@@ -91,13 +91,13 @@ fn has_database(directory: &Path) -> Result<bool, EngineError> {
         Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         Err(error) => {
-            return Err(io_failed("reading the database directory", directory, error));
+            return Err(io_error("reading the database directory", directory, error));
         }
     };
     let mut names = Vec::new();
     for entry in entries {
         let entry =
-            entry.map_err(|error| io_failed("reading the database directory", directory, error))?;
+            entry.map_err(|error| io_error("reading the database directory", directory, error))?;
         names.push(entry.file_name().to_string_lossy().into_owned());
     }
     if names.iter().any(|name| name == "CURRENT") {
@@ -133,13 +133,13 @@ pub(crate) fn read_row(
     table: Table,
     key: &[u8],
 ) -> Result<Option<Bytes>, EngineError> {
-    let failed = |error| open_failed(directory, &error);
+    let map_error = |error| open_error(directory, &error);
     let db = DB::open_cf_for_read_only(&read_only_options(), directory, [table.name()], false)
-        .map_err(failed)?;
+        .map_err(map_error)?;
     let family = db
         .cf_handle(table.name())
         .expect("a database is opened with the requested column families");
-    let row = db.get_cf(family, key).map_err(failed)?;
+    let row = db.get_cf(family, key).map_err(map_error)?;
     Ok(row.map(Bytes::from))
 }
 
@@ -167,7 +167,7 @@ pub fn verify_checkpoint(
     if !has_database(directory)? {
         return Err(corrupt("it has no files"));
     }
-    let failed = |error| operation_failed("verifying", directory, &error);
+    let map_error = |error| operation_error("verifying", directory, &error);
     let mut options = read_only_options();
     options.set_max_open_files(VERIFY_OPEN_FILES_MAX);
     // Bypass the page cache to check what is really on disk, if the file system supports direct I/O.
@@ -177,7 +177,7 @@ pub fn verify_checkpoint(
         Mode::empty(),
     );
     options.set_use_direct_reads(direct.is_ok());
-    let names = DB::list_cf(&options, directory).map_err(failed)?;
+    let names = DB::list_cf(&options, directory).map_err(map_error)?;
     if !names.iter().any(|name| name == table.name()) {
         return Err(corrupt("column families are missing"));
     }
@@ -188,7 +188,7 @@ pub fn verify_checkpoint(
         (name, options)
     });
     let db = DB::open_cf_with_opts_for_read_only(&options, directory, families, false)
-        .map_err(failed)?;
+        .map_err(map_error)?;
     let mut requested_row = None;
     for name in &names {
         let mut options = ReadOptions::default();
@@ -204,14 +204,14 @@ pub fn verify_checkpoint(
             throttle(row_key.len() + value.len());
             rows.next();
         }
-        rows.status().map_err(failed)?;
+        rows.status().map_err(map_error)?;
     }
     Ok(requested_row)
 }
 
 fn create(directory: &Path, options: &RocksDbSettings) -> Result<DB, EngineError> {
     fs::create_dir_all(directory)
-        .map_err(|error| io_failed("creating the database directory", directory, error))?;
+        .map_err(|error| io_error("creating the database directory", directory, error))?;
     let db = open_database(directory, options, true, &[])?;
     write_format(&db, directory)?;
     if let Some(parent) = directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
@@ -229,11 +229,11 @@ fn open_database(
     let mut database = options.database.clone();
     database.create_if_missing(create_missing);
     database.create_missing_column_families(create_missing);
-    let failed = |error| open_failed(directory, &error);
-    let mut families = options.column_families().map_err(failed)?;
+    let map_error = |error| open_error(directory, &error);
+    let mut families = options.column_families().map_err(map_error)?;
     let descriptor = |name: &&String| ColumnFamilyDescriptor::new(*name, Options::default());
     families.extend(extra_families.iter().map(descriptor));
-    DB::open_cf_descriptors(&database, directory, families).map_err(failed)
+    DB::open_cf_descriptors(&database, directory, families).map_err(map_error)
 }
 
 /// Whether an open database uses an older format.
@@ -244,15 +244,15 @@ pub(crate) fn needs_migration(db: &DB, directory: &Path) -> Result<bool, EngineE
 /// Durably stamps a new or migrated database with the current format.
 pub(crate) fn write_format(db: &DB, directory: &Path) -> Result<(), EngineError> {
     db.put_opt(FORMAT_KEY, FORMAT.to_be_bytes(), &write_options())
-        .map_err(|error| open_failed(directory, &error))?;
+        .map_err(|error| open_error(directory, &error))?;
     let mut wait = FlushOptions::default();
     wait.set_wait(true);
     let family = db.cf_handle(DEFAULT).expect("every database has its default column family");
-    db.flush_cf_opt(family, &wait).map_err(|error| open_failed(directory, &error))
+    db.flush_cf_opt(family, &wait).map_err(|error| open_error(directory, &error))
 }
 
 fn read_format(db: &DB, directory: &Path) -> Result<Option<u32>, EngineError> {
-    let stored = db.get(FORMAT_KEY).map_err(|error| open_failed(directory, &error))?;
+    let stored = db.get(FORMAT_KEY).map_err(|error| open_error(directory, &error))?;
     // Treat a value that is not 4 bytes long as a newer format.
     Ok(stored.map(|bytes| bytes.try_into().map_or(u32::MAX, u32::from_be_bytes)))
 }
@@ -270,7 +270,7 @@ fn check_format(format: u32, directory: &Path) -> Result<(), EngineError> {
 
 /// Whether nothing was ever flushed to an SST file.
 fn is_empty(db: &DB, directory: &Path) -> Result<bool, EngineError> {
-    db.live_files().map(|files| files.is_empty()).map_err(|error| open_failed(directory, &error))
+    db.live_files().map(|files| files.is_empty()).map_err(|error| open_error(directory, &error))
 }
 
 fn foreign_database_error(directory: &Path, families: &BTreeSet<String>) -> EngineError {
@@ -284,5 +284,5 @@ fn foreign_database_error(directory: &Path, families: &BTreeSet<String>) -> Engi
 pub(crate) fn sync_directory(directory: &Path) -> Result<(), EngineError> {
     fs::File::open(directory)
         .and_then(|file| file.sync_all())
-        .map_err(|error| io_failed("syncing the directory", directory, error))
+        .map_err(|error| io_error("syncing the directory", directory, error))
 }

@@ -14,7 +14,7 @@ use parking_lot::{Condvar, Mutex};
 use rocksdb::perf::{PerfContext, PerfMetric};
 use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, properties};
 
-use crate::error::{io_failed, operation_failed};
+use crate::error::{io_error, operation_error};
 use crate::options::family_names;
 
 /// How often file sizes and wasted work are checked.
@@ -32,7 +32,7 @@ const BULK_DELETION_ROWS: u64 = 1024;
 /// Each row of such a batch counts as this many skipped entries.
 const SKIPPED_PER_DELETED_ROW: u64 = 16;
 /// A bulk deletion counts as finished after this long without a batch.
-const DELETION_PAUSE: Duration = Duration::from_millis(100);
+const DELETION_IDLE_TIME: Duration = Duration::from_millis(100);
 /// The maximum number of slow ranges tracked. Beyond it, the range with the least waste is evicted.
 const SLOW_RANGES_MAX: usize = 64;
 
@@ -68,7 +68,7 @@ impl SlowRange {
     }
 
     /// The range of the keys that a batch deletes, if it is a bulk deletion.
-    pub(crate) fn of_deletions<'a>(
+    pub(crate) fn from_deletions<'a>(
         family: &'static str,
         keys: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Option<Self> {
@@ -183,8 +183,7 @@ impl Reclaimer {
             }
         };
         let thread = thread::Builder::new().name("reclaim".into()).spawn(run);
-        let thread =
-            thread.map_err(|error| io_failed("starting a thread for", directory, error))?;
+        let thread = thread.map_err(|error| io_error("starting a thread for", directory, error))?;
         Ok(Self { state, thread: Some(thread) })
     }
 
@@ -268,7 +267,7 @@ impl Reclaimer {
             state.wait_while(delay, is_throttled);
         }
         state.failure.get().map_or(Ok(()), |failure| {
-            Err(operation_failed("reclaiming space", &state.directory, failure))
+            Err(operation_error("reclaiming space", &state.directory, failure))
         })
     }
 }
@@ -305,18 +304,21 @@ impl State {
         let is_open = || !self.closed.load(Ordering::Relaxed);
         // Also wake up after every `slack_bytes` written, so that a write burst is noticed before the next poll.
         let bursts_written = || self.written_bytes.load(Ordering::Relaxed) / self.slack_bytes;
-        let mut checked = 0;
+        let mut last_burst = 0;
         let mut next_space_check = Instant::now();
         loop {
             // Tombstones slow down every scan until they are compacted, so follow a bulk deletion closely.
-            let interval =
-                if self.has_deleted_within(POLL_INTERVAL) { DELETION_PAUSE } else { POLL_INTERVAL };
+            let interval = if self.has_deleted_within(POLL_INTERVAL) {
+                DELETION_IDLE_TIME
+            } else {
+                POLL_INTERVAL
+            };
             self.wait_while(interval, || {
                 is_open()
-                    && bursts_written() == checked
+                    && bursts_written() == last_burst
                     && !self.has_slow_scans.swap(false, Ordering::Relaxed)
             });
-            checked = bursts_written();
+            last_burst = bursts_written();
             while is_open() && Instant::now() >= next_space_check {
                 match self.compact_oversized_table()? {
                     None => break,
@@ -390,7 +392,7 @@ impl State {
     fn compact_slow_ranges(&self) -> Result<(), rocksdb::Error> {
         let mut ranges = self.slow_ranges.lock().clone();
         // Let a bulk deletion finish, unless scans are already paying for it.
-        let is_deleting = self.has_deleted_within(DELETION_PAUSE);
+        let is_deleting = self.has_deleted_within(DELETION_IDLE_TIME);
         let waste = |range: &SlowRange| if is_deleting { range.skipped } else { range.waste() };
         ranges.retain(|range| waste(range) >= FLUSH_COST);
         for range in ranges {
@@ -483,7 +485,7 @@ mod tests {
         let now = Instant::now();
         for key in [b"b", b"c", b"a"] {
             let keys = std::iter::repeat_n(&key[..], BULK_DELETION_ROWS as usize);
-            reclaimer.record_deletions(SlowRange::of_deletions("latest", keys).unwrap(), now);
+            reclaimer.record_deletions(SlowRange::from_deletions("latest", keys).unwrap(), now);
         }
         assert_eq!(reclaimer.state.slow_ranges.lock().len(), 1);
     }

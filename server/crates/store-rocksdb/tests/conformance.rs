@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use common::{
-    INLINE_BYTES, Model, break_at, latest_row, numbered_batch, numbered_model, open, record,
+    INLINE_BYTES, Model, break_if, latest_row, numbered_batch, numbered_model, open, record,
     scan_latest, scan_revisions, scan_rows,
 };
 use metastore_proto::EncodedKeyValue;
@@ -255,7 +255,7 @@ fn a_visitor_that_breaks_ends_the_scan() {
     engine
         .scan_revisions(Revision::NONE, Revision::new(i64::MAX, 0), &mut |_, _, _| {
             visited += 1;
-            break_at(visited == 10_000)
+            break_if(visited == 10_000)
         })
         .expect("the scan succeeds");
     assert_eq!(visited, 10_000);

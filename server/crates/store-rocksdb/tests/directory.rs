@@ -56,7 +56,7 @@ fn files(directory: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
 }
 
 /// Inverts the middle of a file.
-fn damage(path: &Path) {
+fn corrupt_file(path: &Path) {
     let mut bytes = fs::read(path).expect("read the file");
     let (middle, length) = (bytes.len() / 2, bytes.len().min(64));
     let from = middle - length / 2;
@@ -103,7 +103,7 @@ fn a_second_process_fails_on_the_lock() {
 fn a_corrupt_manifest_is_rejected() {
     let (_parent, directory) = populated_database();
     for manifest in files(&directory, |name| name.starts_with("MANIFEST")) {
-        damage(&manifest);
+        corrupt_file(&manifest);
     }
     let path_text = directory.to_string_lossy().into_owned();
     assert_contains(
@@ -268,7 +268,7 @@ fn a_corrupt_block_is_an_error_and_never_wrong_data() {
     let (_parent, directory) = populated_database();
     let model = numbered_model(500);
     for table in files(&directory, |name| name.ends_with(".sst")) {
-        damage(&table);
+        corrupt_file(&table);
     }
     // Opening detects corruption in a filter or index. Only reading detects it in a data block.
     let engine = match RocksDbEngine::open(&directory, &small_options()) {

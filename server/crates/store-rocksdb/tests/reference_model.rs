@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use metastore_mutations::{seed, seeds};
 use metastore_store::reference_model::{
-    KeyDistribution, check_engine, check_old_reads, check_read_before_publication,
+    KeyDistribution, check_engine, check_historical_reads, check_read_before_publication,
     check_wrong_key_counts,
 };
 
@@ -43,5 +43,5 @@ fn wrong_key_counts_are_rebuilt() {
 #[test]
 fn old_revisions_of_a_long_history_are_read_correctly() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    check_old_reads(Arc::new(common::open(directory.path())), seed());
+    check_historical_reads(Arc::new(common::open(directory.path())), seed());
 }

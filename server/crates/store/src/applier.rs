@@ -39,9 +39,9 @@ use crate::view::{ScanError, count_live};
 
 /// How many bytes of `prev_kv` a command preloads for watchers. Limited because the keys may not be watched at all. The
 /// watch hub loads the rest on demand.
-const PREVIOUS_BYTES_PER_COMMAND: usize = 1 << 20;
+const PREV_KV_BYTES_PER_COMMAND: usize = 1 << 20;
 /// The same limit for a whole batch, unless `deletion_bytes_max` is lower.
-const PREVIOUS_BYTES_PER_BATCH: usize = 8 << 20;
+const PREV_KV_BYTES_PER_BATCH: usize = 8 << 20;
 /// The size limit of the in-memory log of recent key creations and deletions. A count query may scan that whole log
 /// under a lock, which takes about 1 ms.
 const KEY_CHANGES_BYTES_MAX: usize = 8 << 20;
@@ -63,9 +63,9 @@ pub struct Applier {
     /// Negative cache: keys that the prefetch did not find, so that creating them needs no second lookup.
     negative_cache: HashSet<Bytes>,
     /// The bytes of `prev_kv` preloaded in this batch.
-    previous_bytes: usize,
-    /// The current command preloads until `previous_bytes` reaches this; 0 if no watcher wants `prev_kv`.
-    previous_bytes_max: usize,
+    prev_kv_bytes: usize,
+    /// The current command preloads until `prev_kv_bytes` reaches this; 0 if no watcher wants `prev_kv`.
+    prev_kv_bytes_max: usize,
     /// See [`Committed::counts_rebuilt`].
     counts_rebuilt: bool,
     /// False during [`Self::execute_without_response`].
@@ -141,8 +141,8 @@ impl Applier {
             deletion_bytes: 0,
             deletion_bytes_max: options.deletion_bytes_max,
             negative_cache: HashSet::new(),
-            previous_bytes: 0,
-            previous_bytes_max: 0,
+            prev_kv_bytes: 0,
+            prev_kv_bytes_max: 0,
             counts_rebuilt: false,
             needs_response: true,
             op_counts: UncommittedCounts::default(),
@@ -230,9 +230,9 @@ impl Applier {
     pub fn execute(&mut self, command: &Command, term: Term) -> Result<CommandResult, EngineError> {
         let preload = self.shared.preload_prev_kv.load(Ordering::Relaxed);
         let batch_max =
-            self.deletion_bytes_max.clamp(PREVIOUS_BYTES_PER_COMMAND, PREVIOUS_BYTES_PER_BATCH);
-        let command_max = self.previous_bytes + PREVIOUS_BYTES_PER_COMMAND;
-        self.previous_bytes_max = if preload { command_max.min(batch_max) } else { 0 };
+            self.deletion_bytes_max.clamp(PREV_KV_BYTES_PER_COMMAND, PREV_KV_BYTES_PER_BATCH);
+        let command_max = self.prev_kv_bytes + PREV_KV_BYTES_PER_COMMAND;
+        self.prev_kv_bytes_max = if preload { command_max.min(batch_max) } else { 0 };
         let result = self.execute_request(command, term);
         self.op_counts.finish_command();
         result
@@ -356,7 +356,7 @@ impl Applier {
     pub(crate) fn write(&mut self) -> Result<BlockChanges, EngineError> {
         self.negative_cache.clear();
         self.deletion_bytes = 0;
-        self.previous_bytes = 0;
+        self.prev_kv_bytes = 0;
         self.op_counts.publish(&self.shared.counters);
         let changes = match self.block_changes()? {
             Some(changes) => changes,
@@ -424,16 +424,16 @@ impl Applier {
     /// then, the rebuild is repeated.
     pub(crate) fn rebuild_key_counts(&mut self) -> Result<(), EngineError> {
         // Only this thread writes keys, so the engine matches the published revision except for spilled deletions.
-        let mut counted = count_keys(&self.shared.engine, self.shared.revision())?;
+        let mut rebuilt = count_keys(&self.shared.engine, self.shared.revision())?;
         spill::scan(&*self.shared.engine, self.shared.revision(), i64::MAX, |key, _, _| {
-            let (fence, count) = counted.block_of(&key);
-            counted.set(fence.clone(), count + 1);
+            let (fence, count) = rebuilt.block_of(&key);
+            rebuilt.set(fence.clone(), count + 1);
             Ok(())
         })?;
-        let changes = self.shared.counts.read().changes_to(&counted);
+        let changes = self.shared.counts.read().changes_to(&rebuilt);
         if !changes.is_empty() {
             self.store_blocks(&changes);
-            *self.shared.counts.write() = counted;
+            *self.shared.counts.write() = rebuilt;
             self.counts_rebuilt = true;
         }
         Ok(())
@@ -738,9 +738,9 @@ impl Applier {
                 previous_pair.filter(|_| live.is_some_and(|live| live.revision == event.previous));
             event.previous_key_value = match known {
                 Some(pair) => Some(pair.clone()),
-                None if self.previous_bytes < self.previous_bytes_max => {
+                None if self.prev_kv_bytes < self.prev_kv_bytes_max => {
                     let pair = self.pair_at(event.previous)?;
-                    self.previous_bytes += pair.0.len();
+                    self.prev_kv_bytes += pair.0.len();
                     Some(pair)
                 }
                 None => None,

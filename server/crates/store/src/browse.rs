@@ -17,7 +17,7 @@ const DELIMITER: u8 = b'/';
 /// The maximum number of values sampled to estimate the size of a prefix.
 const SAMPLES_MAX: usize = 1024;
 /// The sample budget for all prefixes in a response.
-const ALL_SAMPLES_MAX: usize = 32 * SAMPLES_MAX;
+const TOTAL_SAMPLES_MAX: usize = 32 * SAMPLES_MAX;
 /// The minimum number of consecutive values sampled at one position.
 const SAMPLES_PER_POSITION: usize = 16;
 /// Bounds the memory of one read, since a value can be 1.5 MiB.
@@ -61,7 +61,7 @@ pub struct KeyPage {
 }
 
 /// The range of all keys with this prefix. An empty prefix selects the whole keyspace.
-fn range_of(prefix: &[u8]) -> KeyRange {
+fn prefix_range(prefix: &[u8]) -> KeyRange {
     let start: &[u8] = if prefix.is_empty() { b"\0" } else { prefix };
     KeyRange::new(Bytes::copy_from_slice(start), prefix_end(prefix))
 }
@@ -89,7 +89,7 @@ impl Reader {
     /// [`ReadError::Engine`] if the engine fails.
     pub fn prefixes(&self, prefix: &[u8], limit: usize) -> Result<Vec<PrefixStats>, ReadError> {
         let mut prefixes = Vec::new();
-        let mut range = range_of(prefix);
+        let mut range = prefix_range(prefix);
         while prefixes.len() < limit {
             let Some(child) = self.next_child_prefix(&range, prefix.len())? else {
                 break;
@@ -97,7 +97,7 @@ impl Reader {
             range.start = prefix_end(&child);
             prefixes.push(child);
         }
-        let samples = ALL_SAMPLES_MAX / prefixes.len().max(1);
+        let samples = TOTAL_SAMPLES_MAX / prefixes.len().max(1);
         let samples = samples.clamp(SAMPLES_PER_POSITION, SAMPLES_MAX);
         prefixes.into_iter().map(|prefix| self.prefix_stats(prefix, samples)).collect()
     }
@@ -115,7 +115,7 @@ impl Reader {
         limit: usize,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<KeyPage, ReadError> {
-        let mut range = range_of(prefix);
+        let mut range = prefix_range(prefix);
         if words.is_empty() && !after.is_empty() {
             // `after` must not move the start outside the prefix, which is all that the client may read.
             range.start = range.start.max([after, b"\0"].concat().into());
@@ -209,7 +209,7 @@ impl Reader {
 
     fn prefix_stats(&self, prefix: Bytes, samples: usize) -> Result<PrefixStats, ReadError> {
         let keys = self.count_with_prefix(&prefix)?;
-        let positions = self.sample_positions(&range_of(&prefix), keys, samples);
+        let positions = self.sample_positions(&prefix_range(&prefix), keys, samples);
         let mut stats =
             PrefixStats { prefix, keys, bytes: 0, is_estimate: false, has_children: false };
         let (mut sampled_keys, mut sampled_bytes) = (0_u32, 0);
@@ -240,7 +240,7 @@ impl Reader {
         // Samples from several positions may overlap.
         stats.is_estimate = positions.len() > 1 || i64::from(sampled_keys) < keys;
         if stats.is_estimate && !stats.has_children && keys <= FULL_SCAN_KEYS_MAX {
-            let first = self.next_child_prefix(&range_of(&stats.prefix), stats.prefix.len())?;
+            let first = self.next_child_prefix(&prefix_range(&stats.prefix), stats.prefix.len())?;
             stats.has_children = first.is_some();
         }
         Ok(stats)
@@ -248,7 +248,7 @@ impl Reader {
 
     fn count_with_prefix(&self, prefix: &[u8]) -> Result<i64, ReadError> {
         let request = RangeRequest {
-            key: range_of(prefix).start,
+            key: prefix_range(prefix).start,
             range_end: prefix_end(prefix),
             count_only: true,
             ..RangeRequest::default()

@@ -79,7 +79,7 @@ pub const CORRUPTION_ADVICE: &str = "; unless it repairs itself, replace this me
 pub enum EngineError {
     /// A stored row could not be decoded. Repair or replace the member.
     #[error(transparent)]
-    Damaged(#[from] RecordError),
+    Decode(#[from] RecordError),
     /// Stored data has a wrong checksum, is missing, or cannot be read from the disk. Repair or replace the member.
     #[error("storage engine: {0}{CORRUPTION_ADVICE}")]
     Corrupt(String),
@@ -99,7 +99,7 @@ pub enum EngineError {
 impl EngineError {
     /// Whether stored data is lost and must be recovered from another member or a backup.
     pub const fn is_corruption(&self) -> bool {
-        matches!(self, Self::Damaged(_) | Self::Corrupt(_))
+        matches!(self, Self::Decode(_) | Self::Corrupt(_))
     }
 }
 
@@ -124,11 +124,11 @@ pub enum Direction {
 }
 
 impl Direction {
-    /// Whether a scan reaches `one` before `other`.
-    pub fn precedes(self, one: &[u8], other: &[u8]) -> bool {
+    /// Whether a scan reaches `left` before `right`.
+    pub fn precedes(self, left: &[u8], right: &[u8]) -> bool {
         match self {
-            Self::Forward => one < other,
-            Self::Backward => one > other,
+            Self::Forward => left < right,
+            Self::Backward => left > right,
         }
     }
 }

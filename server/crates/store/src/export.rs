@@ -24,21 +24,21 @@ impl StoreRevisions {
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails or a row is corrupt. Abort the export.
-    pub fn of(view: &dyn ReadView) -> Result<Self, EngineError> {
+    pub fn from_view(view: &dyn ReadView) -> Result<Self, EngineError> {
         let mut state = StoreState::new();
-        let mut collected = GcProgress::new();
+        let mut gc_progress = GcProgress::new();
         scan_decoded(view, Table::Meta, &mut |key, value| {
             if key == STATE_ROW {
                 state = StoreState::decode(value)?;
             } else if key == GC_PROGRESS_ROW {
-                collected = GcProgress::decode(value)?;
+                gc_progress = GcProgress::decode(value)?;
             }
             Ok(())
         })?;
         Ok(Self {
             revision: state.revision,
             compact_revision: state.compact_revision,
-            finished_compact_revision: collected.finished,
+            finished_compact_revision: gc_progress.finished,
         })
     }
 }
@@ -51,7 +51,7 @@ pub fn scan_history(
     view: &dyn ReadView,
     visit: &mut RevisionVisitor<'_>,
 ) -> Result<(), EngineError> {
-    let committed = StoreRevisions::of(view)?.revision;
+    let committed = StoreRevisions::from_view(view)?.revision;
     view.scan_revisions(&mut |revision, tombstone, record| {
         if revision.main > committed {
             return ControlFlow::Break(());

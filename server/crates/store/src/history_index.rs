@@ -49,9 +49,9 @@ pub(crate) fn first_after(key: &[u8], main: i64) -> Bytes {
 }
 
 /// Whether two row keys belong to the same user key.
-pub(crate) fn is_same_key(one: &[u8], other: &[u8]) -> bool {
-    let key_bytes = one.len().saturating_sub(REVISION_KEY_LEN);
-    one.len() == other.len() && one[..key_bytes] == other[..key_bytes]
+pub(crate) fn is_same_key(left: &[u8], right: &[u8]) -> bool {
+    let key_bytes = left.len().saturating_sub(REVISION_KEY_LEN);
+    left.len() == right.len() && left[..key_bytes] == right[..key_bytes]
 }
 
 /// The row key bounds for a key range: inclusive lower, exclusive upper.
@@ -63,13 +63,13 @@ pub(crate) fn bounds(range: &KeyRange) -> (Vec<u8>, Option<Vec<u8>>) {
 pub(crate) fn revision_of(row_key: &[u8]) -> Result<Revision, RecordError> {
     let revision =
         row_key.last_chunk::<REVISION_KEY_LEN>().and_then(|suffix| Revision::from_key(suffix));
-    revision.map(|(revision, _)| revision).ok_or_else(|| damaged(row_key))
+    revision.map(|(revision, _)| revision).ok_or_else(|| malformed_key(row_key))
 }
 
 /// The user key that a row belongs to.
 pub(crate) fn key_of(row_key: &[u8]) -> Result<Bytes, RecordError> {
     let length = row_key.len().checked_sub(KEY_END.len() + REVISION_KEY_LEN);
-    let mut escaped = row_key[..length.ok_or_else(|| damaged(row_key))?].iter();
+    let mut escaped = row_key[..length.ok_or_else(|| malformed_key(row_key))?].iter();
     let mut key = Vec::with_capacity(escaped.len());
     while let Some(&byte) = escaped.next() {
         key.push(byte);
@@ -80,7 +80,7 @@ pub(crate) fn key_of(row_key: &[u8]) -> Result<Bytes, RecordError> {
     Ok(key.into())
 }
 
-fn damaged(row_key: &[u8]) -> RecordError {
+fn malformed_key(row_key: &[u8]) -> RecordError {
     RecordError { what: "key of the history index", bytes: row_key.len() }
 }
 

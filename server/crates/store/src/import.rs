@@ -191,10 +191,10 @@ impl Importer {
         }
         self.write_batch()?;
         let state = StoreState { revision, compact_revision, bytes_added: self.bytes_added };
-        let collected = GcProgress { finished: finished_compact_revision, bytes_removed: 0 };
+        let gc_progress = GcProgress { finished: finished_compact_revision, bytes_removed: 0 };
         let mut batch = WriteBatch::default();
         batch.rows.push((Table::Meta, STATE_ROW, Some(state.encode())));
-        batch.rows.push((Table::Meta, GC_PROGRESS_ROW, Some(collected.encode())));
+        batch.rows.push((Table::Meta, GC_PROGRESS_ROW, Some(gc_progress.encode())));
         self.count_keys(&mut batch)?;
         self.engine.write(batch)?;
         self.engine.flush()?;

@@ -140,7 +140,7 @@ impl MetadataCache {
             hasher: SipHasher13::new_with_keys(seed.hash_one(0), seed.hash_one(1)),
             young: Generation::default(),
             old: Generation::default(),
-            generation_entries_max: entries_in(bytes_max / 2),
+            generation_entries_max: capacity_for(bytes_max / 2),
         }
     }
 
@@ -184,7 +184,7 @@ impl MetadataCache {
 }
 
 /// The capacity of a hash table that fits in `bytes`: a power-of-two slot count, at a load factor of 7/8.
-fn entries_in(bytes: usize) -> usize {
+fn capacity_for(bytes: usize) -> usize {
     match bytes / SLOT_BYTES {
         0 => 0,
         slots => (1 << slots.ilog2()) / 8 * 7,

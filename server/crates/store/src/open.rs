@@ -27,12 +27,12 @@ pub fn open(engine: SharedEngine, options: StoreOptions) -> Result<(Applier, Rea
         Some(stored) => StoreState::decode(&stored)?,
         None => StoreState::new(),
     };
-    let collected = match engine.get_row(Table::Meta, &GC_PROGRESS_ROW)? {
+    let gc_progress = match engine.get_row(Table::Meta, &GC_PROGRESS_ROW)? {
         Some(stored) => GcProgress::decode(&stored)?,
         None => GcProgress::new(),
     };
     spill::roll_back(&*engine, state.revision)?;
-    check_state(&engine, &state, &collected)?;
+    check_state(&engine, &state, &gc_progress)?;
     let (counts, counts_are_complete) = load_counts(&engine, state.revision)?;
     let leases = load_leases(&engine)?;
     let shared = Arc::new(Shared {
@@ -40,11 +40,11 @@ pub fn open(engine: SharedEngine, options: StoreOptions) -> Result<(Applier, Rea
         counts: RwLock::new(counts),
         revision: AtomicI64::new(state.revision),
         compact_revision: AtomicI64::new(state.compact_revision),
-        finished_compact_revision: AtomicI64::new(collected.finished),
+        finished_compact_revision: AtomicI64::new(gc_progress.finished),
         last_deletion: AtomicI64::new(state.revision),
         preload_prev_kv: AtomicBool::new(false),
         bytes_added: AtomicI64::new(state.bytes_added),
-        bytes_removed: AtomicI64::new(collected.bytes_removed),
+        bytes_removed: AtomicI64::new(gc_progress.bytes_removed),
         garbage: Mutex::new(GcState {
             sizes_bytes_max: options.metadata_cache_bytes / 2,
             window: None,
@@ -62,7 +62,7 @@ pub fn open(engine: SharedEngine, options: StoreOptions) -> Result<(Applier, Rea
 fn check_state(
     engine: &SharedEngine,
     state: &StoreState,
-    collected: &GcProgress,
+    gc_progress: &GcProgress,
 ) -> Result<(), EngineError> {
     let mut unexpected = None;
     let from = Revision::new(state.revision + 1, 0);
@@ -78,10 +78,10 @@ fn check_state(
             state.revision
         ));
     }
-    if state.compact_revision > state.revision || collected.finished > state.compact_revision {
+    if state.compact_revision > state.revision || gc_progress.finished > state.compact_revision {
         return corrupt(format!(
             "compaction to {} (finished: {}) is ahead of revision {}",
-            state.compact_revision, collected.finished, state.revision
+            state.compact_revision, gc_progress.finished, state.revision
         ));
     }
     Ok(())

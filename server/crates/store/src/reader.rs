@@ -381,7 +381,7 @@ impl Reader {
     ///
     /// # Errors
     /// [`EngineError`] if the read fails. Its variants say how to recover.
-    pub fn hash_of_compaction(&self, previous: i64, revision: i64) -> Result<u32, EngineError> {
+    pub fn compaction_hash(&self, previous: i64, revision: i64) -> Result<u32, EngineError> {
         let finished = self.finished_compact_revision();
         let purpose = hash::HashPurpose::Compaction;
         hash::hash_at(&*self.shared.engine, revision, previous, finished, purpose)

@@ -26,7 +26,8 @@ use metastore_proto::{EncodedKeyValue, KeyValue, Term};
 use crate::response::{CommandResponse, CommandResult};
 
 pub use check_engine::{
-    check_engine, check_old_reads, check_read_before_publication, check_wrong_key_counts, execute,
+    check_engine, check_historical_reads, check_read_before_publication, check_wrong_key_counts,
+    execute,
 };
 pub use random_commands::{KeyDistribution, RandomCommands};
 

@@ -70,7 +70,7 @@ pub(crate) fn write(
             encode_varint(revision.sub as u64, payload);
             payload.push(u8::from(tombstone));
             put_bytes(payload, &record.encode());
-            frames.close_when_full()?;
+            frames.close_if_full()?;
         }
         match last {
             Some(last) => from = Bound::Excluded(last),
@@ -86,7 +86,7 @@ pub(crate) fn write(
             let payload = frames.open(&[KIND_ROWS, table as u8]);
             put_bytes(payload, key);
             put_bytes(payload, value);
-            frames.close_when_full()?;
+            frames.close_if_full()?;
         }
         frames.close()?;
     }
@@ -110,7 +110,7 @@ pub(crate) fn read(
     mut before_frame: impl FnMut(&mut Rows, usize),
 ) -> Result<Rows, EngineError> {
     let path = directory.join(FILE_NAME);
-    let file = File::open(&path).map_err(read_failed(&path))?;
+    let file = File::open(&path).map_err(read_error(&path))?;
     let mut reader = Reader { file: BufReader::new(file), path: &path, offset: 0 };
     let mut rows = Rows::default();
     let mut magic = [0; MAGIC.len()];
@@ -122,7 +122,7 @@ pub(crate) fn read(
                 path.display()
             )));
         }
-        return Err(reader.damaged("invalid magic number"));
+        return Err(reader.corrupt("invalid magic number"));
     }
     let mut entries = 0;
     let mut table_rows = 0;
@@ -143,13 +143,13 @@ pub(crate) fn read(
                 let counts = (decode_varint(&mut payload), decode_varint(&mut payload));
                 return match counts {
                     (Ok(e), Ok(r)) if (e, r) == (entries, table_rows) => reader.expect_eof(rows),
-                    _ => Err(reader.damaged("frames are missing")),
+                    _ => Err(reader.corrupt("frames are missing")),
                 };
             }
             _ => None,
         };
         if parsed.is_none() {
-            return Err(reader.damaged("a frame with a valid checksum is malformed"));
+            return Err(reader.corrupt("a frame with a valid checksum is malformed"));
         }
     }
 }
@@ -225,7 +225,7 @@ fn io_error<'a>(verb: &'a str, path: &'a Path) -> impl FnOnce(std::io::Error) ->
     move |source| EngineError::Io { context: format!("cannot {verb} {}", path.display()), source }
 }
 
-fn read_failed(path: &Path) -> impl FnOnce(std::io::Error) -> EngineError {
+fn read_error(path: &Path) -> impl FnOnce(std::io::Error) -> EngineError {
     const EIO: i32 = 5;
     move |error| {
         if error.kind() == std::io::ErrorKind::NotFound || error.raw_os_error() == Some(EIO) {
@@ -251,7 +251,7 @@ impl FrameWriter<'_> {
         &mut self.payload
     }
 
-    fn close_when_full(&mut self) -> Result<(), EngineError> {
+    fn close_if_full(&mut self) -> Result<(), EngineError> {
         if self.payload.len() >= FRAME_BYTES { self.close() } else { Ok(()) }
     }
 
@@ -292,12 +292,12 @@ impl Reader<'_> {
         let [a, b, c, d, checksum @ ..] = header;
         let length = u32::from_le_bytes([a, b, c, d]) as usize;
         if length > FRAME_BYTES_MAX {
-            return Err(self.damaged("a frame exceeds the maximum length"));
+            return Err(self.corrupt("a frame exceeds the maximum length"));
         }
         let mut payload = vec![0; length];
         self.read_exact(&mut payload)?;
         if crc32c::crc32c(&payload) != u32::from_le_bytes(checksum) {
-            return Err(self.damaged("checksum mismatch"));
+            return Err(self.corrupt("checksum mismatch"));
         }
         Ok(payload.into())
     }
@@ -306,8 +306,8 @@ impl Reader<'_> {
         let mut rest = [0];
         match self.file.read(&mut rest) {
             Ok(0) => Ok(rows),
-            Ok(_) => Err(self.damaged("trailing bytes")),
-            Err(error) => Err(read_failed(self.path)(error)),
+            Ok(_) => Err(self.corrupt("trailing bytes")),
+            Err(error) => Err(read_error(self.path)(error)),
         }
     }
 
@@ -318,13 +318,13 @@ impl Reader<'_> {
                 Ok(())
             }
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
-                Err(self.damaged("unexpected end of file"))
+                Err(self.corrupt("unexpected end of file"))
             }
-            Err(error) => Err(read_failed(self.path)(error)),
+            Err(error) => Err(read_error(self.path)(error)),
         }
     }
 
-    fn damaged(&self, reason: &str) -> EngineError {
+    fn corrupt(&self, reason: &str) -> EngineError {
         EngineError::Corrupt(format!(
             "the snapshot file {} is damaged near byte {}: {reason}",
             self.path.display(),

@@ -29,7 +29,7 @@ fn compact(applier: &mut Applier, revision: i64) {
     execute(applier, Request::Compaction(request));
 }
 
-fn everything() -> RangeRequest {
+fn all_keys() -> RangeRequest {
     RangeRequest { key: b"\0"[..].into(), range_end: b"\0"[..].into(), ..RangeRequest::default() }
 }
 
@@ -58,10 +58,7 @@ fn a_checkpoint_restores_the_same_store() {
     assert_eq!(after.revision(), 3001);
     assert_eq!(after.hash().expect("hash"), before.hash().expect("hash"));
     assert_eq!(after.hash_kv(1500).expect("hash"), before.hash_kv(1500).expect("hash"));
-    assert_eq!(
-        after.range(&everything()).expect("range"),
-        before.range(&everything()).expect("range")
-    );
+    assert_eq!(after.range(&all_keys()).expect("range"), before.range(&all_keys()).expect("range"));
     let (old, new) = (before.engine().size(), after.engine().size());
     assert_eq!(new.expect("size"), old.expect("size"));
     let member = after.get_row(Table::Members, b"m").expect("row");

@@ -7,15 +7,15 @@ use metastore_mutations::{seed, seeds};
 use metastore_proto::Term;
 use metastore_proto::etcdserverpb::response_op::Response;
 use metastore_store::reference_model::{
-    KeyDistribution, RandomCommands, check_engine, check_old_reads, check_read_before_publication,
-    check_wrong_key_counts,
+    KeyDistribution, RandomCommands, check_engine, check_historical_reads,
+    check_read_before_publication, check_wrong_key_counts,
 };
 use metastore_store::{CommandResponse, MemoryEngine, StoreOptions, open};
 
-fn check(shape: KeyDistribution, runs: u64, steps: usize) {
+fn check(distribution: KeyDistribution, runs: u64, steps: usize) {
     for seed in seeds(runs).with_regressions(&[10574899296831887561]) {
         let engine = Arc::new(MemoryEngine::new());
-        check_engine(engine, seed, shape, steps);
+        check_engine(engine, seed, distribution, steps);
     }
 }
 
@@ -46,7 +46,7 @@ fn wrong_key_counts_are_rebuilt() {
 
 #[test]
 fn old_revisions_of_a_long_history_are_read_correctly() {
-    check_old_reads(Arc::new(MemoryEngine::new()), seed());
+    check_historical_reads(Arc::new(MemoryEngine::new()), seed());
 }
 
 #[test]

@@ -168,14 +168,14 @@ impl Keys {
         Ok(Self::Asymmetric { scheme, private, public })
     }
 
-    /// Signs `text`. Returns `None` without a private key.
-    fn sign(&self, text: &str) -> Option<Vec<u8>> {
+    /// Signs `message`. Returns `None` without a private key.
+    fn sign(&self, message: &str) -> Option<Vec<u8>> {
         match self {
-            Self::Hmac(key) => Some(hmac::sign(key, text.as_bytes()).as_ref().to_vec()),
+            Self::Hmac(key) => Some(hmac::sign(key, message.as_bytes()).as_ref().to_vec()),
             Self::Asymmetric { scheme, private, .. } => {
                 let signer = private.as_ref()?.choose_scheme(&[*scheme])?;
                 let signature = signer
-                    .sign(text.as_bytes())
+                    .sign(message.as_bytes())
                     .inspect_err(|error| tracing::error!(%error, "failed to sign a JWT token"))
                     .ok()?;
                 match ecdsa::scalar_bytes(*scheme) {
@@ -186,16 +186,16 @@ impl Keys {
         }
     }
 
-    fn verify(&self, text: &str, signature: &[u8]) -> bool {
+    fn verify(&self, message: &str, signature: &[u8]) -> bool {
         match self {
-            Self::Hmac(key) => hmac::verify(key, text.as_bytes(), signature).is_ok(),
+            Self::Hmac(key) => hmac::verify(key, message.as_bytes(), signature).is_ok(),
             Self::Asymmetric { scheme, public, .. } => {
                 let sequence = match ecdsa::scalar_bytes(*scheme) {
                     Some(bytes) if signature.len() != 2 * bytes => return false,
                     Some(_) => ecdsa::to_der(signature),
                     None => signature.to_vec(),
                 };
-                public.verify_signature(*scheme, text.as_bytes(), &sequence)
+                public.verify_signature(*scheme, message.as_bytes(), &sequence)
             }
         }
     }
@@ -243,9 +243,9 @@ impl JwtProvider {
     fn sign_claims(&self, claims: &serde_json::Value) -> Option<String> {
         let header = json!({"alg": self.method, "typ": "JWT"});
         let [header, claims] = [&header, claims].map(|part| BASE64.encode(part.to_string()));
-        let text = format!("{header}.{claims}");
-        let signature = BASE64.encode(self.keys.sign(&text)?);
-        Some(format!("{text}.{signature}"))
+        let message = format!("{header}.{claims}");
+        let signature = BASE64.encode(self.keys.sign(&message)?);
+        Some(format!("{message}.{signature}"))
     }
 
     /// Verifies a token and returns its identity, or `None` if it is invalid or expired.
@@ -265,14 +265,14 @@ impl JwtProvider {
 
     /// Verifies a token's signature and validity period, and returns its claims.
     fn claims(&self, token: &str) -> Result<Claims, JwtError> {
-        let (text, signature) = token.rsplit_once('.').ok_or(JwtError::NoSignature)?;
-        let (header, claims) = text.split_once('.').ok_or(JwtError::NoClaims)?;
+        let (message, signature) = token.rsplit_once('.').ok_or(JwtError::NoSignature)?;
+        let (header, claims) = message.split_once('.').ok_or(JwtError::NoClaims)?;
         let decode = |part: &str| BASE64.decode(part).map_err(JwtError::Base64);
         let header: Header = serde_json::from_slice(&decode(header)?)?;
         if header.alg != self.method {
             return Err(JwtError::Algorithm(header.alg));
         }
-        if !self.keys.verify(text, &decode(signature)?) {
+        if !self.keys.verify(message, &decode(signature)?) {
             return Err(JwtError::Signature);
         }
         let claims: Claims = serde_json::from_slice(&decode(claims)?)?;

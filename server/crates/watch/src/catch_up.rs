@@ -154,7 +154,7 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
         groups: Vec::new(),
         index: RangeIndex::new(),
     };
-    let mut group_of = HashMap::new();
+    let mut plan_groups = HashMap::new();
     core.catch_up.end_turn();
     for key in core.catch_up.watchers_between(from, to + 1) {
         let Watcher { state, group, .. } = core.watchers[key];
@@ -167,7 +167,7 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
             continue;
         }
         core.watchers[key].state = WatcherState::Reading { next, ticket };
-        let group = *group_of
+        let group = *plan_groups
             .entry(group)
             .or_insert_with(|| plan.add_group(core.groups[group].selector.clone(), next));
         plan.watchers.push(PlanWatcher { watcher: key, ticket, next, group });

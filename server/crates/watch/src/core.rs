@@ -121,7 +121,7 @@ pub(crate) struct Core {
     pub(crate) ring: RevisionRing,
     pub(crate) watchers: SlotMap<WatcherKey, Watcher>,
     pub(crate) groups: SlotMap<GroupKey, Group>,
-    group_of: HashMap<Selector, GroupKey>,
+    group_by_selector: HashMap<Selector, GroupKey>,
     /// The groups that have synced watchers, by key range.
     index: RangeIndex<GroupKey>,
     streams: HashMap<StreamId, StreamState>,
@@ -159,7 +159,7 @@ impl Core {
             dispatched_revision,
             watchers: SlotMap::with_key(),
             groups: SlotMap::with_key(),
-            group_of: HashMap::new(),
+            group_by_selector: HashMap::new(),
             index: RangeIndex::new(),
             streams: HashMap::new(),
             next_stream: 0,
@@ -267,7 +267,7 @@ impl Core {
         stream.queue.push_control(created, &mut self.wakers);
 
         let start = request.start_revision;
-        let previous = selector.prev_kv;
+        let prev_kv = selector.prev_kv;
         let group = self.join_group(selector);
         let watcher = self.watchers.insert(Watcher {
             stream: stream_id,
@@ -284,7 +284,7 @@ impl Core {
         if let Some(stream) = self.streams.get_mut(&stream_id) {
             stream.watchers.insert(watch_id, watcher);
         }
-        if previous {
+        if prev_kv {
             self.add_prev_kv_watcher();
         }
         self.start_watcher(watcher, start, visible);
@@ -563,7 +563,7 @@ impl Core {
     // Watcher state transitions.
 
     fn join_group(&mut self, selector: Selector) -> GroupKey {
-        let key = match self.group_of.get(&selector) {
+        let key = match self.group_by_selector.get(&selector) {
             Some(key) => *key,
             None => {
                 let key = self.groups.insert(Group {
@@ -572,7 +572,7 @@ impl Core {
                     watchers: 0,
                     builder: ChunkBuilder::default(),
                 });
-                self.group_of.insert(selector, key);
+                self.group_by_selector.insert(selector, key);
                 key
             }
         };
@@ -586,7 +586,7 @@ impl Core {
         if group.watchers == 0
             && let Some(group) = self.groups.remove(key)
         {
-            self.group_of.remove(&group.selector);
+            self.group_by_selector.remove(&group.selector);
         }
     }
 
@@ -823,14 +823,14 @@ impl<'a> EventEncoder<'a> {
 
     pub(crate) fn get(
         &mut self,
-        previous: bool,
+        prev_kv: bool,
         history: &dyn History,
     ) -> Result<Bytes, EngineError> {
         let event = self.event;
         let has_previous = !event.created
             && !event.previous.is_none()
             && event.revision.main > self.compact_revision;
-        if !previous || !has_previous {
+        if !prev_kv || !has_previous {
             let plain = self.plain.get_or_insert_with(|| encode(event, None));
             return Ok(plain.clone());
         }

@@ -104,13 +104,13 @@ impl Hub {
         loop {
             {
                 let mut signal = self.shared.catch_up.lock();
-                while !signal.work && signal.drained.is_empty() && !signal.closed {
+                while !signal.has_work && signal.drained.is_empty() && !signal.closed {
                     self.shared.catch_up_wake.wait(&mut signal);
                 }
                 if signal.closed {
                     return Ok(());
                 }
-                signal.work = false;
+                signal.has_work = false;
             }
             while self.catch_up_step().inspect_err(|_| self.close())? {
                 if self.shared.catch_up.lock().closed {

@@ -112,8 +112,8 @@ impl Inbox {
         }
         match state.first_dropped_revision.take() {
             None => taken.covered_revision = state.published,
-            Some(first_lost) => {
-                taken.covered_revision = first_lost - 1;
+            Some(first_dropped) => {
+                taken.covered_revision = first_dropped - 1;
                 taken.resume_at = Some(state.published);
             }
         }

@@ -16,7 +16,7 @@ pub(crate) struct Shared {
 
 #[derive(Default)]
 pub(crate) struct CatchUpSignal {
-    pub(crate) work: bool,
+    pub(crate) has_work: bool,
     pub(crate) drained: Vec<StreamId>,
     pub(crate) closed: bool,
 }
@@ -33,14 +33,14 @@ impl Shared {
             waker.wake();
         }
         if needs_catch_up {
-            self.catch_up.lock().work = true;
+            self.catch_up.lock().has_work = true;
             self.catch_up_wake.notify_one();
         }
         result
     }
 
     /// Reports that a stream with paused watchers has drained.
-    pub(crate) fn drained(&self, stream: StreamId) {
+    pub(crate) fn notify_drained(&self, stream: StreamId) {
         self.catch_up.lock().drained.push(stream);
         self.catch_up_wake.notify_one();
     }

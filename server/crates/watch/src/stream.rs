@@ -109,7 +109,7 @@ impl Stream {
         match self.control.queue.take_next(&mut self.taken, context) {
             Poll::Ready(Some((output, drained))) => {
                 if drained {
-                    self.control.shared.drained(self.control.id);
+                    self.control.shared.notify_drained(self.control.id);
                 }
                 Poll::Ready(Some(output))
             }

@@ -767,12 +767,12 @@ fn changes_are_batched_only_if_all_watchers_accept_it() {
     let hub = store.hub.clone();
     let thread = std::thread::spawn(move || hub.run());
     // The hub may take the changes that it finds at startup before it starts batching.
-    let paused = (0..100).any(|_| {
+    let is_batching = (0..100).any(|_| {
         store.put("k", "batched");
         std::thread::sleep(Duration::from_millis(20));
         batched.all().is_empty()
     });
-    assert!(paused);
+    assert!(is_batching);
     store.put("k", &"ends the batching delay. ".repeat(20_000));
     while batched.wait_next(timeout).header.unwrap().revision < store.revision() {}
 

@@ -224,7 +224,7 @@ async fn connect(options: &Options) -> anyhow::Result<Cluster> {
         tls: dial_tls(options)?,
         keepalive_time: options.dial_keepalive_time,
         keepalive_timeout: options.dial_keepalive_timeout,
-        pings_while_idle: options.permit_without_stream,
+        keepalive_while_idle: options.permit_without_stream,
         send_bytes_max: limit(options.max_send_bytes, defaults.send_bytes_max),
         receive_bytes_max: limit(options.max_recv_bytes, defaults.receive_bytes_max),
         ..defaults

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use metastore_proto::internal::MirrorState as Record;
+use metastore_proto::internal::MirrorState;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -55,7 +55,7 @@ impl StallDetector {
     }
 
     /// Decides whether the mirror is stalled. Call this periodically, and on each new mirror state or health report.
-    pub(super) fn evaluate(&self, record: Option<&Record>, now: Instant) {
+    pub(super) fn evaluate(&self, record: Option<&MirrorState>, now: Instant) {
         let detected = record.filter(|record| is_source_authoritative(record)).and_then(|record| {
             let is_permanent = !record.permanent_error.is_empty();
             let reason = match &*self.report.lock() {
@@ -95,10 +95,10 @@ mod tests {
     #[test]
     fn the_mirror_is_stalled_without_a_healthy_report() {
         let stall_detector = StallDetector::default();
-        let mut record = Record::default();
+        let mut record = MirrorState::default();
         let start = Instant::now();
         let late = start + REPORT_TTL_MIN;
-        let reason = |record: &Record, now| {
+        let reason = |record: &MirrorState, now| {
             stall_detector.evaluate(Some(record), now);
             stall_detector.stall().map(|stall| stall.reason)
         };
@@ -119,7 +119,7 @@ mod tests {
     fn infrequent_reports_stay_valid_longer() {
         let stall_detector = StallDetector::default();
         let keeps_up = |now| {
-            stall_detector.evaluate(Some(&Record::default()), now);
+            stall_detector.evaluate(Some(&MirrorState::default()), now);
             stall_detector.stall().is_none()
         };
         let start = Instant::now();

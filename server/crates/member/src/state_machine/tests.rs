@@ -381,12 +381,12 @@ fn the_last_mirrored_revision_is_published_only_once_readable() {
         batch.execute(command, Term(1), LogIndex(index), false).unwrap();
     }
     assert!(state.mirror.is_authoritative());
-    let mut last = std::pin::pin!(state.mirror.until_published(2));
+    let mut last = std::pin::pin!(state.mirror.wait_for_revision(2));
     assert_eq!(last.as_mut().now_or_never(), None);
     batch.commit().unwrap().publish();
     assert_eq!(last.now_or_never(), Some(true));
     assert_eq!(state.reader().revision(), 2);
-    let later = state.mirror.until_published(3);
+    let later = state.mirror.wait_for_revision(3);
     assert_eq!(later.now_or_never(), Some(false));
 }
 

@@ -131,7 +131,7 @@ pub fn scan_latest(
         engine
             .scan_latest(range, direction, RowParts::All, &mut |key, row| {
                 scanned.push((Bytes::copy_from_slice(key), row));
-                break_at(scanned.len() == limit)
+                break_if(scanned.len() == limit)
             })
             .expect("the scan succeeds");
     }
@@ -169,7 +169,7 @@ pub fn scan_rows(
     scanned
 }
 
-pub fn break_at(end: bool) -> ControlFlow<()> {
+pub fn break_if(end: bool) -> ControlFlow<()> {
     if end { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
 }
 

@@ -47,7 +47,7 @@ pub fn check_engine(engine: SharedEngine, seed: u64, distribution: KeyDistributi
             run.reader.set_preload_prev_kv(run.preload_prev_kv);
         }
     }
-    run.check_collected();
+    run.check_after_gc();
 }
 
 /// Checks that a read between writing and publishing a batch sees the old state, even if the batch deletes a key,
@@ -143,7 +143,7 @@ pub fn check_wrong_key_counts(engine: SharedEngine) {
 ///
 /// # Panics
 /// At the first wrong response.
-pub fn check_old_reads(engine: SharedEngine, seed: u64) {
+pub fn check_historical_reads(engine: SharedEngine, seed: u64) {
     let mut random = RandomCommands::new(seed, KeyDistribution::Narrow);
     let (mut applier, reader) =
         open(engine.clone(), StoreOptions::default()).expect("an empty store opens");
@@ -502,7 +502,7 @@ impl Run {
     }
 
     /// After all garbage is collected the engine holds exactly the model's records.
-    fn check_collected(&mut self) {
+    fn check_after_gc(&mut self) {
         while self.reader.collect_garbage_step(7).expect("the engine works") {}
         assert_eq!(self.reader.finished_compact_revision(), self.model.compact_revision());
         let mut remaining = Vec::new();

@@ -176,9 +176,9 @@ fn counter_delta(metric: PerfMetric, action: impl FnOnce()) -> u64 {
     PerfContext::default().metric(metric) - before
 }
 
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(120);
-    while !holds() {
+    while !condition() {
         assert!(Instant::now() < deadline, "timed out: {what}");
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -195,7 +195,7 @@ fn incompressible(length: usize) -> Vec<u8> {
     std::iter::repeat_with(next).flatten().take(length).collect()
 }
 
-fn table_files(directory: &Path) -> Vec<(std::ffi::OsString, u64)> {
+fn sst_files(directory: &Path) -> Vec<(std::ffi::OsString, u64)> {
     let entries = std::fs::read_dir(directory).unwrap().flatten();
     let tables = entries
         .filter(|entry| entry.path().extension().is_some_and(|extension| extension == "sst"));
@@ -207,7 +207,7 @@ fn table_files(directory: &Path) -> Vec<(std::ffi::OsString, u64)> {
 }
 
 fn file_bytes(directory: &Path) -> u64 {
-    table_files(directory).iter().map(|(_, bytes)| bytes).sum()
+    sst_files(directory).iter().map(|(_, bytes)| bytes).sum()
 }
 
 #[test]
@@ -348,14 +348,14 @@ fn the_count_at_an_old_revision_reads_neither_the_range_nor_the_history() {
 fn filtered_and_sorted_ranges_load_only_returned_values() {
     on_both_engines(|engine, mut store| {
         store.put_all("pod", 0..200, &[0; 4096]);
-        let nothing = RangeRequest { min_mod_revision: 1000, ..list("pod") };
+        let no_matches = RangeRequest { min_mod_revision: 1000, ..list("pod") };
         let newest = RangeRequest {
             limit: 10,
             sort_target: SortTarget::Mod.into(),
             sort_order: SortOrder::Descend.into(),
             ..list("pod")
         };
-        for (request, returned) in [(nothing, 0), (newest, 10)] {
+        for (request, returned) in [(no_matches, 0), (newest, 10)] {
             let (response, work) = engine.measure(|| store.reader.range(&request).unwrap());
             assert_eq!((response.kvs.len(), response.count), (returned, 200));
             assert!(response.kvs.iter().all(|pair| pair.0.len() > 4096));
@@ -567,9 +567,9 @@ fn defragmentation_skips_clean_tables_and_the_size_covers_all_files() {
         engine.flush().unwrap();
     };
     put_all(&mut store);
-    let files = table_files(directory.path());
+    let files = sst_files(directory.path());
     engine.compact_files().unwrap();
-    assert_eq!(table_files(directory.path()), files);
+    assert_eq!(sst_files(directory.path()), files);
     let size = store.reader.size().unwrap();
     assert!(size.physical_bytes >= file_bytes(directory.path()), "{size:?}");
     assert!(size.used_bytes * 10 > size.physical_bytes * 9, "{size:?}");
