@@ -58,7 +58,7 @@ docs: ## build the documentation as a site with search, into target/book
 
 .PHONY: format-fixtures
 format-fixtures: ## regenerate the on-disk compatibility fixtures; only after a deliberate format change
-	@$(ENVIRONMENT); METASTORE_RENEW_FIXTURES=1 cargo test --workspace --test members -- --ignored formats::write
+	@$(ENVIRONMENT); METASTORE_UPDATE_FIXTURES=1 cargo test --workspace --test members -- --ignored formats::write
 
 .PHONY: soak
 soak: ## run all tests repeatedly, with a fresh seed in each round: ROUNDS=20

@@ -73,7 +73,7 @@ tests:
       - eval_time: 40m
         expr: *firing
         exp_samples:
-          - {labels: '{alertname="MetaStoreOperatorFails"}', value: 1}
+          - {labels: '{alertname="MetaStoreOperatorReconcileErrors"}', value: 1}
   - name: clusters of one name have all members, one of three, and none
     interval: 1m
     input_series:

@@ -10,7 +10,7 @@ groups:
         annotations:
           summary: 'No MetaStore operator is running as leader, or Prometheus is not scraping it. No MetaStoreCluster alert can fire.'
           runbook: docs/runbooks.md#the-operator-is-absent
-      - alert: MetaStoreOperatorFails
+      - alert: MetaStoreOperatorReconcileErrors
         expr: 'sum(increase(metastore_operator_reconcile_duration_seconds_count{outcome="failure"}[15m])) > 20'
         for: 15m
         labels:

@@ -79,7 +79,7 @@ tests:
         values: "0x18 1x12"
     alert_rule_test:
       - eval_time: 25m
-        alertname: MetaStoreRequestsFail
+        alertname: MetaStoreRequestsFailing
         exp_alerts:
           - exp_labels:
               severity: critical
@@ -133,7 +133,7 @@ tests:
               description: Free space or raise --quota-backend-bytes, and then disarm the alarm. It does not clear automatically.
               runbook: docs/runbooks.md#low-space
       - eval_time: 2m
-        alertname: MetaStoreDataDiffers
+        alertname: MetaStoreDataInconsistent
         exp_alerts: []
   - name: two disks of three are nearly full, and one of these has room for the whole quota
     interval: 1m
@@ -271,7 +271,7 @@ tests:
         values: "0x5 1x90"
     alert_rule_test:
       - eval_time: 10m
-        alertname: MetaStoreHashesDiffer
+        alertname: MetaStoreHashMismatch
         exp_alerts:
           - exp_labels: {severity: critical, job: metastore, instance: a}
             exp_annotations:
@@ -287,7 +287,7 @@ tests:
               description: Its disk or that of the leader is failing.
               runbook: docs/runbooks.md#rejected-snapshots
       - eval_time: 80m
-        alertname: MetaStoreHashesDiffer
+        alertname: MetaStoreHashMismatch
         exp_alerts: []
       - eval_time: 80m
         alertname: MetaStoreSnapshotsRejected
@@ -335,9 +335,9 @@ tests:
       - eval_time: 10m
         expr: *firing
         exp_samples:
-          - {labels: '{alertname="MetaStoreLeaderChangesOften",job="metastore"}', value: 1}
+          - {labels: '{alertname="MetaStoreFrequentLeaderChanges",job="metastore"}', value: 1}
           - {labels: '{alertname="MetaStoreStorageRepaired",job="metastore",instance="a"}', value: 1}
-          - {labels: '{alertname="MetaStoreHashesDiffer",job="metastore",instance="a"}', value: 1}
+          - {labels: '{alertname="MetaStoreHashMismatch",job="metastore",instance="a"}', value: 1}
           - {labels: '{alertname="MetaStoreSnapshotsRejected",job="metastore",instance="a"}', value: 1}
       - eval_time: 13m
         expr: *firing
@@ -373,8 +373,8 @@ tests:
         expr: *firing
         exp_samples:
           - {labels: '{alertname="MetaStoreHeartbeatsLate",job="metastore",instance="a"}', value: 1}
-          - {labels: '{alertname="MetaStoreFollowerLags",job="metastore",instance="a"}', value: 1}
-          - {labels: '{alertname="MetaStoreProposalsFail",job="metastore",instance="a"}', value: 1}
+          - {labels: '{alertname="MetaStoreFollowerLagging",job="metastore",instance="a"}', value: 1}
+          - {labels: '{alertname="MetaStoreProposalsFailing",job="metastore",instance="a"}', value: 1}
           - {labels: '{alertname="MetaStoreSlowWatchers",job="metastore",instance="a"}', value: 1}
           - {labels: '{alertname="MetaStoreApplyBacklog",job="metastore",instance="a"}', value: 1}
           - {labels: '{alertname="MetaStoreFewFileDescriptorsLeft",job="metastore",instance="a"}', value: 1}
@@ -427,7 +427,7 @@ tests:
         expr: *firing
         exp_samples:
           - {labels: '{alertname="MetaStoreNearlyFull",job="metastore",instance="a"}', value: 1}
-          - {labels: '{alertname="MetaStoreFillsUp",job="metastore",instance="b"}', value: 1}
+          - {labels: '{alertname="MetaStoreFillingUp",job="metastore",instance="b"}', value: 1}
   - name: a mirror stalls, and the data of a member differs
     interval: 1m
     input_series:
@@ -443,4 +443,4 @@ tests:
         expr: *firing
         exp_samples:
           - {labels: '{alertname="MetaStoreMirrorStalled",job="metastore",instance="a"}', value: 1}
-          - {labels: '{alertname="MetaStoreDataDiffers",job="metastore",server_id="1"}', value: 1}
+          - {labels: '{alertname="MetaStoreDataInconsistent",job="metastore",server_id="1"}', value: 1}

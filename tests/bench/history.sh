@@ -73,10 +73,10 @@ is_cache_loaded() { put --rate 100 --seconds 1 && grep 'previous values' "$work/
 # Prints the CPU time of each member so far.
 ticks() { for member in "${members[@]}"; do awk '{ print $14 + $15 }' "/proc/$member/stat"; done | jq --slurp --compact-output .; }
 
-# cost OTHER-WATCHES CACHE-BYTES LOAD-OPTION…: prints a row. The other watches mimic API servers, one per member.
+# measure_overhead OTHER-WATCHES CACHE-BYTES LOAD-OPTION…: prints a row. The other watches mimic API servers, one per member.
 # The archiver watches one follower, and its cost is that follower's extra CPU time compared with the other
 # follower. Separate runs with and without an archiver would be too noisy.
-cost() {
+measure_overhead() {
     local other=$1 cache=$2 number round watched before
     shift 2
     start_cluster
@@ -104,8 +104,8 @@ puts() {
     # The archiver's default cache size, and a size too small to cache any key.
     for cache in $((128 << 20)) 1; do
         for other in yes no; do
-            cost "$other" "$cache" --rate 500
-            cost "$other" "$cache" --clients 256
+            measure_overhead "$other" "$cache" --rate 500
+            measure_overhead "$other" "$cache" --clients 256
         done
     done
 }
@@ -119,8 +119,8 @@ outage() {
         "$versitygw" --quiet --access=access --secret=secret-secret --port=127.0.0.1:23890 posix "$work/s3" >>"$work/s3.log" 2>&1 &
         s3_pid=$!
     }
-    # minutes COUNT TEXT: runs COUNT minutes of puts, and compacts after each minute.
-    minutes() {
+    # run_puts COUNT TEXT: runs COUNT minutes of puts, and compacts after each minute.
+    run_puts() {
         for minute in $(seq "$1"); do
             put --rate 500 --seconds 60 | jq --raw-output --arg text "$2, minute $minute" '"\($text): p99 \(.p99_us) µs, \(.errors) errors"'
             metastorectl compaction $(($(revision) - 1000)) >/dev/null
@@ -129,9 +129,9 @@ outage() {
     start_cluster
     start_s3
     ETCDCTL_ENDPOINTS=127.0.0.1:23892 start_archiver
-    minutes 2 "with S3"
+    run_puts 2 "with S3"
     stop "$s3_pid"
-    minutes 10 "without S3"
+    run_puts 10 "without S3"
     start_s3
     eventually is_archived
     metastore-history status --from="$bucket" --verify

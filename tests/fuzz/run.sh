@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs fuzz targets, each for SECONDS_EACH (default 600), one after the other: `tests/fuzz/run.sh [TARGET…]`.
+# Runs fuzz targets, each for SECONDS_PER_TARGET (default 600), one after the other: `tests/fuzz/run.sh [TARGET…]`.
 #
 # New inputs go to tests/fuzz/target/corpus. `MINIMISE=1` then merges the inputs with distinct coverage into
 # target/minimised. A failing input is saved in tests/fuzz/target/failures and stops the run.
@@ -16,10 +16,10 @@ for target in "${targets[@]}"; do
     seeds=corpus/$target
     new_inputs=target/corpus/$target
     mkdir -p "$seeds" "$new_inputs"
-    echo "fuzz: $target for ${SECONDS_EACH:-600} s"
+    echo "fuzz: $target for ${SECONDS_PER_TARGET:-600} s"
     dictionary=()
     [ ! -f "$target.dict" ] || dictionary=("-dict=$target.dict")
-    "$binaries/fuzz_$target" "${dictionary[@]}" -max_total_time="${SECONDS_EACH:-600}" -max_len=32768 -timeout=10 -rss_limit_mb=1024 \
+    "$binaries/fuzz_$target" "${dictionary[@]}" -max_total_time="${SECONDS_PER_TARGET:-600}" -max_len=32768 -timeout=10 -rss_limit_mb=1024 \
         -len_control=20 -entropic_scale_per_exec_time=1 -artifact_prefix="target/failures/$target-" -print_final_stats=1 "$new_inputs" "$seeds" \
         2>"target/$target.log" || { tail -n 40 "target/$target.log" >&2; exit 1; }
     grep -E "^stat::number_of_executed_units|cov:" "target/$target.log" | tail -n 2

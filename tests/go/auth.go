@@ -74,11 +74,11 @@ func authentication(ctx context.Context, c *check) {
 	denied := <-alice.Watch(ctx, c.prefix, clientv3.WithPrefix())
 	c.equal("watch is canceled", denied.Canceled, true)
 	c.equal("watch as alice", strings.Contains(fmt.Sprint(denied.Err()), "etcdserver: permission denied"), true)
-	watched := alice.Watch(ctx, c.prefix+"r1", clientv3.WithCreatedNotify())
-	c.equal("watch is created", (<-watched).Created, true)
+	watchChan := alice.Watch(ctx, c.prefix+"r1", clientv3.WithCreatedNotify())
+	c.equal("watch is created", (<-watchChan).Created, true)
 	_, err = root.Put(ctx, c.prefix+"r1", "3")
 	c.ok("put as root", err)
-	c.equal("events", len((<-watched).Events), 1)
+	c.equal("events", len((<-watchChan).Events), 1)
 
 	// Auth changes make tokens stale or invalid, and clients log in again automatically.
 	for round := range 3 {
@@ -132,14 +132,14 @@ func relogin(ctx context.Context, c *check) {
 	_, err = root.Put(ctx, c.prefix+"a", "first")
 	c.ok("put", err)
 	fmt.Println("READY")
-	until := time.After(c.duration)
+	deadline := time.After(c.duration)
 	for running := true; running; {
 		select {
-		case <-until:
+		case <-deadline:
 			running = false
 		case <-time.After(20 * time.Millisecond):
-			attempt, cancel := context.WithTimeout(ctx, time.Second)
-			_, err = root.Put(attempt, c.prefix+"a", "again")
+			callCtx, cancel := context.WithTimeout(ctx, time.Second)
+			_, err = root.Put(callCtx, c.prefix+"a", "again")
 			cancel()
 			// A restarting member may be unreachable, but must never treat the client as unauthenticated.
 			if errors.Is(err, rpctypes.ErrUserEmpty) || errors.Is(err, rpctypes.ErrInvalidAuthToken) {
@@ -164,8 +164,8 @@ func expiry(ctx context.Context, c *check) {
 	c.ok("login as root", err)
 	defer root.Close()
 
-	watched := root.Watch(ctx, c.prefix+"a", clientv3.WithCreatedNotify())
-	c.equal("watch is created", (<-watched).Created, true)
+	watchChan := root.Watch(ctx, c.prefix+"a", clientv3.WithCreatedNotify())
+	c.equal("watch is created", (<-watchChan).Created, true)
 	granted, err := root.Grant(ctx, 6)
 	c.ok("grant", err)
 	renewals, err := root.KeepAlive(ctx, granted.ID)
@@ -181,7 +181,7 @@ func expiry(ctx context.Context, c *check) {
 		time.Sleep(4 * time.Second)
 		_, err = root.Put(ctx, c.prefix+"a", "1")
 		c.ok("put after the token expired", err)
-		response := <-watched
+		response := <-watchChan
 		c.ok("watch after its token expired", response.Err())
 		c.equal("events", len(response.Events), 1)
 	}

@@ -94,9 +94,9 @@ func election(ctx context.Context, c *check) {
 	observer := concurrency.NewElection(newSession(c, 10), c.prefix+"seat")
 	_, err := observer.Leader(ctx)
 	c.fails("no leader yet", err, concurrency.ErrElectionNoLeader)
-	observing, stop := context.WithCancel(ctx)
+	observeCtx, stop := context.WithCancel(ctx)
 	defer stop()
-	observed := observer.Observe(observing)
+	observed := observer.Observe(observeCtx)
 
 	won := make(chan int)
 	resign := make(chan struct{})

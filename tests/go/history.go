@@ -72,7 +72,7 @@ type recorder struct {
 	writer *bufio.Writer
 }
 
-func (r *recorder) line(value any) {
+func (r *recorder) writeLine(value any) {
 	text, err := json.Marshal(value)
 	if err != nil {
 		fail("cannot encode %v: %v", value, err)
@@ -125,8 +125,8 @@ func history(ctx context.Context, c *check) {
 	next.Store(first)
 	watchCtx, stopWatching := context.WithCancel(ctx)
 	defer stopWatching()
-	watched := make(chan int, 1)
-	go func() { watched <- recordEvents(watchCtx, c, record, &next) }()
+	eventCount := make(chan int, 1)
+	go func() { eventCount <- recordEvents(watchCtx, c, record, &next) }()
 	go func() {
 		for {
 			record.flush()
@@ -142,7 +142,7 @@ func history(ctx context.Context, c *check) {
 			defer workers.Done()
 			w := worker{id: i, client: clients[i%historyClients], prefix: c.prefix, values: &values, clock: clk, known: map[string]int64{}}
 			for runCtx.Err() == nil {
-				record.line(w.runRandomOperation(ctx))
+				record.writeLine(w.runRandomOperation(ctx))
 				time.Sleep(historyInterval)
 			}
 		}()
@@ -158,8 +158,8 @@ func history(ctx context.Context, c *check) {
 		time.Sleep(historyInterval)
 	}
 	stopWatching()
-	c.count += <-watched
-	record.line(map[string]any{"type": "end"})
+	c.count += <-eventCount
+	record.writeLine(map[string]any{"type": "end"})
 	record.flush()
 	c.ok("close", file.Close())
 }
@@ -190,7 +190,7 @@ func recordEvents(ctx context.Context, c *check, record *recorder, next *atomic.
 			}
 			for _, event := range response.Events {
 				value, _ := strconv.ParseUint(string(event.Kv.Value), 10, 64)
-				record.line(watchEvent{
+				record.writeLine(watchEvent{
 					Type: "event", Revision: event.Kv.ModRevision, Key: string(event.Kv.Key), Value: value,
 					Created: event.IsCreate(), Deleted: event.Type == clientv3.EventTypeDelete,
 				})
@@ -219,11 +219,11 @@ func lastWrite(ctx context.Context, c *check, record *recorder, clk clock, value
 		o.End = clk.now()
 		if err == nil {
 			o.Revision = resp.Header.Revision
-			record.line(o)
+			record.writeLine(o)
 			return o.Revision
 		}
 		o.Error = err.Error()
-		record.line(o)
+		record.writeLine(o)
 		if ctx.Err() != nil {
 			fail("the store did not accept the last write: %v", err)
 		}

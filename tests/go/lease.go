@@ -70,7 +70,7 @@ func keepAlive(ctx context.Context, c *check) {
 		channels, ids = append(channels, channel), append(ids, granted.ID)
 	}
 	fmt.Println("READY")
-	until := time.After(c.duration)
+	deadline := time.After(c.duration)
 	renewals := 0
 	for running := true; running; {
 		for i, channel := range channels {
@@ -81,7 +81,7 @@ func keepAlive(ctx context.Context, c *check) {
 				}
 				c.equal("TTL", resp.TTL, 10)
 				renewals++
-			case <-until:
+			case <-deadline:
 				running = false
 			case <-time.After(10 * time.Millisecond):
 			}

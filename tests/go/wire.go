@@ -53,8 +53,8 @@ func wire(ctx context.Context, c *check) {
 		"":                healthpb.HealthCheckResponse_SERVING,
 		"etcdserverpb.KV": healthpb.HealthCheckResponse_SERVICE_UNKNOWN,
 	} {
-		watching, cancel := context.WithCancel(ctx)
-		stream, err := health.Watch(watching, &healthpb.HealthCheckRequest{Service: service})
+		watchCtx, cancel := context.WithCancel(ctx)
+		stream, err := health.Watch(watchCtx, &healthpb.HealthCheckRequest{Service: service})
 		c.ok("health watch", err)
 		resp, err := stream.Recv()
 		c.ok("watched health", err)

@@ -267,22 +267,22 @@ spec:
       containers: [{name: none, image: none}]
 FRONT
     apply "$work/front.yaml"
-    scheduled() { kubectl -n "$namespace" get pods --field-selector spec.nodeName=fake-node -o name | wc -l | tr -d ' '; }
-    eventually "three pods are created and scheduled" is 3 scheduled
+    count_scheduled_pods() { kubectl -n "$namespace" get pods --field-selector spec.nodeName=fake-node -o name | wc -l | tr -d ' '; }
+    eventually "three pods are created and scheduled" is 3 count_scheduled_pods
     eventually "the deployment is scaled" kubectl -n "$namespace" scale deployment front --replicas=1
     # There is no kubelet to terminate the node's pods.
     one_pod_left() {
         kubectl -n "$namespace" get pods -o jsonpath='{range .items[?(@.metadata.deletionTimestamp)]}{.metadata.name}{"\n"}{end}' |
             while read -r pod; do kubectl -n "$namespace" delete pod "$pod" --grace-period=0 --force >/dev/null 2>&1 || true; done
-        is 1 scheduled
+        is 1 count_scheduled_pods
     }
     eventually "one pod is left" one_pod_left
-    gone() {
+    delete_namespace() {
         kubectl delete namespace "$namespace" --wait=false >/dev/null 2>&1 || true
         kubectl -n "$namespace" delete pods --all --grace-period=0 --force >/dev/null 2>&1 || true
         [[ $(kubectl get namespace "$namespace" 2>&1) == *NotFound* ]]
     }
-    eventually "the namespace is gone" gone
+    eventually "the namespace is gone" delete_namespace
 }
 
 # Sums the API server's metric series that match a pattern.
@@ -358,11 +358,11 @@ until [ "$rounds" -gt 0 ] && [ "$SECONDS" -ge "$seconds_min" ]; do
     say "round $rounds: created, listed, watched, scheduled, scaled and deleted"
 done
 
-compacted() {
+is_compacted() {
     curl -sf ${client_tls[@]+"${client_tls[@]}"} "$(client_url 1)/metrics" |
         awk '$1 == "etcd_debugging_mvcc_compact_revision" { revision = $2 } END { exit !(revision > 1) }'
 }
-eventually "the API server has compacted" compacted
+eventually "the API server has compacted" is_compacted
 if grep -iE 'inconsisten|cache is out of sync' "$work/apiserver.log" >&2; then
     say "the API server found its cache inconsistent with the store"
     exit 1

@@ -15,7 +15,7 @@ compaction_interval=2m
 
 helm() { "$bin/helm" --kubeconfig="$work/kubeconfig" "$@"; }
 etcdctl() { "$etcd_bin/etcdctl" "$@"; }
-put() { kubectl apply -f - >/dev/null; }
+apply_stdin() { kubectl apply -f - >/dev/null; }
 
 # The following functions print manifests.
 # object API_VERSION/KIND NAMESPACE NAME FIELDS [METADATA]
@@ -89,7 +89,7 @@ recover() {
 }
 
 incident_namespace() {
-    { object v1/Namespace "" first && volume first-data Retain && claim first data && application first production; } | put
+    { object v1/Namespace "" first && volume first-data Retain && claim first data && application first production; } | apply_stdin
     record_state first
     kubectl delete namespace first --wait=false
     eventually "the namespace is gone" is_deleted first
@@ -98,7 +98,7 @@ incident_namespace() {
 
 # Helm deletes the Namespace last.
 incident_helm() {
-    volume second-data Retain | put
+    volume second-data Retain | apply_stdin
     { object v1/Namespace "" second && claim second data && application second production; } | chart second
     record_state second
     helm uninstall second
@@ -112,15 +112,15 @@ incident_crds() {
     { crd Certificate v1 && crd Issuer v1; } | chart issuer
     kubectl wait --for=condition=Established crd --all >/dev/null
     for namespace in canary third fourth; do
-        { object v1/Namespace "" $namespace && object shop.example/v1/Certificate $namespace web && object shop.example/v1/Issuer $namespace ca; } | put
+        { object v1/Namespace "" $namespace && object shop.example/v1/Certificate $namespace web && object shop.example/v1/Issuer $namespace ca; } | apply_stdin
         uid=$(kubectl -n $namespace get certificate web -o jsonpath='{.metadata.uid}')
-        object v1/Secret $namespace tls "stringData: {key: private}" "ownerReferences: [{apiVersion: shop.example/v1, kind: Certificate, name: web, uid: $uid}]" | put
+        object v1/Secret $namespace tls "stringData: {key: private}" "ownerReferences: [{apiVersion: shop.example/v1, kind: Certificate, name: web, uid: $uid}]" | apply_stdin
     done
     # This deletion completes only once the garbage collector is watching the new kind.
     kubectl -n canary delete certificate/web --cascade=foreground --wait=false
     eventually "the garbage collector knows the new kind" is_missing -n canary certificate web
     kubectl -n canary delete issuer/ca
-    { volume third-data Delete && claim third data; } | put
+    { volume third-data Delete && claim third data; } | apply_stdin
     record_state third
     helm uninstall issuer
     eventually "the owned Secrets are gone" is_missing -n fourth secret tls
@@ -129,7 +129,7 @@ incident_crds() {
 }
 
 incident_wipe() {
-    { object v1/Namespace "" fifth && volume fifth-data Delete && claim fifth data && application fifth production; } | put
+    { object v1/Namespace "" fifth && volume fifth-data Delete && claim fifth data && application fifth production; } | apply_stdin
     record_state fifth
     etcdctl del --prefix /registry/
     # Give the controllers time to notice the deletion and recreate some objects.
@@ -140,10 +140,10 @@ incident_wipe() {
 # A custom resource owns a StatefulSet, which in turn owns a PVC.
 incident_operator() {
     local owner
-    { object v1/Namespace "" seventh && object shop.example/v1/Parcel seventh db && volume seventh-data-db-0 Retain && claim seventh data-db-0; } | put
+    { object v1/Namespace "" seventh && object shop.example/v1/Parcel seventh db && volume seventh-data-db-0 Retain && claim seventh data-db-0; } | apply_stdin
     owner="{apiVersion: shop.example/v1, kind: Parcel, name: db, uid: $(kubectl -n seventh get parcel db -o jsonpath='{.metadata.uid}')}"
     object apps/v1/StatefulSet seventh db "spec: {$(pods db), persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete},
-        volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]}" "ownerReferences: [$owner]" | put
+        volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]}" "ownerReferences: [$owner]" | apply_stdin
     is_owned() { is db kubectl -n seventh get pvc data-db-0 -o jsonpath='{.metadata.ownerReferences[0].name}'; }
     eventually "the StatefulSet owns its PVC" is_owned
     record_state seventh
@@ -155,10 +155,10 @@ incident_operator() {
 }
 
 incident_apply() {
-    { object v1/Namespace "" sixth && application sixth production; } | put
+    { object v1/Namespace "" sixth && application sixth production; } | apply_stdin
     sleep 2
-    application sixth staging | put
-    { volume sixth-orders Delete && claim sixth orders; } | put
+    application sixth staging | apply_stdin
+    { volume sixth-orders Delete && claim sixth orders; } | apply_stdin
     eventually "the newer PVC is bound" are_bound sixth
     "$history" undo "incident/$(newest_incident)" --diff --dry-run | tee "$work/diff"
     grep -q '+ .data.stage: "production"' "$work/diff"
@@ -178,14 +178,14 @@ pick() { picked=${*:RANDOM % $# + 1:1}; }
 # random_incident NUMBER: causes an incident, makes further changes, runs an undo, then reverts the undo.
 random_incident() {
     local namespace=random-$1 kind=Widget$1 before port name scenario status=0
-    crd "$kind" v1 | put
+    crd "$kind" v1 | apply_stdin
     kubectl wait --for=condition=Established crd "${kind,}s.shop.example" >/dev/null
-    { object v1/Namespace "" "$namespace" && application "$namespace" production && object "shop.example/v1/$kind" "$namespace" one; } | put
+    { object v1/Namespace "" "$namespace" && application "$namespace" production && object "shop.example/v1/$kind" "$namespace" one; } | apply_stdin
     for name in a b; do
         pick Retain Delete
         # The first PV always has the reclaim policy Delete, so that a faulty undo could destroy its data.
         [ $name = b ] || picked=Delete
-        { volume "$namespace-$name" "$picked" && claim "$namespace" "$name"; } | put
+        { volume "$namespace-$name" "$picked" && claim "$namespace" "$name"; } | apply_stdin
     done
     eventually "the PVCs are bound" are_bound "$namespace"
     port=$(kubectl -n "$namespace" get service front -o jsonpath='{.spec.ports[0].nodePort}')
@@ -196,7 +196,7 @@ random_incident() {
     case $picked in
         namespace) kubectl delete namespace "$namespace" --wait=false && eventually "the namespace is gone" is_deleted "$namespace" ;;
         objects) kubectl -n "$namespace" delete "services,secrets,pvc,${kind,}s" --all ;;
-        apply) application "$namespace" staging | put ;;
+        apply) application "$namespace" staging | apply_stdin ;;
         wipe) { echo && etcdctl get --prefix --keys-only /registry/ | grep -E "/$namespace([/-]|$)" | sed 's/^/del /' && echo && echo; } | etcdctl txn ;;
     esac >/dev/null
     for name in claim port version policy; do
@@ -204,10 +204,10 @@ random_incident() {
         scenario+=", $name"
         # Ignore failures: the incident may have made the change impossible.
         case $name in
-            claim) { object v1/Namespace "" "$namespace" && volume "$namespace-new" Delete && claim "$namespace" new; } | put && eventually "the PV is bound" is Bound kubectl get pv "$namespace-new" -o jsonpath='{.status.phase}' ;;
-            port) object v1/Service default "$namespace" "spec: {type: NodePort, ports: [{port: 80, nodePort: $port}]}" | put ;;
-            version) is_missing -n "$namespace" "${kind,}" one && crd "$kind" v1 v2 | put &&
-                kubectl patch crd "${kind,}s.shop.example" --subresource=status --type=merge -p '{"status":{"storedVersions":["v2"]}}' && crd "$kind" v2 | put ;;
+            claim) { object v1/Namespace "" "$namespace" && volume "$namespace-new" Delete && claim "$namespace" new; } | apply_stdin && eventually "the PV is bound" is Bound kubectl get pv "$namespace-new" -o jsonpath='{.status.phase}' ;;
+            port) object v1/Service default "$namespace" "spec: {type: NodePort, ports: [{port: 80, nodePort: $port}]}" | apply_stdin ;;
+            version) is_missing -n "$namespace" "${kind,}" one && crd "$kind" v1 v2 | apply_stdin &&
+                kubectl patch crd "${kind,}s.shop.example" --subresource=status --type=merge -p '{"status":{"storedVersions":["v2"]}}' && crd "$kind" v2 | apply_stdin ;;
             policy) kubectl patch pv "$namespace-a" -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}' ;;
         esac >/dev/null 2>&1 || true
     done

@@ -16,7 +16,7 @@ exec 9>"$cache/lock"
 flock 9
 if [ ! -e "$cache/complete" ]; then
     . "$here/cluster/env.sh"
-    apt_need curl=curl bzip2=bzip2 jq=jq jsonnet=jsonnet
+    ensure_packages curl=curl bzip2=bzip2 jq=jq jsonnet=jsonnet
     go=$("$here/../tools/go.sh")
     cd "$cache"
     curl -fsSL -o package "https://conda.anaconda.org/conda-forge/linux-64/$PROMETHEUS.tar.bz2"

@@ -22,7 +22,7 @@ uses_current_certificates() {
     for member in $(members issued); do
         eventually "$member presents the current certificate" presents_current_certificate "$member-0"
     done
-    eventually "three members serve" settled issued 3
+    eventually "three members serve" has_converged issued 3
     eventually "the certificates are ready" is True condition issued CertificatesReady
     is word value issued secret
     is "$(cat "$work/incarnations")" issued_incarnations || { echo "a member has restarted"; return 1; }
@@ -41,7 +41,7 @@ issue_certificates() {
  spec: {replicas: 3, storage: {size: 1Gi}, resources: $resources, deletion: {policy: Delete},
         tls: {duration: 1h, client: {mode: Required, clientAuth: true}, issuer: {certManager: {issuerRef: {name: team-ca}}}}}}
 YAML
-    eventually "three members serve" settled issued 3
+    eventually "three members serve" has_converged issued 3
     issued_incarnations >"$work/incarnations"
     in_shell issued metastorectl put secret word
     uses_current_certificates
@@ -54,12 +54,12 @@ step "clients write and read with the issued certificates" start_clients issued-
 is_renewed_twice() { [ "$(field certificate "$1" '{.status.revision}')" -ge 3 ]; }
 renew_certificates() {
     local name
-    change issued 3 '{"spec":{"tls":{"renewBefore":"59m30s"}}}'
+    patch_cluster issued 3 '{"spec":{"tls":{"renewBefore":"59m30s"}}}'
     for name in "${issued_secrets[@]}"; do eventually "$name is renewed twice" is_renewed_twice "$name"; done
-    change issued 3 '{"spec":{"tls":{"renewBefore":"20m"}}}'
+    patch_cluster issued 3 '{"spec":{"tls":{"renewBefore":"20m"}}}'
     uses_current_certificates
 }
-during issued-clients "scheduled renewals" renew_certificates
+step_under_load issued-clients "scheduled renewals" renew_certificates
 
 # reissue SECRET…
 reissue() {
@@ -71,7 +71,7 @@ rotate_keys() {
     reissue "${issued_secrets[@]}"
     uses_current_certificates
 }
-during issued-clients "new keys for deleted Secrets" rotate_keys
+step_under_load issued-clients "new keys for deleted Secrets" rotate_keys
 # The clients still trust only the old CA, so this also shows that their connections stay open.
 rotate_ca() {
     reissue team-ca
@@ -79,7 +79,7 @@ rotate_ca() {
     rotate_keys
     is "$(field secret team-ca '{.data.tls\.crt}')" field secret issued-server-tls '{.data.ca\.crt}'
 }
-during issued-clients "a new CA" rotate_ca
+step_under_load issued-clients "a new CA" rotate_ca
 step "the clients' history is checked" stop_clients issued-clients
 show_verdict issued-clients
 kubectl delete msc issued --timeout="${timeout_seconds}s" >/dev/null

@@ -18,7 +18,7 @@ spec:
   recovery: {memberReplacement: {unhealthyAfter: 60s, maxPerHour: 100}}
 YAML
 }
-all_ready() { settled busy "$(field msc busy '{.spec.replicas}')"; }
+all_ready() { has_converged busy "$(field msc busy '{.spec.replicas}')"; }
 # one_of NUMBER CHOICE…: prints the choice at index NUMBER, modulo the number of choices.
 one_of() { echo "${@:2 + $1 % ($# - 1):1}"; }
 # Waits for a Pod to exist, because the previous event may have deleted them all.
@@ -126,12 +126,12 @@ end=$((SECONDS + MINUTES * 60))
 while [ $SECONDS -lt $end ]; do
     # Choose the event in this shell, because a subshell would reseed RANDOM.
     event=${events[RANDOM % ${#events[@]}]}
-    during busy-clients "${event//_/ }" inject_fault "$event" "$RANDOM" "$((RANDOM % 100))"
+    step_under_load busy-clients "${event//_/ }" inject_fault "$event" "$RANDOM" "$((RANDOM % 100))"
 done
 
 kill "$operator_killer"
 operator_killer=
 repair() { apply_spec && eventually "all members serve" all_ready; }
-during busy-clients "the cluster recovers" repair
+step_under_load busy-clients "the cluster recovers" repair
 step "the clients' history is checked" stop_clients busy-clients
 show_verdict busy-clients

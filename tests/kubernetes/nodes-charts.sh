@@ -1,7 +1,7 @@
 # Sourced by nodes.sh: tests the Helm charts, and a new member that is scheduled onto a lost node.
 # shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 
-team_chart() {
+deploy_team_chart() {
     helm upgrade --install team "$root/charts/metastore-cluster" \
         --set spec.storage.size=1Gi,spec.recovery.memberReplacement.unhealthyAfter=60s \
         --set-json "spec.resources=$resources" "$@"
@@ -9,7 +9,7 @@ team_chart() {
 install_cluster_chart() {
     # The first member must not be on the node that fails below.
     kubectl cordon node-2
-    team_chart --set spec.replicas=1
+    deploy_team_chart --set spec.replicas=1
     kubectl wait --for=condition=Available msc/team --timeout="${timeout_seconds}s"
     helm test team
 }
@@ -19,12 +19,12 @@ new_member_on_lost_node() {
     local new_member
     kubectl cordon node-1 && kubectl cordon node-3 && kubectl uncordon node-2
     disconnect_node 2
-    team_chart --set spec.replicas=3
+    deploy_team_chart --set spec.replicas=3
     eventually "a member is scheduled onto the lost node" member_on_node_2 team
     new_member=$(member_on_node_2 team)
     kubectl uncordon node-1 && kubectl uncordon node-3
-    eventually "the member is removed" gone team "$new_member"
-    eventually "three members serve without the node" settled team 3
+    eventually "the member is removed" is_removed team "$new_member"
+    eventually "three members serve without the node" has_converged team 3
     reconnect_node 2
     eventually "no Pod is left over" is 3 eval 'kubectl get pods -l metastore.io/cluster=team,metastore.io/member -o name | wc -l'
     helm test team
@@ -34,17 +34,17 @@ member_on_node_2() {
         -o jsonpath='{.items[0].metadata.labels.metastore\.io/member}'
 }
 step "a new member is scheduled onto a lost node" new_member_on_lost_node
-standalone_chart() { helm upgrade --install standalone "$root/charts/metastore" --set persistence.size=1Gi --set-json "resources=$resources" "$@"; }
+deploy_standalone_chart() { helm upgrade --install standalone "$root/charts/metastore" --set persistence.size=1Gi --set-json "resources=$resources" "$@"; }
 cluster_without_operator() {
-    standalone_chart --wait --timeout "${timeout_seconds}s"
+    deploy_standalone_chart --wait --timeout "${timeout_seconds}s"
     helm test standalone
     ctl_in_pod standalone put key value
-    standalone_chart --set logLevel=warn --wait --timeout "${timeout_seconds}s"
+    deploy_standalone_chart --set logLevel=warn --wait --timeout "${timeout_seconds}s"
     kubectl rollout status statefulset/standalone --timeout="${timeout_seconds}s"
     helm test standalone
     ctl_in_pod standalone get key | grep -x value
     # The chart must reject scaling down: it does not remove members from the cluster, so quorum would be lost.
-    if standalone_chart --set replicaCount=1 2>&1 | tee "$work/rejected"; then return 1; fi
+    if deploy_standalone_chart --set replicaCount=1 2>&1 | tee "$work/rejected"; then return 1; fi
     grep "replicaCount cannot change from 3 to 1" "$work/rejected"
     helm uninstall standalone
 }
@@ -54,27 +54,27 @@ upgrade_operator() {
     helm upgrade metastore-operator "$root/charts/metastore-operator" --namespace metastore-system --reuse-values \
         --set replicas=1,logLevel=debug --wait --timeout "${timeout_seconds}s"
     helm test metastore-operator --namespace metastore-system
-    eventually "the chart's cluster is healthy" settled team 3
+    eventually "the chart's cluster is healthy" has_converged team 3
     helm uninstall team
 }
 step "helm upgrades the operator" upgrade_operator
 
 # --- non-default values, and the CRDs of other operators
-# accepted CHART VALUES: checks the rendered chart with a server-side dry run.
-accepted() { helm template try "$root/charts/$1" --skip-tests --set "$2" | kubectl apply --server-side --force-conflicts --dry-run=server -f -; }
+# validate_chart CHART VALUES: checks the rendered chart with a server-side dry run.
+validate_chart() { helm template try "$root/charts/$1" --skip-tests --set "$2" | kubectl apply --server-side --force-conflicts --dry-run=server -f -; }
 non_default_values() {
-    accepted metastore-operator 'watch.namespaces={default,kube-system}'
-    accepted metastore-operator networkPolicy.enabled=true,monitoring.dashboard=true,rbac.aggregateClusterRoles=false
-    accepted metastore-cluster 'spec.replicas=5,backups.nightly.schedule=0 3 * * *,backups.nightly.store.pvc.claimName=backups'
-    accepted metastore networkPolicy.enabled=true,persistence.enabled=false,pdb.create=false,service.type=NodePort
-    accepted metastore auth.client.secureTransport=true,auth.client.existingSecret=a,auth.client.enableAuthentication=true
+    validate_chart metastore-operator 'watch.namespaces={default,kube-system}'
+    validate_chart metastore-operator networkPolicy.enabled=true,monitoring.dashboard=true,rbac.aggregateClusterRoles=false
+    validate_chart metastore-cluster 'spec.replicas=5,backups.nightly.schedule=0 3 * * *,backups.nightly.store.pvc.claimName=backups'
+    validate_chart metastore networkPolicy.enabled=true,persistence.enabled=false,pdb.create=false,service.type=NodePort
+    validate_chart metastore auth.client.secureTransport=true,auth.client.existingSecret=a,auth.client.enableAuthentication=true
 }
 step "the API server accepts the charts with non-default values" non_default_values
 third_party_resources() {
-    kubectl apply --server-side -f "$("$here/install-definitions.sh" | tail -n 1)"
+    kubectl apply --server-side -f "$("$here/install-crds.sh" | tail -n 1)"
     kubectl wait --for=condition=Established crd --all --timeout="${timeout_seconds}s"
-    accepted metastore-operator monitoring.podMonitor=true,monitoring.prometheusRule=true
-    accepted metastore metrics.podMonitor.enabled=true,metrics.prometheusRule.enabled=true
+    validate_chart metastore-operator monitoring.podMonitor=true,monitoring.prometheusRule=true
+    validate_chart metastore metrics.podMonitor.enabled=true,metrics.prometheusRule.enabled=true
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster

@@ -3,7 +3,7 @@
 
 start_object_store
 git_store="{\"s3\": {\"bucket\": \"backups\", \"endpoint\": \"http://$s3_address\", \"credentialsSecretRef\": {\"name\": \"git-s3\"}}}"
-git_chart() {
+deploy_git_chart() {
     helm upgrade --install git "$root/charts/metastore-cluster" --wait --timeout "$((2 * timeout_seconds))s" \
         --set "spec.replicas=${git_replicas:=3},spec.storage.size=1Gi,spec.deletion.policy=Delete" \
         --set spec.recovery.memberReplacement.unhealthyAfter=45s \
@@ -12,13 +12,13 @@ git_chart() {
 bootstrap_event() { kubectl get events --field-selector involvedObject.name=git,reason=Bootstrapped | grep "$1"; }
 helm_waits() {
     kubectl create secret generic git-s3 --from-literal=AWS_ACCESS_KEY_ID=access --from-literal=AWS_SECRET_ACCESS_KEY=secret-secret
-    git_chart
+    deploy_git_chart
     is "$git_replicas/$git_replicas" field msc git '{.status.ready}'
     bootstrap_event "default/git has no backup: the cluster starts empty"
 }
 step "helm waits for a cluster, which finds no backup and starts empty" helm_waits
 helm_rolls_back() {
-    if git_chart --set spec.image.repository=nowhere --rollback-on-failure; then return 1; fi
+    if deploy_git_chart --set spec.image.repository=nowhere --rollback-on-failure; then return 1; fi
     helm history git | tail -n 1 | grep "deployed.*Rollback to 1"
     is "" field msc git '{.spec.image.repository}'
     is True condition git Ready
@@ -75,7 +75,7 @@ YAML
     helm uninstall git --cascade=foreground --wait --timeout "${timeout_seconds}s"
     kubectl delete msb/git mst/git-undo
     kubectl delete pvc,configmap,secret -l metastore.io/cluster=git --timeout="${timeout_seconds}s"
-    git_chart
+    deploy_git_chart
     is new value git orders/1
     bootstrap_event "restored revision"
     helm uninstall git --wait --timeout "${timeout_seconds}s"

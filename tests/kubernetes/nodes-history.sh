@@ -33,7 +33,7 @@ spec:
   networkPolicy: {clientPodLabels: {app: checkout}}
   history: {store: $history_store, interval: 1s}
 YAML
-    eventually "three members serve" settled ledger 3
+    eventually "three members serve" has_converged ledger 3
     eventually "the history is archived" health_is '^True'
 }
 step "a cluster archives its history" enable_archiving
@@ -43,8 +43,8 @@ is_verified() {
 }
 step "a Job test-restores the archive" is_verified
 secure_ledger() {
-    change ledger 3 '{"spec":{"tls":{"issuer":{"operatorCA":{}},"client":{"mode":"Permissive"}},"auth":{"enabled":true}}}'
-    change ledger 3 '{"spec":{"tls":{"client":{"mode":"Required"}}}}'
+    patch_cluster ledger 3 '{"spec":{"tls":{"issuer":{"operatorCA":{}},"client":{"mode":"Permissive"}},"auth":{"enabled":true}}}'
+    patch_cluster ledger 3 '{"spec":{"tls":{"client":{"mode":"Required"}}}}'
     archiving_continues secured
 }
 step "archiving continues while the cluster enables TLS and authentication" secure_ledger
@@ -84,7 +84,7 @@ spec:
   resources: $resources
   bootstrap: {restore: {source: {store: $history_store, history: default/ledger, at: "$(cat "$work/restore-point")"}}}
 YAML
-    eventually "the restored cluster serves" settled earlier 1
+    eventually "the restored cluster serves" has_converged earlier 1
     is "order 1" value earlier orders/1
     is "" value earlier later
     # This cluster has no history archive.
@@ -110,7 +110,7 @@ lose_archiver_node() {
     disconnect_node "${node#node-}"
     eventually "the archiver runs on another node" eval "archiver_nodes | grep -v $node"
     reconnect_node "${node#node-}"
-    eventually "three members serve" settled ledger 3
+    eventually "three members serve" has_converged ledger 3
     kubectl patch msc ledger --type=merge -p '{"spec":{"history":{"replicas":2}}}'
     eventually "a standby archiver runs on another node" is 2 eval 'archiver_nodes | sort -u | wc -l'
     archiving_continues moved
@@ -131,10 +131,10 @@ spec:
 YAML
     eventually "the task has finished" is_not "" field mst "$1" '{.status.finishedAt}'
     is "$3" field mst "$1" '{.status.phase}'
-    eventually "three members serve" settled ledger 3
+    eventually "three members serve" has_converged ledger 3
 }
-too_early() { restore_in_place_at too-early 2001-01-01T00:00:00Z Failed && is 1 value ledger later; }
-step "a restore to a time before the archive begins changes nothing" too_early
+restore_before_archive_start() { restore_in_place_at too-early 2001-01-01T00:00:00Z Failed && is 1 value ledger later; }
+step "a restore to a time before the archive begins changes nothing" restore_before_archive_start
 field mst too-early '{.status.result}{"\n"}' >&2
 restore_to_point_in_time() {
     restore_in_place_at point-in-time "$(cat "$work/restore-point")" Succeeded

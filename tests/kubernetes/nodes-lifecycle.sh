@@ -3,7 +3,7 @@
 
 step "clients write and read" start_clients plain-clients http://example:2379
 idle() { sleep 10; } # the baseline for the other measurements
-during plain-clients "a ten-second baseline" idle
+step_under_load plain-clients "a ten-second baseline" idle
 
 # --- routine operations
 preview_scaling() {
@@ -14,9 +14,9 @@ preview_scaling() {
     is 3 field msc example '{.spec.replicas}'
 }
 step "plan previews a valid change, and rejects an invalid one" preview_scaling
-during plain-clients "scaling from three to five" scale example 5
-during plain-clients "scaling down to three" scale example 3
-during plain-clients "a rolling restart for a new configuration" change example 3 '{"spec":{"config":{"logLevel":"warn"}}}'
+step_under_load plain-clients "scaling from three to five" scale example 5
+step_under_load plain-clients "scaling down to three" scale example 3
+step_under_load plain-clients "a rolling restart for a new configuration" patch_cluster example 3 '{"spec":{"config":{"logLevel":"warn"}}}'
 
 # Kill the operator every few seconds, at arbitrary points in its work.
 kill_operators() {
@@ -27,13 +27,13 @@ kill_operators() {
 }
 kill_operators &
 operator_killer=$!
-during plain-clients "scaling up to five while operators are killed" scale example 5
-during plain-clients "scaling down to three while operators are killed" scale example 3
+step_under_load plain-clients "scaling up to five while operators are killed" scale example 5
+step_under_load plain-clients "scaling down to three while operators are killed" scale example 3
 kill "$operator_killer"
 operator_killer=
 
-drain() { kubectl drain node-2 --ignore-daemonsets --delete-emptydir-data --timeout="${timeout_seconds}s" && eventually "three members are ready on two nodes" settled example 3; }
-during plain-clients "draining a node" drain
+drain() { kubectl drain node-2 --ignore-daemonsets --delete-emptydir-data --timeout="${timeout_seconds}s" && eventually "three members are ready on two nodes" has_converged example 3; }
+step_under_load plain-clients "draining a node" drain
 rebalance() {
     is False condition example MembersSpread
     kubectl uncordon node-2
@@ -44,35 +44,35 @@ spread_members() {
     eventually "the members are spread" is True condition example MembersSpread
     eventually "the replacement is complete" is True condition example Ready
     # Disable rebalancing. Later steps also leave two members on one node, and must not race with a replacement.
-    change example 3 '{"spec":{"scheduling":{"rebalanceAfter":"0s"}}}'
+    patch_cluster example 3 '{"spec":{"scheduling":{"rebalanceAfter":"0s"}}}'
 }
-during plain-clients "moving a member back to that node" rebalance
+step_under_load plain-clients "moving a member back to that node" rebalance
 lose_pod() {
     local pod before
     pod=$(follower example)-0
     before=$(incarnation "$pod")
-    kubectl delete pod "$pod" && restarted example 3 "$pod" "$before"
+    kubectl delete pod "$pod" && wait_for_restart example 3 "$pod" "$before"
 }
-during plain-clients "deleting a Pod" lose_pod
+step_under_load plain-clients "deleting a Pod" lose_pod
 kill_member() {
     local pod before
     pod=$("$1" example)-0
     before=$(incarnation "$pod")
-    signal SIGKILL "$pod" && restarted example 3 "$pod" "$before"
+    signal SIGKILL "$pod" && wait_for_restart example 3 "$pod" "$before"
 }
-during plain-clients "kill -9 of a follower" kill_member follower
-during plain-clients "kill -9 of the leader" kill_member leader
+step_under_load plain-clients "kill -9 of a follower" kill_member follower
+step_under_load plain-clients "kill -9 of the leader" kill_member leader
 lose_volume() {
     local member
     member=$(follower example)
     kubectl delete pvc "$member-data" --wait=false
     kubectl delete pod "$member-0" --wait=false
-    replaced example 3 "$member"
+    wait_for_replacement example 3 "$member"
 }
-during plain-clients "losing a volume with its claim" lose_volume
+step_under_load plain-clients "losing a volume with its claim" lose_volume
 # unhealthyAfter exceeds the 50 s that Kubernetes takes to detect a lost node. Otherwise, the replacement member could
 # be scheduled onto the lost node.
-change example 3 '{"spec":{"recovery":{"memberReplacement":{"unhealthyAfter":"60s","maxPerHour":5}}}}' >/dev/null
+patch_cluster example 3 '{"spec":{"recovery":{"memberReplacement":{"unhealthyAfter":"60s","maxPerHour":5}}}}' >/dev/null
 # The member restarts on an empty volume: it must fail to start, and be replaced.
 wipe_member() {
     local member directory
@@ -83,40 +83,40 @@ wipe_member() {
     signal SIGSTOP "$member-0"
     rm -rf "${directory:?}"/*
     signal SIGKILL "$member-0"
-    replaced example 3 "$member"
+    wait_for_replacement example 3 "$member"
 }
-during plain-clients "wiping the leader" wipe_member
+step_under_load plain-clients "wiping the leader" wipe_member
 # The next step needs exactly one member on node 2, but the replacements may have been scheduled elsewhere.
 is 1 eval 'kubectl get pods -l metastore.io/cluster=example --field-selector spec.nodeName=node-2 -o name | wc -l' ||
-    during plain-clients "spreading the members again" spread_members
+    step_under_load plain-clients "spreading the members again" spread_members
 # Partitions the node without closing its connections.
 partition_node() {
     local member
     member=$(kubectl get pods -l metastore.io/cluster=example --field-selector spec.nodeName=node-2 -o jsonpath='{.items[0].metadata.labels.metastore\.io/member}')
     disconnect_node 2
-    eventually "the member of the lost node is replaced" gone example "$member"
-    eventually "three members serve without the node" settled example 3
+    eventually "the member of the lost node is replaced" is_removed example "$member"
+    eventually "three members serve without the node" has_converged example 3
 }
-during plain-clients "losing a node" partition_node
+step_under_load plain-clients "losing a node" partition_node
 heal_partition() {
     reconnect_node 2
     eventually "no Pod is left over" is 3 eval 'kubectl get pods -l metastore.io/cluster=example,metastore.io/member -o name | wc -l'
-    eventually "three members serve" settled example 3
+    eventually "three members serve" has_converged example 3
 }
-during plain-clients "the node comes back" heal_partition
+step_under_load plain-clients "the node comes back" heal_partition
 # The storage class does not allow expansion until it is patched.
 expand_volumes() {
     kubectl patch msc example --type=merge -p '{"spec":{"storage":{"size":"2Gi"}}}'
     eventually "the rejection is reported" eval "field msc example '{.status.conditions[?(@.type==\"Accepted\")].message}' | grep 'the API server denied the request'"
     is "1Gi 1Gi 1Gi" volume_sizes
-    eventually "all members serve" settled example 3
+    eventually "all members serve" has_converged example 3
     kubectl patch storageclass standard -p '{"allowVolumeExpansion":true}'
     eventually "all volumes are larger" is "2Gi 2Gi 2Gi" volume_sizes
-    eventually "all members serve" settled example 3
+    eventually "all members serve" has_converged example 3
     kubectl patch storageclass standard -p '{"allowVolumeExpansion":false}'
 }
 volume_sizes() { kubectl get pvc -l metastore.io/cluster=example -o jsonpath='{.items[*].status.capacity.storage}'; }
-during plain-clients "expanding the volumes" expand_volumes
+step_under_load plain-clients "expanding the volumes" expand_volumes
 
 # --- backup by a Job, restore by an init container, while clients write
 kubectl apply -f - >/dev/null <<'YAML'
@@ -126,7 +126,7 @@ metadata: {name: backups}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 YAML
 back_up() { kubectl metastore backup example --claim backups --wait; }
-during plain-clients "a verified backup" back_up
+step_under_load plain-clients "a verified backup" back_up
 backup=$(kubectl get msb -o jsonpath='{.items[0].metadata.name}')
 step "a cluster is restored from the backup" timeout "$timeout_seconds" kubectl metastore restore "$backup" --to again --wait
 is hello value again greeting || die "the restored cluster has no data"
@@ -146,7 +146,7 @@ YAML
     kubectl wait --for=condition=Verified msb/in-s3 --timeout="${timeout_seconds}s"
     [ -n "$(find "$work/objects/backups/night" -name '*.manifest.json')" ]
 }
-during plain-clients "a verified backup into S3" back_up_to_s3
+step_under_load plain-clients "a verified backup into S3" back_up_to_s3
 step "a cluster is restored from S3" timeout "$timeout_seconds" kubectl metastore restore in-s3 --to from-s3 --wait
 is hello value from-s3 greeting || die "the cluster restored from S3 has no data"
 kubectl delete msc from-s3 --timeout="${timeout_seconds}s" >/dev/null
@@ -163,51 +163,51 @@ step "retained data takes precedence over a backup" restore_is_rejected
 old_leader=$(operator_leader)
 kill_operator
 has_new_leader() { local holder; holder=$(operator_leader) && [ -n "$holder" ] && [ "$holder" != "$old_leader" ]; }
-during plain-clients "another operator is the leader" eventually "another operator is the leader" has_new_leader
+step_under_load plain-clients "another operator is the leader" eventually "another operator is the leader" has_new_leader
 # Enable TLS on a cluster in use: first alongside plaintext, then exclusively.
 accepts_plaintext() { curl -sf -m 5 "http://$(field pod "$(leader example)-0" '{.status.podIP}'):2379/version"; }
-during plain-clients "a rolling restart to accept both TLS and plaintext" change example 3 \
+step_under_load plain-clients "a rolling restart to accept both TLS and plaintext" patch_cluster example 3 \
     '{"spec":{"tls":{"issuer":{"operatorCA":{}},"client":{"mode":"Permissive"}}}}'
 accepts_plaintext >"$work/out" || die "plaintext is rejected too early"
 is hello value example greeting || die "the key cannot be read with TLS"
-during plain-clients "scaling down to one" scale example 1
+step_under_load plain-clients "scaling down to one" scale example 1
 step "the clients' history is checked" stop_clients plain-clients
 show_verdict plain-clients
-step "plaintext is rejected" change example 1 '{"spec":{"tls":{"client":{"mode":"Required"}}}}'
+step "plaintext is rejected" patch_cluster example 1 '{"spec":{"tls":{"client":{"mode":"Required"}}}}'
 if accepts_plaintext >"$work/out"; then die "plaintext is still accepted"; fi
 is hello value example greeting || die "the key is gone"
 
 # --- exceeding the storage quota
-full_store() {
+exceed_quota() {
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata: {name: full}
 spec: {replicas: 3, storage: {size: 1Gi}, config: {quota: 32Mi}, resources: $resources}
 YAML
-    eventually "three members serve" settled full 3
+    eventually "three members serve" has_converged full 3
     # Fill the store with old revisions, so that compaction frees most of the space.
     in_shell full sh -c 'value=$(head -c 600000 /dev/urandom | base64 -w0); for number in $(seq 200); do echo "$value" | metastorectl put history >/dev/null 2>&1 || exit 0; done; exit 1'
     eventually "the operator has reclaimed space" has_disarm_event full
     eventually "the store accepts writes again" in_shell full metastorectl put small one
-    eventually "three members serve" settled full 3
+    eventually "three members serve" has_converged full 3
 }
 has_disarm_event() { kubectl get events.events.k8s.io -o json | jq -e --arg name "$1" 'any(.items[]; .reason == "Disarm" and .regarding.name == $name)'; }
-step "space is reclaimed after a NOSPACE alarm" full_store
+step "space is reclaimed after a NOSPACE alarm" exceed_quota
 # Live keys fill the store, so only the user can free space.
 free_space() {
     in_shell full sh -c 'value=$(head -c 600000 /dev/urandom | base64 -w0); for number in $(seq 200); do echo "$value" | metastorectl put "live/$number" >/dev/null 2>&1 || exit 0; done; exit 1'
     eventually "the operator asks for help" eval 'kubectl metastore plan full | grep "the store is full: delete keys"'
     in_shell full metastorectl del --prefix live/
     timeout_seconds=$((30 * ${TIMEOUT_FACTOR:-1})) eventually "the store accepts writes again" in_shell full metastorectl put small one
-    eventually "three members serve" settled full 3
+    eventually "three members serve" has_converged full 3
 }
 step "writes resume within 30 s after a user frees space" free_space
 tasks() {
     local task
     for task in defrag compact move-leader verify; do kubectl metastore "$task" full --wait; done
     kubectl metastore replace full "$(follower full)" --wait
-    eventually "three members serve" settled full 3
+    eventually "three members serve" has_converged full 3
 }
 step "the kubectl plugin runs maintenance tasks" tasks
 # Two of three volumes are permanently lost, which needs manual recovery.
@@ -222,7 +222,7 @@ lose_quorum() {
     eventually "the quorum loss is reported" is False condition full Available
     kubectl metastore plan full
     kubectl metastore recover full --survivor "$survivor" --accept-data-loss "$id" --wait
-    eventually "three members serve again" settled full 3
+    eventually "three members serve again" has_converged full 3
     is one value full small
 }
 step "recovery from quorum loss" lose_quorum
@@ -247,13 +247,13 @@ YAML
 {apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: pinned},
  spec: {replicas: 1, storage: {size: 1Gi, storageClassName: local}, resources: $resources}}
 YAML
-    eventually "the cluster serves" settled pinned 1
+    eventually "the cluster serves" has_converged pinned 1
     in_shell pinned metastorectl put canary kept
     member=$(members pinned)
     node=node-$(node_of "$member-0")
     kubectl drain "$node" --pod-selector metastore.io/cluster=pinned --delete-emptydir-data --timeout="${timeout_seconds}s"
     rm -rf "${CLUSTER_DIR:?}/volumes/$node"/*
-    replaced pinned 1 "$member"
+    wait_for_replacement pinned 1 "$member"
     is kept value pinned canary
     kubectl uncordon "$node"
     kubectl delete msc pinned --timeout="${timeout_seconds}s"
@@ -261,12 +261,12 @@ YAML
 step "a single member leaves its local volume before a drain completes" drain_local_volume
 
 # --- TLS and authentication
-example secure-cluster.yaml >/dev/null
+apply_example secure-cluster.yaml >/dev/null
 step "a cluster with TLS and users" kubectl wait --for=condition=AllMembersReady msc/secure --timeout="${timeout_seconds}s"
 secret_put() { in_shell secure metastorectl put secret word; }
 step "root writes with TLS" eventually "root may write" secret_put
-# on_peer_port SECRET: sends a request to the peer port with the certificate from this Secret.
-on_peer_port() {
+# probe_peer_port SECRET: sends a request to the peer port with the certificate from this Secret.
+probe_peer_port() {
     local address
     address=$(field pod "$(leader secure)-0" '{.status.podIP}')
     field secret "$1" '{.data.tls\.crt}' | base64 -d >"$work/tls.crt"
@@ -275,11 +275,11 @@ on_peer_port() {
     "$here/cluster/node-exec.sh" "$(node_of "$(leader secure)-0")" \
         curl --silent --show-error --fail --max-time 10 --insecure --cert "$work/tls.crt" --key "$work/tls.key" "https://$address:2380/version"
 }
-requires_peer_certificate() { on_peer_port secure-peer-tls && ! on_peer_port secure-client-tls; }
+requires_peer_certificate() { probe_peer_port secure-peer-tls && ! probe_peer_port secure-client-tls; }
 step "the peer port rejects a client certificate" requires_peer_certificate
 step "clients write and read with TLS" start_clients secure-clients https://secure:2379 \
     -cacert=/tls/ca.crt -cert=/tls/tls.crt -key=/tls/tls.key -user=root -password=/root-user/password
-during secure-clients "scaling from one to three with TLS" scale secure 3
+step_under_load secure-clients "scaling from one to three with TLS" scale secure 3
 rotate_certificates() {
     local pods pod
     local -A serials incarnations
@@ -287,10 +287,10 @@ rotate_certificates() {
     for pod in $pods; do serials[$pod]=$(certificate_serial "$pod") incarnations[$pod]=$(incarnation "$pod"); done
     kubectl delete secret secure-server-tls secure-peer-tls secure-client-tls
     for pod in $pods; do eventually "$pod presents its new certificate" is_not "${serials[$pod]}" certificate_serial "$pod"; done
-    eventually "three members serve" settled secure 3
+    eventually "three members serve" has_converged secure 3
     for pod in $pods; do is "${incarnations[$pod]}" incarnation "$pod" || { echo "$pod has restarted"; return 1; }; done
 }
-during secure-clients "new certificates" rotate_certificates
+step_under_load secure-clients "new certificates" rotate_certificates
 is word value secure secret || die "root cannot read"
 step "the clients' history is checked" stop_clients secure-clients
 show_verdict secure-clients

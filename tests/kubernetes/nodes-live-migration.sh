@@ -41,7 +41,7 @@ YAML
         on_node "$node" kubeadm init phase certs all --config "$work/kubeadm.yaml"
         on_node "$node" kubeadm init phase etcd local --config "$work/kubeadm.yaml"
     done
-    all_serve
+    wait_for_all_members
 }
 # serves NODE: writes a key, using the same endpoint and certificate as the node's kube-apiserver.
 serves() {
@@ -49,7 +49,7 @@ serves() {
     on_node "$1" "$tools/etcdctl" --endpoints https://127.0.0.1:2379 --cacert $pki/etcd/ca.crt \
         --cert $pki/apiserver-etcd-client.crt --key $pki/apiserver-etcd-client.key put "node-$1" serves
 }
-all_serve() { for node in 1 2 3; do eventually "the store of node $node serves" serves "$node"; done; }
+wait_for_all_members() { for node in 1 2 3; do eventually "the store of node $node serves" serves "$node"; done; }
 step "kubeadm creates an etcd on three nodes" create_kubeadm_etcd
 
 # write_manifest NODE STATE MEMBERS
@@ -80,7 +80,7 @@ move_client_address() {
         eventually "etcd releases the address" is_listening "$node" metastore
         eventually "etcd of node $node is back" ready "etcd-node-$node"
     done
-    all_serve
+    wait_for_all_members
 }
 # is_listening NODE BINARY: checks that BINARY is listening on the address that kube-apiserver uses for its store.
 is_listening() { on_node "$1" ss -Hltnp 'src 127.0.0.1:2379' | grep "\"$2\""; }
@@ -93,7 +93,7 @@ cut_over() {
     for node in 1 2 3; do on_node "$node" rm /etc/kubernetes/manifests/etcd.yaml; done
     write_manifest 1 existing "$(urls 12380 names)"
     eventually "etcd is gone" eval '! kubectl -n kube-system get pods -o name | grep etcd-'
-    all_serve
+    wait_for_all_members
     ctl endpoint status --cluster -w table
 }
 step "MetaStore cuts over" cut_over

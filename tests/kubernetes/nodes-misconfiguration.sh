@@ -37,7 +37,7 @@ YAML
 last_backup() { kubectl get msbs nightly -n "$1" -o jsonpath='{.status.lastSuccessful}'; }
 create_shop() {
     manifests default | kubectl apply -f -
-    eventually "the cluster serves" settled shop 3
+    eventually "the cluster serves" has_converged shop 3
     in_shell shop metastorectl put canary kept
     kubectl annotate msbs nightly "metastore.io/run-now=after-the-put"
     eventually "the put is backed up" is 2 eval 'kubectl get msb -l metastore.io/schedule=nightly -o json | jq "[.items[] | select(.status.phase == \"Succeeded\")] | length"'
@@ -68,7 +68,7 @@ expect_rollback() {
     eventually "the bad spec is rolled back" is RolledBack field msc shop '{.status.conditions[?(@.type=="Accepted")].reason}'
     eventually "all members serve again" is 3/3 field msc shop '{.status.ready}'
     [ "$before" = "$(pvc_uids shop)" ] || { echo "a PVC was replaced"; return 1; }
-    change shop 3 "$2"
+    patch_cluster shop 3 "$2"
 }
 step "a wrong image is rolled back" expect_rollback '{"spec":{"image":{"repository":"nowhere"}}}' '{"spec":{"image":{"repository":""}}}'
 step "a wrong option is rolled back" expect_rollback '{"spec":{"config":{"extraConfig":{"max-txn-ops":"many"}}}}' '{"spec":{"config":{"extraConfig":null}}}'
@@ -93,7 +93,7 @@ prune_ownerless_objects() {
             jq -r '.items[] | select(.metadata.ownerReferences == null) | .metadata.name' |
             xargs --no-run-if-empty kubectl delete "$kind" --wait=false
     done
-    change shop 3 '{"spec":{"config":{"logLevel":"warn"}}}'
+    patch_cluster shop 3 '{"spec":{"config":{"logLevel":"warn"}}}'
     is kept value shop canary
 }
 step "GitOps pruning deletes no data" prune_ownerless_objects
@@ -106,7 +106,7 @@ recover_from_volumes() {
     kubectl delete msc shop --timeout="${timeout_seconds}s"
     kubectl delete configmap,secret -l metastore.io/cluster=shop
     manifests default | kubectl apply -f -
-    eventually "the cluster serves again" settled shop 3
+    eventually "the cluster serves again" has_converged shop 3
     [ "$before" = "$(pvc_uids shop)" ] || { echo "a PVC was replaced"; return 1; }
     is kept value shop canary
 }
@@ -115,7 +115,7 @@ step "a cluster is recovered from its volumes" recover_from_volumes
 # The commands from the runbooks "Keys were deleted" and "All volumes are lost".
 restore_last_backup() {
     timeout $((3 * timeout_seconds)) kubectl metastore restore "$(last_backup default)" --in-place --accept-data-loss "$(field msc shop '{.status.clusterID}')"
-    eventually "three members serve the restored data" settled shop 3
+    eventually "three members serve the restored data" has_converged shop 3
     is kept value shop canary
 }
 deleted_keys() { in_shell shop metastorectl del canary && restore_last_backup; }
@@ -132,7 +132,7 @@ step "the data is restored after all volumes are lost" lost_volumes
 
 delete_namespace() {
     kubectl create namespace team
-    strict_namespace team
+    restrict_namespace team
     manifests team | kubectl apply -f -
     eventually "a backup exists" is_not "" last_backup team
     kubectl delete namespace team --timeout="$((60 * ${TIMEOUT_FACTOR:-1}))s"

@@ -39,9 +39,9 @@ has_data() { query "$1" | jq -e 'length > 0' >/dev/null || { echo "no data: $1" 
 # machine, so they count only when firing.
 no_alerts() {
     has_data 'metastore_operator_leader == 1' || return
-    query 'ALERTS unless ALERTS{alertstate="pending", alertname=~".*(Slow|Stalls|Durations|Late|FillsUp|Growth)"}' | jq -e 'debug == []'
+    query 'ALERTS unless ALERTS{alertstate="pending", alertname=~".*(Slow|Stalls|Durations|Late|FillingUp|Growth)"}' | jq -e 'debug == []'
 }
-raised() { eventually "$1 is raised" has_data "ALERTS{alertname=\"$1\", ${2:-}}"; }
+wait_for_alert() { eventually "$1 is raised" has_data "ALERTS{alertname=\"$1\", ${2:-}}"; }
 # dashboard_has_data FILE
 dashboard_has_data() {
     local expression
@@ -51,10 +51,10 @@ dashboard_has_data() {
     while read -r expression; do has_data "$expression" || return; done <"$work/queries"
 }
 
-monitored_clusters() {
+create_monitored_clusters() {
     # The queries below count the leaders and alerts of all clusters.
     kubectl delete msc --all --timeout="${timeout_seconds}s"
-    kubectl apply --server-side -f "$("$here/install-definitions.sh" | tail -n 1)"
+    kubectl apply --server-side -f "$("$here/install-crds.sh" | tail -n 1)"
     helm upgrade metastore-operator "$root/charts/metastore-operator" --namespace metastore-system --reuse-values --wait \
         --set monitoring.podMonitor=true,monitoring.prometheusRule=true,monitoring.labels.release=stack
     kubectl create namespace neighbour
@@ -69,12 +69,12 @@ monitored_clusters() {
 {apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: etcd, namespace: neighbour},
  spec: {replicas: 1, storage: {size: 1Gi}}}
 YAML
-    eventually "three members serve" settled etcd 3
+    eventually "three members serve" has_converged etcd 3
     kubectl wait -n neighbour --for=condition=Available msc/etcd --timeout="${timeout_seconds}s"
     timeout "$timeout_seconds" kubectl metastore backup etcd --claim monitored --wait
     configure_prometheus
 }
-step "two namespaces have a cluster of the same name" monitored_clusters
+step "two namespaces have a cluster of the same name" create_monitored_clusters
 # Shorten the lookback delta, because the series of a removed scrape job stay visible for that long.
 "$monitoring/bin/prometheus" --query.lookback-delta=20s --config.file="$work/prometheus.json" --storage.tsdb.path="$work/tsdb" \
     --web.listen-address="$prometheus_address" --web.enable-lifecycle >"$work/prometheus.log" 2>&1 &
@@ -95,14 +95,14 @@ unselected_monitor() {
     kubectl patch -n neighbour msc etcd --type=merge -p '{"spec": {"monitoring": {"labels": {"release": "other"}}}}'
     kubectl wait -n neighbour --for=jsonpath='{.metadata.labels.release}'=other podmonitor/etcd --timeout="${timeout_seconds}s"
     reload_prometheus
-    raised MetaStoreClusterMembersAbsent 'namespace="neighbour"'
+    wait_for_alert MetaStoreClusterMembersAbsent 'namespace="neighbour"'
     kubectl delete -n neighbour msc etcd --timeout="${timeout_seconds}s"
     eventually "the deleted cluster has no alert" no_alerts
 }
 step "members that are not scraped raise an alert, which resolves when their cluster is deleted" unselected_monitor
 absent_operator() {
     kubectl scale -n metastore-system deployment/metastore-operator --replicas=0
-    raised MetaStoreOperatorAbsent
+    wait_for_alert MetaStoreOperatorAbsent
     kubectl scale -n metastore-system deployment/metastore-operator --replicas=2
     eventually "the operator is back" no_alerts
 }
@@ -112,12 +112,12 @@ lost_quorum() {
     read -r _ others <<<"$(members etcd)"
     for member in $others; do signal SIGSTOP "$member-0"; done
     for alert in MetaStoreQuorumLost MetaStoreMemberDown MetaStoreNoLeader etcdInsufficientMembers etcdNoLeader; do
-        raised "$alert" "job=\"$job\""
+        wait_for_alert "$alert" "job=\"$job\""
     done
-    raised MetaStoreClusterUnavailable 'metastore_cluster="etcd"'
+    wait_for_alert MetaStoreClusterUnavailable 'metastore_cluster="etcd"'
     # The liveness probe may have restarted the paused members by now.
     for member in $others; do signal SIGCONT "$member-0" || true; done
-    eventually "three members serve" settled etcd 3
+    eventually "three members serve" has_converged etcd 3
 }
 step "a lost quorum raises our alerts and those of etcd" lost_quorum
 hibernate() {

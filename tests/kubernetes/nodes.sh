@@ -73,14 +73,14 @@ step() {
 
 now() { date +%s%N; }
 
-# during RECORD NAME COMMAND…: runs a step and logs its time span, so that check-history can report the downtime during
-# that step. RECORD is the name of the client Pod that start_clients created.
-during() {
-    local record=$1 name=$2 begin
+# step_under_load POD NAME COMMAND…: runs a step and logs its time span, so that check-history can report the downtime during
+# that step. POD is the name of the client Pod that start_clients created.
+step_under_load() {
+    local pod=$1 name=$2 begin
     shift
     begin=$(now)
     step "$@"
-    echo "$begin $(now) $name" >>"$work/$record.phases"
+    echo "$begin $(now) $name" >>"$work/$pod.phases"
 }
 
 # eventually WHAT COMMAND…
@@ -101,8 +101,8 @@ is_not() { local actual; actual=$("${@:2}") && [ "$1" != "$actual" ]; }
 field() { kubectl get "$1" "$2" -o jsonpath="$3"; }
 in_shell() { kubectl metastore shell "$1" -- "${@:2}"; }
 value() { in_shell "$1" metastorectl get --print-value-only "$2"; }
-# strict_namespace NAME: admits only restricted Pods with limits, and denies connections that no policy allows.
-strict_namespace() {
+# restrict_namespace NAME: admits only restricted Pods with limits, and denies connections that no policy allows.
+restrict_namespace() {
     kubectl label namespace "$1" pod-security.kubernetes.io/enforce=restricted
     kubectl apply -n "$1" -f - <<'YAML'
 apiVersion: v1
@@ -118,8 +118,8 @@ YAML
 }
 # The resources of every member.
 resources='{"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"cpu": "2", "memory": "1Gi"}}'
-# pod NAME CONTAINER [SPEC]: a Pod that the namespace admits, with extra container and spec fields.
-pod() {
+# create_pod NAME CONTAINER [SPEC]: a Pod that the namespace admits, with extra container and spec fields.
+create_pod() {
     kubectl apply -f - <<YAML
 apiVersion: v1
 kind: Pod
@@ -132,32 +132,32 @@ spec:
   ${3:-}
 YAML
 }
-# example FILE: applies an example, adding the resources that the namespace requires.
-example() {
+# apply_example FILE: applies an example, adding the resources that the namespace requires.
+apply_example() {
     kubectl patch --local -f "$root/examples/kubernetes/$1" --type=merge -p "{\"spec\": {\"resources\": $resources}}" -o yaml | kubectl apply -f -
 }
 
 members() { field msc "$1" '{.status.members[*].name}'; }
 condition() { field msc "$1" "{.status.conditions[?(@.type==\"$2\")].status}"; }
 
-# settled CLUSTER N: the cluster has converged, according to both the operator and the kubelets.
-settled() {
+# has_converged CLUSTER N: the cluster has converged, according to both the operator and the kubelets.
+has_converged() {
     kubectl get msc "$1" -o json | jq -e --argjson count "$2" '
         (.metadata.generation == .status.observedGeneration) and (.status.voters == $count) and
         ([.status.conditions[] | select(.type | IN("Available", "AllMembersReady", "AllMembersUpdated")) | .status] == ["True", "True", "True"])' &&
         kubectl get pods -l "metastore.io/cluster=$1,metastore.io/member" -o json | jq -e --argjson count "$2" '
         [.items[] | select(.metadata.deletionTimestamp == null and any(.status.conditions[]?; .type == "Ready" and .status == "True"))] | length == $count'
 }
-# change CLUSTER N PATCH: patches the spec and waits for the cluster to converge.
-change() { kubectl patch msc "$1" --type=merge -p "$3" && eventually "$1 has converged" settled "$1" "$2"; }
-scale() { kubectl scale msc "$1" --replicas="$2" && eventually "$1 has $2 members" settled "$1" "$2"; }
-gone() { [[ " $(members "$1") " != *" $2 "* ]]; }
-# replaced CLUSTER N MEMBER
-replaced() { eventually "$3 is replaced" gone "$1" "$3" && eventually "$1 has recovered" settled "$1" "$2"; }
+# patch_cluster CLUSTER N PATCH: patches the spec and waits for the cluster to converge.
+patch_cluster() { kubectl patch msc "$1" --type=merge -p "$3" && eventually "$1 has converged" has_converged "$1" "$2"; }
+scale() { kubectl scale msc "$1" --replicas="$2" && eventually "$1 has $2 members" has_converged "$1" "$2"; }
+is_removed() { [[ " $(members "$1") " != *" $2 "* ]]; }
+# wait_for_replacement CLUSTER N MEMBER
+wait_for_replacement() { eventually "$3 is replaced" is_removed "$1" "$3" && eventually "$1 has recovered" has_converged "$1" "$2"; }
 # incarnation POD: prints a value that changes whenever the Pod is recreated or its container restarts.
 incarnation() { kubectl get pod "$1" -o jsonpath='{.metadata.uid} {.status.containerStatuses[0].restartCount}'; }
-# restarted CLUSTER N POD INCARNATION
-restarted() { eventually "$3 has restarted" is_not "$4" incarnation "$3" && eventually "$1 has recovered" settled "$1" "$2"; }
+# wait_for_restart CLUSTER N POD INCARNATION
+wait_for_restart() { eventually "$3 has restarted" is_not "$4" incarnation "$3" && eventually "$1 has recovered" has_converged "$1" "$2"; }
 node_of() { local node; node=$(field pod "$1" '{.spec.nodeName}') && echo "${node#node-}"; }
 # signal SIGNAL POD: signals the container's process directly, like the OOM killer.
 signal() {
@@ -234,14 +234,14 @@ install_operator() {
             "topologyKey": "kubernetes.io/hostname",
             "labelSelector": {"matchLabels": {"app.kubernetes.io/name": "metastore-operator"}}}]'
 }
-first_cluster() {
-    example cluster.yaml
+create_first_cluster() {
+    apply_example cluster.yaml
     kubectl wait --for=condition=Available metastorecluster/example --timeout=5m
     kubectl wait --for=condition=AllMembersReady metastorecluster/example --timeout=5m
 }
 step "helm installs the operator" install_operator
-step "the namespace is restricted" strict_namespace default
-step "three members serve" first_cluster
+step "the namespace is restricted" restrict_namespace default
+step "three members serve" create_first_cluster
 kubectl get metastoreclusters >&2
 is 3/3 field msc example '{.status.ready}' || die "fewer than three members are ready"
 spread=$(kubectl get pods -l metastore.io/cluster=example -o jsonpath='{.items[*].spec.nodeName}' | tr ' ' '\n' | sort -u | wc -l)
@@ -253,19 +253,19 @@ kubectl metastore plan example >"$work/plan" || die "kubectl metastore plan fail
 grep -q "nothing to do" "$work/plan" || { cat "$work/plan" >&2; die "the operator still has pending actions"; }
 
 # Reads a key from a Pod through the Service name, like an application.
-from_pod() {
-    pod client 'image: "metastore:0.1.0", command: [metastorectl, "--endpoints=http://example:2379", get, --print-value-only, greeting]' >&2
+read_from_pod() {
+    create_pod client 'image: "metastore:0.1.0", command: [metastorectl, "--endpoints=http://example:2379", get, --print-value-only, greeting]' >&2
     kubectl wait --for=jsonpath='{.status.phase}'=Succeeded pod/client --timeout="${timeout_seconds}s" >&2
     kubectl logs client
     kubectl delete pod client --wait=false >&2
 }
-is hello from_pod || die "a Pod does not reach the Service"
+is hello read_from_pod || die "a Pod does not reach the Service"
 say "a Pod reaches the Service"
 # The namespace denies all ingress, and the operator's NetworkPolicy opens every port except the peer port.
 reaches_only_client_port() {
     local address
     address=$(field pod "$(leader example)-0" '{.status.podIP}')
-    pod port-probe "image: \"localhost/clients:0.1.0-test\",
+    create_pod port-probe "image: \"localhost/clients:0.1.0-test\",
       command: [sh, -c, \"nc -w 5 $address 2379 </dev/null && ! nc -w 5 $address 2380 </dev/null\"]"
     kubectl wait --for=jsonpath='{.status.phase}'=Succeeded pod/port-probe --timeout="${timeout_seconds}s"
     kubectl delete pod port-probe --wait=false
@@ -273,14 +273,14 @@ reaches_only_client_port() {
 step "a Pod cannot reach the peer port" reaches_only_client_port
 
 # --- continuous client load
-# start_clients RECORD CLUSTER-URL [FLAG…]: starts a client Pod named RECORD, which records its operations. The Pod
+# start_clients POD CLUSTER-URL [FLAG…]: starts a client Pod named POD, which records its operations. The Pod
 # mounts the cluster's TLS and root Secrets, if they exist. It runs on node 3, which stays up while the clients run.
 start_clients() {
-    local record=$1 url=$2 cluster=${2#*//} flags
+    local pod=$1 url=$2 cluster=${2#*//} flags
     cluster=${cluster%:*}
     shift 2
     flags=$(printf '"%s", ' "$@" | sed 's/^"", $//')
-    pod "$record" "image: \"localhost/clients:0.1.0-test\",
+    create_pod "$pod" "image: \"localhost/clients:0.1.0-test\",
       args: [\"-endpoints=$url\", -duration=24h, -output=/record/history.jsonl, $flags history],
       volumeMounts: [{name: record, mountPath: /record}, {name: tls, mountPath: /tls}, {name: root, mountPath: /root-user}]" \
         "terminationGracePeriodSeconds: 60
@@ -289,21 +289,21 @@ start_clients() {
   - {name: record, emptyDir: {}}
   - {name: tls, secret: {secretName: $cluster-client-tls, optional: true}}
   - {name: root, secret: {secretName: $cluster-root, optional: true}}"
-    kubectl wait --for=condition=Ready "pod/$record" --timeout="${timeout_seconds}s"
-    eventually "the clients work" clients_are_ready "$record"
+    kubectl wait --for=condition=Ready "pod/$pod" --timeout="${timeout_seconds}s"
+    eventually "the clients work" clients_are_ready "$pod"
     # A hard link keeps the recorded history available after the client Pod is gone.
-    ln "$CLUSTER_DIR/node-3/kubelet/pods/$(field pod "$record" '{.metadata.uid}')/volumes/kubernetes.io~empty-dir/record/history.jsonl" "$CLUSTER_DIR/$record.jsonl"
+    ln "$CLUSTER_DIR/node-3/kubelet/pods/$(field pod "$pod" '{.metadata.uid}')/volumes/kubernetes.io~empty-dir/record/history.jsonl" "$CLUSTER_DIR/$pod.jsonl"
 }
 clients_are_ready() { kubectl logs "$1" | grep READY; }
-# stop_clients RECORD: the clients do a final write and wait for its watch event, then their history is checked.
+# stop_clients POD: the clients do a final write and wait for its watch event, then their history is checked.
 stop_clients() {
-    local record=$1
-    kubectl delete pod "$record" --wait=false
+    local pod=$1
+    kubectl delete pod "$pod" --wait=false
     # Save the Pod's log, which is needed to diagnose an incomplete history.
-    kubectl logs "$record" --follow >"$work/$record.log" 2>&1 || true
-    kubectl wait --for=delete "pod/$record" --timeout="${timeout_seconds}s"
-    check-history "$CLUSTER_DIR/$record.jsonl" "$work/$record.phases" >"$work/$record.verdict" 2>&1 || {
-        cat "$work/$record.verdict" "$work/$record.log"
+    kubectl logs "$pod" --follow >"$work/$pod.log" 2>&1 || true
+    kubectl wait --for=delete "pod/$pod" --timeout="${timeout_seconds}s"
+    check-history "$CLUSTER_DIR/$pod.jsonl" "$work/$pod.phases" >"$work/$pod.verdict" 2>&1 || {
+        cat "$work/$pod.verdict" "$work/$pod.log"
         return 1
     }
 }
@@ -323,16 +323,16 @@ done
 # --- teardown
 step "clusters are deleted" kubectl delete msc --all --timeout="${timeout_seconds}s"
 # During the uninstall, the operator must remove this cluster's finalizer even if the other CRDs are already gone.
-last_cluster() {
+create_last_cluster() {
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata: {name: last}
 spec: {replicas: 1, storage: {size: 1Gi}, resources: $resources, deletion: {policy: Delete}}
 YAML
-    eventually "the cluster serves" settled last 1
+    eventually "the cluster serves" has_converged last 1
 }
-step "a last cluster, with the deletion policy Delete" last_cluster
+step "a last cluster, with the deletion policy Delete" create_last_cluster
 [ "$(wc -l <"$audit")" -gt 100 ] || die "the audit log has too few calls by the operator"
 # Match authorization decisions, not status 403: admission also returns 403, such as for a denied volume expansion.
 if grep '"authorization.k8s.io/decision":"forbid"' "$audit" >&2; then die "the chart's role lacks a permission"; fi

@@ -208,8 +208,9 @@ impl History {
             }
         }
         for change in self.events.iter().filter(|change| change.value.is_none()) {
-            let left = requests.entry(&change.key).or_default();
-            *left = left.checked_sub(1).ok_or_else(|| format!("no client deleted {change:?}"))?;
+            let remaining = requests.entry(&change.key).or_default();
+            *remaining =
+                remaining.checked_sub(1).ok_or_else(|| format!("no client deleted {change:?}"))?;
         }
         Ok(())
     }

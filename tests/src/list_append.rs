@@ -177,7 +177,7 @@ impl Workload {
             panic!("SEED={}: {anomaly:?}: {details}", self.seed);
         }
         let mut summary = Summary::default();
-        for transaction in history.transactions.iter().filter(|txn| txn.writes()) {
+        for transaction in history.transactions.iter().filter(|txn| txn.has_writes()) {
             match transaction.outcome {
                 Outcome::Acknowledged(_) => summary.acknowledged += 1,
                 Outcome::Failed(_) => summary.failed += 1,
@@ -222,7 +222,7 @@ async fn run_client(
                 if response.get_ref().succeeded {
                     transaction.outcome = Outcome::Acknowledged(last_revision);
                     record_reads(&mut transaction, response.get_ref());
-                    if transaction.writes() {
+                    if transaction.has_writes() {
                         shared.acknowledged.send_modify(|counts| counts[endpoint] += 1);
                     }
                 } else {

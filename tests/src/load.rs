@@ -163,7 +163,7 @@ impl Load {
                 .expect("a watcher does not panic");
             watches.extend(records);
         }
-        let record = watch_until(&self.shared, &self.shared.watch_endpoints[0], 1)
+        let record = record_watch(&self.shared, &self.shared.watch_endpoints[0], 1)
             .await
             .expect("a healthy member");
         let events = record.responses.into_iter().flat_map(|response| response.changes).collect();
@@ -316,7 +316,7 @@ async fn run_watcher(shared: Arc<Shared>, index: usize) -> Vec<WatchRecord> {
     let mut records: Vec<WatchRecord> = Vec::new();
     let mut next = 1;
     loop {
-        let record = watch_until(&shared, &shared.watch_endpoints[index], next).await;
+        let record = record_watch(&shared, &shared.watch_endpoints[index], next).await;
         let complete = record.is_ok();
         let record = record.unwrap_or_else(|record| record);
         if let Some(last) = record.responses.iter().flat_map(|batch| &batch.changes).next_back() {
@@ -332,7 +332,7 @@ async fn run_watcher(shared: Arc<Shared>, index: usize) -> Vec<WatchRecord> {
 
 /// Runs one watch from `start_revision` to the final revision of the workload.
 /// Returns the partial record as the error if the stream breaks.
-async fn watch_until(
+async fn record_watch(
     shared: &Shared,
     endpoint: &str,
     start_revision: i64,

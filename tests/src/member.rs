@@ -203,7 +203,7 @@ impl MemberBuilder {
     }
 
     /// Whether the member forms an empty single-member cluster. A mirror starts from a snapshot of its source instead.
-    fn bootstraps_alone(&self) -> bool {
+    fn bootstraps_standalone(&self) -> bool {
         let is_mirror = self.arguments.iter().any(|flag| flag.starts_with("--mirror-endpoints"));
         self.initial_cluster.len() <= 1 && !self.existing && !self.uses_discovery && !is_mirror
     }
@@ -405,7 +405,7 @@ impl Member {
     /// Waits until the member serves clients. A new single-member cluster must also have set its versions.
     pub async fn ready(&mut self) {
         self.wait_for_ready_log().await;
-        if self.is_new && self.builder.bootstraps_alone() {
+        if self.is_new && self.builder.bootstraps_standalone() {
             self.wait_for_versions().await;
         }
     }

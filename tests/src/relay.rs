@@ -52,18 +52,18 @@ pub struct Link {
 
 impl Link {
     /// A symmetric link.
-    pub fn both_ways(direction: Direction) -> Self {
+    pub fn symmetric(direction: Direction) -> Self {
         Self { requests: direction, responses: direction, ..Self::default() }
     }
 
     /// A link with this round-trip time.
     pub fn with_round_trip(time: Duration) -> Self {
-        Self::both_ways(Direction { latency: time / 2, ..Direction::default() })
+        Self::symmetric(Direction { latency: time / 2, ..Direction::default() })
     }
 
     /// A link with limited bandwidth.
     pub fn with_bandwidth(bytes_per_second: u32) -> Self {
-        Self::both_ways(Direction {
+        Self::symmetric(Direction {
             bytes_per_second: Some(bytes_per_second),
             ..Direction::default()
         })
@@ -71,7 +71,7 @@ impl Link {
 
     /// A link that delivers nothing, like an unplugged cable.
     pub fn blackholed() -> Self {
-        Self::both_ways(Direction { is_blackholed: true, ..Direction::default() })
+        Self::symmetric(Direction { is_blackholed: true, ..Direction::default() })
     }
 }
 
@@ -122,7 +122,7 @@ async fn accept(
         tokio::select! {
             _ = link.wait_for(|link| link.refuses_connections) => {}
             Ok((client, _)) = listener.accept() => {
-                tokio::spawn(connect(client, target, connections));
+                tokio::spawn(proxy(client, target, connections));
                 continue;
             }
         }
@@ -149,7 +149,7 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Proxies a connection until it closes or the relay is dropped.
-async fn connect(mut client: TcpStream, target: SocketAddr, mut link: watch::Receiver<Link>) {
+async fn proxy(mut client: TcpStream, target: SocketAddr, mut link: watch::Receiver<Link>) {
     if link.borrow().established_only {
         let _ = link.wait_for(|link| !link.established_only).await;
         return;
@@ -233,7 +233,7 @@ mod tests {
     const BYTES_PER_SECOND: u32 = 1_000_000;
     const SENT_BYTES: usize = 300_000;
 
-    async fn relay_to_echo() -> Relay {
+    async fn start_echo_relay() -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move {
@@ -258,7 +258,7 @@ mod tests {
 
     #[tokio::test]
     async fn injects_latency_bandwidth_limits_and_partitions() {
-        let relay = relay_to_echo().await;
+        let relay = start_echo_relay().await;
         let mut stream = TcpStream::connect(relay.address()).await.unwrap();
         relay.set(Link::with_round_trip(ROUND_TRIP));
         assert!(echo(&mut stream, 1).await.unwrap() >= ROUND_TRIP);

@@ -176,25 +176,26 @@ impl Store {
     async fn reset(&mut self) -> Result<i64, String> {
         self.streams.clear();
         let mut client = self.client.clone();
-        let text = |status: Status| status.to_string();
+        let to_message = |status: Status| status.to_string();
         let all = pb::AlarmRequest::default();
-        let raised = client.maintenance.alarm(all).await.map_err(text)?;
+        let raised = client.maintenance.alarm(all).await.map_err(to_message)?;
         for alarm in raised.into_inner().alarms {
             let request = pb::AlarmRequest {
                 action: pb::alarm_request::AlarmAction::Deactivate as i32,
                 member_id: alarm.member_id,
                 alarm: alarm.alarm,
             };
-            client.maintenance.alarm(request).await.map_err(text)?;
+            client.maintenance.alarm(request).await.map_err(to_message)?;
         }
-        let leases = client.lease.lease_leases(pb::LeaseLeasesRequest {}).await.map_err(text)?;
+        let leases =
+            client.lease.lease_leases(pb::LeaseLeasesRequest {}).await.map_err(to_message)?;
         for lease in leases.into_inner().leases {
             let request = pb::LeaseRevokeRequest { id: lease.id };
-            client.lease.lease_revoke(request).await.map_err(text)?;
+            client.lease.lease_revoke(request).await.map_err(to_message)?;
         }
         let all = Bytes::from_static(b"\0");
         let request = pb::DeleteRangeRequest { key: all.clone(), range_end: all, prev_kv: false };
-        let response = client.kv.delete_range(request).await.map_err(text)?;
+        let response = client.kv.delete_range(request).await.map_err(to_message)?;
         Ok(crate::client::revision(response.into_inner().header))
     }
 
@@ -220,7 +221,7 @@ impl Store {
                 if response.is_ok() {
                     wait_for_compaction(&self.client, request.revision).await;
                 }
-                describe_result(response, |response| header(response.header))
+                describe_result(response, |response| describe_header(response.header))
             }
             Step::Grant(request) => {
                 describe_result(client.lease.lease_grant(request).await, |response| {
@@ -229,7 +230,7 @@ impl Store {
                     assert!(request.id != 0 || response.id > 0, "a generated lease ID is positive");
                     format!(
                         "{} id={id} ttl={} {}",
-                        header(response.header),
+                        describe_header(response.header),
                         response.ttl,
                         response.error
                     )
@@ -237,7 +238,7 @@ impl Store {
             }
             Step::Revoke(request) => {
                 describe_result(client.lease.lease_revoke(request).await, |response| {
-                    header(response.header)
+                    describe_header(response.header)
                 })
             }
             Step::TimeToLive(request) => describe_result(
@@ -248,7 +249,7 @@ impl Store {
                 client.lease.lease_leases(pb::LeaseLeasesRequest {}).await,
                 |response| {
                     let ids: Vec<_> = response.leases.iter().map(|lease| lease.id).collect();
-                    format!("{} {ids:?}", header(response.header))
+                    format!("{} {ids:?}", describe_header(response.header))
                 },
             ),
             Step::KeepAlive(request) => keep_alive(client, request).await,
@@ -256,7 +257,7 @@ impl Store {
                 describe_result(client.maintenance.hash_kv(request).await, |response| {
                     format!(
                         "{} hash={} compact={} at={}",
-                        header(response.header),
+                        describe_header(response.header),
                         response.hash,
                         response.compact_revision,
                         response.hash_revision
@@ -283,7 +284,7 @@ impl Store {
             Step::Settle => String::new(),
             Step::Members(request) => {
                 describe_result(client.cluster.member_list(request).await, |response| {
-                    members(self.member, response.header, &response.members)
+                    describe_members(self.member, response.header, &response.members)
                 })
             }
             Step::MemberAdd(request) => {
@@ -294,28 +295,28 @@ impl Store {
                     format!(
                         "added {:?} {}",
                         added.collect::<Vec<_>>(),
-                        members(self.member, response.header, &response.members)
+                        describe_members(self.member, response.header, &response.members)
                     )
                 })
             }
             Step::MemberRemove(request) => {
                 describe_result(client.cluster.member_remove(request).await, |response| {
-                    members(self.member, response.header, &response.members)
+                    describe_members(self.member, response.header, &response.members)
                 })
             }
             Step::MemberPromote(request) => {
                 describe_result(client.cluster.member_promote(request).await, |response| {
-                    members(self.member, response.header, &response.members)
+                    describe_members(self.member, response.header, &response.members)
                 })
             }
             Step::MemberUpdate(request) => {
                 describe_result(client.cluster.member_update(request).await, |response| {
-                    members(self.member, response.header, &response.members)
+                    describe_members(self.member, response.header, &response.members)
                 })
             }
             Step::MoveLeader(request) => {
                 describe_result(client.maintenance.move_leader(request).await, |response| {
-                    header(response.header)
+                    describe_header(response.header)
                 })
             }
             Step::Alarm(request) => {
@@ -327,7 +328,7 @@ impl Store {
                         .map(|alarm| format!("{}:{}", alarm_member(alarm, member), alarm.alarm))
                         .collect();
                     alarms.sort();
-                    format!("{} {alarms:?}", header(response.header))
+                    format!("{} {alarms:?}", describe_header(response.header))
                 })
             }
             Step::Downgrade(request) => {
@@ -336,13 +337,13 @@ impl Store {
                     wait_for_lower_version(&client, request.version).await;
                 }
                 describe_result(result, |response| {
-                    format!("{} version={}", header(response.header), response.version)
+                    format!("{} version={}", describe_header(response.header), response.version)
                 })
             }
             Step::Defragment => {
                 let request = pb::DefragmentRequest::default();
                 describe_result(client.maintenance.defragment(request).await, |response| {
-                    header(response.header)
+                    describe_header(response.header)
                 })
             }
             Step::Raw { path, message } => send_raw(client, &path, message).await,
@@ -411,7 +412,7 @@ impl WatchStream {
         let log = received.clone();
         let reader = tokio::spawn(async move {
             let end = match client.watch.watch(UnboundedReceiverStream::new(receiver)).await {
-                Err(status) => error(&status),
+                Err(status) => describe_error(&status),
                 Ok(response) => {
                     let mut responses = response.into_inner();
                     loop {
@@ -422,7 +423,7 @@ impl WatchStream {
                                 log.last = Instant::now();
                             }
                             Ok(None) => break "ended".to_owned(),
-                            Err(status) => break error(&status),
+                            Err(status) => break describe_error(&status),
                         }
                     }
                 }
@@ -486,7 +487,7 @@ impl WatchStream {
                     lines.push(format!("revision {last} continues in another fragment"));
                 }
                 *last = pair.mod_revision;
-                lines.push(event_text(event, &pair));
+                lines.push(describe_event(event, &pair));
             }
             *in_fragments = response.fragment;
             let revision = response.header.map_or(0, |header| header.revision);
@@ -532,17 +533,19 @@ fn describe_watch_control(response: &pb::WatchResponse) -> String {
         if response.created { "created" } else { "" },
         if response.canceled { "canceled" } else { "" },
         if response.created || response.canceled { "" } else { "progress" },
-        header(response.header),
+        describe_header(response.header),
         response.compact_revision,
         response.cancel_reason
     )
 }
 
-fn event_text(event: &mvccpb::Event, pair: &KeyValue) -> String {
+fn describe_event(event: &mvccpb::Event, pair: &KeyValue) -> String {
     let kind = if event.r#type == 0 { "PUT" } else { "DELETE" };
     match &event.prev_kv {
-        Some(previous) => format!("{kind} {} prev_kv {}", kv_text(pair), key_value(previous)),
-        None => format!("{kind} {}", kv_text(pair)),
+        Some(previous) => {
+            format!("{kind} {} prev_kv {}", describe_kv(pair), describe_encoded_kv(previous))
+        }
+        None => format!("{kind} {}", describe_kv(pair)),
     }
 }
 
@@ -552,16 +555,16 @@ fn describe_result<T>(
 ) -> String {
     match response {
         Ok(response) => text(response.into_inner()),
-        Err(status) => error(&status),
+        Err(status) => describe_error(&status),
     }
 }
 
-fn error(status: &Status) -> String {
+fn describe_error(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
 
 /// Describes the cluster-independent fields of a header, and whether the other fields are set.
-fn header(header: Option<pb::ResponseHeader>) -> String {
+fn describe_header(header: Option<pb::ResponseHeader>) -> String {
     let Some(header) = header else {
         return "no header".into();
     };
@@ -578,7 +581,7 @@ fn header(header: Option<pb::ResponseHeader>) -> String {
     text
 }
 
-fn bytes_text(bytes: &[u8]) -> String {
+fn describe_bytes(bytes: &[u8]) -> String {
     if bytes.len() > SHOWN_VALUE_BYTES {
         let checksum = bytes
             .iter()
@@ -588,11 +591,11 @@ fn bytes_text(bytes: &[u8]) -> String {
     bytes.escape_ascii().to_string()
 }
 
-fn kv_text(pair: &KeyValue) -> String {
+fn describe_kv(pair: &KeyValue) -> String {
     format!(
         "{}={} (c{} m{} v{} l{})",
-        bytes_text(&pair.key),
-        bytes_text(&pair.value),
+        describe_bytes(&pair.key),
+        describe_bytes(&pair.value),
         pair.create_revision,
         pair.mod_revision,
         pair.version,
@@ -600,21 +603,21 @@ fn kv_text(pair: &KeyValue) -> String {
     )
 }
 
-fn key_value(pair: &EncodedKeyValue) -> String {
-    kv_text(&decode(pair))
+fn describe_encoded_kv(pair: &EncodedKeyValue) -> String {
+    describe_kv(&decode(pair))
 }
 
-fn key_values(pairs: &[EncodedKeyValue]) -> String {
-    format!("[{}]", pairs.iter().map(key_value).collect::<Vec<_>>().join(", "))
+fn describe_kvs(pairs: &[EncodedKeyValue]) -> String {
+    format!("[{}]", pairs.iter().map(describe_encoded_kv).collect::<Vec<_>>().join(", "))
 }
 
 fn describe_range_response(response: pb::RangeResponse) -> String {
     format!(
         "{} count={} more={} {}",
-        header(response.header),
+        describe_header(response.header),
         response.count,
         response.more,
-        key_values(&response.kvs)
+        describe_kvs(&response.kvs)
     )
 }
 
@@ -622,14 +625,14 @@ fn describe_range_response(response: pb::RangeResponse) -> String {
 /// `header`, `count` and `more`.
 async fn range_stream(mut client: Client, request: pb::RangeRequest) -> String {
     let mut messages = match client.kv.range_stream(request).await {
-        Err(status) => return error(&status),
+        Err(status) => return describe_error(&status),
         Ok(response) => response.into_inner(),
     };
     let mut merged = pb::RangeResponse::default();
     let mut text = String::new();
     while let Some(message) = messages.next().await {
         let part = match message {
-            Err(status) => return error(&status),
+            Err(status) => return describe_error(&status),
             Ok(message) => message.range_response.unwrap_or_default(),
         };
         if merged.header.is_some() {
@@ -644,16 +647,16 @@ async fn range_stream(mut client: Client, request: pb::RangeRequest) -> String {
 }
 
 fn describe_put_response(response: pb::PutResponse) -> String {
-    let previous = response.prev_kv.as_ref().map_or_else(|| "-".into(), key_value);
-    format!("{} prev={previous}", header(response.header))
+    let previous = response.prev_kv.as_ref().map_or_else(|| "-".into(), describe_encoded_kv);
+    format!("{} prev={previous}", describe_header(response.header))
 }
 
 fn describe_delete_response(response: pb::DeleteRangeResponse) -> String {
     format!(
         "{} deleted={} {}",
-        header(response.header),
+        describe_header(response.header),
         response.deleted,
-        key_values(&response.prev_kvs)
+        describe_kvs(&response.prev_kvs)
     )
 }
 
@@ -673,7 +676,7 @@ fn describe_txn_response(response: pb::TxnResponse) -> String {
         .collect();
     format!(
         "{} succeeded={} ({})",
-        header(response.header),
+        describe_header(response.header),
         response.succeeded,
         operations.join("; ")
     )
@@ -688,11 +691,11 @@ fn describe_time_to_live(response: pb::LeaseTimeToLiveResponse) -> String {
         response.ttl.to_string()
     };
     // etcd returns the keys in random map order.
-    let mut keys: Vec<_> = response.keys.iter().map(|key| bytes_text(key)).collect();
+    let mut keys: Vec<_> = response.keys.iter().map(|key| describe_bytes(key)).collect();
     keys.sort();
     format!(
         "{} id={} granted={} remaining={remaining} {keys:?}",
-        header(response.header),
+        describe_header(response.header),
         response.id,
         response.granted_ttl
     )
@@ -704,14 +707,14 @@ async fn keep_alive(mut client: Client, request: pb::LeaseKeepAliveRequest) -> S
     let _ = sender.send(request);
     let response = match client.lease.lease_keep_alive(UnboundedReceiverStream::new(receiver)).await
     {
-        Err(status) => return error(&status),
+        Err(status) => return describe_error(&status),
         Ok(response) => response.into_inner().message().await,
     };
     match response {
-        Err(status) => error(&status),
+        Err(status) => describe_error(&status),
         Ok(None) => "ended".into(),
         Ok(Some(response)) => {
-            format!("{} id={} ttl={}", header(response.header), response.id, response.ttl)
+            format!("{} id={} ttl={}", describe_header(response.header), response.id, response.ttl)
         }
     }
 }
@@ -724,7 +727,7 @@ fn alarm_member(alarm: &pb::AlarmMember, member_id: u64) -> String {
 }
 
 /// Returns the sorted errors of a status. Collapses whitespace, which Go's protobuf randomizes on purpose.
-fn errors(errors: &[String], member_id: u64) -> Vec<String> {
+fn normalize_errors(errors: &[String], member_id: u64) -> Vec<String> {
     let mut errors: Vec<_> = errors
         .iter()
         .map(|error| {
@@ -741,11 +744,11 @@ fn describe_status_response(response: pb::StatusResponse) -> String {
     format!(
         "{} version={} leader_is_self={} learner={} errors={:?} storage={} quota={} \
          size>0={} used<=size={} index>=applied={} applied>0={} term==header_term={} downgrade={:?}",
-        header(response.header),
+        describe_header(response.header),
         response.version,
         response.leader == member_id,
         response.is_learner,
-        errors(&response.errors, member_id),
+        normalize_errors(&response.errors, member_id),
         response.storage_version,
         response.db_size_quota,
         response.db_size > 0,
@@ -758,7 +761,7 @@ fn describe_status_response(response: pb::StatusResponse) -> String {
 }
 
 /// Describes a member list without the IDs and ports, which differ between fixtures.
-fn members(
+fn describe_members(
     member_id: u64,
     response_header: Option<pb::ResponseHeader>,
     members: &[pb::Member],
@@ -776,7 +779,7 @@ fn members(
         })
         .collect();
     lines.sort();
-    format!("{} sorted={sorted} {lines:?}", header(response_header))
+    format!("{} sorted={sorted} {lines:?}", describe_header(response_header))
 }
 
 /// Sends arbitrary bytes as a message. Returns only the status code, since error texts differ between gRPC libraries.

@@ -4,7 +4,7 @@
 set -euo pipefail
 
 # Warns that a missing tool causes tests to be skipped. In CI, this is an error.
-untested() {
+warn_skipped() {
     echo "install-all: $1" >&2
     [ -z "${CI:-}" ]
 }
@@ -13,6 +13,6 @@ cd "$(dirname "${BASH_SOURCE[0]}")"
 for script in install install-clients install-nginx install-promtool install-strace; do
     "./$script.sh"
 done
-./install-browser.sh || untested "the web UI is not tested: there is no Chromium"
+./install-browser.sh || warn_skipped "the web UI is not tested: there is no Chromium"
 ./install-axe.sh
-../kubernetes/install.sh --helm || untested "the charts are not tested: there is no helm"
+../kubernetes/install.sh --helm || warn_skipped "the charts are not tested: there is no helm"

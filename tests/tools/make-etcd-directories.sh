@@ -15,7 +15,7 @@ declare -A VERSIONS=([3.4]=3.4.13 [3.5]=3.5.15 [3.6]=3.6.5)
 MODULE_3_4=v0.5.0-alpha.5.0.20200910180754-dd1b699fc489
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-packed=$here/../tests/members/snapshot/older-etcd
+output_dir=$here/../tests/members/snapshot/older-etcd
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/older-etcd
 etcdctl=$("$here/install.sh" | tail -1)/etcdctl
 work=$(mktemp -d)
@@ -94,7 +94,7 @@ retry() {
   exit 1
 }
 
-healthy() {
+wait_for_health() {
   local number
   for number in "$@"; do target=$number retry ctl get health; done
 }
@@ -105,7 +105,7 @@ cluster() {
   echo "${all#,}"
 }
 
-id_of() { ctl member list | awk -F', ' -v url="$(peer "$1")" '$4 == url { print $1 }'; }
+member_id() { ctl member list | awk -F', ' -v url="$(peer "$1")" '$4 == url { print $1 }'; }
 
 # Client requests
 
@@ -136,8 +136,8 @@ load() {
 join() {
   retry ctl member add "m$2" --learner --peer-urls="$(peer "$2")"
   start "$1" "$2" "$3" existing "${@:4}"
-  retry ctl member promote "$(id_of "$2")"
-  healthy "$2"
+  retry ctl member promote "$(member_id "$2")"
+  wait_for_health "$2"
 }
 
 # Fixtures. Each function leaves the killed members' directories in $data, and the member numbers in `numbers`.
@@ -146,7 +146,7 @@ join() {
 first_start() {
   local number
   for number in 0 1 2; do start "$1" "$number" "$(cluster 0 1 2)" new --backend-batch-interval=1h; done
-  healthy 0 1 2
+  wait_for_health 0 1 2
   ctl put early bird >/dev/null
   stop KILL 0 1 2
   numbers=(0 1 2)
@@ -162,22 +162,22 @@ lifecycle() {
     flags+=(--experimental-snapshot-catchup-entries=5)
   fi
   start "$1" 0 "$(cluster 0)" new "${flags[@]}"
-  healthy 0
+  wait_for_health 0
   [[ $1 != 3.4 ]] || curl --silent --fail -X PUT "$(client 0)/v2/keys/old" -d value=key >/dev/null
   fill
   join "$1" 1 "$(cluster 0 1)" "${flags[@]}"
   join "$1" 2 "$(cluster 0 1 2)" "${flags[@]}"
   join "$1" 3 "$(cluster 0 1 2 3)" "${flags[@]}"
-  target=1 retry ctl member remove "$(id_of 0)"
+  target=1 retry ctl member remove "$(member_id 0)"
   stop KILL 0
   rm -r "$data/m0"
   target=1
-  healthy 1 2 3
+  wait_for_health 1 2 3
   # Member 3 moves to the peer port of the removed member.
-  retry ctl member update "$(id_of 3)" --peer-urls="$(peer 0)"
+  retry ctl member update "$(member_id 3)" --peer-urls="$(peer 0)"
   stop TERM 3
   peer_url=$(peer 0) start "$1" 3 "$(cluster 1 2 3)" existing "${flags[@]}" --backend-batch-interval=1h
-  healthy 1 2 3
+  wait_for_health 1 2 3
   ctl snapshot save "$work/snapshot.db" >/dev/null 2>&1
   ctl user add bob:password >/dev/null
   load &
@@ -191,7 +191,7 @@ lifecycle() {
 # A member that was restored from a snapshot of another cluster, and has served a write since.
 restored() {
   start "$1" 0 "$(cluster 0)" new
-  healthy 0
+  wait_for_health 0
   fill
   join "$1" 1 "$(cluster 0 1)"
   ctl snapshot save "$work/snapshot.db" >/dev/null 2>&1
@@ -202,7 +202,7 @@ restored() {
   rm "$work/snapshot.db"
   start "$1" 2 "$(cluster 2)" new
   target=2
-  healthy 2
+  wait_for_health 2
   ctl put after restore >/dev/null
   stop KILL 2
   numbers=(2)
@@ -212,14 +212,14 @@ restored() {
 upgraded() {
   local minor number newest=0
   start 3.4 0 "$(cluster 0)" new --snapshot-count=15
-  healthy 0
+  wait_for_health 0
   fill
   for minor in 3.5 3.6; do
     stop TERM "${!running[@]}"
     for ((number = 0; number <= newest; number++)); do
       start "$minor" "$number" "$(cluster 0)" existing --snapshot-count=15
     done
-    for ((number = 0; number <= newest; number++)); do healthy "$number"; done
+    for ((number = 0; number <= newest; number++)); do wait_for_health "$number"; done
     retry has_version "$minor"
     ctl put upgraded "$minor" >/dev/null
     newest=$((newest + 1))
@@ -245,7 +245,7 @@ record_responses() {
       start "$1" "$number" "$(cluster "$number")" existing
     fi
   done
-  healthy "${numbers[@]}"
+  wait_for_health "${numbers[@]}"
   target=${numbers[0]}
   mkdir "$original/expected"
   ctl member list -w json >"$original/expected/members.json"
@@ -258,8 +258,8 @@ record_responses() {
   data=$original
 }
 
-# make FIXTURE FUNCTION MINOR BASE-PORT [FINAL-MINOR]
-make() {
+# create_fixture FIXTURE FUNCTION MINOR BASE-PORT [FINAL-MINOR]
+create_fixture() {
   [[ ${#wanted[@]} == 0 || " ${wanted[*]} " == *" $1 "* ]] || return 0
   say "creating $1"
   fixture=$1 base=$4 data=$work/$1 target=0 numbers=()
@@ -271,18 +271,18 @@ make() {
   rm -rf "$work/sparse"
   cp -r --sparse=always "$data" "$work/sparse"
   tar --create --sparse --sort=name --owner=0 --group=0 --numeric-owner --directory="$work/sparse" . |
-    gzip -9 >"$packed/$1.tar.gz"
+    gzip -9 >"$output_dir/$1.tar.gz"
 }
 
 wanted=("$@")
 build_binaries
-mkdir -p "$packed"
+mkdir -p "$output_dir"
 port=32100
 for minor in 3.4 3.5 3.6; do
-  make "first-start-$minor" first_start "$minor" "$port"
-  make "lifecycle-$minor" lifecycle "$minor" "$((port + 10))"
-  make "restored-$minor" restored "$minor" "$((port + 20))"
+  create_fixture "first-start-$minor" first_start "$minor" "$port"
+  create_fixture "lifecycle-$minor" lifecycle "$minor" "$((port + 10))"
+  create_fixture "restored-$minor" restored "$minor" "$((port + 20))"
   port=$((port + 30))
 done
-make upgraded upgraded 3.4 "$port" 3.6
-ls -l "$packed" >&2
+create_fixture upgraded upgraded 3.4 "$port" 3.6
+ls -l "$output_dir" >&2

@@ -38,7 +38,7 @@ groups:
           summary: '{{ $labels.instance }} has no leader.'
           description: 'Its writes and linearizable reads fail. If other members have a leader, this one is partitioned.'
           runbook: docs/runbooks.md#no-leader
-      - alert: MetaStoreLeaderChangesOften
+      - alert: MetaStoreFrequentLeaderChanges
         expr: 'max by (job, namespace) (increase(etcd_server_leader_changes_seen_total{job=~".*(etcd|metastore).*"}[20m])) > 5 and on (job) up'
         labels:
           severity: warning
@@ -55,7 +55,7 @@ groups:
           summary: 'The leader {{ $labels.instance }} is sending heartbeats late.'
           description: 'It is overloaded. After an election timeout without a heartbeat, the members elect another leader.'
           runbook: docs/runbooks.md#leader-changes
-      - alert: MetaStoreFollowerLags
+      - alert: MetaStoreFollowerLagging
         expr: 'metastore_peer_match_lag_entries{job=~".*(etcd|metastore).*"} > 10000'
         for: 15m
         labels:
@@ -76,7 +76,7 @@ groups:
   - name: metastore-clients
     rules:
       # Ignore methods called less than once in ten seconds: a single error would dominate the ratio.
-      - alert: MetaStoreRequestsFail
+      - alert: MetaStoreRequestsFailing
         expr: |
           (
             sum by (job, namespace, instance, grpc_method) (rate(grpc_server_handled_total{job=~".*(etcd|metastore).*", grpc_code=~"Unavailable|DeadlineExceeded|ResourceExhausted|DataLoss|Internal|Unknown"}[10m]))
@@ -100,7 +100,7 @@ groups:
           summary: 'The 99th percentile latency of {{ $labels.type }} requests on {{ $labels.instance }} is {{ $value | humanizeDuration }}.'
           description: 'Check disk latency, read index wait time and request sizes.'
           runbook: docs/runbooks.md#slow-requests
-      - alert: MetaStoreProposalsFail
+      - alert: MetaStoreProposalsFailing
         expr: 'rate(etcd_server_proposals_failed_total{job=~".*(etcd|metastore).*"}[5m]) > 1'
         for: 5m
         labels:
@@ -182,7 +182,7 @@ groups:
           summary: '{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its quota.'
           description: 'At 100% the cluster refuses writes (--quota-backend-bytes).'
           runbook: docs/runbooks.md#low-space
-      - alert: MetaStoreFillsUp
+      - alert: MetaStoreFillingUp
         expr: 'predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|metastore).*"}[6h], 86400) > (etcd_server_quota_backend_bytes{job=~".*(etcd|metastore).*"} > 0)'
         for: 1h
         labels:
@@ -202,7 +202,7 @@ groups:
           summary: 'Only {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free.'
           description: 'That is less than --quota-backend-bytes. When the disk is full, the member exits.'
           runbook: docs/runbooks.md#nearly-full-disk
-      - alert: MetaStoreDataDiffers
+      - alert: MetaStoreDataInconsistent
         expr: 'max by (job, namespace, server_id) (etcd_debugging_server_alarms{job=~".*(etcd|metastore).*", alarm_type="CORRUPT"}) > 0'
         labels:
           severity: critical
@@ -261,7 +261,7 @@ groups:
           summary: '{{ $labels.instance }} has not completed a scrub for three days.'
           description: 'Corruption in data that no client reads stays undetected.'
           runbook: docs/runbooks.md#scrub-is-overdue
-      - alert: MetaStoreHashesDiffer
+      - alert: MetaStoreHashMismatch
         expr: 'increase(metastore_hash_mismatches_total{job=~".*(etcd|metastore).*"}[1h]) > 0 and on (job) up'
         labels:
           severity: critical

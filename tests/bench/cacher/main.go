@@ -55,10 +55,10 @@ type row struct {
 
 func main() {
 	flag.Parse()
-	theirs, ours := measure(*etcd), measure(*metastore, strings.Fields(*metastoreFlags)...)
+	etcdRows, metastoreRows := measure(*etcd), measure(*metastore, strings.Fields(*metastoreFlags)...)
 	fmt.Println("| Median latency | Pause between requests | etcd | MetaStore | Ratio |\n|---|--:|--:|--:|--:|")
-	for i, r := range theirs {
-		a, b := r.median.Seconds()*1000, ours[i].median.Seconds()*1000
+	for i, r := range etcdRows {
+		a, b := r.median.Seconds()*1000, metastoreRows[i].median.Seconds()*1000
 		fmt.Printf("| %s | %d ms | %.2f ms | %.2f ms | %.3f |\n", r.request, r.pause.Milliseconds(), a, b, b/a)
 	}
 }

@@ -105,7 +105,7 @@ impl Connection {
         request_stream.send_data(body, true)?;
         let (head, mut received) = response.await?.into_parts();
         let mut first = Bytes::new();
-        let mut joined = BytesMut::new();
+        let mut buffer = BytesMut::new();
         while let Some(chunk) = received.data().await {
             let chunk = chunk?;
             // This cannot fail, because it releases exactly the number of bytes just received.
@@ -113,18 +113,18 @@ impl Connection {
             if first.is_empty() {
                 first = chunk;
             } else {
-                if joined.is_empty() {
-                    joined.reserve(message_length(&first) + FRAME_PREFIX_BYTES);
-                    joined.put_slice(&first);
+                if buffer.is_empty() {
+                    buffer.reserve(message_length(&first) + FRAME_PREFIX_BYTES);
+                    buffer.put_slice(&first);
                 }
-                joined.put_slice(&chunk);
+                buffer.put_slice(&chunk);
             }
         }
         match received.trailers().await? {
             Some(trailers) => check_status(&trailers)?,
             None => check_status(&head.headers)?,
         }
-        let mut framed = if joined.is_empty() { first } else { joined.freeze() };
+        let mut framed = if buffer.is_empty() { first } else { buffer.freeze() };
         if framed.len() < FRAME_PREFIX_BYTES {
             return Err(CallError::Unexpected(format!(
                 "truncated message of {} bytes",
@@ -304,10 +304,10 @@ mod tests {
             bytes.extend_from_slice(&u32::try_from(message.len()).unwrap().to_be_bytes());
             bytes.extend_from_slice(message.as_bytes());
         }
-        for cut in 0..=bytes.len() {
+        for boundary in 0..=bytes.len() {
             let mut seen = Vec::new();
             let mut visit = |message: &[u8]| seen.push(message.to_vec());
-            let consumed = visit_messages(&bytes[..cut], &mut visit);
+            let consumed = visit_messages(&bytes[..boundary], &mut visit);
             let rest = visit_messages(&bytes[consumed..], &mut visit);
             assert_eq!(consumed + rest, bytes.len());
             assert_eq!(seen, [b"".to_vec(), b"a".to_vec(), b"some bytes".to_vec()]);

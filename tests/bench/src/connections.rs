@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// How often the clients' counters are polled. Bounds the measurement error.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The results of [`idle`].
+/// The results of [`measure_idle`].
 pub struct IdleResults {
     /// The server's memory per connection.
     pub connection_bytes: f64,
@@ -51,7 +51,7 @@ struct Totals {
 ///
 /// # Errors
 /// [`ServerError`] if the server fails, or the clients time out.
-pub async fn idle(cluster: &mut Cluster) -> Result<IdleResults, ServerError> {
+pub async fn measure_idle(cluster: &mut Cluster) -> Result<IdleResults, ServerError> {
     let mut file_limit = getrlimit(Resource::Nofile);
     file_limit.current = file_limit.maximum;
     setrlimit(Resource::Nofile, file_limit).map_err(std::io::Error::from)?;
@@ -60,7 +60,7 @@ pub async fn idle(cluster: &mut Cluster) -> Result<IdleResults, ServerError> {
     let before = cluster.resident_bytes().0;
     let mut clients = JoinSet::new();
     for _ in 0..CONNECTIONS {
-        clients.spawn(client(endpoint.clone(), Arc::clone(&totals)));
+        clients.spawn(run_client(endpoint.clone(), Arc::clone(&totals)));
     }
     wait_for_count(&totals.watches, CONNECTIONS * WATCHES_PER_CLIENT).await?;
     let connection_bytes = (cluster.resident_bytes().0 - before) as f64 / CONNECTIONS as f64;
@@ -98,7 +98,7 @@ async fn wait_for_count(count: &AtomicUsize, expected: usize) -> Result<(), Call
     })
 }
 
-async fn client(endpoint: Endpoint, totals: Arc<Totals>) {
+async fn run_client(endpoint: Endpoint, totals: Arc<Totals>) {
     loop {
         // An error means that the server has exited or is not up yet.
         let _ = watch(&endpoint, &totals).await;

@@ -36,7 +36,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// The first [`CallError`]. Abort the measurement.
-pub async fn consistent_list(endpoint: &str) -> Result<Duration, CallError> {
+pub async fn measure_consistent_list(endpoint: &str) -> Result<Duration, CallError> {
     let mut api_server = Endpoint::new(endpoint).connect().await?;
     let mut writer = Endpoint::new(endpoint).connect().await?;
     let create = WatchCreateRequest {
@@ -45,8 +45,8 @@ pub async fn consistent_list(endpoint: &str) -> Result<Duration, CallError> {
         progress_notify: true,
         ..WatchCreateRequest::default()
     };
-    let create = framed(RequestUnion::CreateRequest(create));
-    let progress = framed(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+    let create = frame_watch_request(RequestUnion::CreateRequest(create));
+    let progress = frame_watch_request(RequestUnion::ProgressRequest(WatchProgressRequest {}));
     let mut watch = api_server.stream("etcdserverpb.Watch/Watch", create).await?;
     let mut watch_revision = 0;
     let mut latencies = Vec::new();
@@ -86,7 +86,7 @@ pub async fn consistent_list(endpoint: &str) -> Result<Duration, CallError> {
 ///
 /// # Errors
 /// [`CallError`] if a connection or a watch cannot be opened. Abort the measurement.
-pub async fn quiet(options: &LoadOptions) -> Result<LoadReport, CallError> {
+pub async fn measure_quiet(options: &LoadOptions) -> Result<LoadReport, CallError> {
     let keys = &options.keys;
     let keys_per_watch = keys.keys / QUIET_WATCHES;
     let mut watches = JoinSet::new();
@@ -96,7 +96,7 @@ pub async fn quiet(options: &LoadOptions) -> Result<LoadReport, CallError> {
         for first in (first..first + QUIET_FAN_OUT * QUIET_FAN_OUT).step_by(QUIET_FAN_OUT as usize)
         {
             let create = |number: u64| {
-                framed(RequestUnion::CreateRequest(WatchCreateRequest {
+                frame_watch_request(RequestUnion::CreateRequest(WatchCreateRequest {
                     key: keys.key(number * keys_per_watch).into(),
                     range_end: keys.key((number + 1) * keys_per_watch).into(),
                     ..WatchCreateRequest::default()
@@ -119,7 +119,7 @@ pub async fn quiet(options: &LoadOptions) -> Result<LoadReport, CallError> {
 ///
 /// # Errors
 /// [`ServerError`] if the cluster is not healthy to begin with.
-pub async fn failover(cluster: &mut Cluster) -> Result<Duration, ServerError> {
+pub async fn measure_failover(cluster: &mut Cluster) -> Result<Duration, ServerError> {
     let endpoints = cluster.endpoints().await?;
     let mut survivor = Endpoint::new(&endpoints[1]).connect().await?;
     put(&mut survivor, "failover").await?;
@@ -138,6 +138,6 @@ async fn put(connection: &mut Connection, key: &'static str) -> Result<(), CallE
     Ok(())
 }
 
-fn framed(request: RequestUnion) -> bytes::Bytes {
+fn frame_watch_request(request: RequestUnion) -> bytes::Bytes {
     frame(&WatchRequest { request_union: Some(request) })
 }

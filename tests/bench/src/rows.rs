@@ -38,10 +38,10 @@ const MAINTENANCE_RATE: f64 = 1000.0;
 const MAINTENANCE_CLIENTS: usize = 64;
 
 /// The minimum measurement time for a maintenance call, whose work may continue in the background.
-const MAINTENANCE_MIN: Duration = Duration::from_secs(3);
+const MAINTENANCE_DURATION_MIN: Duration = Duration::from_secs(3);
 
 /// How long to keep measuring after a maintenance call returns, to include the puts that it blocked.
-const MAINTENANCE_AFTER: Duration = Duration::from_secs(1);
+const MAINTENANCE_DRAIN_TIME: Duration = Duration::from_secs(1);
 
 /// Rows that share a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -404,7 +404,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    fn wants(&self, row: &str) -> bool {
+    fn includes(&self, row: &str) -> bool {
         self.only.is_empty()
             || self.only.iter().any(|only| {
                 row == only
@@ -412,22 +412,22 @@ impl Plan {
             })
     }
 
-    fn wants_load(&self, group: Group, row: &LoadRow) -> bool {
+    fn includes_load(&self, group: Group, row: &LoadRow) -> bool {
         let quick = if group == Group::Three { row.quick.1 } else { row.quick.0 };
         let applies = group == Group::Three || row.name != "put-256-all";
-        applies && self.wants(row.name) && (quick || !self.quick || !self.only.is_empty())
+        applies && self.includes(row.name) && (quick || !self.quick || !self.only.is_empty())
     }
 
     /// Whether any row of the group is selected.
-    pub fn wants_group(&self, group: Group) -> bool {
+    pub fn includes_group(&self, group: Group) -> bool {
         match group {
-            Group::Kubernetes => KUBERNETES_ROWS.iter().any(|(name, _)| self.wants(name)),
-            Group::Connections => CONNECTION_ROWS.iter().any(|(name, _)| self.wants(name)),
-            Group::Large => LARGE_ROWS.iter().any(|(name, _)| self.wants(name)),
-            Group::Objects => OBJECT_ROWS.iter().any(|(name, _)| self.wants(name)),
-            Group::Huge => HUGE_ROWS.iter().any(|(name, _)| self.wants(name)),
+            Group::Kubernetes => KUBERNETES_ROWS.iter().any(|(name, _)| self.includes(name)),
+            Group::Connections => CONNECTION_ROWS.iter().any(|(name, _)| self.includes(name)),
+            Group::Large => LARGE_ROWS.iter().any(|(name, _)| self.includes(name)),
+            Group::Objects => OBJECT_ROWS.iter().any(|(name, _)| self.includes(name)),
+            Group::Huge => HUGE_ROWS.iter().any(|(name, _)| self.includes(name)),
             _ => {
-                LOAD_ROWS.iter().any(|row| self.wants_load(group, row))
+                LOAD_ROWS.iter().any(|row| self.includes_load(group, row))
                     || (group == Group::One && self.benchmark_tool.is_some())
             }
         }
@@ -459,7 +459,7 @@ pub async fn measure_group(
         }
         Group::Kubernetes => measure_kubernetes(plan, &mut cluster, &mut emit).await?,
         Group::Connections => {
-            let idle = connections::idle(&mut cluster).await?;
+            let idle = connections::measure_idle(&mut cluster).await?;
             let event = idle.event.as_secs_f64() * 1e3;
             for (row, value, unit) in [
                 ("connection-memory", idle.connection_bytes / 1024.0, "KiB"),
@@ -491,7 +491,7 @@ async fn measure_loads(
         options.keys = keys;
         fill(options).await?;
     }
-    for row in LOAD_ROWS.iter().filter(|row| plan.wants_load(group, row)) {
+    for row in LOAD_ROWS.iter().filter(|row| plan.includes_load(group, row)) {
         // The leader may have changed since the last row.
         let endpoints = cluster.endpoints().await?;
         let endpoints = if row.uses_all_members { endpoints } else { endpoints[..1].to_vec() };
@@ -520,19 +520,19 @@ async fn measure_kubernetes(
 ) -> Result<(), ServerError> {
     let number = |time: Duration| Measurement::Number(time.as_secs_f64() * 1e3, "ms");
     let endpoints = cluster.endpoints().await?;
-    if plan.wants("consistent-list") {
-        let time = kubernetes::consistent_list(&endpoints[0]).await?;
+    if plan.includes("consistent-list") {
+        let time = kubernetes::measure_consistent_list(&endpoints[0]).await?;
         emit("consistent-list", number(time));
     }
-    if plan.wants("quiet") {
+    if plan.includes("quiet") {
         let mut options = LoadOptions::new(Operation::Put, endpoints);
         options.server_pids = cluster.pids();
-        let report = kubernetes::quiet(&options).await?;
+        let report = kubernetes::measure_quiet(&options).await?;
         warn_on_errors(&report);
         emit("quiet", Measurement::Load(Box::new(report)));
     }
-    if plan.wants("failover") {
-        emit("failover", number(kubernetes::failover(cluster).await?));
+    if plan.includes("failover") {
+        emit("failover", number(kubernetes::measure_failover(cluster).await?));
     }
     Ok(())
 }
@@ -562,14 +562,14 @@ async fn measure_large(
         ("stream-1m", Operation::RangeStream, 1),
         ("overwrite-1m", Operation::Put, 64),
     ];
-    for (name, operation, clients) in loads.into_iter().filter(|(name, ..)| plan.wants(name)) {
+    for (name, operation, clients) in loads.into_iter().filter(|(name, ..)| plan.includes(name)) {
         options.operation = operation;
         options.clients = clients;
         emit(name, measure_load(&options, plan.duration).await?);
     }
 
     let restarts = [("restart", Signal::TERM), ("restart-after-kill", Signal::KILL)];
-    for (name, signal) in restarts.into_iter().filter(|(name, _)| plan.wants(name)) {
+    for (name, signal) in restarts.into_iter().filter(|(name, _)| plan.includes(name)) {
         cluster.stop(signal).await?;
         let time = cluster.restart().await?;
         emit(name, Measurement::Number(time.as_secs_f64() * 1e3, "ms"));
@@ -578,17 +578,17 @@ async fn measure_large(
         }
     }
 
-    if plan.wants("compaction-growth") || plan.wants("defragment-growth") {
+    if plan.includes("compaction-growth") || plan.includes("defragment-growth") {
         // Rewrite a fifth of the keys, so that there is something to compact and defragment.
         let mut rewrite = LoadOptions::new(Operation::Fill, endpoints);
         rewrite.keys = KeySpace { keys: (keys.keys / 5).max(1), ..keys };
         fill(rewrite).await?;
         options.server_pids = cluster.pids();
         let endpoint = Endpoint::new(&options.endpoints[0]);
-        if plan.wants("compaction-growth") {
+        if plan.includes("compaction-growth") {
             measure_under_load(plan, &options, &COMPACTION, emit, compact(&endpoint)).await?;
         }
-        if plan.wants("defragment-growth") {
+        if plan.includes("defragment-growth") {
             measure_under_load(plan, &options, &DEFRAGMENT, emit, defragment(&endpoint)).await?;
         }
         // Both servers continue to free space after responding.
@@ -658,7 +658,7 @@ pub(crate) async fn measure_under_load(
     options.operation = Operation::Put;
     options.clients = MAINTENANCE_CLIENTS;
     options.rate = Some(MAINTENANCE_RATE);
-    let before = run_for(&options, plan.duration.max(MAINTENANCE_MIN)).await?;
+    let before = run_for(&options, plan.duration.max(MAINTENANCE_DURATION_MIN)).await?;
 
     let mut outcome = Ok(());
     let mut seconds = 0.0;
@@ -666,8 +666,8 @@ pub(crate) async fn measure_under_load(
         let started = Instant::now();
         outcome = call.await;
         seconds = started.elapsed().as_secs_f64();
-        let remaining = MAINTENANCE_MIN.saturating_sub(started.elapsed());
-        sleep(remaining.max(MAINTENANCE_AFTER)).await;
+        let remaining = MAINTENANCE_DURATION_MIN.saturating_sub(started.elapsed());
+        sleep(remaining.max(MAINTENANCE_DRAIN_TIME)).await;
     })
     .await?;
     outcome?;
@@ -816,13 +816,13 @@ mod tests {
             benchmark_tool: None,
             benchmark_calls: 1,
         };
-        assert!(plan(&[]).wants("put-256"));
-        assert!(plan(&["put"]).wants("put-256"));
-        assert!(plan(&["put-256"]).wants("put-256"));
-        assert!(!plan(&["put-25"]).wants("put-256"));
-        assert!(!plan(&["get"]).wants("put-256"));
-        assert!(!plan(&["put"]).wants_group(Group::Large));
-        assert!(plan(&["restart"]).wants_group(Group::Large));
+        assert!(plan(&[]).includes("put-256"));
+        assert!(plan(&["put"]).includes("put-256"));
+        assert!(plan(&["put-256"]).includes("put-256"));
+        assert!(!plan(&["put-25"]).includes("put-256"));
+        assert!(!plan(&["get"]).includes("put-256"));
+        assert!(!plan(&["put"]).includes_group(Group::Large));
+        assert!(plan(&["restart"]).includes_group(Group::Large));
     }
 
     #[test]

@@ -80,9 +80,9 @@ def main():
     eventually('leader', lambda: leader(b), 'a')
     timer = threading.Timer(0.5, lambda: a.delete_leader(a.get_cluster().leader, 6))
     timer.start()
-    began = time.monotonic()
+    start = time.monotonic()
     b.watch(None, 3 * TIMEOUT)
-    assert time.monotonic() - began < TIMEOUT, 'the watch did not wake up'
+    assert time.monotonic() - start < TIMEOUT, 'the watch did not wake up'
     timer.join()
     eventually('no leader', lambda: leader(b), None)
     expect('b leads', bool(b.attempt_to_acquire_leader()), True)

@@ -162,9 +162,9 @@ func record(t *testing.T, cluster *e2e.EtcdProcessCluster, requests traffic.Traf
 	defer clients.Close()
 	defer watchers.Close()
 
-	lastRevision, watched := make(chan int64, 1), make(chan error, 1)
+	lastRevision, watchErr := make(chan int64, 1), make(chan error, 1)
 	go func() {
-		watched <- client.CollectClusterWatchEvents(ctx, client.CollectClusterWatchEventsParam{
+		watchErr <- client.CollectClusterWatchEvents(ctx, client.CollectClusterWatchEventsParam{
 			Lg: logger, Endpoints: cluster.EndpointsGRPC(), MaxRevisionChan: lastRevision, ClientSet: watchers,
 		})
 	}()
@@ -182,7 +182,7 @@ func record(t *testing.T, cluster *e2e.EtcdProcessCluster, requests traffic.Traf
 
 	lastRevision <- report.OperationsMaxRevision(traffic.SimulateTraffic(ctx, t, logger, cluster, profile, requests, injected, clients))
 	select {
-	case err := <-watched:
+	case err := <-watchErr:
 		assert.NoError(t, err)
 	case <-ctx.Done():
 		t.Error("the watch of a member did not reach the last revision")

@@ -54,16 +54,16 @@ missing() {
   for binary in "$@"; do [ -x "$BIN_DIR/$binary" ] || echo "$binary"; done
 }
 
-# kubernetes_missing NAME COMMAND ...
-kubernetes_missing() {
+# build_missing_kubernetes NAME COMMAND ...
+build_missing_kubernetes() {
   local name=$1 to_build; shift
   mapfile -t to_build < <(missing "$@")
   [ ${#to_build[@]} -eq 0 ] || kubernetes "$name" "${to_build[@]}"
 }
 
-kubeadm() { kubernetes_missing kubeadm kubeadm; }
+kubeadm() { build_missing_kubernetes kubeadm kubeadm; }
 
-control_plane() { kubernetes_missing control-plane kube-apiserver kube-controller-manager kube-scheduler kubectl; }
+control_plane() { build_missing_kubernetes control-plane kube-apiserver kube-controller-manager kube-scheduler kubectl; }
 
 etcd() {
   local dir; dir=$(fresh_module etcd)
@@ -80,7 +80,7 @@ helm() {
 
 node() {
   local dir
-  kubernetes_missing node kubelet kube-proxy
+  build_missing_kubernetes node kubelet kube-proxy
   dir=$(fresh_module containerd)
   (cd "$dir" && go get "github.com/containerd/containerd/v2@$CONTAINERD_VERSION")
   compile "$dir" "-X github.com/containerd/containerd/v2/version.Version=$CONTAINERD_VERSION" \
@@ -127,7 +127,7 @@ build() {
 }
 
 PATH=$(dirname "$("$(dirname "${BASH_SOURCE[0]}")/../../tools/go.sh")"):$PATH
-apt_need jq=jq
+ensure_packages jq=jq
 [ $# -gt 0 ] || set -- control-plane
 [ "$1" != all ] || set -- control-plane node dns kubeadm etcd helm
 for target in "$@"; do

@@ -22,8 +22,8 @@ export GOFLAGS="${GOFLAGS:-} -mod=mod -buildvcs=false -trimpath"
 log() { printf '%s %s\n' "$(date +%H:%M:%S)" "$*" >&2; }
 die() { log "error: $*"; exit 1; }
 
-# apt_need COMMAND=PACKAGE ... installs the packages whose command is missing.
-apt_need() {
+# ensure_packages COMMAND=PACKAGE ... installs the packages whose command is missing.
+ensure_packages() {
   local pair missing=()
   for pair in "$@"; do
     PATH="$PATH:/usr/sbin:/sbin:/usr/lib/cni" command -v "${pair%%=*}" >/dev/null || missing+=("${pair#*=}")

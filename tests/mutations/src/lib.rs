@@ -1,4 +1,4 @@
-//! Shared support for randomized tests: [`seeds()`] and [`mutated`] inputs.
+//! Shared support for randomized tests: [`seeds()`] and [`for_each_mutation`].
 //!
 //! Mutated inputs are almost valid. They exercise every parser of client, user or disk data, which must never panic,
 //! hang or violate its invariants. Coverage-guided fuzzing (`make fuzz`) needs an instrumented rebuild of the server,
@@ -31,7 +31,7 @@ impl Drop for PrintOnPanic<'_> {
 }
 
 /// Calls `check` with mutations of the valid inputs in `corpus`. `words` is a dictionary of tokens to insert.
-pub fn mutated(corpus: &[&[u8]], words: &[&[u8]], mut check: impl FnMut(&[u8])) {
+pub fn for_each_mutation(corpus: &[&[u8]], words: &[&[u8]], mut check: impl FnMut(&[u8])) {
     for input in corpus {
         check(input);
     }

@@ -53,7 +53,7 @@ impl Transaction {
         })
     }
 
-    pub fn writes(&self) -> bool {
+    pub fn has_writes(&self) -> bool {
         self.appends().next().is_some()
     }
 }
@@ -99,7 +99,7 @@ impl History {
             self.check_reads(revision, transaction)?;
         }
         // A read-only transaction comes after the write with the same revision.
-        committed.sort_by_key(|(revision, txn)| (*revision, !txn.writes(), txn.start));
+        committed.sort_by_key(|(revision, txn)| (*revision, !txn.has_writes(), txn.start));
         check_order(&committed)
     }
 
@@ -146,7 +146,7 @@ impl History {
     }
 
     fn check_reads(&self, revision: i64, transaction: &Transaction) -> CheckResult {
-        let snapshot = revision - i64::from(transaction.writes());
+        let snapshot = revision - i64::from(transaction.has_writes());
         let is_acknowledged = matches!(transaction.outcome, Outcome::Acknowledged(_));
         let mut own_appends = HashSet::new();
         for operation in &transaction.operations {
@@ -181,7 +181,7 @@ impl History {
 fn check_order(ordered: &[Committed<'_>]) -> CheckResult {
     let Some(mut last_started) = ordered.first() else { return Ok(()) };
     for (previous, next) in ordered.iter().zip(&ordered[1..]) {
-        if next.1.writes() && next.0 == previous.0 {
+        if next.1.has_writes() && next.0 == previous.0 {
             return Err((Anomaly::NotAtomic, format!("{previous:?} and {next:?}")));
         }
         if next.1.end < last_started.1.start {

@@ -131,7 +131,7 @@ fn mutated_messages_do_not_panic() {
         b"\x0a\x05key\0x",
         b"\x22\x02\x0a\x00",
     ];
-    metastore_mutations::mutated(&corpus, &dictionary, |message| {
+    metastore_mutations::for_each_mutation(&corpus, &dictionary, |message| {
         fuzzing::request_message(message);
     });
 }

@@ -548,7 +548,7 @@ fn mutated_command_lines_do_not_panic() {
         words.push(word.as_bytes().to_vec());
     }
     let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-    metastore_mutations::mutated(&corpus, &words, fuzzing::command_line);
+    metastore_mutations::for_each_mutation(&corpus, &words, fuzzing::command_line);
 }
 
 #[test]
@@ -579,7 +579,7 @@ fn mutated_files_do_not_panic() {
         b"0o17",
         b"? ",
     ];
-    metastore_mutations::mutated(&corpus, &words, fuzzing::file);
+    metastore_mutations::for_each_mutation(&corpus, &words, fuzzing::file);
 }
 
 #[test]

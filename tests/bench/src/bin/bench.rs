@@ -125,7 +125,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
 
     let mut results = Results::default();
     let mut failures = Vec::new();
-    let selected = arguments.groups.iter().copied().filter(|group| plan.wants_group(*group));
+    let selected = arguments.groups.iter().copied().filter(|group| plan.includes_group(*group));
     for group in selected {
         for round in 0..rounds(arguments, group) {
             results.start_round();
@@ -142,14 +142,13 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
                     let _ = writeln!(raw, "{line}");
                     results.add(side, outcome);
                 };
-                let measured =
-                    measure_group(&plan, group, server, &arguments.data, &mut emit).await;
+                let result = measure_group(&plan, group, server, &arguments.data, &mut emit).await;
                 eprintln!(
                     "{group:?} {round} {}: {:.0} s",
                     server.name,
                     started.elapsed().as_secs_f64()
                 );
-                if let Err(error) = measured {
+                if let Err(error) = result {
                     eprintln!("  {error}");
                     failures.push(format!("{}: {error}", server.name));
                 }
@@ -176,8 +175,8 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
 fn plan(arguments: &Arguments) -> Result<Plan, String> {
     let known = names();
     for only in &arguments.only {
-        let family = format!("{only}-");
-        if !known.iter().any(|name| name == only || name.starts_with(&family)) {
+        let prefix = format!("{only}-");
+        if !known.iter().any(|name| name == only || name.starts_with(&prefix)) {
             return Err(format!("unknown row {only}; valid rows: {}", known.join(", ")));
         }
     }

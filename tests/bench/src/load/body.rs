@@ -85,7 +85,7 @@ impl Template {
     }
 
     /// Like [`Template::fill`], with `timestamp` in the first eight bytes of the value.
-    pub fn fill_stamped(&self, number: u64, timestamp: u64, random: &mut StdRng) -> Bytes {
+    pub fn fill_with_timestamp(&self, number: u64, timestamp: u64, random: &mut StdRng) -> Bytes {
         let mut body = BytesMut::from(self.fill(number, random));
         let mut value = &mut body[self.value.clone()];
         value.write_all(&timestamp.to_be_bytes()).expect("a value has room for a timestamp");
@@ -125,7 +125,7 @@ mod tests {
     fn fill_patches_the_key_and_value() {
         let keys = KeySpace { prefix: "bench/".to_owned(), keys: 10 };
         let mut random = StdRng::from_os_rng();
-        let body = Template::put(&keys, 256).fill_stamped(1234, 7, &mut random);
+        let body = Template::put(&keys, 256).fill_with_timestamp(1234, 7, &mut random);
         let put = PutRequest::decode(&body[5..]).unwrap();
         assert_eq!(put.key.as_ref(), b"bench/00000000000000001234");
         assert_eq!(put.value.len(), 256);

@@ -42,7 +42,7 @@ async fn keep_alive(
     let mut recorder = Recorder::new(&shared);
     // The first request was sent when the stream was opened.
     let mut started = Instant::now();
-    while !shared.stopped() {
+    while !shared.is_stopped() {
         let mut responded = false;
         let mut alive = false;
         let received = stream
@@ -55,7 +55,7 @@ async fn keep_alive(
         let sent = match received {
             Ok(true) if !responded => continue,
             Ok(true) if alive => {
-                recorder.done(1, started);
+                recorder.record_success(1, started);
                 started = Instant::now();
                 stream.send(request.clone())
             }
@@ -64,7 +64,7 @@ async fn keep_alive(
             Err(error) => Err(error),
         };
         if let Err(error) = sent {
-            recorder.fail(&error);
+            recorder.record_failure(&error);
             break;
         }
     }

@@ -214,7 +214,7 @@ pub async fn run_until(
     let mut total = Recorder::new(&shared);
     let all_done = async {
         while let Some(recorder) = tasks.join_next().await {
-            total.add(recorder.expect("a client does not panic"));
+            total.merge(recorder.expect("a client does not panic"));
         }
     };
     tokio::select! {
@@ -225,11 +225,13 @@ pub async fn run_until(
     shared.stop();
     let stragglers = async {
         while let Some(recorder) = tasks.join_next().await {
-            total.add(recorder.expect("a client does not panic"));
+            total.merge(recorder.expect("a client does not panic"));
         }
     };
     if timeout(GRACE_PERIOD, stragglers).await.is_err() {
-        total.fail(&CallError::Unexpected(format!("calls still in flight after {GRACE_PERIOD:?}")));
+        total.record_failure(&CallError::Unexpected(format!(
+            "calls still in flight after {GRACE_PERIOD:?}"
+        )));
     }
     Ok(report(options, &total, &usage))
 }
@@ -263,16 +265,16 @@ async fn spawn_workers(
 async fn run_client(mut worker: Worker, mut schedule: Schedule, shared: Arc<RunState>) -> Recorder {
     let mut recorder = Recorder::new(&shared);
     let mut consecutive_errors = 0;
-    while !shared.stopped() {
+    while !shared.is_stopped() {
         let started = schedule.next().await;
         match worker.step(&mut recorder).await {
             Ok(0) => break,
             Ok(operations) => {
-                recorder.done(operations, started);
+                recorder.record_success(operations, started);
                 consecutive_errors = 0;
             }
             Err(error) => {
-                recorder.fail(&error);
+                recorder.record_failure(&error);
                 consecutive_errors += 1;
                 if consecutive_errors == CONSECUTIVE_ERRORS_MAX {
                     break;

@@ -36,12 +36,12 @@ impl RunState {
     }
 
     /// Whether the clients should stop.
-    pub fn stopped(&self) -> bool {
+    pub fn is_stopped(&self) -> bool {
         *self.stopped.borrow()
     }
 
     /// Resolves when the clients should stop.
-    pub async fn until_stopped(&self) {
+    pub async fn wait_for_stop(&self) {
         // Cannot fail: `self` owns the sender.
         let _ = self.stopped.subscribe().wait_for(|stopped| *stopped).await;
     }
@@ -76,9 +76,9 @@ impl Recorder {
     }
 
     /// Records a call that completed `operations` operations.
-    pub fn done(&mut self, operations: u64, started: Instant) {
+    pub fn record_success(&mut self, operations: u64, started: Instant) {
         self.count(operations);
-        self.latency(u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX));
+        self.record_latency(u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX));
     }
 
     /// Counts operations without recording a latency.
@@ -89,14 +89,14 @@ impl Recorder {
     }
 
     /// Records a latency without counting an operation.
-    pub fn latency(&mut self, nanoseconds: u64) {
+    pub fn record_latency(&mut self, nanoseconds: u64) {
         if self.shared.measuring.load(Relaxed) {
             self.histogram.saturating_record(nanoseconds / 1000);
         }
     }
 
     /// Records a failed call.
-    pub fn fail(&mut self, error: &CallError) {
+    pub fn record_failure(&mut self, error: &CallError) {
         self.errors += 1;
         if self.first_error.is_none() {
             self.first_error = Some(error.to_string());
@@ -104,7 +104,7 @@ impl Recorder {
     }
 
     /// Adds the counts of another client.
-    pub fn add(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         self.histogram.add(&other.histogram).expect("all histograms have the same bounds");
         self.operations += other.operations;
         self.errors += other.errors;
@@ -131,13 +131,13 @@ mod tests {
         let shared = Arc::new(RunState::default());
         let mut recorder = Recorder::new(&shared);
         let started = Instant::now() - Duration::from_millis(20);
-        recorder.done(1, started);
+        recorder.record_success(1, started);
         shared.start_measuring();
-        recorder.done(2, started);
+        recorder.record_success(2, started);
         shared.stop();
-        recorder.done(4, started);
+        recorder.record_success(4, started);
         let mut total = Recorder::new(&shared);
-        total.add(recorder);
+        total.merge(recorder);
         assert_eq!(total.operations, 2);
         assert!(total.latency_us(0.5) >= 20_000, "{}", total.latency_us(0.5));
     }

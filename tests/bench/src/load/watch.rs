@@ -75,7 +75,7 @@ pub async fn spawn(
     }
     tokio::select! {
         () = fan_out.all_created.notified() => {}
-        () = shared.until_stopped() => {}
+        () = shared.wait_for_stop() => {}
     }
     // The writers only use the first endpoint, which is the leader.
     let mut writer_options = options.clone();
@@ -103,12 +103,12 @@ async fn write(
             permit = fan_out.window.acquire() => {
                 permit.expect("the window is never closed").forget();
             }
-            () = fan_out.shared.until_stopped() => return recorder,
+            () = fan_out.shared.wait_for_stop() => return recorder,
         }
         let number = fan_out.shared.next.fetch_add(1, Relaxed) % keys.keys;
-        let body = template.fill_stamped(number, fan_out.now(), &mut random);
+        let body = template.fill_with_timestamp(number, fan_out.now(), &mut random);
         if let Err(error) = connection.call(&method, body).await {
-            recorder.fail(&error);
+            recorder.record_failure(&error);
             return recorder;
         }
     }
@@ -117,8 +117,8 @@ async fn write(
 async fn watch(mut stream: BidiStream, fan_out: Arc<FanOut>) -> Recorder {
     let mut recorder = Recorder::new(&fan_out.shared);
     let mut total_events = 0;
-    let until_stopped = fan_out.shared.until_stopped();
-    tokio::pin!(until_stopped);
+    let stopped = fan_out.shared.wait_for_stop();
+    tokio::pin!(stopped);
     loop {
         let mut events = 0;
         let mut canceled = false;
@@ -131,7 +131,7 @@ async fn watch(mut stream: BidiStream, fan_out: Arc<FanOut>) -> Recorder {
                     (11, Value::Bytes(event)) => {
                         events += 1;
                         if (total_events + events) % LATENCY_SAMPLE_INTERVAL == 0 {
-                            recorder.latency(fan_out.now().saturating_sub(sent_at(event)));
+                            recorder.record_latency(fan_out.now().saturating_sub(sent_at(event)));
                         }
                     }
                     _ => {}
@@ -140,7 +140,7 @@ async fn watch(mut stream: BidiStream, fan_out: Arc<FanOut>) -> Recorder {
         });
         let received = tokio::select! {
             received = receive => received,
-            () = &mut until_stopped => return recorder,
+            () = &mut stopped => return recorder,
         };
         recorder.count(events);
         total_events += events;
@@ -151,7 +151,7 @@ async fn watch(mut stream: BidiStream, fan_out: Arc<FanOut>) -> Recorder {
             Ok(false) => CallError::Unexpected("the stream ended".to_owned()),
             Err(error) => error,
         };
-        recorder.fail(&failure);
+        recorder.record_failure(&failure);
         // Stop the run, or the writers would wait forever for this stream's events.
         fan_out.shared.stop();
         return recorder;

@@ -11,7 +11,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// A test key in age-keygen's format.
 const AGE_KEY: &str = "AGE-SECRET-KEY-1ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYG3ZYGSUZRZYL";
 
-/// With `METASTORE_RENEW_FIXTURES=1`, the new fixtures replace the checked-in ones.
+/// With `METASTORE_UPDATE_FIXTURES=1`, the new fixtures replace the checked-in ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn new_fixtures_can_be_written() {
@@ -35,7 +35,7 @@ async fn new_fixtures_can_be_written() {
             assert!(index("index") > index("appliedIndex") + 30, "too few entries to replay: {report}");
             assert_data_dir_opens(&fixtures, engine).await;
         }
-        if std::env::var_os("METASTORE_RENEW_FIXTURES").is_some() {
+        if std::env::var_os("METASTORE_UPDATE_FIXTURES").is_some() {
             fs::copy(fixtures.path("fixtures.tar.gz"), FIXTURES).unwrap();
         }
     })

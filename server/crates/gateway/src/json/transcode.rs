@@ -368,7 +368,7 @@ mod tests {
             let descriptor = message(name);
             let bodies = corpus.iter().map(|(_, json)| *json);
             let seeds: Vec<&[u8]> = [json].into_iter().chain(bodies).collect();
-            metastore_mutations::mutated(&seeds, &dictionary, |body| {
+            metastore_mutations::for_each_mutation(&seeds, &dictionary, |body| {
                 assert_round_trips(&descriptor, body);
             });
         }

@@ -315,7 +315,7 @@ fn a_mutated_command_is_rejected_or_applied() {
     let mut members = std::iter::repeat_with(|| Member::new(EngineKind::Memory))
         // Switch to a new member every 200 commands, because most commands are rejected once one has enabled auth.
         .flat_map(|member| std::iter::repeat_n(Rc::new(member), 200));
-    metastore_mutations::mutated(&corpus, &[], |bytes| {
+    metastore_mutations::for_each_mutation(&corpus, &[], |bytes| {
         if let Ok(command) = decode_command(Bytes::copy_from_slice(bytes)) {
             let member = members.next().expect("the iterator is infinite");
             member.apply_command(&command).expect("a decodable command can be applied");

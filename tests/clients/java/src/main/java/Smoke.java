@@ -22,8 +22,8 @@ public final class Smoke {
     return future.get(30, TimeUnit.SECONDS);
   }
 
-  private static void check(boolean fact, String what) {
-    if (!fact) {
+  private static void check(boolean condition, String what) {
+    if (!condition) {
       throw new AssertionError(what);
     }
   }
@@ -56,8 +56,8 @@ public final class Smoke {
       long lease = get(client.getLeaseClient().grant(30)).getID();
       get(keys.put(bytes("smoke/leased"), bytes("x"), PutOption.builder().withLeaseId(lease).build()));
       check(get(client.getLeaseClient().keepAliveOnce(lease)).getTTL() == 30, "keep-alive");
-      ByteSequence owned = get(client.getLockClient().lock(bytes("smoke-lock"), lease)).getKey();
-      get(client.getLockClient().unlock(owned));
+      ByteSequence lockKey = get(client.getLockClient().lock(bytes("smoke-lock"), lease)).getKey();
+      get(client.getLockClient().unlock(lockKey));
       var leadership = get(client.getElectionClient().campaign(bytes("smoke-election"), lease, bytes("me")));
       check(
           get(client.getElectionClient().leader(bytes("smoke-election"))).getKv().getValue().equals(bytes("me")),

@@ -10,7 +10,7 @@ CRDS=(cert-manager.io_certificates cert-manager.io_issuers monitoring.coreos.com
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/definitions-$CERT_MANAGER_VERSION-$PROMETHEUS_OPERATOR_VERSION
 
-say() { echo "tests/kubernetes/install-definitions.sh: $*" >&2; }
+say() { echo "tests/kubernetes/install-crds.sh: $*" >&2; }
 
 mkdir -p "$cache"
 exec 9>"$cache/lock"

@@ -12,7 +12,7 @@ binaries=${CARGO_TARGET_DIR:-target}/debug
 until "$binaries/metastorectl" put greeting hello 2>/dev/null; do
     kill -0 "$member" || exit 1
     # Most of this time is for compiling.
-    [ "$SECONDS" -lt 1200 ] || { echo "try-run: the member is still not serving after 20 minutes" >&2; exit 1; }
+    [ "$SECONDS" -lt 1200 ] || { echo "smoke-test: the member is still not serving after 20 minutes" >&2; exit 1; }
     sleep 1
 done
 [ "$("$binaries/metastorectl" get greeting --print-value-only)" = hello ]
