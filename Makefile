@@ -1,5 +1,5 @@
 # Each target is one line that calls a script or cargo; .ci/scripts/environment.sh finds Rust and RocksDB.
-# `check` never writes, `fix` may.
+# `make check` never modifies files; `make fix` does.
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
@@ -7,7 +7,7 @@ SHELL := bash
 
 ENVIRONMENT := source .ci/scripts/environment.sh
 
-# Always the whole workspace: selecting packages changes the features, so all dependencies would be built twice.
+# Always build the whole workspace: selecting packages changes the features, so all dependencies would be built twice.
 BUILD_TESTS := cargo build --workspace --bins --tests
 TEST := cargo test --workspace --no-fail-fast
 
@@ -20,7 +20,7 @@ build: ## build metastore, metastorectl, metastoreutl and metastore-history into
 	@$(ENVIRONMENT) release; cargo build --release --package metastore-server --package metastorectl --package metastoreutl --package metastore-history
 
 .PHONY: dist
-dist: ## write the files of a release into target/dist: tarball, Debian packages, images
+dist: ## build the release artifacts into target/dist: tarball, Debian packages, images
 	@.ci/scripts/dist.sh
 
 .PHONY: images
@@ -125,7 +125,7 @@ e2e-arm64: ## cross-compile for arm64, and test it under QEMU with data and memb
 	@$(ENVIRONMENT); $(BUILD_TESTS); tests/arm64.sh
 
 .PHONY: e2e-packages
-e2e-packages: ## the files of `make dist` with a real systemd and kubeadm, by the commands of the user guide; needs root
+e2e-packages: ## test the artifacts of `make dist` with systemd and kubeadm, using the user guide's commands; needs root
 	@tests/packages.sh
 
 .PHONY: e2e-endurance

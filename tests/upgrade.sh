@@ -5,7 +5,7 @@
 #   tests/upgrade.sh FILE       uses this metastore binary
 set -euo pipefail
 
-old=${1:?give a git revision or the path of a metastore binary}
+old=${1:?specify a git revision or the path of a metastore binary}
 [ ! -f "$old" ] || old=$(realpath "$old")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make dist`: writes the files of a release into target/dist: a tarball, Debian packages, images, Helm charts, a
+# `make dist`: builds the release artifacts into target/dist: a tarball, Debian packages, images, Helm charts, a
 # manifest for `kubectl apply`, an SBOM and checksums. docs/contributing.md says when a build is reproducible.
 #
 #   .ci/scripts/dist.sh

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `make run` and `make run-cluster`: builds the server and metastorectl, starts members on this machine, and prints
-# what to try next. Ctrl-C stops the members. Their data stays; remove the directory to start afresh.
+# what to try next. Ctrl-C stops the members. Their data is kept; remove the directory to start afresh.
 #
 #   .ci/scripts/run.sh [members] [flags for every member…]
 #

@@ -1,4 +1,4 @@
-# Checks that take too long for each change, or whose result changes without one.
+# Checks that are too slow for every commit, or that can start failing without a code change.
 name: nightly
 
 on:
@@ -29,7 +29,7 @@ jobs:
             # The suites run in network namespaces, which Ubuntu denies to ordinary users.
             command: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0; make conformance
           - name: upgrade
-            # From the latest release; before the first one, from the commit before this one.
+            # Upgrades from the latest release, or from the previous commit if there is no release yet.
             command: make e2e-upgrade OLD="$(git describe --tags --match 'v*' --abbrev=0 || echo HEAD~)"
           - name: kind
             command: make e2e-kind
@@ -52,7 +52,7 @@ jobs:
           workspaces: ${{ matrix.workspace || '.' }}
           # RocksDB and the external tools.
           cache-directories: ~/.cache/metastore
-      # Naming the shell turns on pipefail.
+      # Setting `shell` explicitly enables pipefail.
       - shell: bash
         env:
           COMMAND: ${{ matrix.command }}

@@ -1,4 +1,4 @@
-# Publishes what `make dist` writes, for each tag like v0.1.0: a release with signed files, and images and charts on ghcr.io.
+# Publishes the artifacts of `make dist` for each tag like v0.1.0: a release with signed files, and images and charts on ghcr.io.
 name: release
 
 on:
@@ -41,7 +41,7 @@ jobs:
           if-no-files-found: error
 
   verify:
-    name: test the files to be published
+    name: test the release artifacts
     needs: build
     strategy:
       matrix:
@@ -75,7 +75,7 @@ jobs:
             docker compose --file "$file" up --wait
             docker compose --file "$file" down --volumes
           done
-      - name: Start the binaries of the operator's image
+      - name: Smoke test the operator image
         run: |
           for binary in metastore-operator kubectl-metastore metastoreutl metastore-history; do
             docker run --rm --pull never --entrypoint "$binary" "metastore-operator:${GITHUB_REF_NAME#v}" --version

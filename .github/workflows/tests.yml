@@ -1,4 +1,4 @@
-# Tests of each change. `make` runs the same on your machine.
+# Runs on every push to main and every pull request. The same commands work locally.
 name: tests
 
 on:
@@ -36,7 +36,7 @@ jobs:
           # RocksDB and the external tools.
           cache-directories: ~/.cache/metastore
           save-if: ${{ github.ref == 'refs/heads/main' }}
-      # The tests of full disks and of DNS discovery skip themselves without root.
+      # The full-disk and DNS discovery tests are skipped unless they run as root.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" ${{ matrix.command }}
       - run: sudo chown -R "$USER" target ~/.cargo ~/.cache
 

@@ -74,7 +74,7 @@ tests:
         expr: *firing
         exp_samples:
           - {labels: '{alertname="MetaStoreOperatorReconcileErrors"}', value: 1}
-  - name: clusters of one name have all members, one of three, and none
+  - name: in three namespaces, Prometheus discovers all, some or none of a cluster's members
     interval: 1m
     input_series:
       - series: metastore_operator_leader{pod="o"}
@@ -100,7 +100,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="MetaStoreClusterMembersAbsent",namespace="one",metastore_cluster="c"}', value: 1}
           - {labels: '{alertname="MetaStoreClusterMembersAbsent",namespace="none",metastore_cluster="c"}', value: 1}
-  - name: each condition is bad in a cluster of its own
+  - name: each unhealthy condition fires its own alert
     interval: 1m
     input_series:
       - series: metastore_operator_leader{pod="o"}

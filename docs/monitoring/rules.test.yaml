@@ -1,9 +1,9 @@
-# Tests the alerts on a cluster of three: `promtool test rules docs/monitoring/rules.test.yaml`.
+# Tests the alerts on a three-member cluster: `promtool test rules docs/monitoring/rules.test.yaml`.
 rule_files:
   - rules.yaml
 evaluation_interval: 1m
 tests:
-  - name: one member exits, and twenty minutes later the second
+  - name: two members exit twenty minutes apart
     interval: 1m
     input_series:
       - series: up{job="metastore",instance="a"}
@@ -40,7 +40,7 @@ tests:
               summary: "Members of metastore that respond to Prometheus: 1."
               description: "Without a quorum, the cluster rejects writes and linearizable reads."
               runbook: docs/runbooks.md#no-leader
-  - name: no leader, while another cluster has one
+  - name: only one of two clusters loses its leader
     interval: 1m
     input_series:
       - series: etcd_server_has_leader{job="metastore",instance="a"}
@@ -64,7 +64,7 @@ tests:
               summary: a has no leader.
               description: Its writes and linearizable reads fail. If other members have a leader, this one is partitioned.
               runbook: docs/runbooks.md#no-leader
-  - name: a tenth of the puts fails, and the only call of another method
+  - name: a 10% put error rate fires, but a single failure of a rarely used method does not
     interval: 1m
     input_series:
       - series: grpc_server_handled_total{job="metastore",instance="a",grpc_method="Put",grpc_code="OK"}
@@ -90,7 +90,7 @@ tests:
               summary: 10% of Put requests on a are failing.
               description: Client errors are excluded. See the grpc_code label of grpc_server_handled_total for the error codes.
               runbook: docs/runbooks.md#failed-requests
-  - name: one disk of two is slow
+  - name: one of two disks is slow
     interval: 1m
     input_series:
       - series: etcd_disk_wal_fsync_duration_seconds_bucket{job="metastore",instance="a",le="0.128"}
@@ -113,7 +113,7 @@ tests:
               summary: 25% of Raft log fsyncs on b take longer than 128 ms.
               description: Every write waits for this fsync on a quorum of members.
               runbook: docs/runbooks.md#slow-disk
-  - name: the store is full, as all members report
+  - name: all members report the same NOSPACE alarm
     interval: 1m
     input_series:
       - series: etcd_debugging_server_alarms{job="metastore",instance="a",server_id="8e9e05c52164694d",alarm_type="NOSPACE"}
@@ -135,7 +135,7 @@ tests:
       - eval_time: 2m
         alertname: MetaStoreDataInconsistent
         exp_alerts: []
-  - name: two disks of three are nearly full, and one of these has room for the whole quota
+  - name: two of three disks are nearly full, but one of them still has room for the whole quota
     interval: 1m
     input_series:
       - series: metastore_disk_free_bytes{job="metastore",instance="a"}
@@ -166,7 +166,7 @@ tests:
               summary: Only 5% of the disk of a is free.
               description: That is less than --quota-backend-bytes. When the disk is full, the member exits.
               runbook: docs/runbooks.md#nearly-full-disk
-  - name: a repairs itself, b stays corrupt, and the repair of c does not finish
+  - name: member a repairs itself, b stays corrupt, and the repair of c does not finish
     interval: 1m
     input_series:
       - series: up{job="metastore",instance="a"}
@@ -193,7 +193,7 @@ tests:
           - exp_labels: {severity: critical, job: metastore, instance: b}
             exp_annotations:
               summary: The storage of b is corrupt, and its repair has not started.
-              description: There is no intact leader, or its disk keeps failing. Do not remove another member.
+              description: Either there is no leader with intact storage, or the disk of this member keeps failing. Do not remove another member.
               runbook: docs/runbooks.md#corrupt-storage
       - eval_time: 8m
         alertname: MetaStoreRepairStuck
@@ -217,8 +217,8 @@ tests:
       - eval_time: 390m
         alertname: MetaStoreStorageRepaired
         exp_alerts: []
-  # The clock of a test begins at 0, so the past is negative.
-  - name: a has an old scrub, b a recent one, c has never had one, and d is new
+  # promtool's clock starts at 0, so past timestamps are negative.
+  - name: member a was scrubbed long ago, b recently, c never, and d has just started
     interval: 1m
     input_series:
       - series: metastore_scrub_last_success_timestamp_seconds{job="metastore",instance="a"}
@@ -256,7 +256,7 @@ tests:
               summary: c has not completed a scrub for three days.
               description: Corruption in data that no client reads stays undetected.
               runbook: docs/runbooks.md#scrub-is-overdue
-  - name: a finds hashes that differ, and b rejects a snapshot
+  - name: member a detects a hash mismatch, and b rejects a snapshot
     interval: 1m
     input_series:
       - series: up{job="metastore",instance="a"}
@@ -275,7 +275,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: metastore, instance: a}
             exp_annotations:
-              summary: a has found members with different data, and no quorum agrees.
+              summary: a has detected a hash mismatch, and no quorum of members has the same hash.
               description: Nothing is repaired, and clients may read different values from different members.
               runbook: docs/runbooks.md#hash-mismatch
       - eval_time: 10m
@@ -284,7 +284,7 @@ tests:
           - exp_labels: {severity: warning, job: metastore, instance: b}
             exp_annotations:
               summary: b has rejected a corrupt snapshot.
-              description: Its disk or that of the leader is failing.
+              description: Either this member or the leader has a failing disk.
               runbook: docs/runbooks.md#rejected-snapshots
       - eval_time: 80m
         alertname: MetaStoreHashMismatch
@@ -304,7 +304,7 @@ tests:
       - eval_time: 20m
         expr: &firing sum without (alertstate, severity) (ALERTS{alertstate="firing"})
         exp_samples: []
-  - name: a single member leads while its first learner does not start
+  - name: a single voter keeps its quorum while a learner is down
     interval: 1m
     input_series:
       - series: up{job="metastore",instance="a"}
@@ -404,7 +404,7 @@ tests:
           - {labels: '{alertname="MetaStoreLogSyncStalls",job="metastore",instance="a"}', value: 1}
           - {labels: '{alertname="MetaStoreCommitsSlow",job="metastore",instance="a"}', value: 1}
           - {labels: '{alertname="MetaStoreNetworkSlow",job="metastore",instance="a"}', value: 1}
-  - name: a is nearly full, b is filling up, and c has room
+  - name: member a is nearly full, b is filling up, and c has room
     interval: 1m
     input_series:
       - series: etcd_mvcc_db_total_size_in_bytes{job="metastore",instance="a"}
@@ -428,7 +428,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="MetaStoreNearlyFull",job="metastore",instance="a"}', value: 1}
           - {labels: '{alertname="MetaStoreFillingUp",job="metastore",instance="b"}', value: 1}
-  - name: a mirror stalls, and the data of a member differs
+  - name: a mirror stalls, and a member's data diverges
     interval: 1m
     input_series:
       - series: metastore_mirror_stalled{job="metastore",instance="a"}

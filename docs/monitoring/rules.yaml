@@ -15,7 +15,7 @@ groups:
           summary: '{{ $labels.instance }} is not responding to Prometheus.'
           description: 'The cluster stays available while it has a quorum. Restart this member before another one fails.'
           runbook: docs/runbooks.md#members-down
-      # A leader steps down without a quorum. So while there is a leader, down targets are learners or only unreachable for
+      # A leader steps down without a quorum. So while there is a leader, down targets are learners, or are unreachable only from
       # Prometheus.
       - alert: MetaStoreQuorumLost
         expr: |
@@ -207,7 +207,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: 'The data of member {{ $labels.server_id }} differs from that of the others.'
+          summary: 'The data of member {{ $labels.server_id }} has diverged from the other members.'
           description: 'Until the member is replaced, {{ $labels.job }} rejects all changes.'
           runbook: docs/runbooks.md#data-inconsistency
       - alert: MetaStoreFewFileDescriptorsLeft
@@ -228,7 +228,7 @@ groups:
           severity: critical
         annotations:
           summary: 'The storage of {{ $labels.instance }} is corrupt, and its repair has not started.'
-          description: 'There is no intact leader, or its disk keeps failing. Do not remove another member.'
+          description: 'Either there is no leader with intact storage, or the disk of this member keeps failing. Do not remove another member.'
           runbook: docs/runbooks.md#corrupt-storage
       - alert: MetaStoreRepairStuck
         expr: 'metastore_storage_repairing{job=~".*(etcd|metastore).*"} == 1'
@@ -266,7 +266,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.instance }} has found members with different data, and no quorum agrees.'
+          summary: '{{ $labels.instance }} has detected a hash mismatch, and no quorum of members has the same hash.'
           description: 'Nothing is repaired, and clients may read different values from different members.'
           runbook: docs/runbooks.md#hash-mismatch
       - alert: MetaStoreSnapshotsRejected
@@ -275,5 +275,5 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} has rejected a corrupt snapshot.'
-          description: 'Its disk or that of the leader is failing.'
+          description: 'Either this member or the leader has a failing disk.'
           runbook: docs/runbooks.md#rejected-snapshots

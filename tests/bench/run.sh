@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The benchmark of `make bench`: builds what it needs, then measures MetaStore and etcd
+# `make bench`: builds the binaries, then measures MetaStore and etcd
 # alternately on the same disk, and prints a table of ratios. A full run takes about an hour and rewrites the
 # generated part of tests/bench/results.md; run it on an otherwise idle machine.
 #

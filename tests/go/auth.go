@@ -43,7 +43,7 @@ func authentication(ctx context.Context, c *check) {
 	_, err = c.client.AuthEnable(ctx)
 	c.ok("enable", err)
 
-	// The client that was created before keeps working once auth is enabled.
+	// The client that was created earlier keeps working once auth is enabled.
 	_, err = preAuthClient.Put(ctx, c.prefix+"early", "2")
 	c.ok("put after auth was enabled", err)
 	c.ok("close", preAuthClient.Close())

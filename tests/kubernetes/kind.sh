@@ -2,7 +2,7 @@
 # `make e2e-kind`: installs the operator on kind as docs/operator-guide.md describes, writes to a cluster, kills its
 # leader and reads the data back. Needs Docker and the output of `make images`. On failure, saves logs to target/kind.
 #
-#   kind.sh charts|manifest    tests the files of `make dist` instead; set REGISTRY as for `make dist`
+#   kind.sh charts|manifest    tests the artifacts of `make dist` instead; set REGISTRY as for `make dist`
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."

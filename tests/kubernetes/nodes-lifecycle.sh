@@ -197,7 +197,7 @@ step "space is reclaimed after a NOSPACE alarm" exceed_quota
 # Live keys fill the store, so only the user can free space.
 free_space() {
     in_shell full sh -c 'value=$(head -c 600000 /dev/urandom | base64 -w0); for number in $(seq 200); do echo "$value" | metastorectl put "live/$number" >/dev/null 2>&1 || exit 0; done; exit 1'
-    eventually "the operator asks for help" eval 'kubectl metastore plan full | grep "the store is full: delete keys"'
+    eventually "the operator reports that the store is full" eval 'kubectl metastore plan full | grep "the store is full: delete keys"'
     in_shell full metastorectl del --prefix live/
     timeout_seconds=$((30 * ${TIMEOUT_FACTOR:-1})) eventually "the store accepts writes again" in_shell full metastorectl put small one
     eventually "three members serve" has_converged full 3

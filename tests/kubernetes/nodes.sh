@@ -73,8 +73,8 @@ step() {
 
 now() { date +%s%N; }
 
-# step_under_load POD NAME COMMAND…: runs a step and logs its time span, so that check-history can report the downtime during
-# that step. POD is the name of the client Pod that start_clients created.
+# step_under_load POD NAME COMMAND…: runs a step and logs its time span, so that check-history can report the
+# downtime during that step. POD is the name of the client Pod that start_clients created.
 step_under_load() {
     local pod=$1 name=$2 begin
     shift
@@ -259,7 +259,7 @@ read_from_pod() {
     kubectl logs client
     kubectl delete pod client --wait=false >&2
 }
-is hello read_from_pod || die "a Pod does not reach the Service"
+is hello read_from_pod || die "a Pod cannot reach the Service"
 say "a Pod reaches the Service"
 # The namespace denies all ingress, and the operator's NetworkPolicy opens every port except the peer port.
 reaches_only_client_port() {
@@ -290,7 +290,7 @@ start_clients() {
   - {name: tls, secret: {secretName: $cluster-client-tls, optional: true}}
   - {name: root, secret: {secretName: $cluster-root, optional: true}}"
     kubectl wait --for=condition=Ready "pod/$pod" --timeout="${timeout_seconds}s"
-    eventually "the clients work" clients_are_ready "$pod"
+    eventually "the clients are ready" clients_are_ready "$pod"
     # A hard link keeps the recorded history available after the client Pod is gone.
     ln "$CLUSTER_DIR/node-3/kubelet/pods/$(field pod "$pod" '{.metadata.uid}')/volumes/kubernetes.io~empty-dir/record/history.jsonl" "$CLUSTER_DIR/$pod.jsonl"
 }
@@ -332,7 +332,7 @@ spec: {replicas: 1, storage: {size: 1Gi}, resources: $resources, deletion: {poli
 YAML
     eventually "the cluster serves" has_converged last 1
 }
-step "a last cluster, with the deletion policy Delete" create_last_cluster
+step "a cluster with the deletion policy Delete is created" create_last_cluster
 [ "$(wc -l <"$audit")" -gt 100 ] || die "the audit log has too few calls by the operator"
 # Match authorization decisions, not status 403: admission also returns 403, such as for a denied volume expansion.
 if grep '"authorization.k8s.io/decision":"forbid"' "$audit" >&2; then die "the chart's role lacks a permission"; fi

@@ -42,7 +42,7 @@ impl Client {
     pub fn new(endpoint: &str) -> Self {
         Self::with_channel(
             Endpoint::from_shared(endpoint.to_owned())
-                .expect("fixtures make valid addresses")
+                .expect("a valid address")
                 .connect_timeout(CONNECT_TIMEOUT)
                 .connect_lazy(),
         )
@@ -53,7 +53,7 @@ impl Client {
     pub fn with_timeout(endpoint: &str, timeout: Duration) -> Self {
         Self::with_channel(
             Endpoint::from_shared(endpoint.to_owned())
-                .expect("fixtures make valid addresses")
+                .expect("a valid address")
                 .connect_timeout(CONNECT_TIMEOUT)
                 .timeout(timeout)
                 .connect_lazy(),
@@ -68,7 +68,7 @@ impl Client {
 
     /// Like [`tls`](Self::tls), with an explicit server name.
     pub fn tls_with_server_name(address: &str, name: &str, config: Arc<ClientConfig>) -> Self {
-        let name = ServerName::try_from(name.to_owned()).expect("fixtures make valid names");
+        let name = ServerName::try_from(name.to_owned()).expect("a valid server name");
         let connector = TlsConnector::from(config);
         let target = address.to_owned();
         let connect = tower::service_fn(move |_| {
@@ -80,7 +80,7 @@ impl Client {
         });
         Self::with_channel(
             Endpoint::from_shared(format!("http://{address}"))
-                .expect("fixtures make valid addresses")
+                .expect("a valid address")
                 .connect_timeout(CONNECT_TIMEOUT)
                 .connect_with_connector_lazy(connect),
         )

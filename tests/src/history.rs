@@ -126,16 +126,6 @@ impl History {
     /// Describes the first violation: a real-time inversion, a lost, phantom or duplicated write, or a wrong read.
     pub fn check_operations(&self) -> Result<(), String> {
         self.check_real_time()?;
-        self.check_cached_operations()
-    }
-
-    /// Checks operations served by several caches. A read may report an older revision than other clients have seen,
-    /// as long as its key has not changed since.
-    ///
-    /// # Errors
-    ///
-    /// Describes the first violation: a lost, phantom or duplicated write, or a wrong read.
-    pub fn check_cached_operations(&self) -> Result<(), String> {
         let applied = self.applied_writes()?;
         self.check_acknowledged(&applied)?;
         self.check_deletions()?;
@@ -483,7 +473,7 @@ mod tests {
             get(40, 41, Some((2, 3)), 3),
             put(50, 60, 3, None),
         ];
-        history(operations, vec![change(2, 1), change(3, 2)]).check_operations().expect("good");
+        history(operations, vec![change(2, 1), change(3, 2)]).check_operations().expect("valid");
     }
 
     #[test]
@@ -569,7 +559,7 @@ mod tests {
             (4, vec![change(3, 2), change(4, 3)]),
             (9, vec![]),
         ])
-        .expect("good");
+        .expect("valid");
         for (name, responses) in [
             ("not resumable", vec![(3, vec![change(3, 2)])]),
             ("not reliable", vec![(2, vec![change(2, 1)]), (4, vec![change(4, 3)])]),

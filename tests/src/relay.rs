@@ -86,7 +86,7 @@ pub struct Relay {
 impl Relay {
     /// Starts a relay that forwards to `target`, given as `ip:port`.
     pub fn start(target: &str, link: Link) -> Self {
-        let target = target.parse().expect("fixtures make valid addresses");
+        let target = target.parse().expect("a valid address");
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
         let listener = listen(address).expect("the port is free");
         let link = watch::Sender::new(link);

@@ -172,7 +172,7 @@ impl Store {
         Self { name: name.to_owned(), client, member, streams: BTreeMap::new() }
     }
 
-    /// Removes all keys, leases and watchers, and returns the resulting revision.
+    /// Removes all keys, leases, alarms and watchers, and returns the resulting revision.
     async fn reset(&mut self) -> Result<i64, String> {
         self.streams.clear();
         let mut client = self.client.clone();

@@ -94,7 +94,7 @@ MODULE
 [[ -x $bin/etcd ]] || build "$etcd_module" "$bin/etcd" go.etcd.io/etcd/server/v3
 [[ -x $bin/etcdctl ]] || build "$etcd_module" "$bin/etcdctl" go.etcd.io/etcd/etcdctl/v3
 [[ -x $bin/etcdutl ]] || build "$etcd_module" "$bin/etcdutl" go.etcd.io/etcd/etcdutl/v3
-# Its dependencies are pinned in the source tree, which a test run must not modify.
+# The dependencies of our Go programs are pinned in the source tree, which a test run must not modify.
 GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$checker_sources" "$install_dir/clientv3-check" .
 GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$example_sources" "$install_dir/go-example" .
 [[ -x $bin/benchmark ]] || build "$benchmark_module" "$bin/benchmark" go.etcd.io/etcd/v3/tools/benchmark

@@ -47,7 +47,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} has members of two clusters.'
+          summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} has members with different cluster IDs.'
           runbook: docs/runbooks.md#cluster-id-mismatch
       - alert: MetaStoreClusterUnreachable
         expr: 'max by (namespace, metastore_cluster) (metastore_operator_cluster_condition{condition="Available"}) == -1'

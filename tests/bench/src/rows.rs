@@ -72,7 +72,7 @@ impl Group {
             Self::Connections => "10 000 connections with two idle watches each",
             Self::Large => "One member after a large load",
             Self::Objects => "One member after a load of Pods",
-            Self::Huge => "30 GB of Pods, half of them history, with 2 GiB of memory for a member",
+            Self::Huge => "30 GB of Pods, half of them history, with 2 GiB of memory per member",
         }
     }
 
@@ -251,13 +251,13 @@ const LOAD_ROWS: &[LoadRow] = &[
     ),
     row(
         "txn-mixed",
-        "transactions of 4 gets to 1 put, 256 clients",
+        "transactions, 80% gets and 20% puts, 256 clients",
         Operation::TxnMixed,
         256,
         false,
         QUICK_NEVER,
     ),
-    row("mixed-64", "3 gets to 1 put, 64 clients", Operation::Mixed, 64, false, QUICK_NEVER),
+    row("mixed-64", "75% gets and 25% puts, 64 clients", Operation::Mixed, 64, false, QUICK_NEVER),
     row(
         "list",
         "500-key pages of 10 000 keys, 16 clients",
@@ -295,7 +295,7 @@ const LOAD_ROWS: &[LoadRow] = &[
 
 /// The rows of the Kubernetes group, with their titles, in the order in which they are measured.
 const KUBERNETES_ROWS: &[(&str, &str)] = &[
-    ("consistent-list", "consistent list of an API server, from its cache"),
+    ("consistent-list", "consistent list from an API server's watch cache"),
     ("quiet", "20 puts per second with 1000 watches"),
     ("failover", "first write after the leader was killed"),
 ];
@@ -304,8 +304,8 @@ const KUBERNETES_ROWS: &[(&str, &str)] = &[
 const CONNECTION_ROWS: &[(&str, &str)] = &[
     ("connection-memory", "memory per connection"),
     ("connection-idle-cpu", "idle CPU usage"),
-    ("connection-event", "from a put until all watches have it"),
-    ("connection-restart", "from a restart after `kill -9` until all are watching"),
+    ("connection-event", "time to deliver an event to all watches"),
+    ("connection-restart", "time for all watches to reconnect after `kill -9`"),
 ];
 
 /// The rows of the large group, with their titles, in the order in which they are measured.
@@ -314,8 +314,8 @@ const LARGE_ROWS: &[(&str, &str)] = &[
     ("memory", "resident memory after the load"),
     ("memory-peak", "peak resident memory during the load"),
     ("disk", "disk space after the load"),
-    ("page-1m", "first 500 keys of all, 4 clients"),
-    ("page-1m-random", "500 keys from a random key on, 4 clients"),
+    ("page-1m", "first page of 500 keys, 4 clients"),
+    ("page-1m-random", "500 keys starting at a random key, 4 clients"),
     ("count-1m", "count of all keys, 4 clients"),
     ("stream-1m", "all keys by RangeStream, 1 client (rate in keys)"),
     ("overwrite-1m", "put of random keys, 64 clients"),
@@ -347,7 +347,7 @@ const HUGE_ROWS: &[(&str, &str)] = &[
     ("huge-disk", "disk space"),
     ("huge-put", "puts of Pods, 64 clients, compared with 1 GB"),
     ("huge-get", "gets, 64 clients, compared with 1 GB"),
-    ("huge-page", "500 Pods from a random one on, 4 clients, compared with 1 GB"),
+    ("huge-page", "500 Pods starting at a random key, 4 clients, compared with 1 GB"),
     ("huge-watch", "events to 100 watchers, compared with 1 GB"),
     ("huge-restart", "restart after SIGKILL until ready"),
     ("huge-join", "a learner catches up and is promoted"),
@@ -355,7 +355,7 @@ const HUGE_ROWS: &[(&str, &str)] = &[
     ("huge-join-during", "put p99 during the join"),
     ("huge-join-max", "slowest put during the join"),
     ("huge-join-growth", "put p99 during the join / before"),
-    ("huge-snapshot", "the whole snapshot"),
+    ("huge-snapshot", "snapshot download"),
     ("huge-snapshot-memory", "extra memory during the snapshot"),
 ];
 

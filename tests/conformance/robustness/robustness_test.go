@@ -185,7 +185,7 @@ func record(t *testing.T, cluster *e2e.EtcdProcessCluster, requests traffic.Traf
 	case err := <-watchErr:
 		assert.NoError(t, err)
 	case <-ctx.Done():
-		t.Error("the watch of a member did not reach the last revision")
+		t.Error("a member's watch did not reach the last revision")
 	}
 	return slices.Concat(clients.Reports(), watchers.Reports())
 }

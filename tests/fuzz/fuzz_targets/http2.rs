@@ -52,7 +52,10 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
                 let times = if size == u8::MAX { LARGE / 2 / (frames.len() + 1) } else { 1 };
                 let sent = [PREFACE, &frames.repeat(times)].concat();
                 let chunked = echo(&sent, chunks(sent.len())).await;
-                assert!(chunked == echo(&sent, [LARGE; 4]).await, "the output depends on the chunking");
+                assert!(
+                    chunked == echo(&sent, [LARGE; 4]).await,
+                    "the output depends on the chunking"
+                );
             }
             1 => compare_with_hyper(frames, chunks(frames.len())).await,
             _ => {
@@ -63,7 +66,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     };
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
-    runtime.block_on(async { timeout(Duration::from_secs(3600), run).await.expect("a deadlock") });
+    runtime.block_on(async { timeout(Duration::from_secs(3600), run).await.expect("deadlocked") });
 });
 
 /// Sends bytes through both directions of the layer. Only the payloads of HEADERS frames may change, only an

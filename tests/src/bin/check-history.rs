@@ -1,7 +1,7 @@
 //! Checks a history recorded by `clientv3-check history` for linearizability.
 //!
 //! ```text
-//! check-history RECORD [PHASES]
+//! check-history HISTORY [PHASES]
 //! ```
 //!
 //! Fails on a lost acknowledged write, a duplicated write, a stale read, or an extra or missing event. PHASES is a
@@ -26,7 +26,7 @@ fn main() -> ExitCode {
     let result = match arguments.as_slice() {
         [record] => check(record, None),
         [record, phases] => check(record, Some(phases)),
-        _ => Err("usage: check-history RECORD [PHASES]".to_owned()),
+        _ => Err("usage: check-history HISTORY [PHASES]".to_owned()),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -76,7 +76,7 @@ fn read_history(text: &str) -> Result<History, String> {
         }
     }
     if !is_complete {
-        return Err("the record has no end marker: its client was killed or failed".to_owned());
+        return Err("the history has no end marker: its client was killed or failed".to_owned());
     }
     Ok(history)
 }

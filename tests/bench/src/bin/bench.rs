@@ -124,7 +124,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
     eprintln!("{machine}");
 
     let mut results = Results::default();
-    let mut failures = Vec::new();
+    let mut has_failed = false;
     let selected = arguments.groups.iter().copied().filter(|group| plan.includes_group(*group));
     for group in selected {
         for round in 0..rounds(arguments, group) {
@@ -150,7 +150,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
                 );
                 if let Err(error) = result {
                     eprintln!("  {error}");
-                    failures.push(format!("{}: {error}", server.name));
+                    has_failed = true;
                 }
             }
         }
@@ -169,7 +169,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
         write_page(page, &format!("{}\n\n{tables}\n{verdict}", heading(arguments, &machine)))?;
     }
     // Exit with an error only if a measurement failed. A missed performance requirement is only reported.
-    Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 fn plan(arguments: &Arguments) -> Result<Plan, String> {
