@@ -38,7 +38,7 @@ const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 /// name must not be taken for the client's.
 const GATEWAY_KEY: &str = "grpcgateway-accept";
 
-/// Clients that may call an RPC.
+/// Which clients may call an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AllowedClients {
     /// Any client. The handler or the apply thread may check further.
@@ -248,12 +248,12 @@ impl Call {
         &self.services
     }
 
-    /// The member that was called.
+    /// The member that is serving the call.
     pub fn member(&self) -> &Arc<Member> {
         self.services.member()
     }
 
-    /// The keyspace that was called.
+    /// The keyspace that is serving the call.
     pub fn keyspace(&self) -> &Arc<Keyspace> {
         self.services.keyspace()
     }
@@ -268,7 +268,7 @@ impl Call {
         self.counted.run(handler).await
     }
 
-    /// Responds to the client.
+    /// Builds the response, records its metrics, and logs the call if it was slow.
     pub fn end<Resp: Message + 'static>(
         mut self,
         response: Result<Resp, Status>,
@@ -352,12 +352,12 @@ impl StreamCall {
         Ok(Self { services, credentials, headers, extensions, requires_leader })
     }
 
-    /// The member that was called.
+    /// The member that is serving the call.
     pub fn member(&self) -> &Arc<Member> {
         self.services.member()
     }
 
-    /// The keyspace that was called.
+    /// The keyspace that is serving the call.
     pub fn keyspace(&self) -> &Arc<Keyspace> {
         self.services.keyspace()
     }

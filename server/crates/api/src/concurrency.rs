@@ -255,7 +255,7 @@ impl WaiterGuard {
         Self { session: session.clone(), request: Some(request) }
     }
 
-    /// Keeps the key.
+    /// Disarms the guard, so that the key is not removed.
     pub fn disarm(mut self) {
         self.request = None;
     }

@@ -34,7 +34,7 @@ const FIRST_CHUNK_KEYS: usize = 10;
 /// they do not stall other requests.
 const INLINE_KEYS_MAX: i64 = 1000;
 
-/// A learner serves serializable reads.
+/// Learner policy: learners serve only serializable reads.
 pub fn serializable_on_learner(request: &RangeRequest) -> bool {
     request.serializable
 }
@@ -107,7 +107,7 @@ async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, Requ
         if keyspace.list_budget().is_none() || !is_list(request) {
             return read_inline(keyspace, request).await;
         }
-        // A page of few keys can still be large. It bypasses the list budget only if it can be read inline.
+        // Even a page with few keys can be large. It bypasses the list budget only if it can be read inline.
         if !keyspace.read_latency().is_high()
             && let Some(response) = keyspace.reader().try_range(request)?
         {
@@ -132,7 +132,7 @@ async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, Requ
     Ok(response)
 }
 
-/// Reads a few keys. A small read from the block cache runs inline, which is cheaper than switching to another thread.
+/// Runs a bounded read inline, to save a thread switch. Uses the blocking pool if reads are slow or it is over budget.
 async fn read_inline(
     keyspace: &Arc<Keyspace>,
     request: &RangeRequest,

@@ -7,6 +7,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use metastore_keyspace::auth::Credentials;
 use metastore_member::scrub::ScrubRate;
+use metastore_proto::MemberId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::{
@@ -15,23 +16,14 @@ use metastore_proto::etcdserverpb::{
     MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use metastore_proto::v1::{ScrubRequest, ScrubResponse};
-use metastore_proto::{MemberId, RequestError};
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::recent::event;
 use tonic::Status;
 
 use crate::admission::{Call, StreamCall};
+use crate::key_value::run_blocking;
 use crate::snapshot::snapshot_stream;
-
-async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
-) -> Result<T, Status> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => Ok(result?),
-        Err(_) => Err(EtcdError::Stopped.into()),
-    }
-}
 
 pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
     let keyspace = call.keyspace();
@@ -45,7 +37,7 @@ pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, 
     if request.action() == AlarmAction::Deactivate {
         for alarm in &alarms {
             let (name, member) = (alarm.alarm().as_str_name(), alarm.member_id);
-            event(Level::Info, format!("Alarm {name} of {member:x} disarmed"));
+            event(Level::Info, format!("Alarm {name} disarmed for {member:x}"));
         }
     }
     Ok(AlarmResponse { header: Some(keyspace.header()), alarms })

@@ -35,7 +35,7 @@ use crate::early_progress::TrackedStream;
 
 /// Queued responses are coalesced into one data frame until it reaches this size.
 const FRAME_BYTES_MAX: usize = 256 * 1024;
-/// Events of this size are not copied into the frame, because other streams may share them.
+/// Events of at least this size are not copied into the frame, because other streams may share them.
 const SHARED_EVENTS_BYTES_MIN: usize = 8 * 1024;
 
 /// Minimum interval between frames of a batched stream. A socket write per event would make puts about 5% costlier.
@@ -107,7 +107,7 @@ struct WatchBody {
     /// The create request that is being authorized. Later requests wait for it.
     authorization: Option<BoxFuture<'static, PermissionCheck>>,
     outputs: metastore_watch::Stream,
-    /// The rest of the response with which the last frame ended.
+    /// The events of the previous frame's last response. They are sent next, in their own frame, to avoid a copy.
     shared_events: Option<Bytes>,
     /// Set if this stream gets early progress notifications.
     tracked: Option<TrackedStream>,

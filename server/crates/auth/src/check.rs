@@ -21,7 +21,7 @@ use crate::state::{AuthState, User};
 pub struct Identity {
     /// The user name. Empty for a certificate without a common name.
     pub username: Arc<str>,
-    /// Auth revision of the token.
+    /// The auth revision at which the user was identified.
     pub revision: u64,
 }
 

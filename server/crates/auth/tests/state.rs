@@ -141,7 +141,7 @@ fn disable() -> Request {
     Request::AuthDisable(AuthDisableRequest {})
 }
 
-/// Has the users `root` and `alice`. Alice can read `r`..`s`, write `w`..`x`, and read and write `b`.
+/// A store with users `root` and `alice`. Alice can read `r`..`s`, write `w`..`x`, and read and write `b`.
 fn store_with_auth() -> Store {
     let mut store = Store::default();
     store.apply_all([

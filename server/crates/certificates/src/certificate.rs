@@ -58,7 +58,7 @@ pub struct Certificate {
     pub(crate) unsupported: Option<String>,
 }
 
-/// Role in which a certificate is presented.
+/// The extended key usage that a certificate is verified for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Usage {
     /// Server authentication.

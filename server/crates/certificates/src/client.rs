@@ -15,7 +15,7 @@ use crate::{TrustStore, Usage, schemes, verify_tls12, verify_tls13};
 /// Builds the TLS configuration of a gRPC client from in-memory certificates.
 ///
 /// # Errors
-/// If rustls supports none of its default protocol versions, which cannot happen.
+/// A rustls error if the crypto provider supports none of the default TLS versions. This cannot happen with ring.
 pub fn client_config(roots: TrustStore, identity: CertifiedKey) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = server_verifier(move |leaf, intermediates, host, now| {

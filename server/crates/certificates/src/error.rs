@@ -34,7 +34,7 @@ pub enum VerifyError {
     Expired(String),
     /// The certificate was not signed by a trusted CA.
     UnknownAuthority(String),
-    /// Everything else.
+    /// Any other verification failure.
     Invalid(String),
 }
 

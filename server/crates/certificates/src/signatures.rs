@@ -45,7 +45,7 @@ pub(crate) struct Signature {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SignatureError {
     #[error(
-        "x509: the algorithm of its signature is insecure or unknown (SHA-1 and MD5 are not accepted)"
+        "x509: the signature algorithm is insecure or unknown (SHA-1 and MD5 are not accepted)"
     )]
     Algorithm,
     #[error("x509: it was not signed by this CA")]

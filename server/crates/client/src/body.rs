@@ -145,7 +145,7 @@ impl HttpBody for ResponseFrames {
     }
 }
 
-/// Returns the messages of a response.
+/// Splits a response body into gRPC messages.
 pub fn responses(response: Response<Body>) -> Responses {
     Responses::new(response.map(ResponseBody::streaming))
 }

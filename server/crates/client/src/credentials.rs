@@ -15,14 +15,14 @@ pub enum Credentials {
     Password {
         /// Name of the user.
         user: String,
-        /// Its password.
+        /// The user's password.
         password: String,
     },
     /// A user whose password is read at each login, so that a new password needs no restart.
     PasswordFile {
         /// Name of the user.
         user: String,
-        /// File with the password.
+        /// The file that contains the password.
         file: PathBuf,
     },
 }

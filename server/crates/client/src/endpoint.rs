@@ -26,13 +26,13 @@ use crate::options::DialOptions;
 pub enum DialError {
     #[error("endpoint {0}: {1}")]
     Uri(String, http::Error),
-    #[error("endpoint {0}: scheme {1:?}")]
+    #[error("endpoint {0}: unsupported scheme {1:?}")]
     Scheme(String, String),
     #[error("endpoint {0}: missing port in address")]
     NoPort(String),
-    #[error("no endpoint is given")]
+    #[error("no endpoints specified")]
     NoEndpoint,
-    #[error("the token has characters that are not allowed in a header")]
+    #[error("the token contains characters that are not allowed in a header")]
     Token,
     #[error(transparent)]
     Tls(#[from] metastore_network::tls::TlsError),
@@ -127,12 +127,12 @@ impl Endpoint {
         })
     }
 
-    /// Returns the bytes that all its connections have received.
+    /// The total bytes received from this endpoint, across reconnects.
     pub fn received_bytes(&self) -> usize {
         self.received_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes that all its connections have received and sent.
+    /// The total bytes sent to and received from this endpoint, across reconnects.
     pub fn transferred_bytes(&self) -> usize {
         self.received_bytes() + self.sent_bytes.load(Ordering::Relaxed)
     }

@@ -171,7 +171,7 @@ impl Cluster {
         futures::future::join_all(endpoints.iter().map(|endpoint| endpoint.probe())).await;
     }
 
-    /// Opens a connection for plain HTTP to any endpoint. Returns it with its `host:port`.
+    /// Opens an HTTP/1.1 connection to any endpoint. Returns it with its `host:port`.
     ///
     /// # Errors
     /// The I/O error of the last endpoint tried, if none is reachable. Safe to retry.
@@ -694,7 +694,7 @@ mod tests {
         }
         let message =
             frame::encode(&AuthenticateResponse { token: "new".to_owned(), ..Default::default() });
-        let end = trailers(&status).expect("a status without a text");
+        let end = trailers(&status).expect("an encodable status");
         let frames = [Frame::data(message), Frame::trailers(end)].map(Ok::<_, Infallible>);
         Response::new(Body::new(StreamBody::new(stream::iter(frames))))
     }

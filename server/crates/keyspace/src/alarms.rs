@@ -112,7 +112,7 @@ impl Alarms {
         self.raised.load(Ordering::Relaxed) & NO_SPACE != 0
     }
 
-    /// Returns the error for a request that an active alarm forbids.
+    /// The error to reject this request with, if an active alarm forbids it.
     pub fn rejection(&self, request: &Request) -> Option<EtcdError> {
         let raised = self.raised.load(Ordering::Relaxed);
         if raised == 0 {

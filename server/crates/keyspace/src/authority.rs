@@ -59,7 +59,7 @@ pub trait Source: Send + Sync {
 }
 
 impl Keyspace {
-    /// Whether another cluster is authoritative.
+    /// Whether the source cluster is authoritative.
     pub fn is_mirroring(&self) -> bool {
         self.state.mirror.is_mirroring()
     }
@@ -165,7 +165,7 @@ impl Keyspace {
                 // The source applied this auth change after this cluster had become authoritative.
                 Ok(CommandOutput::AuthorityChanged) => return Ok(None),
                 Ok(_) => {}
-                // The mirror has already delivered the change, or will.
+                // Harmless: the mirror also picks up the change from the source.
                 Err(error) => {
                     tracing::debug!(%error, "failed to replay a forwarded change locally");
                 }
@@ -275,7 +275,7 @@ impl Keyspace {
         if cost == 0 || self.is_mirroring() {
             return Ok(());
         }
-        // Raise no alarm, so that writes resume as soon as there is disk space again.
+        // Do not raise an alarm, so that writes resume as soon as there is disk space again.
         if self.state.space.quorum_lacks_space.load(Ordering::Relaxed) {
             return Err(EtcdError::NoSpace.into());
         }

@@ -57,7 +57,7 @@ impl Default for Compaction {
 }
 
 impl Compaction {
-    /// Queues a compaction that is about to be committed, so that it is hashed before anything is deleted.
+    /// Queues a compaction before its batch is committed, so that it is hashed before anything is deleted.
     pub fn queue_hash(&self, previous: i64, revision: i64) {
         let mut work = self.work.lock();
         work.unhashed.push_back((previous, revision));

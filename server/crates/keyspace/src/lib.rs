@@ -186,7 +186,7 @@ impl Keyspace {
         &self.state.mirror
     }
 
-    /// Proposes commands and serves read indexes.
+    /// The replication layer, which proposes commands and serves read indexes.
     pub fn replication(&self) -> &Arc<Replication> {
         &self.replication
     }

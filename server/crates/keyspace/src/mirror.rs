@@ -38,7 +38,7 @@ use crate::Keyspace;
 /// The key of the persisted mirror state in the `meta` table.
 const MIRROR_ROW: &[u8] = b"server/following";
 
-/// The initial `meta` row of a mirror just seeded from a cluster in Raft term `term`.
+/// The initial `meta` row of a newly seeded mirror. `term` is the source cluster's Raft term.
 pub fn initial_row(term: u64) -> (Bytes, Bytes) {
     let record = MirrorState { term, ..MirrorState::default() };
     let row = Bytes::from_static(MIRROR_ROW);
@@ -167,7 +167,7 @@ impl MirrorTracker {
         }
     }
 
-    /// Waits until another cluster is authoritative.
+    /// Waits until the source cluster is authoritative.
     pub async fn wait_until_mirroring(&self) {
         self.wait_until(|| self.is_mirroring()).await;
     }

@@ -44,6 +44,6 @@ mod tests {
         (0..200).for_each(|_| latency.record(Duration::from_micros(180)));
         assert!(latency.is_high());
         (0..200).for_each(|_| latency.record(Duration::from_micros(9)));
-        assert!(!latency.is_high(), "the keys are in memory now");
+        assert!(!latency.is_high(), "the keys are cached again");
     }
 }

@@ -11,7 +11,7 @@ pub struct QuotaUsage {
     quota_bytes: Option<u64>,
     used_bytes: AtomicU64,
     over_quota: Notify,
-    /// Whether this member's disk is nearly full, with no preallocated reserve file left that could be deleted.
+    /// Whether this member's disk is nearly full and there is no reserve file left to delete.
     pub disk_is_low: AtomicBool,
     /// Set if `disk_is_low` is set and the reachable voters with enough disk space do not form a quorum. This member
     /// then rejects puts.
@@ -19,7 +19,7 @@ pub struct QuotaUsage {
 }
 
 impl QuotaUsage {
-    /// Creates a gauge. `None` means unlimited.
+    /// Creates a tracker for this quota. `None` means unlimited.
     pub fn new(quota_bytes: Option<u64>) -> Self {
         Self { quota_bytes, ..Self::default() }
     }

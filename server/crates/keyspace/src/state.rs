@@ -130,7 +130,7 @@ impl State {
         self.compaction.run(reader, update_size, batch_revisions, sleep_interval, on_fatal_error);
     }
 
-    /// Updates the quota gauge. Call this whenever the logical size changes.
+    /// Updates the quota usage. Call this whenever the logical size changes.
     pub fn update_size(&self) {
         self.space.set(self.reader.load().logical_bytes());
     }
@@ -173,7 +173,7 @@ impl State {
         self.mirror.publish(new_reader.revision());
         self.update_size();
         self.hub.replace_reader(new_reader);
-        // The snapshot's sender may not have finished its last compaction.
+        // The member that sent the snapshot may not have finished its last compaction.
         self.compaction.wake();
         Ok(())
     }
@@ -242,7 +242,7 @@ impl<'a> Batch<'a> {
         };
         let mirror = &self.state.mirror;
         if !mirror.is_authoritative() && is_handled_by_source(request) {
-            // The command was in flight when authority moved to the source.
+            // The command was in flight when a rollback began.
             return Ok(Ok(CommandOutput::AuthorityChanged));
         }
         if let Some(rejection) = self.state.alarms.rejection(request) {

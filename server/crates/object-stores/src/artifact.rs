@@ -47,7 +47,7 @@ pub async fn upload(
 /// Downloads an artifact and writes its decoded content to a file.
 ///
 /// # Errors
-/// [`WrongDecryptionKey`], a checksum mismatch, a decoding error, or an I/O error. Discard the file; retry only I/O errors.
+/// [`WrongDecryptionKey`], a checksum mismatch, or a decoding or I/O error. Discard the file; retry only I/O errors.
 pub async fn download(
     store: &dyn ObjectStore,
     name: String,
@@ -65,7 +65,7 @@ pub async fn download(
         io::copy(&mut input, &mut io::sink())?;
         let (_, actual) = input.finalize();
         if let Some(expected) = sha256.filter(|expected| *expected != actual) {
-            bail!("{name} is damaged: its checksum is {actual} and should be {expected}");
+            bail!("{name} is damaged: its checksum is {actual}, expected {expected}");
         }
         decoded.with_context(|| format!("{name} cannot be read"))
     })
@@ -134,7 +134,7 @@ fn decompress(mut artifact: impl BufRead, name: &str, snapshot: &mut impl Write)
 fn identities(key: Option<&str>) -> anyhow::Result<IdentityFile<age::NoCallbacks>> {
     let key = key.ok_or_else(|| {
         anyhow!(
-            "the artifact is encrypted, and no key is given; set encryptionKeyRef or --age-key-file"
+            "the artifact is encrypted, but no key was provided; set encryptionKeyRef or --age-key-file"
         )
     })?;
     IdentityFile::from_buffer(key.as_bytes())

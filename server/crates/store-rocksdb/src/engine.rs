@@ -92,7 +92,7 @@ enum ScanMode<'a> {
     At(&'a rocksdb::Snapshot<'a>),
 }
 
-/// Why a segment's scan ended.
+/// Why a scan segment ended.
 enum SegmentEnd {
     /// The range is exhausted, or the visitor stopped.
     Done,
@@ -109,8 +109,8 @@ impl RocksDbEngine {
     /// Opens the database in `directory`, or creates it if the directory is missing or empty.
     ///
     /// # Errors
-    /// If the database is locked by another process, is corrupt, belongs to another application or a newer version, or
-    /// on an I/O error. Retrying does not help; the message tells the administrator what to do.
+    /// [`EngineError::Corrupt`] for corruption, [`EngineError::Storage`] if the database is locked, foreign or too new,
+    /// or [`EngineError::Io`]. Retrying does not help; the message tells the administrator what to do.
     pub fn open(directory: &Path, options: &RocksDbOptions) -> Result<Self, EngineError> {
         let settings = options.to_settings();
         // Free this space first: on a full disk, RocksDB could not create the files that it needs to open the database.
@@ -365,7 +365,7 @@ impl RocksDbEngine {
         };
         property("# entries=").zip(property("# deletions=")).ok_or_else(|| {
             EngineError::Storage(format!(
-                "the properties of the files in {} cannot be read: see the LOG file in that directory",
+                "cannot read the SST file properties in {}: see the LOG file in that directory",
                 self.directory.display()
             ))
         })

@@ -30,7 +30,7 @@ fn classify(context: &str, text: &str) -> EngineError {
 fn advice(text: &str) -> String {
     let has = |part: &str| text.contains(part);
     if has("Read-only file system") {
-        "the file system is mounted read-only (the kernel does that after disk errors: see its \
+        "the file system is mounted read-only (the kernel does this after disk errors: see its \
          log); mount it writable"
             .into()
     } else if has("Permission denied") || has("Operation not permitted") {
@@ -54,7 +54,7 @@ pub(crate) fn open_error(directory: &Path, error: &rocksdb::Error) -> EngineErro
     if text.contains("lock file") || text.contains("lock hold by current process") {
         return EngineError::Storage(format!(
             "the database in {} is in use by another process ({error}): stop the other process, \
-             or give each member a data directory of its own",
+             or give each member its own data directory",
             directory.display()
         ));
     }

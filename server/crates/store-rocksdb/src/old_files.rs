@@ -129,7 +129,7 @@ mod tests {
         let old = root.path().join("old");
         fs::create_dir_all(old.join("inner")).unwrap();
         let content = large_file(&old.join("shared"));
-        large_file(&old.join("inner/alone"));
+        large_file(&old.join("inner/unshared"));
         let link = root.path().join("kept");
         fs::hard_link(old.join("shared"), &link).unwrap();
         remove_directory_slowly(&old).unwrap();

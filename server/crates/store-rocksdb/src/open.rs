@@ -275,7 +275,7 @@ fn is_empty(db: &DB, directory: &Path) -> Result<bool, EngineError> {
 
 fn foreign_database_error(directory: &Path, families: &BTreeSet<String>) -> EngineError {
     EngineError::Storage(format!(
-        "{} holds a RocksDB database of another application (column families {families:?}): use \
+        "{} contains another application's RocksDB database (column families {families:?}): use \
          another directory",
         directory.display()
     ))

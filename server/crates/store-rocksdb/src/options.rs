@@ -19,12 +19,12 @@ pub(crate) fn family_names() -> impl Iterator<Item = &'static str> {
 
 /// With less memory, RocksDB would flush every few batches.
 const MEMORY_BYTES_MIN: usize = 4 * MEBIBYTE;
-/// The share of the memory that memtables may use. The block cache gets whatever they leave.
+/// The share of the memory that memtables may use. The block cache gets the rest.
 const MEMTABLE_SHARE_PERCENT: usize = 60;
 /// Larger memtables do not speed up writes, and make a restart replay more of the Raft log.
 const MEMTABLES_BYTES_MAX: usize = 48 * MEBIBYTE;
-/// One generation of memtables is flushed while the next fills. `latest` and `revisions` fill at about the same rate,
-/// so each memtable gets a quarter of the budget.
+/// One generation of memtables is flushed while the next fills, so a single memtable may use at most half of the
+/// memtable budget.
 const MEMTABLE_GENERATIONS: usize = 2;
 /// Well below the usual soft limit of 1024 file descriptors, to leave room for sockets.
 const OPEN_FILES_MAX: i32 = 512;
@@ -96,11 +96,11 @@ impl Default for RocksDbOptions {
     }
 }
 
-/// The options translated for RocksDB, with the cache that all column families share.
+/// The native RocksDB options, and the block cache that all column families share.
 pub(crate) struct RocksDbSettings {
     pub(crate) database: Options,
     pub(crate) cache: Cache,
-    /// Roughly how many bytes a few flushes add to the SST files.
+    /// How far a table's SST files may exceed their space limit: roughly the output of a few flushes.
     pub(crate) slack_bytes: u64,
     memtable_bytes: usize,
 }
@@ -261,8 +261,8 @@ impl RocksDbSettings {
     }
 }
 
-/// For the tables that range requests scan. Only hashes and exports scan the compacted part of the history, and
-/// `versions` is read with seeks, so their tombstones can wait for a regular compaction or for the reclaimer.
+/// Enables deletion-triggered compaction. `revisions` and `versions` do without it: only hashes and exports scan the
+/// compacted history, and `versions` is read with seeks. A regular compaction or the reclaimer drops their tombstones.
 fn compact_tombstones_early(mut options: Options) -> Options {
     options.add_compact_on_deletion_collector_factory(
         DELETION_WINDOW_ROWS,

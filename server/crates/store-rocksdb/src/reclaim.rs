@@ -150,12 +150,12 @@ struct State {
     closed: AtomicBool,
     /// Scans have wasted so much work that the thread should not wait for its next poll.
     has_slow_scans: AtomicBool,
-    /// Signals a burst of writes, the end of the backpressure, `has_slow_scans` and `closed`.
+    /// Notified on a write burst, and when `backpressure_from`, `has_slow_scans` or `closed` changes.
     changed: (Mutex<()>, Condvar),
 }
 
 impl Reclaimer {
-    /// `slack_bytes` is how far a table's files may exceed their limit.
+    /// Starts the background thread. `slack_bytes` is how far a table's files may exceed their space limit.
     pub(crate) fn start(
         db: Arc<DB>,
         directory: &Path,
@@ -209,7 +209,7 @@ impl Reclaimer {
     }
 
     /// Records a bulk deletion. A large deletion arrives as several batches, so a range that closely follows another
-    /// in time is merged with it. The lowest keys come last, because only the others are spilled before the commit.
+    /// in time is merged with it. The lowest keys come last: they wait for the commit while the rest are spilled.
     pub(crate) fn record_deletions(&self, mut new: SlowRange, now: Instant) {
         let previous = self.state.last_deletions.lock().replace((new.clone(), now));
         if let Some((SlowRange { family, lower, upper: Some(upper), .. }, time)) = previous
@@ -260,7 +260,7 @@ impl Reclaimer {
         if written / state.slack_bytes != (written + bytes) / state.slack_bytes {
             state.notify();
         }
-        // An update of the limit already counts this write, so compare its end.
+        // If the limit is updated while we wait, it includes this write. So compare the total after the write.
         let is_throttled = || written + bytes >= state.backpressure_from.load(Ordering::Relaxed);
         if is_throttled() {
             let delay = Duration::from_secs_f64(bytes as f64 / BACKPRESSURE_BYTES_PER_SECOND);
@@ -307,7 +307,7 @@ impl State {
         let mut last_burst = 0;
         let mut next_space_check = Instant::now();
         loop {
-            // Tombstones slow down every scan until they are compacted, so follow a bulk deletion closely.
+            // Tombstones slow down every scan until they are compacted, so poll more often during a bulk deletion.
             let interval = if self.has_deleted_within(POLL_INTERVAL) {
                 DELETION_IDLE_TIME
             } else {
@@ -353,7 +353,7 @@ impl State {
         Ok(bytes.unwrap_or_default())
     }
 
-    /// Sets how much may be written unthrottled until the next call, which a compaction can delay for a long time.
+    /// Sets the budget of unthrottled writes. It must last until the next call, which a long compaction can delay.
     fn update_backpressure(&self) -> Result<(), rocksdb::Error> {
         let Some(space) = self.space_usage() else { return Ok(()) };
         let mut largest = 0;
@@ -391,7 +391,7 @@ impl State {
 
     fn compact_slow_ranges(&self) -> Result<(), rocksdb::Error> {
         let mut ranges = self.slow_ranges.lock().clone();
-        // Let a bulk deletion finish, unless scans are already paying for it.
+        // Let a bulk deletion finish, unless its tombstones are already slowing down scans.
         let is_deleting = self.has_deleted_within(DELETION_IDLE_TIME);
         let waste = |range: &SlowRange| if is_deleting { range.skipped } else { range.waste() };
         ranges.retain(|range| waste(range) >= FLUSH_COST);
@@ -439,7 +439,7 @@ mod tests {
         let compacted = range(b"m", 10, 100_000);
         let mut extended = range(b"z", 10, 200_000);
         assert!(extended.remains_after(&compacted) && extended.waste() >= FLUSH_COST);
-        assert!(!range(b"m", FLUSH_COST, 100_000).remains_after(&compacted), "only scanned since");
+        assert!(!range(b"m", FLUSH_COST, 100_000).remains_after(&compacted), "no new deletions");
     }
 
     #[test]

@@ -15,13 +15,13 @@ use metastore_store::engine::{Engine, Table};
 const DIRECTORY_VARIABLE: &str = "METASTORE_CRASH_DIRECTORY";
 /// How many batches the child writes.
 const BATCHES_VARIABLE: &str = "METASTORE_CRASH_BATCHES";
-/// The number of crashes on one directory.
+/// How many times the writer crashes. Each run reuses the directory.
 const CRASHES: u64 = 6;
 
 #[test]
 fn a_killed_process_leaves_whole_batches_in_all_tables() {
     if let Ok(directory) = std::env::var(DIRECTORY_VARIABLE) {
-        let batches = std::env::var(BATCHES_VARIABLE).expect("set with the directory");
+        let batches = std::env::var(BATCHES_VARIABLE).expect("both variables are set");
         write_until_abort(&PathBuf::from(directory), batches.parse().expect("a number"));
     }
     let seed = metastore_mutations::seed();
@@ -113,19 +113,19 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
             // Read only one table: the counters of several could differ while the writer is running.
             let written = row_counter(&engine);
             let row =
-                engine.checkpoint(&into, Table::Meta, common::COUNTER).expect("the copy is made");
+                engine.checkpoint(&into, Table::Meta, common::COUNTER).expect("checkpoint works");
             assert!(!into.join("LOG").exists(), "reading must not create files");
             let copy = open(&into);
             let recovered = counter(&copy);
             assert_eq!(decode_counter(row), recovered, "the row does not match the checkpoint");
             assert!(recovered >= written, "wrote {written} batches, recovered {recovered}");
-            assert!(recovered >= before, "a later copy is older");
+            assert!(recovered >= before, "a later checkpoint has fewer batches");
             numbered_model(recovered).assert_equals(&copy);
             before = recovered;
         }
         drop(stop_guard);
     });
-    assert!(before > 0, "the copies were empty");
+    assert!(before > 0, "the checkpoints were empty");
 }
 
 /// Stops the writer even if an assertion fails, so that the test does not hang.

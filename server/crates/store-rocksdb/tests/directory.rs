@@ -55,7 +55,7 @@ fn files(directory: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     paths
 }
 
-/// Inverts the middle of a file.
+/// Flips the bits of up to 64 bytes in the middle of a file.
 fn corrupt_file(path: &Path) {
     let mut bytes = fs::read(path).expect("read the file");
     let (middle, length) = (bytes.len() / 2, bytes.len().min(64));
@@ -289,7 +289,7 @@ fn a_corrupt_block_is_an_error_and_never_wrong_data() {
             })
             .err(),
     );
-    let error = errors.last().expect("the damage is found");
+    let error = errors.last().expect("the corruption is detected");
     assert!(matches!(error, EngineError::Corrupt(_)), "{error}");
     let path_text = directory.to_string_lossy();
     assert_contains(&error.to_string(), &["Corruption", &path_text, "replace this member"]);

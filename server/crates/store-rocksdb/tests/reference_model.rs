@@ -1,4 +1,4 @@
-//! The store on this engine agrees with the naive model: every response, event and hash.
+//! Differential tests of the RocksDB engine against the reference model: responses, events and hashes.
 
 mod common;
 

@@ -40,7 +40,7 @@ use crate::view::{ScanError, count_live};
 /// How many bytes of `prev_kv` a command preloads for watchers. Limited because the keys may not be watched at all. The
 /// watch hub loads the rest on demand.
 const PREV_KV_BYTES_PER_COMMAND: usize = 1 << 20;
-/// The same limit for a whole batch, unless `deletion_bytes_max` is lower.
+/// The `prev_kv` preload limit for a whole batch. A smaller `deletion_bytes_max` lowers it.
 const PREV_KV_BYTES_PER_BATCH: usize = 8 << 20;
 /// The size limit of the in-memory log of recent key creations and deletions. A count query may scan that whole log
 /// under a lock, which takes about 1 ms.
@@ -444,7 +444,7 @@ impl Applier {
         let published = self.shared.revision();
         assert!(
             self.state.revision >= published,
-            "the revision went back from {published} to {}",
+            "the revision regressed from {published} to {}",
             self.state.revision
         );
         let StoreState { revision, compact_revision, bytes_added } = self.state;
@@ -768,7 +768,7 @@ impl Applier {
         }
         debug_assert!(
             self.overlay.history.last().is_none_or(|(last, _, _)| *last < revision),
-            "revisions ascend"
+            "revisions must increase"
         );
         self.overlay.history.push((revision, tombstone, record));
         write.events.push(event);

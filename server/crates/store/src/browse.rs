@@ -22,7 +22,7 @@ const TOTAL_SAMPLES_MAX: usize = 32 * SAMPLES_MAX;
 const SAMPLES_PER_POSITION: usize = 16;
 /// Bounds the memory of one read, since a value can be 1.5 MiB.
 const VALUES_PER_READ: usize = 32;
-/// Sampling stops after this many bytes.
+/// Beyond this many sampled bytes of a prefix, each remaining position is read only once.
 const SAMPLE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Prefixes with up to this many keys are scanned in full to find a child prefix.
 const FULL_SCAN_KEYS_MAX: i64 = 20_000;

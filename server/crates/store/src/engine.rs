@@ -19,13 +19,13 @@ pub enum Table {
     KeyCounts,
     /// Lease id → granted TTL and checkpoint.
     Lease,
-    /// Lease id and key → nothing: the keys that are attached to a lease.
+    /// The keys attached to each lease. Keyed by lease id and key, with empty values.
     LeaseKeys,
     /// Users, roles, the auth revision and whether authentication is enabled.
     Auth,
     /// Members, removed member ids and the cluster version.
     Members,
-    /// Member and alarm type → nothing.
+    /// The active alarms. Keyed by member and alarm type, with empty values.
     Alarms,
     /// Named metadata rows: the applied position, current and compact revisions, logical size, format version.
     Meta,
@@ -324,7 +324,7 @@ pub trait Engine: Send + Sync + 'static {
     /// The size of the database.
     fn size(&self) -> Result<EngineSize, EngineError>;
 
-    /// Whether the state survives a restart without the snapshot file: true for RocksDB.
+    /// Whether the engine stores its rows on disk. If not, it must be restored from a checkpoint after a restart.
     fn is_persistent(&self) -> bool;
 }
 

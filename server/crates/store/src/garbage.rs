@@ -31,7 +31,7 @@ pub(crate) struct CompactionWindow {
     pub sizes: RecentSizes,
 }
 
-/// The logical sizes of the puts that a compaction scanned last. Most records are superseded soon after they were
+/// The logical sizes of the puts that a compaction scanned recently. Most records are superseded soon after they were
 /// written, so this saves reading them a second time.
 pub(crate) struct RecentSizes {
     sizes: VecDeque<(Revision, i64)>,
@@ -45,7 +45,7 @@ impl RecentSizes {
         Self { sizes: VecDeque::new(), len_max: 1 << len_max.max(1).ilog2() }
     }
 
-    /// Adds a record. Revisions must ascend.
+    /// Adds a record. Revisions must increase.
     pub fn push(&mut self, revision: Revision, record: &RevisionRecord) {
         if self.sizes.len() == self.len_max {
             self.sizes.pop_front();

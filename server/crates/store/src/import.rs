@@ -20,7 +20,7 @@ use crate::lease_rows::{self, LEASE_BYTES, LeaseRecord};
 use crate::metadata_cache::Metadata;
 use crate::shared::{GC_PROGRESS_ROW, GcProgress, STATE_ROW, StoreState};
 
-/// Records that are looked up and written together.
+/// The number of records per multi-get and write batch.
 const BATCH_RECORDS: usize = 4096;
 /// A batch is also written once its pairs reach this size.
 const BATCH_BYTES: usize = 4 << 20;

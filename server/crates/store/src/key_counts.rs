@@ -16,7 +16,7 @@ use crate::key_changes::KeyChanges;
 /// Live keys in a block after a split. Small enough that scanning the partly covered block at each end of a range costs
 /// little more than seeking to it, and large enough that a million keys need 8000 blocks (600 KB).
 pub(crate) const BLOCK_KEYS: u64 = 128;
-/// Live keys at which a block is split.
+/// A block is split when it reaches this many live keys.
 pub(crate) const SPLIT_KEYS: u64 = 2 * BLOCK_KEYS;
 /// A block with fewer live keys is merged into its predecessor, if together they have at most [`BLOCK_KEYS`] keys.
 const MERGE_KEYS: u64 = BLOCK_KEYS / 4;
@@ -77,7 +77,7 @@ impl KeyCounts {
         changed.is_some()
     }
 
-    /// The changes that turn these blocks into those of `other`.
+    /// The diff from these blocks to those of `other`.
     pub fn changes_to(&self, other: &Self) -> BlockChanges {
         let removed = self
             .blocks

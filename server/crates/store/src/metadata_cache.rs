@@ -74,7 +74,7 @@ struct Fingerprint {
 
 #[derive(Clone, Copy)]
 struct Entry {
-    /// Second half of the hash.
+    /// The second half of the hash, which detects collisions on the first.
     check: u64,
     metadata: PackedMetadata,
 }
@@ -162,7 +162,7 @@ impl MetadataCache {
 
     pub fn insert(&mut self, key: &[u8], metadata: Metadata) {
         if self.generation_entries_max > 0 {
-            // The young entry shadows any old one until that is evicted.
+            // A stale entry in the old generation is shadowed by this one, and is evicted first.
             self.insert_young(self.fingerprint(key), metadata.into());
         }
     }

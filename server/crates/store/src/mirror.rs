@@ -28,7 +28,7 @@ pub enum MirrorError {
     Diverged {
         /// The revision received.
         revision: i64,
-        /// The key, as text.
+        /// The key, as lossy UTF-8.
         key: String,
     },
 }

@@ -25,7 +25,7 @@ pub(crate) struct ChangedKey {
 /// The writes of the next batch. Reads merge them with the engine, so that each command sees the earlier ones.
 pub(crate) struct Overlay {
     shared: Arc<Shared>,
-    /// The revision that the engine holds.
+    /// The last revision committed to the engine.
     pub committed_revision: i64,
     /// No key was deleted after this revision.
     pub last_deletion: i64,

@@ -30,7 +30,7 @@ use crate::txn::{self, StateAt};
 use crate::validate;
 use crate::view::{BudgetedView, ScanError, View, count_live};
 
-/// Scanning a key costs at least as much as checking this many entries of the log of key changes.
+/// Scanning a key costs at least as much as checking this many entries of the `KeyChanges` log.
 const CHANGES_PER_KEY: usize = 16;
 /// The maximum number of attempts for a read that races with compactions, which is rare.
 const ATTEMPTS_MAX: usize = 100;
@@ -151,7 +151,7 @@ impl Reader {
     /// The number of live keys at the published revision.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails. Its variants say how to recover.
+    /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn key_count(&self) -> Result<i64, EngineError> {
         self.count_at(&*self.shared, &KeyRange::all(), self.revision())
             .map_err(ScanError::into_engine_error)
@@ -329,7 +329,7 @@ impl Reader {
     /// The pair at [`StoredEvent::previous`], or `None` if it has been compacted.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails. Its variants say how to recover.
+    /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn previous_key_value(
         &self,
         previous: Revision,
@@ -380,7 +380,7 @@ impl Reader {
     /// this before that compaction deletes anything.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails. Its variants say how to recover.
+    /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn compaction_hash(&self, previous: i64, revision: i64) -> Result<u32, EngineError> {
         let finished = self.finished_compact_revision();
         let purpose = hash::HashPurpose::Compaction;
@@ -390,7 +390,7 @@ impl Reader {
     /// Hashes everything that clients can change. Stable across restarts.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails. Its variants say how to recover.
+    /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn hash(&self) -> Result<u32, EngineError> {
         hash::hash_all(&*self.shared.engine, self.revision())
     }
@@ -398,7 +398,7 @@ impl Reader {
     /// Looks up a lease.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails. Its variants say how to recover.
+    /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn lease(&self, LeaseId(id): LeaseId) -> Result<Option<LeaseRecord>, EngineError> {
         let key = LeaseRecord::row_key(id);
         match self.shared.engine.get_row(Table::Lease, &key)? {
@@ -410,7 +410,7 @@ impl Reader {
     /// All leases, in no particular order.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails. Its variants say how to recover.
+    /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn leases(&self) -> Result<Vec<LeaseRecord>, EngineError> {
         let rows = self.scan_rows(Table::Lease, b"")?;
         rows.iter().map(|(key, value)| Ok(LeaseRecord::decode(key, value)?)).collect()
@@ -419,7 +419,7 @@ impl Reader {
     /// The keys that are attached to a lease, in order.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails. Its variants say how to recover.
+    /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn lease_keys(&self, LeaseId(id): LeaseId) -> Result<Vec<Bytes>, EngineError> {
         let rows = self.scan_rows(Table::LeaseKeys, &id.to_be_bytes())?;
         rows.iter().map(|(key, _)| Ok(lease_rows::attached_key(key)?)).collect()
@@ -428,7 +428,7 @@ impl Reader {
     /// Reads a committed row of an auxiliary table.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails. Its variants say how to recover.
+    /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.shared.engine.get_row(table, key)
     }
@@ -436,7 +436,7 @@ impl Reader {
     /// The committed rows of an auxiliary table with this key prefix, in order.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails. Its variants say how to recover.
+    /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn scan_rows(
         &self,
         table: Table,
@@ -454,7 +454,7 @@ impl Reader {
     /// The size of the store. Never zero.
     ///
     /// # Errors
-    /// [`EngineError`] if the read fails. Its variants say how to recover.
+    /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn size(&self) -> Result<StoreSize, EngineError> {
         let logical_bytes = self.logical_bytes() + EMPTY_STORE_BYTES;
         let engine = self.shared.engine.size()?;
@@ -762,7 +762,7 @@ impl From<EngineError> for AttemptError {
     }
 }
 
-/// `None` for a read that exceeded its budget.
+/// Maps an `OverBudget` error to `Ok(None)`.
 fn within_budget<T>(result: Result<T, AttemptError>) -> Result<Option<T>, AttemptError> {
     match result {
         Err(AttemptError::Scan(ScanError::OverBudget)) => Ok(None),

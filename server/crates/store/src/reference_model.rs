@@ -42,7 +42,7 @@ pub struct ModelRecord {
     pub pair: KeyValue,
 }
 
-/// The whole store as a list.
+/// A model of the store that keeps all records in one list.
 #[derive(Clone, Debug)]
 pub struct ReferenceModel {
     /// The records that etcd's database would hold with all compactions finished.
@@ -187,7 +187,7 @@ impl ReferenceModel {
                     header: header(self.revision),
                 })
             }
-            other => panic!("not a command of the store: {other:?}"),
+            other => panic!("not a store command: {other:?}"),
         };
         self.revision = changes.revision();
         Ok(response)

@@ -15,7 +15,7 @@ use crate::key_counts::KeyCounts;
 
 /// The `meta` row for [`StoreState`]. The apply thread writes it in every batch that changes it.
 pub(crate) const STATE_ROW: Bytes = Bytes::from_static(b"store/state");
-/// Row of `meta` that the garbage collector writes.
+/// The `meta` row for [`GcProgress`]. Only the garbage collector updates it.
 pub(crate) const GC_PROGRESS_ROW: Bytes = Bytes::from_static(b"store/collected");
 /// The prefix of the `meta` keys that the server owns.
 pub(crate) const SERVER_META_PREFIX: &[u8] = b"server/";
@@ -58,7 +58,7 @@ pub(crate) struct StoreState {
     pub revision: i64,
     /// The revision below which nothing can be read. Older records may still await garbage collection.
     pub compact_revision: i64,
-    /// Bytes of all records that were ever written, and of the leases that exist.
+    /// The cumulative size of all records ever written, plus the size of the current leases.
     pub bytes_added: i64,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct StoreState {
 pub(crate) struct GcProgress {
     /// The revision of the last physically finished compaction.
     pub finished: i64,
-    /// Bytes of all records that were ever deleted.
+    /// The cumulative size of all garbage-collected records.
     pub bytes_removed: i64,
 }
 

@@ -111,7 +111,7 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
 }
 
 /// Whether a read-only transaction may be served from the local state: all its ranges are
-/// serializable, or there is none.
+/// serializable, or it has none.
 pub fn is_serializable(request: &TxnRequest) -> bool {
     ranges(request).all(|range| range.is_some_and(|range| range.serializable))
 }

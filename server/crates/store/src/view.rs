@@ -215,14 +215,14 @@ impl ScanError {
     }
 }
 
-/// Data that a reader needs of each live key.
+/// Which data a reader needs for each live key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NeededData {
     /// Only whether the key exists.
     Existence,
-    /// Versions, revisions, lease; no pair.
+    /// The version, revisions and lease, without the pair.
     Metadata,
-    /// Metadata, and a pair without value and lease, as etcd returns `keys_only` from its index.
+    /// Metadata, and a pair without value and lease. This matches etcd, which serves `keys_only` from its index.
     KeyOnlyPair,
     /// Metadata, and the pair if it is inlined in `latest`. Otherwise, fetch it with [`load_pairs`].
     InlinePair,
@@ -420,7 +420,7 @@ fn parts(needed: NeededData) -> RowParts {
     }
 }
 
-/// Whether the key of this version had been created by `revision`.
+/// Whether the row is live and its key was created at or before `revision`.
 fn existed_at(row: &LatestRow, revision: i64) -> bool {
     !row.tombstone && row.create_revision.min(row.revision.main) <= revision
 }

@@ -160,7 +160,7 @@ fn views_are_isolated_from_writes_and_garbage_collection() {
             put(&mut applier, "new".into(), "value");
             applier.commit().expect("the engine works");
             while reader.collect_garbage_step(3).expect("the engine works") {}
-            assert_eq!(records_of(first), before, "the older view misses nothing");
+            assert_eq!(records_of(first), before, "the older view must keep all its records");
             engine.with_view(&mut |second| {
                 later = records_of(second);
                 Ok(())

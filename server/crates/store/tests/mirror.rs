@@ -18,7 +18,7 @@ fn empty_store() -> (Applier, Reader) {
     open(Arc::new(MemoryEngine::new()), StoreOptions::default()).expect("the engine is empty")
 }
 
-/// The changes of a commit, as a mirror learns them from watching all keys and polling leases.
+/// Converts a commit to the batch that a mirror would build by watching all keys and polling leases.
 fn to_batch(committed: &Committed) -> MirrorBatch {
     let events = committed.events.iter().flat_map(|revision| &revision.events);
     let mut batch = MirrorBatch {

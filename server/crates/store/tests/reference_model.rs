@@ -1,4 +1,4 @@
-//! Random commands on the memory engine and on the naive model.
+//! Differential tests of the memory engine against the reference model.
 #![cfg(feature = "reference-model")]
 
 use std::sync::Arc;

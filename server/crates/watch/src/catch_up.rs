@@ -26,7 +26,7 @@ struct CatchUpPlan {
     epoch: u64,
     history: Arc<dyn History>,
     from: i64,
-    /// The first revision not read yet.
+    /// The next revision to read.
     next: i64,
     /// The last revision to read. Later ones are delivered live.
     to: i64,
@@ -75,7 +75,7 @@ struct PlanGroup {
     next: Option<i64>,
 }
 
-/// Result of a turn for a group: the events, and the first revision after them.
+/// A group's result from one turn: its events, and the revision at which to resume.
 struct ScanResult {
     chunk: Chunk,
     next: i64,
@@ -303,7 +303,7 @@ impl CatchUpPlan {
 /// Delivers the scanned events to the watchers that still need them.
 fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
     let scan_end = plan.next;
-    // The stream queues bound small turns.
+    // Only large turns are tracked. The stream queue limits already bound the memory of small ones.
     let is_large = plan.bytes > core.options.chunk_bytes_max();
     let track = |chunk| if is_large { core.large_chunks.track(chunk) } else { chunk };
     let scanned: Vec<ScanResult> = plan

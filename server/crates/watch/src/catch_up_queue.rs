@@ -24,7 +24,7 @@ impl CatchUpQueue {
         ticket
     }
 
-    /// Allocates a position at the back of the queue.
+    /// Allocates a ticket: a sequence number that places a watcher at the back of the queue.
     pub(crate) fn new_ticket(&mut self) -> u64 {
         self.next_ticket += 1;
         self.next_ticket - 1

@@ -75,7 +75,7 @@ pub(crate) struct Watcher {
     is_batched: bool,
 }
 
-/// What delivery needs to know about a synced watcher.
+/// The fields of a synced watcher that live delivery needs.
 #[derive(Debug)]
 struct SyncedWatcher {
     watcher: WatcherKey,
@@ -423,7 +423,7 @@ impl Core {
         // The store omits the events of a large deletion if no watcher covers its range. A watcher that was created
         // after that check must read those events from the history.
         for omitted in taken.revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
-            self.unsync_where(|selector| selector.overlaps(omitted));
+            self.unsync_where(|selector| selector.range.overlaps(omitted));
         }
         let mut bytes = 0;
         for revision in taken.revisions {
@@ -624,7 +624,7 @@ impl Core {
     /// Removes a synced watcher from live delivery and returns its minimum revision. The caller sets its next state.
     fn unsync(&mut self, key: WatcherKey) -> i64 {
         let WatcherState::Synced { position } = self.watchers[key].state else {
-            unreachable!("only synced watchers are taken out of delivery");
+            unreachable!("the watcher must be synced");
         };
         let group_key = self.watchers[key].group;
         let group = &mut self.groups[group_key];
@@ -646,7 +646,7 @@ impl Core {
         self.watchers[key].state = WatcherState::Queued { next, ticket };
     }
 
-    /// Requeues a watcher that has not had its turn at its old position.
+    /// Requeues a watcher at its old position, because it has not had its turn yet.
     pub(crate) fn restore(&mut self, key: WatcherKey, next: i64, ticket: u64) {
         self.catch_up.restore(key, next, ticket);
         self.watchers[key].state = WatcherState::Queued { next, ticket };

@@ -36,7 +36,7 @@ pub struct HubStatistics {
     pub queued_events: usize,
     /// Bytes published by the apply thread but not yet dispatched.
     pub inbox_bytes: usize,
-    /// Bytes of recent events.
+    /// Bytes in the ring buffer of recent events.
     pub recent_bytes: usize,
 }
 
@@ -82,7 +82,7 @@ impl Hub {
 
     /// Whether any watcher covers a key in this range. Visits all watchers.
     pub fn is_watched(&self, range: &KeyRange) -> bool {
-        self.shared.core.lock().groups.iter().any(|(_, group)| group.selector.overlaps(range))
+        self.shared.core.lock().groups.iter().any(|(_, group)| group.selector.range.overlaps(range))
     }
 
     /// Delivers live changes until [`close`](Self::close). Blocks, so run it on one dedicated thread.

@@ -37,7 +37,7 @@ pub(crate) struct TakenChanges {
     pub(crate) revisions: Vec<RevisionEvents>,
     /// All changes up to this revision have been taken.
     pub(crate) covered_revision: i64,
-    /// Changes after `covered_revision` were dropped. The hub resumes at this revision, and watchers catch up from the history.
+    /// Changes after `covered_revision` were dropped. The hub skips to this revision, and watchers must catch up.
     pub(crate) resume_at: Option<i64>,
 }
 
@@ -63,7 +63,7 @@ impl Inbox {
         let mut state = self.state.lock();
         assert!(
             revision >= state.published,
-            "revision {revision} published after {}: publish is called by one thread, in order",
+            "revision {revision} published after {}: publish must be called in order",
             state.published
         );
         state.published = revision;

@@ -29,7 +29,7 @@ impl RevisionRing {
         *self = Self::new(first, self.events_max, self.bytes_max);
     }
 
-    /// Whether every event from this revision on is here.
+    /// Whether the ring has every event from this revision on.
     pub(crate) fn covers(&self, revision: i64) -> bool {
         revision >= self.first
     }

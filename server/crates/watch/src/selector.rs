@@ -17,10 +17,6 @@ pub(crate) struct Selector {
 }
 
 impl Selector {
-    pub(crate) fn overlaps(&self, range: &KeyRange) -> bool {
-        self.range.contains(&range.start) || range.contains(&self.range.start)
-    }
-
     /// As in etcd, an empty key means `"\0"`, and unknown filters are ignored.
     pub(crate) fn new(request: &WatchCreateRequest) -> Self {
         let mut key = request.key.clone();

@@ -912,7 +912,7 @@ fn small_responses_of_large_turns_count_against_the_memory_budget() {
         }
         store.run_until_idle();
     }
-    // The queues, the budget, and the turn that exceeds it.
+    // The bound is the sum of the ten stream queues, the budget for large turns, and one turn over that budget.
     let statistics = store.hub.statistics();
     assert!(statistics.queued_bytes <= 10 * 10_000 + 50_000 + 40_000, "{statistics:?}");
 }

@@ -49,7 +49,7 @@ impl Random {
 
 type Interruption = Box<dyn FnOnce(&Hub) + Send>;
 
-/// Calls that run during a scan of the history, without the hub's lock.
+/// Operations injected into a history scan, while the hub's lock is released.
 #[derive(Clone, Default)]
 struct Interruptions {
     hub: Arc<OnceLock<Hub>>,
@@ -135,7 +135,7 @@ struct Simulation {
     store: Fixture,
     interruptions: Interruptions,
     clients: Vec<SimulatedClient>,
-    /// By revision.
+    /// The expected events, by revision.
     expected: BTreeMap<i64, Vec<Expected>>,
     current_kvs: HashMap<Bytes, EncodedKeyValue>,
     now: Duration,

@@ -203,7 +203,7 @@ async fn health<B>(member: &Member, request: &Request<B>) -> HttpResponse {
         Some(format!("ALARM {alarm}"))
     } else if let Some(problem) = member.health.problem().filter(|_| !serializable) {
         // `?serializable=true` is a liveness probe, so it ignores storage problems: a restart would not fix them.
-        tracing::warn!(problem, "serving /health false due to the storage");
+        tracing::warn!(problem, "serving /health false due to a storage problem");
         Some(problem)
     } else if !serializable && member.replication.leader().is_none() {
         tracing::warn!("serving /health false; no leader");

@@ -55,7 +55,7 @@ async fn scrape(member: Arc<Member>) -> HttpResponse {
 /// Renders all metrics in the text format.
 ///
 /// # Errors
-/// If the engine cannot report its size, in which case the member is about to exit.
+/// [`EngineError`] if the engine cannot report its size, in which case the member is about to exit.
 fn render(member: &Member) -> Result<Vec<u8>, EngineError> {
     let mut families = Families::default();
     metastore_member::metrics::collect(member, &mut families)?;

@@ -39,7 +39,7 @@ pub struct AuthManager {
     started: Instant,
 }
 
-/// Result of looking up the credentials of a request.
+/// The result of resolving a request's credentials.
 enum Identification {
     /// The request has no credentials.
     Anonymous,

@@ -38,7 +38,7 @@ pub(super) struct DirectWriteDetector {
 }
 
 impl DirectWriteDetector {
-    /// Records the mirrored revisions and those that members have forwarded.
+    /// Records newly mirrored revisions, and the members' claims on the revisions that they forwarded.
     pub(super) fn record(&mut self, mirrored: &[(i64, Bytes)], forwarded: &[i64], now: Instant) {
         for (revision, key) in mirrored {
             self.newest = self.newest.max(*revision);

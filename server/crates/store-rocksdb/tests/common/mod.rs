@@ -15,7 +15,7 @@ use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
 /// The inlining threshold in these tests.
 pub const INLINE_BYTES: usize = 32;
 
-/// So little memory that a few thousand rows trigger flushes and compactions.
+/// Options with minimal memory, so that a few thousand rows trigger flushes and compactions.
 pub fn small_options() -> RocksDbOptions {
     RocksDbOptions { memory_bytes: 0, inline_bytes: INLINE_BYTES, ..RocksDbOptions::default() }
 }
@@ -54,7 +54,7 @@ impl Model {
         }
     }
 
-    /// Compares every row of every table, read by scans.
+    /// Scans every table of the engine and compares it with the model.
     pub fn assert_equals(&self, engine: &dyn Engine) {
         let all = KeyRange::new(Bytes::new(), Bytes::from_static(b"\0"));
         assert_eq!(

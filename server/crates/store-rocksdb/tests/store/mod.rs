@@ -46,7 +46,7 @@ impl Store {
         self.apply([Request::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false })])
     }
 
-    /// Compacts and collects the garbage.
+    /// Compacts the store and runs garbage collection to completion.
     pub fn compact_at(&mut self, revision: i64) {
         self.apply([Request::Compaction(CompactionRequest { revision, physical: false })]);
         while self.reader.collect_garbage_step(1000).expect("the engine works") {}

@@ -130,7 +130,7 @@ pub fn check_wrong_key_counts(engine: SharedEngine) {
         assert_eq!(count(&reader), live, "{stored:?}");
         applier.commit().expect("the engine works");
         let (mut applier, reader) = open(engine.clone(), options).expect("store reopens");
-        assert_eq!(count(&reader), live, "{stored:?} after opening it again");
+        assert_eq!(count(&reader), live, "{stored:?} after reopening");
         for number in 0..KEYS / 2 {
             execute(&mut applier, put(key(number), "value"));
             live += 1;
@@ -326,7 +326,7 @@ impl Run {
 
     fn check_committed(&self, before: i64, committed: &Committed) {
         assert_eq!(committed.revision, self.model.revision());
-        // Changes that were written and compacted in one batch are in the events and not in the model.
+        // Skip a batch that compacted its own changes: they have events, but the model has already dropped them.
         if self.model.compact_revision() <= before {
             let batches: Vec<_> =
                 committed.events.iter().map(|batch| self.fill_omitted(batch)).collect();
@@ -356,7 +356,7 @@ impl Run {
         for batch in batches {
             assert!(!batch.events.is_empty());
             for event in &batch.events {
-                let record = expected.next().expect("the model has as many events");
+                let record = expected.next().expect("the model must have this event too");
                 let (main, sub) = record.revision;
                 assert_eq!(batch.revision, main);
                 assert_eq!(event.revision, Revision::new(main, sub));
@@ -483,7 +483,7 @@ impl Run {
                 .reader
                 .events(next, i64::MAX, max_bytes, &everything, with_previous)
                 .expect("nothing is compacted");
-            assert!(scan.next > next, "every scan covers a revision");
+            assert!(scan.next > next, "every scan must make progress");
         }
         self.check_batches(&batches, from, with_previous);
     }
@@ -534,7 +534,7 @@ impl Run {
     }
 }
 
-/// The client's view of a result. An engine error fails the test.
+/// Returns the result that a client would get. Panics on an engine error.
 fn client_result<T>(
     result: Result<T, ReadError>,
 ) -> Result<T, metastore_proto::error_text::EtcdError> {

@@ -45,7 +45,7 @@ pub fn check(script: &str) {
         let (statement, expected) = line.split_once("->").unwrap_or((line, ""));
         let response = store.run(statement.trim());
         if !expected.is_empty() {
-            assert_eq!(response, expected.trim(), "{statement}\nof the script{script}");
+            assert_eq!(response, expected.trim(), "{statement}\nin the script{script}");
         }
     }
 }
