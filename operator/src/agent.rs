@@ -337,7 +337,7 @@ async fn restore_and_compare(
                 "--write-out=json",
             ])
             .await?;
-            compare(report, expected, &serde_json::from_str(&output)?)?
+            compare_hashes(report, expected, &serde_json::from_str(&output)?)?
         }
     };
     let _ = std::fs::remove_dir_all(&target);
@@ -349,7 +349,7 @@ async fn restore_and_compare(
 ///
 /// # Errors
 /// Fails if the hashes are comparable and differ. The backup should not be trusted.
-pub fn compare(
+pub fn compare_hashes(
     report: &BackupReport,
     expected: u32,
     actual: &HashKv,

@@ -19,7 +19,7 @@ use metastore_operator_resources::{Cluster, history_test_restore, string_map};
 use crate::context::Context;
 use crate::kubernetes::{
     apply, child_selector, delete, display_name, ignore_not_found, is_managed, is_up_to_date,
-    merge, merge_metadata, secret_text,
+    merge, merge_metadata, secret_string,
 };
 use crate::long_calls::Outcome;
 use crate::member_client::{CallError, MemberClient};
@@ -27,7 +27,7 @@ use crate::observe::{
     ClusterView, DEFRAGMENTED_ANNOTATION, FINALIZER, desired_objects, missing_passwords,
     obsolete_display_name, obsolete_objects,
 };
-use crate::random::random_text;
+use crate::random::random_string;
 use crate::{certificates, identity};
 
 /// Length of a generated password. 32 characters from an alphabet of 27 give more than 128 bits of entropy.
@@ -77,7 +77,9 @@ impl Applier<'_> {
             Action::ExpandVolume { name, bytes } => self.expand_volume(name, *bytes).await,
             Action::AddLearner { peer_url, .. } => Ok(self.leader()?.add_learner(peer_url).await?),
             Action::Promote { id, .. } => Ok(self.leader()?.promote(*id).await?),
-            Action::MoveLeader { from, to } => Ok(self.client_of(*from)?.move_leader(*to).await?),
+            Action::MoveLeader { from, to } => {
+                Ok(self.client_by_id(*from)?.move_leader(*to).await?)
+            }
             Action::RemoveMember { id, .. } => Ok(self.leader()?.remove(*id).await?),
             Action::UpdatePeerUrl { id, peer_url, .. } => {
                 Ok(self.leader()?.update_peer_url(*id, peer_url).await?)
@@ -144,7 +146,7 @@ impl Applier<'_> {
             .ok_or_else(|| anyhow!("no member is responding"))
     }
 
-    fn client_of(&self, id: u64) -> anyhow::Result<&MemberClient> {
+    fn client_by_id(&self, id: u64) -> anyhow::Result<&MemberClient> {
         self.observed
             .observation
             .members
@@ -159,9 +161,9 @@ impl Applier<'_> {
         let restored = restore.map(|restore| restore.source.display_name());
         let identity = Identity {
             // When adopting running members, we cannot know how they were bootstrapped.
-            restored: cluster_id.is_none().then(|| restored.unwrap_or_default()),
+            restored_from: cluster_id.is_none().then(|| restored.unwrap_or_default()),
             seed: seed.to_owned(),
-            token: random_text(PASSWORD_LENGTH),
+            token: random_string(PASSWORD_LENGTH),
             cluster_id,
             ..Identity::default()
         };
@@ -265,10 +267,10 @@ impl Applier<'_> {
         user: &str,
         password: Option<String>,
     ) -> anyhow::Result<()> {
-        let password = password.unwrap_or_else(|| random_text(PASSWORD_LENGTH));
+        let password = password.unwrap_or_else(|| random_string(PASSWORD_LENGTH));
         let secrets = self.api::<Secret>();
         if let Some(existing) = secrets.get_opt(name).await? {
-            if secret_text(&existing, "password").is_none() {
+            if secret_string(&existing, "password").is_none() {
                 let mut patch = secret_patch("password", &password);
                 patch.metadata.resource_version = existing.metadata.resource_version;
                 merge(&secrets, name, &patch).await?;

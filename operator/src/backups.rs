@@ -20,8 +20,8 @@ use metastore_operator_api::{
 use metastore_operator_core::retention::RetentionCandidate;
 use metastore_operator_core::{
     BackupAction, BackupObservation, BackupSource, JobPurpose, JobState, ScheduleObservation,
-    ScheduledBackup, after_rejected_job, awaited_job, backup_outcome, decide_backup,
-    decide_schedule, pending_task_status, recreated_backup_status,
+    ScheduledBackup, awaited_job, backup_outcome, decide_backup, decide_schedule,
+    pending_task_status, recreated_backup_status, status_after_rejected_job,
 };
 use metastore_operator_resources::{Cluster, JobBuilder, JobOwner, string_map};
 
@@ -35,7 +35,7 @@ use crate::kubernetes::{
 use crate::reconcile::observe_cluster;
 
 /// Fallback poll interval for a running Job, in case we miss its completion event.
-const JOB_INTERVAL: Duration = Duration::from_secs(15);
+const JOB_POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// Requeue interval while the cluster is missing or unhealthy, or this operator replica is on standby.
 const WAIT_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -251,11 +251,11 @@ pub async fn reconcile_backup_once(
                 (JobPurpose::Verify, _) => builder.verify(&job, &artifact),
                 (JobPurpose::Delete, _) => builder.delete(&job, &artifact),
             };
-            let mut delay = JOB_INTERVAL;
+            let mut delay = JOB_POLL_INTERVAL;
             if let Err(error) = apply(&context.client, &job).await {
                 let (rejection, now) = (error_text(&error), Timestamp::now());
                 (decision.status, delay) =
-                    after_rejected_job(&backup.spec, &observed, *purpose, &rejection, now);
+                    status_after_rejected_job(&backup.spec, &observed, *purpose, &rejection, now);
             }
             Some(delay)
         }

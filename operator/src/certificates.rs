@@ -25,7 +25,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 
-use crate::kubernetes::{is_managed, patch_with_deletions, secret_text};
+use crate::kubernetes::{is_managed, patch_with_deletions, secret_string};
 use crate::member_client::TlsFiles;
 
 const CA_VALIDITY_DAYS: i64 = 3650;
@@ -40,7 +40,7 @@ const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
 /// Annotation on the CA Secret: the last `rotation` value from the spec that was acted on.
 const ROTATION_ANNOTATION: &str = "metastore.io/ca-rotation";
 /// Annotation on the CA Secret: the time of the last rotation step.
-const STEP_ANNOTATION: &str = "metastore.io/ca-rotation-step-at";
+const ROTATION_STEP_ANNOTATION: &str = "metastore.io/ca-rotation-step-at";
 /// Certificates are backdated by this much to tolerate clock skew between the operator and the nodes.
 const CLOCK_SKEW: Duration = Duration::from_secs(86400);
 
@@ -300,7 +300,7 @@ async fn reconcile_ca(
         let existing = api.get_opt(&leaf.secret).await?;
         let issued = existing.as_ref().filter(|_| !ca.has_signing_key());
         let issued = issued.and_then(|existing| {
-            Some((secret_text(existing, "tls.crt")?, secret_text(existing, "tls.key")?))
+            Some((secret_string(existing, "tls.crt")?, secret_string(existing, "tls.key")?))
         });
         let (certificate, key) = match issued {
             Some(issued) => issued,
@@ -342,7 +342,7 @@ async fn load_or_create_ca(
     let secret = match api.get_opt(name).await? {
         Some(secret) => {
             let existing = CertificateAuthority::read(&secret)?;
-            let Some(after) = existing.rotate_if_displaced(trust_bundle, cluster)? else {
+            let Some(after) = existing.rotate_if_untrusted(trust_bundle, cluster)? else {
                 return Ok((secret, existing));
             };
             let patch = after.patch(secret.metadata.resource_version.as_deref(), cluster, now);
@@ -359,7 +359,7 @@ async fn load_or_create_ca(
             };
             let mut metadata = cluster.retained_metadata(name);
             annotate(&mut metadata, ROTATION_ANNOTATION, &desired_rotation(cluster).to_string());
-            annotate(&mut metadata, STEP_ANNOTATION, &now.to_string());
+            annotate(&mut metadata, ROTATION_STEP_ANNOTATION, &now.to_string());
             let secret = secret_object(metadata, &entries);
             api.create(&PostParams::default(), &secret).await?
         }
@@ -373,7 +373,7 @@ async fn load_or_create_ca(
 async fn current_trust_bundle(api: &Api<Secret>, leaves: &[&Leaf]) -> kube::Result<Option<String>> {
     for leaf in leaves {
         let secret = api.get_opt(&leaf.secret).await?;
-        if let Some(trust_bundle) = secret.and_then(|secret| secret_text(&secret, "ca.crt")) {
+        if let Some(trust_bundle) = secret.and_then(|secret| secret_string(&secret, "ca.crt")) {
             return Ok(Some(format!("{}\n", trust_bundle.trim_end())));
         }
     }
@@ -397,7 +397,7 @@ pub struct CertificateAuthority {
     /// The last `rotation` value from the spec that was acted on.
     pub rotation: i64,
     /// Time of the last rotation step.
-    pub step_at: Option<Timestamp>,
+    pub last_step_at: Option<Timestamp>,
 }
 
 /// A step of a CA rotation.
@@ -417,7 +417,7 @@ impl CertificateAuthority {
     /// # Errors
     /// Fails if `ca.crt` is missing, or if there is neither a `ca.key` nor a next CA. Restore or delete the Secret.
     pub fn read(secret: &Secret) -> anyhow::Result<Self> {
-        let text = |key: &str| secret_text(secret, key);
+        let text = |key: &str| secret_string(secret, key);
         let required =
             |key: &str| text(key).ok_or_else(|| anyhow::anyhow!("the CA Secret has no {key}"));
         let next = text("next.crt").zip(text("next.key"));
@@ -434,7 +434,7 @@ impl CertificateAuthority {
             rotation: annotation(ROTATION_ANNOTATION)
                 .and_then(|text| text.parse().ok())
                 .unwrap_or(0),
-            step_at: annotation(STEP_ANNOTATION).and_then(|text| text.parse().ok()),
+            last_step_at: annotation(ROTATION_STEP_ANNOTATION).and_then(|text| text.parse().ok()),
         })
     }
 
@@ -446,8 +446,10 @@ impl CertificateAuthority {
         now: Timestamp,
     ) -> Value {
         let rotation = desired_rotation(cluster).max(self.rotation).to_string();
-        let annotations =
-            string_map([(ROTATION_ANNOTATION, &rotation), (STEP_ANNOTATION, &now.to_string())]);
+        let annotations = string_map([
+            (ROTATION_ANNOTATION, &rotation),
+            (ROTATION_STEP_ANNOTATION, &now.to_string()),
+        ]);
         let metadata = ObjectMeta {
             resource_version: read_version.map(str::to_owned),
             annotations: Some(annotations),
@@ -472,7 +474,8 @@ impl CertificateAuthority {
             _ => PEER_ROTATION_DELAY,
         };
         let pause = to_signed(pause);
-        let is_delay_over = self.step_at.is_none_or(|step_at| now.duration_since(step_at) >= pause);
+        let is_delay_over =
+            self.last_step_at.is_none_or(|last_step_at| now.duration_since(last_step_at) >= pause);
         match (&self.next, &self.previous) {
             (Some(_), _) => is_delay_over.then_some(RotationStep::SignWithNew),
             (None, Some(_)) => is_delay_over.then_some(RotationStep::DistrustOld),
@@ -512,7 +515,7 @@ impl CertificateAuthority {
     ///
     /// # Errors
     /// Fails if a new key or certificate cannot be generated. Retry in the next reconciliation.
-    pub fn rotate_if_displaced(
+    pub fn rotate_if_untrusted(
         &self,
         trust_bundle: Option<String>,
         cluster: &Cluster<'_>,

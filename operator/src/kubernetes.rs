@@ -17,10 +17,10 @@ use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 
 /// Annotation with the hash of the object as last applied.
-const APPLIED_ANNOTATION: &str = "metastore.io/applied-hash";
+const APPLIED_HASH_ANNOTATION: &str = "metastore.io/applied-hash";
 
 /// Returns the dynamic API for an object's kind and namespace.
-fn api_of(client: &Client, object: &Value) -> Api<DynamicObject> {
+fn dynamic_api(client: &Client, object: &Value) -> Api<DynamicObject> {
     let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default();
     let (group, version) = text("/apiVersion").split_once('/').unwrap_or(("", text("/apiVersion")));
     let kind = text("/kind");
@@ -45,7 +45,7 @@ pub(crate) fn display_name(object: &Value) -> String {
 /// Writes the object with server-side apply. Fields that we don't set are left to their managers.
 pub(crate) async fn apply(client: &Client, object: &impl Serialize) -> kube::Result<DynamicObject> {
     let object = &to_json(object);
-    api_of(client, object)
+    dynamic_api(client, object)
         .patch(name_of(object), &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(object))
         .await
 }
@@ -54,7 +54,7 @@ pub(crate) async fn apply(client: &Client, object: &impl Serialize) -> kube::Res
 pub(crate) async fn dry_run_error(client: &Client, object: &impl Serialize) -> Option<String> {
     let object = &to_json(object);
     let parameters = PatchParams::apply(FIELD_MANAGER).dry_run();
-    let api = api_of(client, object);
+    let api = dynamic_api(client, object);
     let result = api.patch(name_of(object), &parameters, &Patch::Apply(object)).await;
     result.err().map(|error| error_text(&error))
 }
@@ -69,7 +69,7 @@ pub(crate) fn error_text(error: &kube::Error) -> String {
 
 pub(crate) async fn delete(client: &Client, object: &Value) -> kube::Result<()> {
     let parameters = DeleteParams::default();
-    ignore_not_found(api_of(client, object).delete(name_of(object), &parameters).await)
+    ignore_not_found(dynamic_api(client, object).delete(name_of(object), &parameters).await)
 }
 
 /// How a live object compares with the desired one.
@@ -96,7 +96,7 @@ pub(crate) fn is_managed<K: ResourceExt>(object: &K, cluster: &str) -> bool {
 
 /// Fetches the live object and compares it with the desired one.
 pub(crate) async fn object_state(client: &Client, desired: &Value) -> kube::Result<ObjectState> {
-    let Some(live) = api_of(client, desired).get_opt(name_of(desired)).await? else {
+    let Some(live) = dynamic_api(client, desired).get_opt(name_of(desired)).await? else {
         return Ok(ObjectState::Missing);
     };
     let is_terminating = live.metadata.deletion_timestamp.is_some();
@@ -121,12 +121,12 @@ pub(crate) async fn object_state(client: &Client, desired: &Value) -> kube::Resu
 /// Annotates the object with its hash. Dropping a field changes the hash, which triggers the apply that removes the
 /// field from the live object.
 pub(crate) fn with_applied_hash(mut object: Value) -> Value {
-    object["metadata"]["annotations"][APPLIED_ANNOTATION] = hash_of(&object).into();
+    object["metadata"]["annotations"][APPLIED_HASH_ANNOTATION] = short_hash(&object).into();
     object
 }
 
 /// Returns a short hash, in hexadecimal.
-pub(crate) fn hash_of(value: &Value) -> String {
+pub(crate) fn short_hash(value: &Value) -> String {
     let digest = Sha256::digest(value.to_string().as_bytes());
     digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
@@ -302,7 +302,7 @@ where
 }
 
 /// Reads a string from a Secret. `None` if it is missing, empty or not UTF-8.
-pub(crate) fn secret_text(secret: &Secret, key: &str) -> Option<String> {
+pub(crate) fn secret_string(secret: &Secret, key: &str) -> Option<String> {
     let bytes = &secret.data.as_ref()?.get(key)?.0;
     let text = String::from_utf8(bytes.clone()).ok()?;
     (!text.is_empty()).then_some(text)

@@ -36,7 +36,7 @@ pub use kubernetes::format_error_chain;
 #[doc(hidden)]
 pub mod testing {
     pub use crate::agent::{
-        HashKv, SNAPSHOT_IDLE_TIMEOUT, bootstrap_artifact, compare, download_snapshot,
+        HashKv, SNAPSHOT_IDLE_TIMEOUT, bootstrap_artifact, compare_hashes, download_snapshot,
         wait_until_reachable,
     };
     pub use crate::backups::{reconcile_backup_once, reconcile_schedule_once, reconcile_task_once};
@@ -50,8 +50,8 @@ pub mod testing {
     pub use crate::long_calls::LongCalls;
     pub use crate::manager::{capabilities, check_crds, listen, make_context, missing_field};
     pub use crate::member_client::MemberClient;
-    pub use crate::observe::{summarize_backups, tag_of};
-    pub use crate::reconcile::{counters_are_due, reconcile_once};
+    pub use crate::observe::{image_tag, summarize_backups};
+    pub use crate::reconcile::{reconcile_once, should_write_counters};
     pub use crate::telemetry::Telemetry;
     pub use crate::users::sync_users;
 }

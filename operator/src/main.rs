@@ -14,7 +14,7 @@ fn main() -> ExitCode {
     let settings = Settings::parse();
     // Use one crypto provider for the whole process. This only fails if one is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    manager::init_log(settings.log_format);
+    manager::init_logging(settings.log_format);
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -24,7 +24,7 @@ fn main() -> ExitCode {
     };
     let outcome = runtime.block_on(async {
         match &settings.command {
-            Some(Command::Agent { work }) => agent::run(*work).await,
+            Some(Command::Agent { operation }) => agent::run(*operation).await,
             Some(Command::Plan { namespace, name, spec }) => {
                 let client = kube::Client::try_default().await?;
                 manager::plan(client, &settings, namespace, name, spec.as_deref()).await

@@ -44,7 +44,7 @@ const LEASE_API_TIMEOUT: Duration = Duration::from_secs(5);
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Sets up logging to standard error.
-pub fn init_log(format: LogFormat) {
+pub fn init_logging(format: LogFormat) {
     let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| {
         tracing_subscriber::EnvFilter::new("info,kube_runtime=warn,tower=warn")
     });
@@ -76,7 +76,7 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     let health = serve_health(listener, context.telemetry.clone());
     let background: Vec<BoxFuture<'static, ()>> = vec![
         health.boxed(),
-        discover(context.clone()).boxed(),
+        refresh_capabilities(context.clone()).boxed(),
         report_leadership(context.clone()).boxed(),
     ];
     for task in background {
@@ -98,10 +98,10 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
         // Only a cluster-wide operator has the ClusterRole needed to read nodes.
         let (shared, client) = (context.clone(), watch_client.clone());
         tokio::spawn(async move { shared.nodes.watch(client).await });
-        controllers.extend(controllers_in(&context, &watch_client, None));
+        controllers.extend(controllers_for(&context, &watch_client, None));
     }
     for namespace in &settings.namespaces {
-        controllers.extend(controllers_in(&context, &watch_client, Some(namespace)));
+        controllers.extend(controllers_for(&context, &watch_client, Some(namespace)));
     }
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
@@ -273,7 +273,7 @@ pub async fn capabilities(client: &Client, previous: Capabilities) -> Capabiliti
     }
 }
 
-async fn discover(context: Arc<Context>) {
+async fn refresh_capabilities(context: Arc<Context>) {
     loop {
         tokio::time::sleep(DISCOVERY_INTERVAL).await;
         let discovered = capabilities(&context.client, context.capabilities()).await;
@@ -320,7 +320,7 @@ async fn serve_health(listener: tokio::net::TcpListener, telemetry: Arc<Telemetr
     }
 }
 
-fn controllers_in(
+fn controllers_for(
     context: &Arc<Context>,
     watch_client: &Client,
     namespace: Option<&str>,

@@ -116,7 +116,7 @@ impl TlsFiles {
 
 /// A hash of all keys. Two hashes are comparable only at the same revision and the same compact revision.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct KeysHash {
+pub(crate) struct KvHash {
     pub(crate) hash: u32,
     pub(crate) revision: i64,
     pub(crate) compact_revision: i64,
@@ -364,7 +364,7 @@ impl MemberClient {
     }
 
     /// Hashes the keys and values at a revision, or at the current revision if it is 0.
-    pub(crate) async fn hash_kv(&self, revision: i64) -> Result<KeysHash, CallError> {
+    pub(crate) async fn hash_kv(&self, revision: i64) -> Result<KvHash, CallError> {
         let request = self.request(pb::HashKvRequest { revision }, MAINTENANCE_TIMEOUT);
         let response =
             with_timeout(MAINTENANCE_TIMEOUT, self.maintenance().hash_kv(request)).await?;
@@ -372,7 +372,7 @@ impl MemberClient {
             0 => response.header.unwrap_or_default().revision,
             revision => revision,
         };
-        Ok(KeysHash { hash: response.hash, revision, compact_revision: response.compact_revision })
+        Ok(KvHash { hash: response.hash, revision, compact_revision: response.compact_revision })
     }
 
     pub(crate) async fn snapshot(

@@ -22,7 +22,7 @@ use metastore_operator_resources::{Cluster, SeedRestore, member_template, templa
 
 pub use self::backups::summarize as summarize_backups;
 pub(crate) use self::members::DEFRAGMENTED_ANNOTATION;
-pub use self::members::tag_of;
+pub use self::members::image_tag;
 pub(crate) use self::objects::{desired_objects, obsolete_display_name, obsolete_objects};
 pub(crate) use self::secrets::{Passwords, missing_passwords};
 pub(crate) use self::tasks::{safety_backup_name, test_restore_job_name, undo_job_name};
@@ -30,7 +30,7 @@ pub(crate) use self::volumes::RETIRED_LABEL;
 use crate::context::Context;
 use crate::kubernetes::child_selector;
 use crate::member_client::MemberClient;
-use crate::random::{NAME_SUFFIX_LENGTH, random_text};
+use crate::random::{NAME_SUFFIX_LENGTH, random_string};
 use crate::{certificates, identity};
 
 /// Finalizer that lets the operator delete a cluster's data when the cluster is deleted.
@@ -98,9 +98,9 @@ impl Children {
     pub(crate) fn spec_context(&self) -> SpecContext {
         let is_used = |object: &&PersistentVolumeClaim| {
             let member = object.labels().get(names::MEMBER_LABEL);
-            let has_set = self.sets.iter().any(|set| Some(&set.name_any()) == member);
+            let has_stateful_set = self.sets.iter().any(|set| Some(&set.name_any()) == member);
             !volumes::is_retired(object)
-                && (has_set || object.metadata.deletion_timestamp.is_none())
+                && (has_stateful_set || object.metadata.deletion_timestamp.is_none())
         };
         let tags = self.pods.values().filter_map(|object| members::pod(object).image_tag);
         SpecContext {
@@ -151,7 +151,8 @@ pub(crate) async fn observe(
 
     let tls = certificates::client_files(client, cluster).await?;
     let certificates = certificates::observe(client, cluster, now).await?;
-    let mut clients = calls::clients_of(context, cluster, &members, pods, all_maps, tls.as_ref());
+    let mut clients =
+        calls::member_clients(context, cluster, &members, pods, all_maps, tls.as_ref());
     let passwords = Passwords::read(context, cluster).await?;
     let (is_auth_enabled, login) = calls::log_in(cluster, &passwords, &mut clients).await;
     calls::probe(&mut members, &clients).await;
@@ -194,7 +195,7 @@ pub(crate) async fn observe(
         serialized_spec: serialized_spec(cluster)?,
         desired_storage_bytes: cluster.spec.storage.size.units().unwrap_or(0),
         quota_bytes: cluster.quota_bytes(),
-        next_member_name: format!("{}-{}", cluster.name, random_text(NAME_SUFFIX_LENGTH)),
+        next_member_name: format!("{}-{}", cluster.name, random_string(NAME_SUFFIX_LENGTH)),
         previous_status: object.status.clone().unwrap_or_default(),
         tasks,
         backups: backups::observe(context, cluster, now).await?,

@@ -104,7 +104,7 @@ pub async fn reconcile_once(
         rollouts.may_roll(&full_name, &effective.spec, &observed.observation, now)
     };
     observed.observation.must_defer_rollout = !may_roll;
-    let cluster = cluster_of(context, &effective, &name, &namespace, &uid);
+    let cluster = to_cluster(context, &effective, &name, &namespace, &uid);
     let decision = decide(&effective.spec, &observed.observation, now);
     if !matches!(decision.action, Action::Wait(_)) {
         tracing::info!(namespace, cluster = name, action = ?decision.action, why = decision.why, "acting");
@@ -157,7 +157,7 @@ pub async fn reconcile_once(
     // operator that crashes after each write would never reach the action.
     let is_due = match StatusChange::between(&previous, &status) {
         StatusChange::Nothing => false,
-        StatusChange::CountersOnly => counters_are_due(&object.metadata, now),
+        StatusChange::CountersOnly => should_write_counters(&object.metadata, now),
         StatusChange::Significant => true,
     };
     if !is_deleting && is_due {
@@ -192,7 +192,7 @@ pub async fn reconcile_once(
     Err(error.context(format!("{:?}", decision.action)))
 }
 
-fn cluster_of<'a>(
+fn to_cluster<'a>(
     context: &'a Context,
     effective: &'a EffectiveSpec,
     name: &'a str,
@@ -221,11 +221,11 @@ pub(crate) async fn observe_cluster(
     let children = Children::read(&context.client, &namespace, &name).await?;
     let spec_context = children.spec_context();
     let mut effective = EffectiveSpec::new(&object.spec, &spec_context);
-    let cluster = cluster_of(context, &effective, &name, &namespace, &uid);
+    let cluster = to_cluster(context, &effective, &name, &namespace, &uid);
     let mut observed = observe(context, object, &cluster, &children, now).await?;
     if let Some((rollback, good)) = effective.roll_back(&observed.observation, &spec_context, now) {
         effective = good;
-        let cluster = cluster_of(context, &effective, &name, &namespace, &uid);
+        let cluster = to_cluster(context, &effective, &name, &namespace, &uid);
         observed = observe(context, object, &cluster, &children, now).await?;
         observed.observation.rollback = Some(rollback);
     }
@@ -346,7 +346,7 @@ fn action_name(action: &Action) -> &'static str {
 
 /// Whether the counters in the status are due for a refresh. Uses the timestamp in `managedFields`, which
 /// survives operator restarts.
-pub fn counters_are_due(metadata: &ObjectMeta, now: Timestamp) -> bool {
+pub fn should_write_counters(metadata: &ObjectMeta, now: Timestamp) -> bool {
     let written_at = metadata
         .managed_fields
         .iter()

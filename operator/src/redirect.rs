@@ -32,7 +32,7 @@ pub(crate) async fn redirect(
     let Some(service) = api.get_opt(name).await? else {
         return Ok(Err(format!("there is no Service {name}")));
     };
-    let before = match target_of(&service) {
+    let before = match redirectable_target(&service) {
         Ok(before) => before,
         Err(reason) => return Ok(Err(format!("the Service {name} {reason}"))),
     };
@@ -78,7 +78,7 @@ pub(crate) async fn revert(
 }
 
 /// Returns the target of a Service, or the reason why it cannot be redirected.
-fn target_of(service: &Service) -> Result<ServiceTarget, &'static str> {
+fn redirectable_target(service: &Service) -> Result<ServiceTarget, &'static str> {
     let manager = service.labels().get(names::MANAGED_BY_LABEL);
     if manager.is_some_and(|manager| manager == names::MANAGED_BY) {
         return Err("is managed by the operator, which would revert the change");

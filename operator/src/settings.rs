@@ -69,7 +69,7 @@ pub enum Command {
     /// Run inside a Job or init container. Reads its settings from METASTORE_AGENT_SETTINGS.
     Agent {
         /// The operation to run.
-        work: AgentCommand,
+        operation: AgentCommand,
     },
     /// Print what the operator would do next for a cluster, and why. Changes nothing.
     Plan {

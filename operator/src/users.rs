@@ -24,9 +24,9 @@ use metastore_revision_model::prefix_end;
 use crate::apply::{Applier, PASSWORD_LENGTH};
 use crate::certificates::secret_object;
 use crate::context::{Context, ReconcileError, error_policy};
-use crate::kubernetes::{format_error_chain, scoped_api, secret_text, write_status};
+use crate::kubernetes::{format_error_chain, scoped_api, secret_string, write_status};
 use crate::member_client::{CallError, MemberClient};
-use crate::random::random_text;
+use crate::random::random_string;
 
 /// Requeue interval for users whose cluster is missing or not ready.
 const WAIT_INTERVAL: Duration = Duration::from_secs(60);
@@ -166,7 +166,7 @@ async fn sync_user(
         return Err(Rejection { reason, message }.into());
     }
     let secret = get_or_create_secret(context, user, &name).await?;
-    let Some(password) = secret_text(&secret, "password") else {
+    let Some(password) = secret_string(&secret, "password") else {
         let message = format!("the Secret {} has no `password` key", secret.name_any());
         let reason = reasons::SECRET_NOT_FOUND;
         return Err(Rejection { reason, message }.into());
@@ -210,7 +210,7 @@ async fn get_or_create_secret(
         owner_references: Some(user.owner_ref(&()).into_iter().collect()),
         ..Default::default()
     };
-    let entries = [("username", name.to_owned()), ("password", random_text(PASSWORD_LENGTH))];
+    let entries = [("username", name.to_owned()), ("password", random_string(PASSWORD_LENGTH))];
     let object = secret_object(metadata, &entries);
     Ok(api.create(&PostParams::default(), &object).await?)
 }

@@ -222,7 +222,7 @@ fn root() -> PathBuf {
 }
 
 /// Returns the removed and added lines, ignoring order.
-fn difference(before: &str, after: &str) -> String {
+fn diff(before: &str, after: &str) -> String {
     let count = |text: &str| {
         let mut counts = BTreeMap::<String, i32>::new();
         for line in text.lines() {
@@ -245,8 +245,8 @@ fn difference(before: &str, after: &str) -> String {
 }
 
 /// Truncates long diffs, such as the dashboard's, to keep the snapshots readable.
-fn truncate(difference: &str) -> String {
-    let lines: Vec<_> = difference.lines().collect();
+fn truncate(diff: &str) -> String {
+    let lines: Vec<_> = diff.lines().collect();
     let more = lines.len().saturating_sub(MAX_DIFF_LINES);
     let mut text = lines[..lines.len() - more].join("\n") + "\n";
     if more > 0 {
@@ -255,15 +255,15 @@ fn truncate(difference: &str) -> String {
     text
 }
 
-/// Collects the paths of all non-empty objects if `wants_objects` is set, and of all leaf values otherwise.
-fn paths(values: &Value, prefix: &str, wants_objects: bool, paths: &mut Vec<String>) {
+/// Collects the paths of all non-empty objects if `objects_only` is set, and of all leaf values otherwise.
+fn paths(values: &Value, prefix: &str, objects_only: bool, paths: &mut Vec<String>) {
     for (name, value) in values.as_object().into_iter().flatten() {
         let path = format!("{prefix}{name}");
         let is_object = value.as_object().is_some_and(|fields| !fields.is_empty());
         if is_object {
-            self::paths(value, &format!("{path}."), wants_objects, paths);
+            self::paths(value, &format!("{path}."), objects_only, paths);
         }
-        if is_object == wants_objects {
+        if is_object == objects_only {
             paths.push(path);
         }
     }
@@ -288,9 +288,9 @@ fn every_chart_value_changes_the_rendered_output() {
             let after = helm.render(chart, Some(&format!("{name}={value}")));
             let after =
                 after.unwrap_or_else(|error| panic!("{chart} with {name}={value}: {error}"));
-            let difference = difference(&before, &after);
-            assert!(!difference.is_empty(), "{chart}: {name}={value} changes nothing");
-            report += &format!("# {name}={value}\n{}\n", truncate(&difference));
+            let diff = diff(&before, &after);
+            assert!(!diff.is_empty(), "{chart}: {name}={value} changes nothing");
+            report += &format!("# {name}={value}\n{}\n", truncate(&diff));
         }
         let mut all = Vec::new();
         paths(&values(chart), "", false, &mut all);

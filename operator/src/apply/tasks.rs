@@ -18,7 +18,7 @@ use super::Applier;
 use crate::job_state::delete_lingering_job;
 use crate::kubernetes::{apply, merge_annotations, uid_of, write_status};
 use crate::long_calls::Outcome;
-use crate::member_client::{CallError, KeysHash, MemberClient};
+use crate::member_client::{CallError, KvHash, MemberClient};
 use crate::observe::{safety_backup_name, test_restore_job_name, undo_job_name};
 use crate::redirect;
 
@@ -31,7 +31,7 @@ async fn compare_hashes(clients: BTreeMap<String, MemberClient>, revision: i64) 
     });
     let hashes = try_join_all(hashes).await?;
     let compaction_differs =
-        |pair: &[(_, KeysHash)]| pair[0].1.compact_revision != pair[1].1.compact_revision;
+        |pair: &[(_, KvHash)]| pair[0].1.compact_revision != pair[1].1.compact_revision;
     if hashes.windows(2).any(compaction_differs) {
         bail!("a compaction is in progress; the comparison will be retried");
     }
@@ -77,7 +77,7 @@ impl Applier<'_> {
                 result = Some(outcome?);
             }
             TaskStep::MoveLeader { from, to } => {
-                self.client_of(*from)?.move_leader(*to).await?;
+                self.client_by_id(*from)?.move_leader(*to).await?;
                 result = Some((JobPhase::Succeeded, format!("{to:x} is now the leader")));
             }
             TaskStep::VerifyConsistency => {
@@ -96,14 +96,14 @@ impl Applier<'_> {
                 let outcome = outcome
                     .await?
                     .map(|()| format!("{service} now routes new connections to this cluster"));
-                result = Some(phase_and_text(outcome));
+                result = Some(to_task_outcome(outcome));
             }
             TaskStep::RevertService(service) => {
                 let outcome = redirect::revert(&self.context.client, self.cluster, service);
                 let outcome = outcome
                     .await?
                     .map(|()| format!("{service} was reverted to its original target"));
-                result = Some(phase_and_text(outcome));
+                result = Some(to_task_outcome(outcome));
             }
             TaskStep::CutOver => {
                 let cutover = task.spec.cutover.clone().unwrap_or_default();
@@ -211,7 +211,7 @@ impl Applier<'_> {
     }
 }
 
-fn phase_and_text(result: Result<String, String>) -> (JobPhase, String) {
+fn to_task_outcome(result: Result<String, String>) -> (JobPhase, String) {
     match result {
         Ok(text) => (JobPhase::Succeeded, text),
         Err(text) => (JobPhase::Failed, text),

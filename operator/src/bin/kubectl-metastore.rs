@@ -265,7 +265,7 @@ struct Keys {
     /// The cluster.
     cluster: String,
     /// The keys: incident/ID, key=KEY, prefix=PREFIX, namespace/NAME, crd/NAME, or objects such as deployment/front.
-    what: String,
+    target: String,
     /// The namespace of the stored Kubernetes objects. --namespace selects the MetaStore cluster's namespace.
     #[arg(long)]
     object_namespace: Option<String>,
@@ -274,7 +274,7 @@ struct Keys {
 impl Keys {
     fn arguments(&self) -> Vec<Option<String>> {
         let namespace = self.object_namespace.as_ref().map(|name| format!("--namespace={name}"));
-        vec![Some(self.what.clone()), namespace]
+        vec![Some(self.target.clone()), namespace]
     }
 }
 
@@ -504,7 +504,7 @@ impl Plugin {
         );
         let mut rows = Vec::new();
         for member in status.members {
-            let zone = self.zone_of(member.node.as_deref()).await;
+            let zone = self.node_zone(member.node.as_deref()).await;
             rows.push([
                 member.name,
                 format!("{:?}", member.role),
@@ -521,7 +521,7 @@ impl Plugin {
     }
 
     /// Returns a node's zone. `None` if it has none or the user lacks permission to read nodes.
-    async fn zone_of(&self, node: Option<&str>) -> Option<String> {
+    async fn node_zone(&self, node: Option<&str>) -> Option<String> {
         let node = Api::<Node>::all(self.client.clone()).get(node?).await.ok()?;
         node.metadata.labels?.remove(ZONE_LABEL)
     }
@@ -584,7 +584,7 @@ impl Plugin {
         let cluster = &options.keys.cluster;
         self.cluster(cluster).await?;
         let mut undo = UndoTask {
-            target: options.keys.what,
+            target: options.keys.target,
             namespace: options.keys.object_namespace,
             at: options.at.map(resolve_age),
             selector: options.selector,

@@ -21,13 +21,14 @@ impl MemberClient {
         let request = self.request(user, CHANGE_TIMEOUT);
         let user =
             none_if_missing(with_timeout(CHANGE_TIMEOUT, self.auth().user_get(request)).await)?;
-        let role = role_of(name);
+        let role = managed_role_name(name);
         let request = self.request(pb::AuthRoleGetRequest { role }, CHANGE_TIMEOUT);
         let role =
             none_if_missing(with_timeout(CHANGE_TIMEOUT, self.auth().role_get(request)).await)?;
         Ok(UserObservation {
             roles: user.map(|user| user.roles),
-            permissions: role.map(|role| role.perm.into_iter().map(read_permission).collect()),
+            permissions: role
+                .map(|role| role.perm.into_iter().map(from_proto_permission).collect()),
         })
     }
 
@@ -38,7 +39,7 @@ impl MemberClient {
         password: &str,
         change: &UserChange,
     ) -> Result<(), CallError> {
-        let managed_role = role_of(name);
+        let managed_role = managed_role_name(name);
         match change.clone() {
             UserChange::AddRole => {
                 let role = pb::AuthRoleAddRequest { name: managed_role };
@@ -48,7 +49,7 @@ impl MemberClient {
             UserChange::Grant(range, access) => {
                 let grant = pb::AuthRoleGrantPermissionRequest {
                     name: managed_role,
-                    perm: Some(permission(range, access)),
+                    perm: Some(to_proto_permission(range, access)),
                 };
                 let request = self.request(grant, CHANGE_TIMEOUT);
                 with_timeout(CHANGE_TIMEOUT, self.auth().role_grant_permission(request)).await?;
@@ -88,14 +89,14 @@ impl MemberClient {
         let user = pb::AuthUserDeleteRequest { name: name.into() };
         let request = self.request(user, CHANGE_TIMEOUT);
         none_if_missing(with_timeout(CHANGE_TIMEOUT, self.auth().user_delete(request)).await)?;
-        let role = role_of(name);
+        let role = managed_role_name(name);
         let request = self.request(pb::AuthRoleDeleteRequest { role }, CHANGE_TIMEOUT);
         none_if_missing(with_timeout(CHANGE_TIMEOUT, self.auth().role_delete(request)).await)?;
         Ok(())
     }
 }
 
-fn role_of(user: &str) -> String {
+fn managed_role_name(user: &str) -> String {
     format!("{USER_ROLE_PREFIX}{user}")
 }
 
@@ -107,7 +108,7 @@ fn none_if_missing<T>(result: Result<T, CallError>) -> Result<Option<T>, CallErr
     }
 }
 
-fn permission((key, range_end): KeyRange, access: Access) -> Permission {
+fn to_proto_permission((key, range_end): KeyRange, access: Access) -> Permission {
     let kind = match access {
         Access::Read => Type::Read,
         Access::Write => Type::Write,
@@ -116,7 +117,7 @@ fn permission((key, range_end): KeyRange, access: Access) -> Permission {
     Permission { perm_type: kind.into(), key: key.into(), range_end: range_end.into() }
 }
 
-fn read_permission(permission: Permission) -> (KeyRange, Access) {
+fn from_proto_permission(permission: Permission) -> (KeyRange, Access) {
     let access = match permission.perm_type() {
         Type::Read => Access::Read,
         Type::Write => Access::Write,

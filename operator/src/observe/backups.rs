@@ -119,7 +119,7 @@ pub(crate) async fn seed_restore(
         )
     });
     let source = restore.source.as_ref().or(latest.as_ref());
-    let source = artifact(context, cluster.namespace, restore.backup_ref.as_ref(), source);
+    let source = resolve_source(context, cluster.namespace, restore.backup_ref.as_ref(), source);
     Ok(Some(source.await?.map(|source| SeedRestore {
         source,
         bump_revision: restore.bump_revision,
@@ -130,7 +130,7 @@ pub(crate) async fn seed_restore(
 
 /// Resolves the location of the data to restore, which is given directly or as a reference to a MetaStoreBackup. The
 /// inner error explains why the backup is unavailable.
-pub(crate) async fn artifact(
+pub(crate) async fn resolve_source(
     context: &Context,
     namespace: &str,
     backup: Option<&LocalReference>,

@@ -13,7 +13,7 @@ use super::secrets::Passwords;
 use crate::context::Context;
 use crate::member_client::{MemberClient, TlsFiles};
 
-pub(crate) fn clients_of(
+pub(crate) fn member_clients(
     context: &Context,
     cluster: &Cluster<'_>,
     members: &[MemberObservation],

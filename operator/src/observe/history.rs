@@ -18,7 +18,7 @@ use metastore_operator_core::{HistoryObservation, HistoryReport, JobPurpose};
 use metastore_operator_resources::{Cluster, history_secrets, to_json};
 
 use crate::job_state::job_state;
-use crate::kubernetes::hash_of;
+use crate::kubernetes::short_hash;
 use crate::waiting::detailed_waiting_reason;
 
 /// Timeout of a status request to an archiver Pod. It is short, because the archiver responds from memory.
@@ -63,7 +63,7 @@ pub(crate) async fn observe(
     for name in history_secrets(cluster, history) {
         contents.push(secrets.get_opt(&name).await?.and_then(|secret| secret.data));
     }
-    observed.secrets_hash = hash_of(&to_json(contents));
+    observed.secrets_hash = short_hash(&to_json(contents));
     let test_restore = names::history_test_restore(cluster.name);
     observed.test_restore =
         job_state(client, cluster.namespace, &test_restore, cluster.uid, JobPurpose::Verify)
@@ -72,7 +72,7 @@ pub(crate) async fn observe(
 }
 
 async fn fetch_status(pod: &Pod) -> anyhow::Result<HistoryReport> {
-    let address = address_of(pod).context("it has no IP address")?;
+    let address = status_address(pod).context("it has no IP address")?;
     let call = async {
         let client = HttpClient::builder(TokioExecutor::new()).build_http::<Body>();
         let response = client.get(format!("http://{address}/status").parse()?).await?;
@@ -85,7 +85,7 @@ async fn fetch_status(pod: &Pod) -> anyhow::Result<HistoryReport> {
     Ok(report)
 }
 
-fn address_of(pod: &Pod) -> Option<SocketAddr> {
+fn status_address(pod: &Pod) -> Option<SocketAddr> {
     let mut containers = pod.spec.as_ref()?.containers.iter();
     let container = containers.find(|container| container.name == names::HISTORY)?;
     let port = u16::try_from(container.ports.as_ref()?.first()?.container_port).ok()?;

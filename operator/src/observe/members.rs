@@ -54,7 +54,7 @@ pub(crate) fn member(
         join_list,
         has_config_drift: false,
         lacks_tls: serves_tls(&name, maps) == Some(false),
-        rejection: None,
+        pod_error: None,
         template_applied_at: template_applied_at(set),
         defragmented_at: annotation(DEFRAGMENTED_ANNOTATION).and_then(|time| time.parse().ok()),
         pod: pods.get(&names::pod(&name)).map(pod),
@@ -114,7 +114,7 @@ pub(crate) async fn add_waiting_reasons(
     for (member, cause) in members.iter_mut().zip(causes) {
         match &mut member.pod {
             Some(pod) => pod.waiting_reason = cause,
-            None => member.rejection = cause,
+            None => member.pod_error = cause,
         }
     }
 }
@@ -134,7 +134,7 @@ pub(crate) fn pod(pod: &Pod) -> PodObservation {
                 let mut containers = spec.containers.iter();
                 containers.find(|container| container.name == names::SERVER_CONTAINER)
             })
-            .and_then(|container| tag_of(container.image.as_deref()?))
+            .and_then(|container| image_tag(container.image.as_deref()?))
             .map(ToOwned::to_owned),
         node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
         started_at: first_start_time(pod).or_else(|| pod.creation_timestamp().map(|time| time.0)),
@@ -185,7 +185,7 @@ fn node_unresponsive_since(pod: &Pod) -> Option<Timestamp> {
 }
 
 /// Returns an image's tag, or `None` if it has a digest. A colon before the last slash belongs to a port.
-pub fn tag_of(image: &str) -> Option<&str> {
+pub fn image_tag(image: &str) -> Option<&str> {
     let (_, tag) = image.rsplit_once('/').unwrap_or(("", image)).1.split_once(':')?;
     (!tag.contains('@') && !image.contains('@')).then_some(tag)
 }

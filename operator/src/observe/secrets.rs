@@ -7,7 +7,7 @@ use metastore_operator_core::Observation;
 use metastore_operator_resources::Cluster;
 
 use crate::context::Context;
-use crate::kubernetes::secret_text;
+use crate::kubernetes::secret_string;
 
 /// The passwords stored in a cluster's Secrets.
 #[derive(Clone, Debug, Default)]
@@ -27,11 +27,11 @@ impl Passwords {
         let operator_secret = secrets.get_opt(&names::operator_secret(cluster.name)).await?;
         let root = secrets.get_opt(&cluster.root_secret()).await?;
         Ok(Self {
-            operator: operator_secret.as_ref().and_then(|secret| secret_text(secret, "password")),
-            desired_root: root.as_ref().and_then(|secret| secret_text(secret, "password")),
+            operator: operator_secret.as_ref().and_then(|secret| secret_string(secret, "password")),
+            desired_root: root.as_ref().and_then(|secret| secret_string(secret, "password")),
             applied_root: operator_secret
                 .as_ref()
-                .and_then(|secret| secret_text(secret, names::ROOT_PASSWORD_KEY)),
+                .and_then(|secret| secret_string(secret, names::ROOT_PASSWORD_KEY)),
             root_secret_version: root
                 .and_then(|secret| secret.metadata.resource_version)
                 .unwrap_or_default(),

@@ -9,7 +9,7 @@ use metastore_operator_core::{
 };
 use metastore_operator_resources::{Cluster, claim};
 
-use super::backups::artifact;
+use super::backups::resolve_source;
 use crate::context::Context;
 use crate::job_state::{job_state, undo_state};
 use crate::kubernetes::{dry_run_error, list_if_crd_exists, uid_of};
@@ -51,7 +51,7 @@ pub(crate) async fn observe(
         observed.push(TaskObservation {
             name,
             uid,
-            created: task.creation_timestamp().map(|time| time.0),
+            created_at: task.creation_timestamp().map(|time| time.0),
             status: task.status.unwrap_or_default(),
             spec: task.spec,
             job,
@@ -87,8 +87,12 @@ pub(crate) async fn observe_restore(
     let Some((task, request)) = next else {
         return Ok(None);
     };
-    let source =
-        artifact(context, cluster.namespace, request.backup_ref.as_ref(), request.source.as_ref());
+    let source = resolve_source(
+        context,
+        cluster.namespace,
+        request.backup_ref.as_ref(),
+        request.source.as_ref(),
+    );
     let backups: Api<MetaStoreBackup> = Api::namespaced(context.client.clone(), cluster.namespace);
     let safety = backups.get_opt(&safety_backup_name(cluster.name, &task.uid)).await?;
     let job = test_restore_job_name(cluster.name, &task.uid);

@@ -6,8 +6,8 @@ use axum::body::{Body, Bytes};
 use axum::response::IntoResponse;
 use futures::StreamExt;
 use metastore_operator::testing::{
-    HashKv, MemberClient, SNAPSHOT_IDLE_TIMEOUT, bootstrap_artifact, compare, download_snapshot,
-    wait_until_reachable,
+    HashKv, MemberClient, SNAPSHOT_IDLE_TIMEOUT, bootstrap_artifact, compare_hashes,
+    download_snapshot, wait_until_reachable,
 };
 use metastore_operator_core::BackupReport;
 use metastore_proto::etcdserverpb::SnapshotResponse;
@@ -50,7 +50,7 @@ fn hashes_are_compared_only_at_the_same_compact_revision() {
     let report = BackupReport { revision: 9, compact_revision: Some(3), ..BackupReport::default() };
     let outcome = |hash, compact_revision| {
         let actual = HashKv { hash, compact_revision };
-        compare(&report, 7, &actual).map_err(|error| error.to_string())
+        compare_hashes(&report, 7, &actual).map_err(|error| error.to_string())
     };
     assert!(matches!(outcome(7, 3), Ok((true, text)) if text.contains("matches the live data")));
     assert!(outcome(8, 3).unwrap_err().contains("the data differs"));

@@ -52,7 +52,7 @@ fn test_ca(cluster: &Cluster<'_>) -> CertificateAuthority {
         next: None,
         previous: None,
         rotation: 0,
-        step_at: None,
+        last_step_at: None,
     }
 }
 
@@ -126,20 +126,20 @@ fn ca_rotates_in_three_steps_with_delays() {
         let old_leaf = leaf_secret(&first);
         assert!(first.has_signed(&old_leaf));
 
-        let both = step(&first, RotationStep::TrustNew, 0);
-        assert_eq!(both.next_step(cluster, later(0)), None);
-        assert_eq!(both.next_step(cluster, later(2)), Some(RotationStep::SignWithNew));
+        let trusting_both = step(&first, RotationStep::TrustNew, 0);
+        assert_eq!(trusting_both.next_step(cluster, later(0)), None);
+        assert_eq!(trusting_both.next_step(cluster, later(2)), Some(RotationStep::SignWithNew));
         // The signer is unchanged but the trust bundle has grown, so the Secret must be rewritten.
-        assert_eq!(both.current, first.current);
-        assert!(!both.has_signed(&old_leaf));
-        assert_eq!(both.trust_bundle().matches("BEGIN CERTIFICATE").count(), 2);
+        assert_eq!(trusting_both.current, first.current);
+        assert!(!trusting_both.has_signed(&old_leaf));
+        assert_eq!(trusting_both.trust_bundle().matches("BEGIN CERTIFICATE").count(), 2);
 
-        let switched = step(&both, RotationStep::SignWithNew, 2);
+        let switched = step(&trusting_both, RotationStep::SignWithNew, 2);
         assert_eq!(switched.next_step(cluster, later(2)), None);
         assert_eq!(switched.next_step(cluster, later(4)), Some(RotationStep::DistrustOld));
         assert_ne!(switched.current, first.current);
-        assert!(!switched.has_signed(&leaf_secret(&both)), "signed by the old CA");
-        let trust_bundle = both.trust_bundle();
+        assert!(!switched.has_signed(&leaf_secret(&trusting_both)), "signed by the old CA");
+        let trust_bundle = trusting_both.trust_bundle();
         assert!(trust_bundle.contains(&switched.current.0), "the new CA was already trusted");
         assert!(switched.trust_bundle().contains(&first.current.0));
 
@@ -168,27 +168,27 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
     with_cluster(0, |cluster| {
         let cluster = Cluster { spec: &spec, ..cluster.clone() };
         let other = test_ca(&cluster);
-        let mut presented = leaf_secret(&other);
+        let mut secret = leaf_secret(&other);
         let leaf = leaf(&["c.n.svc"]);
-        let needs_issuing = |presented: &Secret, ca: &CertificateAuthority| {
-            leaf.needs_issuing(Some(presented), Some(ca), later(0), later(30))
+        let needs_issuing = |secret: &Secret, ca: &CertificateAuthority| {
+            leaf.needs_issuing(Some(secret), Some(ca), later(0), later(30))
         };
         // The initial state of the CA when members already have certificates.
-        let both = CertificateAuthority {
+        let trusting_both = CertificateAuthority {
             current: (other.current.0.clone(), String::new()),
             next: Some(new_ca(&cluster).unwrap()),
-            step_at: Some(later(0)),
+            last_step_at: Some(later(0)),
             ..other.clone()
         };
-        assert!(needs_issuing(&presented, &both), "the trust bundle lacks the new CA");
-        let trust_bundle = ByteString(both.trust_bundle().into_bytes());
-        presented.data.as_mut().unwrap().insert("ca.crt".into(), trust_bundle);
-        assert!(!needs_issuing(&presented, &both), "the certificate is not reissued yet");
-        assert_eq!(both.next_step(&cluster, later(5)), None);
-        assert_eq!(both.next_step(&cluster, later(11)), Some(RotationStep::SignWithNew));
+        assert!(needs_issuing(&secret, &trusting_both), "the trust bundle lacks the new CA");
+        let trust_bundle = ByteString(trusting_both.trust_bundle().into_bytes());
+        secret.data.as_mut().unwrap().insert("ca.crt".into(), trust_bundle);
+        assert!(!needs_issuing(&secret, &trusting_both), "the certificate is not reissued yet");
+        assert_eq!(trusting_both.next_step(&cluster, later(5)), None);
+        assert_eq!(trusting_both.next_step(&cluster, later(11)), Some(RotationStep::SignWithNew));
 
-        let switched = both.after_step(RotationStep::SignWithNew, &cluster).unwrap();
-        assert!(needs_issuing(&presented, &switched), "the new CA must reissue the certificate");
+        let switched = trusting_both.after_step(RotationStep::SignWithNew, &cluster).unwrap();
+        assert!(needs_issuing(&secret, &switched), "the new CA must reissue the certificate");
         assert!(switched.trust_bundle().contains(&other.current.0));
         assert!(!needs_issuing(&leaf_secret(&switched), &switched));
     });
@@ -197,11 +197,11 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
 /// The user switched from the operator's CA to cert-manager and is now switching back. The members no longer trust the
 /// operator's old CA, so it must not sign their certificates.
 #[test]
-fn displaced_ca_is_rotated_before_signing() {
+fn untrusted_ca_is_rotated_before_signing() {
     with_cluster(0, |cluster| {
         let (former, other) = (test_ca(cluster), test_ca(cluster));
         let after = |trust_bundle: Option<String>| {
-            former.rotate_if_displaced(trust_bundle, cluster).unwrap()
+            former.rotate_if_untrusted(trust_bundle, cluster).unwrap()
         };
         assert_eq!(after(None), None);
         assert_eq!(after(Some(other.trust_bundle() + &former.trust_bundle())), None);
@@ -209,7 +209,7 @@ fn displaced_ca_is_rotated_before_signing() {
         assert!(successor.trust_bundle().contains(&other.current.0));
         assert!(!successor.has_signing_key());
         // Idempotent, in case the operator crashes before it writes the certificates.
-        let again = successor.rotate_if_displaced(Some(other.trust_bundle()), cluster);
+        let again = successor.rotate_if_untrusted(Some(other.trust_bundle()), cluster);
         assert_eq!(again.unwrap(), None);
     });
 }

@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectM
 use kube::runtime::controller::Action as Requeue;
 use metastore_operator::settings::Settings;
 use metastore_operator::testing::{
-    Context, client_with_timeout, counters_are_due, is_superset, make_context, reconcile_once,
+    Context, client_with_timeout, is_superset, make_context, reconcile_once, should_write_counters,
 };
 use metastore_operator_api::{
     ClusterSpec, ClusterStatus, MemberStatus, MetaStoreCluster, MirrorStatus, names,
@@ -101,7 +101,7 @@ struct Server {
 
 impl Server {
     /// Records a change and returns whether the operator crashes after it.
-    fn crashes_after_change(&self, call: String) -> bool {
+    fn record_change(&self, call: String) -> bool {
         let mut changes = self.changes.lock();
         changes.push(call);
         let crashes = match *self.crash_policy.lock() {
@@ -185,7 +185,7 @@ impl Server {
         world.complete_jobs();
         if self.has_members {
             world.bind_volumes();
-            world.make_pods();
+            world.sync_pods();
             world.remove_deleted_claims();
             self.start_and_stop_members(world);
             world.elect();
@@ -268,7 +268,7 @@ impl World {
     }
 
     /// Returns the object at `path` for modification.
-    fn at(&mut self, path: &str) -> &mut Value {
+    fn object_mut(&mut self, path: &str) -> &mut Value {
         self.objects.get_mut(path).unwrap()
     }
 
@@ -309,7 +309,7 @@ impl World {
     }
 
     /// Creates a Pod for each StatefulSet with a replica, and recreates it when the template changes.
-    fn make_pods(&mut self) {
+    fn sync_pods(&mut self) {
         let hash = |object: &Value| {
             object["metadata"]["annotations"][names::TEMPLATE_HASH_ANNOTATION].clone()
         };
@@ -458,7 +458,7 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
     }
     let (object, change) = server.write(&parts.method, &path, segments.len() > 2, &body);
     if let Some(change) = change
-        && server.crashes_after_change(change)
+        && server.record_change(change)
     {
         // The caller gets no response.
         std::future::pending::<()>().await;
@@ -591,7 +591,8 @@ async fn operator_crashing_after_each_write_creates_the_seed_and_goes_idle() {
 async fn only_the_drifted_object_is_written() {
     let harness = Harness::new(Server::default()).await;
     harness.settle().await;
-    harness.server.world.lock().at("services/c-peer")["spec"]["clusterIP"] = json!("10.0.0.1");
+    harness.server.world.lock().object_mut("services/c-peer")["spec"]["clusterIP"] =
+        json!("10.0.0.1");
     harness.server.changes.lock().clear();
     harness.server.noop_calls.lock().clear();
     harness.settle().await;
@@ -631,7 +632,7 @@ async fn flapping_pod_status_does_not_starve_actions() {
         let mut world = harness.server.world.lock();
         world.objects = objects;
         world.objects.insert("pods/c-seed-0".to_owned(), pod);
-        world.at("metastoreclusters/c")["spec"]["config"]["logLevel"] = json!("warn");
+        world.object_mut("metastoreclusters/c")["spec"]["config"]["logLevel"] = json!("warn");
     }
     for _ in 0..MAX_PASSES {
         harness.pass().await;
@@ -684,8 +685,8 @@ fn counter_only_status_changes_are_written_once_a_minute() {
     };
     for (seconds_ago, is_due) in [(0, false), (59, false), (60, true), (-30, false)] {
         let written = written(seconds_ago, Some("status"));
-        assert_eq!(counters_are_due(&written, now), is_due, "{seconds_ago}");
+        assert_eq!(should_write_counters(&written, now), is_due, "{seconds_ago}");
     }
-    assert!(counters_are_due(&written(0, None), now), "not a status write");
-    assert!(counters_are_due(&ObjectMeta::default(), now));
+    assert!(should_write_counters(&written(0, None), now), "not a status write");
+    assert!(should_write_counters(&ObjectMeta::default(), now));
 }

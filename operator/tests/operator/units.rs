@@ -4,8 +4,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use metastore_operator::testing::{
-    Telemetry, capabilities, check_crds, client_with_timeout, identity_data, is_superset, listen,
-    missing_field, read_identity, summarize_backups, tag_of,
+    Telemetry, capabilities, check_crds, client_with_timeout, identity_data, image_tag,
+    is_superset, listen, missing_field, read_identity, summarize_backups,
 };
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{
@@ -24,19 +24,19 @@ fn identity_round_trips_through_its_config_map() {
         compacted_revision: 7,
         live_data_percent: 85,
         is_relocating: true,
-        relocation_abandoned: Some(now),
+        relocation_abandoned_at: Some(now),
         planned_compaction: Some((9, Timestamp::UNIX_EPOCH)),
         started_tasks: vec![("undo".into(), "1".into())],
         failed_tasks: vec!["undo".into()],
-        rebalances: Some((2, Timestamp::UNIX_EPOCH)),
+        rebalance_attempts: Some((2, Timestamp::UNIX_EPOCH)),
         token: "t".into(),
         cluster_id: Some(0xcdf8_1819_4e3a_8c32),
-        pending: Some("a-new".into()),
-        replacing: Some("a-old".into()),
+        pending_member: Some("a-new".into()),
+        member_to_replace: Some("a-old".into()),
         replacements: vec![("a-b".into(), now), ("a-c".into(), now)],
-        recovering: None,
-        reclaim_started: Some(now),
-        restored: Some(String::new()),
+        survivor: None,
+        reclaim_started_at: Some(now),
+        restored_from: Some(String::new()),
         good_spec: Some("{}".into()),
         good_template: Some(r#"{"pod": {}}"#.into()),
         bad_template: Some(BadTemplate {
@@ -116,7 +116,7 @@ fn failing_schedule_is_not_masked_by_a_healthy_one() {
 }
 
 #[test]
-fn recreated_backups_are_ordered_by_their_start() {
+fn recreated_backups_are_ordered_by_start_time() {
     let now = "2026-12-04T12:00:00Z";
     let backup = |name: &str, at: &str| -> MetaStoreBackup {
         let object = json!({
@@ -157,7 +157,7 @@ fn image_tag_is_distinguished_from_ports_and_digests() {
         ("metastore@sha256:0123", None),
         ("metastore:0.2.0@sha256:0123", None),
     ] {
-        assert_eq!(tag_of(image), tag, "{image}");
+        assert_eq!(image_tag(image), tag, "{image}");
     }
 }
 

@@ -16,7 +16,7 @@ pub struct Backoff(BTreeMap<ClusterName, Vec<Entry>>);
 struct Entry {
     action: Action,
     failures: u32,
-    passes_left: u32,
+    passes_to_skip: u32,
 }
 
 impl Backoff {
@@ -26,7 +26,7 @@ impl Backoff {
         let index = entries.iter().position(|entry| entry.action.is_retry_of(action));
         let previous = index.map_or(0, |index| entries.swap_remove(index).failures);
         let failures = if is_permanent { MAX_FAILURES } else { MAX_FAILURES.min(previous + 1) };
-        entries.push(Entry { action: action.clone(), failures, passes_left: 1 << failures });
+        entries.push(Entry { action: action.clone(), failures, passes_to_skip: 1 << failures });
     }
 
     /// Resets the backoff of an action that succeeded.
@@ -40,7 +40,7 @@ impl Backoff {
     pub fn next_pass(&mut self, cluster: &ClusterName) -> Vec<Action> {
         let entries = self.0.get_mut(cluster).into_iter().flatten();
         let skipped = entries.filter_map(|entry| {
-            entry.passes_left = entry.passes_left.checked_sub(1)?;
+            entry.passes_to_skip = entry.passes_to_skip.checked_sub(1)?;
             Some(entry.action.clone())
         });
         skipped.collect()

@@ -11,7 +11,7 @@ use crate::job::{BackupReport, JobPurpose, JobReport, JobState};
 use crate::readiness::{Readiness, condition};
 
 /// Requeue interval while a Job is running. Only a fallback for missed watch events.
-const JOB_INTERVAL: Duration = Duration::from_secs(15);
+const JOB_POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// Poll interval for changes that produce no watch event.
 const WAIT_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum delay between attempts to delete an artifact. The delay grows with the time since the first failure.
@@ -159,7 +159,7 @@ pub fn decide_backup(
 }
 
 /// Returns the status and the exponential retry delay after the API server rejected a backup's Job.
-pub fn after_rejected_job(
+pub fn status_after_rejected_job(
     spec: &BackupSpec,
     observed: &BackupObservation,
     purpose: JobPurpose,
@@ -242,7 +242,7 @@ impl BackupTransition<'_> {
                 artifact: self.artifact(),
                 member: source.member,
             },
-            _ => BackupAction::Wait(Some(JOB_INTERVAL)),
+            _ => BackupAction::Wait(Some(JOB_POLL_INTERVAL)),
         }
     }
 
@@ -286,7 +286,7 @@ impl BackupTransition<'_> {
             JobState::Succeeded(JobReport::Backup(report)) => return self.complete(report),
             JobState::Succeeded(report) => self.fail_on_lost_report(conditions::COMPLETE, report),
         }
-        BackupAction::Wait(Some(JOB_INTERVAL))
+        BackupAction::Wait(Some(JOB_POLL_INTERVAL))
     }
 
     fn complete(&mut self, report: &BackupReport) -> BackupAction {
@@ -329,7 +329,7 @@ impl BackupTransition<'_> {
         match &self.observed.job {
             JobState::Running | JobState::Waiting(_) => {
                 self.report_job_progress(conditions::VERIFIED);
-                return BackupAction::Wait(Some(JOB_INTERVAL));
+                return BackupAction::Wait(Some(JOB_POLL_INTERVAL));
             }
             JobState::Missing => return self.start_job(JobPurpose::Verify),
             JobState::Failed(message) => {
@@ -377,10 +377,10 @@ impl BackupTransition<'_> {
         }
         match &self.observed.job {
             JobState::Succeeded(_) => BackupAction::Delete,
-            JobState::Running => BackupAction::Wait(Some(JOB_INTERVAL)),
+            JobState::Running => BackupAction::Wait(Some(JOB_POLL_INTERVAL)),
             JobState::Waiting(why) => {
                 self.set_condition(conditions::DELETED, false, reasons::JOB_PENDING, why);
-                BackupAction::Wait(Some(JOB_INTERVAL))
+                BackupAction::Wait(Some(JOB_POLL_INTERVAL))
             }
             JobState::Failed(message) => BackupAction::Wait(Some(self.postpone_deletion(message))),
             JobState::Missing => match self.status.deletion_retry_at.take() {

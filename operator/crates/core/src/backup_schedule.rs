@@ -9,7 +9,7 @@ use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ConcurrencyPolicy, JobPhase, ScheduleSpec, ScheduleStatus};
 
 use crate::readiness::Readiness;
-use crate::retention::{RetentionCandidate, expired};
+use crate::retention::{RetentionCandidate, expired_backups};
 use crate::schedule::Schedule;
 
 /// Maximum time between reconciles.
@@ -109,7 +109,7 @@ pub fn decide_schedule(
     let until_next = next.map(|next| next.0.duration_since(now).unsigned_abs() + DUE_MARGIN);
     ScheduleDecision {
         new_backup,
-        expired: expired(&finished, &spec.retention, &time_zone)
+        expired: expired_backups(&finished, &spec.retention, &time_zone)
             .into_iter()
             .filter(|name| !observed.in_use.contains(name))
             .collect(),

@@ -5,7 +5,7 @@ use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterSpec, QuantityText, TlsMode};
 
 use crate::observation::{BadTemplate, ClaimObservation, Identity, Observation};
-use crate::rejection::rejection;
+use crate::rejection::spec_rejection;
 use crate::version::Version;
 
 /// The cluster state that is needed to interpret a spec.
@@ -73,12 +73,12 @@ impl EffectiveSpec {
         let capacities = claims.map(|claim| claim.capacity_bytes);
         let smallest_volume_bytes = capacities.filter(|bytes| *bytes > 0).min();
         if let Some(volume_bytes) = smallest_volume_bytes {
-            let good_quota = good_quota.filter(|quota| is_within(quota, volume_bytes));
-            let has_grown = is_within(&spec.storage.size, volume_bytes);
+            let good_quota = good_quota.filter(|quota| fits_in(quota, volume_bytes));
+            let has_grown = fits_in(&spec.storage.size, volume_bytes);
             let quota = spec.config.quota.take();
             // Keep the old quota until the volumes have been expanded, since lowering it could block writes.
             spec.config.quota = match &quota {
-                Some(quota) if !is_within(quota, volume_bytes) => good_quota,
+                Some(quota) if !fits_in(quota, volume_bytes) => good_quota,
                 None if !has_grown => good_quota,
                 _ => quota,
             };
@@ -105,7 +105,7 @@ impl EffectiveSpec {
         let should_retry = |bad: &BadTemplate| may_retry && bad.is_retry_due(now);
         let bad = identity.bad_template.as_ref();
         let bad = bad.filter(|bad| bad.matches_desired(observed) && !should_retry(bad));
-        let why = rejection(&self.spec, observed).or_else(|| {
+        let why = spec_rejection(&self.spec, observed).or_else(|| {
             let reason = if is_operator_change {
                 reasons::OPERATOR_ROLLED_BACK
             } else {
@@ -141,7 +141,7 @@ impl EffectiveSpec {
     }
 }
 
-fn is_within(quantity: &QuantityText, bytes: u64) -> bool {
+fn fits_in(quantity: &QuantityText, bytes: u64) -> bool {
     quantity.units().is_some_and(|units| units <= bytes)
 }
 

@@ -14,7 +14,7 @@ use crate::step::Context;
 /// How far the archive may lag, beyond its upload interval, before BackupHealthy becomes false.
 const MAX_LAG: Duration = Duration::from_secs(60);
 /// How long BackupHealthy stays false after a gap in the archive.
-const GAP_WARNING: Duration = Duration::from_secs(24 * 3600);
+const GAP_WARNING_PERIOD: Duration = Duration::from_secs(24 * 3600);
 const GAP_CAUSES: &str =
     "changes were compacted before they were archived, or the cluster was restored";
 /// Interval between successful test restores. A failed one is retried once Kubernetes has removed its Job.
@@ -95,7 +95,8 @@ pub(crate) fn health_problem(
         let message = format!("the test restore of the history failed: {error}");
         return Some((reasons::VERIFICATION_FAILED, message));
     }
-    let gap = status.last_gap.as_ref().filter(|gap| !context.has_elapsed(gap.0, GAP_WARNING))?;
+    let gap =
+        status.last_gap.as_ref().filter(|gap| !context.has_elapsed(gap.0, GAP_WARNING_PERIOD))?;
     let message = format!("the history has a gap before {}: {GAP_CAUSES}", gap.0);
     Some((reasons::HISTORY_GAP, message))
 }

@@ -25,19 +25,19 @@ pub fn change_identity(
             // The seed is the only member, so all members are serving.
             identity.good_spec = Some(observed.serialized_spec.clone());
         }
-        IdentityChange::SetPendingMember(name) => identity.pending = name.clone(),
+        IdentityChange::SetPendingMember(name) => identity.pending_member = name.clone(),
         IdentityChange::SetReplacedMember(name) => {
-            identity.replacing = name.clone();
+            identity.member_to_replace = name.clone();
             identity.is_relocating = false;
         }
         IdentityChange::Relocate(name) => {
-            identity.replacing = Some(name.clone());
+            identity.member_to_replace = Some(name.clone());
             identity.is_relocating = true;
         }
         IdentityChange::RelocationAbandoned => {
-            identity.replacing = None;
+            identity.member_to_replace = None;
             identity.is_relocating = false;
-            identity.relocation_abandoned = Some(now);
+            identity.relocation_abandoned_at = Some(now);
         }
         IdentityChange::ReplacementStarted(name) => {
             identity.replacements.push((name.clone(), now));
@@ -45,9 +45,9 @@ pub fn change_identity(
             identity.replacements.drain(..surplus);
         }
         IdentityChange::SetSurvivor(name) => {
-            identity.recovering = name.clone();
-            identity.pending = None;
-            identity.replacing = None;
+            identity.survivor = name.clone();
+            identity.pending_member = None;
+            identity.member_to_replace = None;
         }
         IdentityChange::PlanCompaction(revision) => {
             identity.planned_compaction = revision.map(|revision| (revision, now));
@@ -60,7 +60,7 @@ pub fn change_identity(
             identity.live_data_percent = quota_used_percent(observed);
             record_peak_usage(&mut identity, observed);
             if observed.alarm(AlarmKind::Nospace).is_some() {
-                identity.reclaim_started = Some(now);
+                identity.reclaim_started_at = Some(now);
             }
         }
         IdentityChange::UsageDropped(percent) => identity.live_data_percent = *percent,
@@ -72,15 +72,15 @@ pub fn change_identity(
             }
         }
         IdentityChange::TaskFailed(name) => identity.failed_tasks.push(name.clone()),
-        IdentityChange::Rebalance(None) => identity.rebalances = None,
+        IdentityChange::Rebalance(None) => identity.rebalance_attempts = None,
         IdentityChange::Rebalance(Some(name)) => {
-            let attempts = identity.rebalances.map_or(0, |(attempts, _)| attempts);
-            identity.rebalances = Some((attempts.saturating_add(1), now));
-            identity.replacing = Some(name.clone());
+            let attempts = identity.rebalance_attempts.map_or(0, |(attempts, _)| attempts);
+            identity.rebalance_attempts = Some((attempts.saturating_add(1), now));
+            identity.member_to_replace = Some(name.clone());
             identity.is_relocating = true;
         }
         IdentityChange::ReclaimFinished => {
-            identity.reclaim_started = None;
+            identity.reclaim_started_at = None;
             identity.peak_usage_percent = 0;
         }
         IdentityChange::RecordGoodSpec => {
@@ -91,8 +91,8 @@ pub fn change_identity(
         IdentityChange::BadTemplate(bad) => identity.bad_template = Some(bad.clone()),
         // Both restore steps check preconditions, so that a stale decision cannot discard the restored cluster.
         IdentityChange::RestoreStarted(record) => {
-            let before = identity.restore.as_ref().map(|record| record.cluster_id);
-            if identity.cluster_id.or(before) == Some(record.cluster_id) {
+            let restoring_id = identity.restore.as_ref().map(|record| record.cluster_id);
+            if identity.cluster_id.or(restoring_id) == Some(record.cluster_id) {
                 identity.restore = Some((**record).clone());
             }
         }
@@ -107,7 +107,7 @@ pub fn change_identity(
                 replacements: identity.replacements,
                 started_tasks: identity.started_tasks,
                 failed_tasks: identity.failed_tasks,
-                restored: identity.restored,
+                restored_from: identity.restored_from,
                 good_spec: identity.good_spec,
                 good_template: identity.good_template,
                 bad_template: identity.bad_template,
@@ -124,7 +124,7 @@ pub fn change_identity(
 
 /// Records the highest quota usage between a NOSPACE alarm and the end of the first compaction that follows.
 fn record_peak_usage(identity: &mut Identity, observed: &Observation) {
-    if identity.reclaim_started.is_none() {
+    if identity.reclaim_started_at.is_none() {
         let highest = identity.peak_usage_percent.max(quota_used_percent(observed));
         identity.peak_usage_percent = observed.alarm(AlarmKind::Nospace).map_or(0, |_| highest);
     }

@@ -173,19 +173,19 @@ pub struct Identity {
     /// The cluster id, once the seed has started serving.
     pub cluster_id: Option<u64>,
     /// The member being added. Recorded before the membership change.
-    pub pending: Option<String>,
+    pub pending_member: Option<String>,
     /// A healthy member to be replaced. Its replacement is added first.
-    pub replacing: Option<String>,
-    /// The `replacing` member is only being relocated to another node, so the replacement can be cancelled.
+    pub member_to_replace: Option<String>,
+    /// The `member_to_replace` member is only being relocated to another node, so the replacement can be cancelled.
     pub is_relocating: bool,
     /// When a relocation was last abandoned.
-    pub relocation_abandoned: Option<Timestamp>,
+    pub relocation_abandoned_at: Option<Timestamp>,
     /// Which members were replaced, and when; newest last.
     pub replacements: Vec<(String, Timestamp)>,
     /// During a quorum recovery, the surviving member from which the cluster is rebuilt.
-    pub recovering: Option<String>,
+    pub survivor: Option<String>,
     /// When space was last reclaimed because of a NOSPACE alarm.
-    pub reclaim_started: Option<Timestamp>,
+    pub reclaim_started_at: Option<Timestamp>,
     /// Peak quota usage in percent between the NOSPACE alarm and the end of the first compaction.
     pub peak_usage_percent: u64,
     /// The revision of the operator's last compaction.
@@ -199,9 +199,9 @@ pub struct Identity {
     /// Names of the started tasks that have failed.
     pub failed_tasks: Vec<String>,
     /// The number of unsuccessful rebalancing attempts, and the time of the last one.
-    pub rebalances: Option<(u32, Timestamp)>,
+    pub rebalance_attempts: Option<(u32, Timestamp)>,
     /// The backup that the cluster was bootstrapped from: empty if it started empty, `None` if unknown.
-    pub restored: Option<String>,
+    pub restored_from: Option<String>,
     /// The last known good spec, serialized: all members were serving with it.
     pub good_spec: Option<String>,
     /// The last known good member template, serialized.
@@ -281,7 +281,7 @@ pub struct MemberObservation {
     /// Its Pod.
     pub pod: Option<PodObservation>,
     /// Why its Pod could not be created, if Kubernetes reports a reason.
-    pub rejection: Option<String>,
+    pub pod_error: Option<String>,
     /// Its PVC.
     pub claim: Option<ClaimObservation>,
     /// The result of the status request to the member.
@@ -498,7 +498,7 @@ pub struct TaskObservation {
     /// Its status.
     pub status: TaskStatus,
     /// Its creation time, if Kubernetes reports it.
-    pub created: Option<Timestamp>,
+    pub created_at: Option<Timestamp>,
     /// The Job, for an undo task.
     pub job: JobState,
 }

@@ -37,7 +37,7 @@ const START_FAILURE_REASONS: [&str; 8] = [
     "CreateContainerConfigError",
 ];
 /// Text in the report of a corrupt member that has stopped trying to repair itself. See docs/self-healing.md.
-const DISK_KEEPS_FAILING: &str = "its disk keeps failing";
+const FAILING_DISK_MESSAGE: &str = "its disk keeps failing";
 /// How long a kubelet may take to acknowledge a new or terminated Pod before its node is reported as unresponsive.
 const KUBELET_TIMEOUT: Duration = Duration::from_secs(30);
 /// The sliding window of the replacement rate limit.
@@ -57,7 +57,7 @@ pub(crate) fn voting_members(observed: &Observation) -> impl Iterator<Item = &Me
 }
 
 /// Returns the listed member with this name, or `None` if there is none or the list is unavailable.
-pub(crate) fn list_entry_named<'a>(
+pub(crate) fn list_entry_by_name<'a>(
     observed: &'a Observation,
     name: &str,
 ) -> Option<&'a ListedMember> {
@@ -68,26 +68,26 @@ pub(crate) fn list_entry_named<'a>(
 /// Returns the desired number of voters, plus one while a healthy voter is being replaced.
 pub(crate) fn desired_voters(context: &Context<'_>) -> usize {
     let desired = usize::try_from(context.spec.replicas).unwrap_or(1);
-    let replacing = context.identity.replacing.as_ref();
+    let replacing = context.identity.member_to_replace.as_ref();
     let is_listed =
-        replacing.is_some_and(|name| list_entry_named(context.observed, name).is_some());
+        replacing.is_some_and(|name| list_entry_by_name(context.observed, name).is_some());
     desired + usize::from(is_listed)
 }
 
-/// Whether this member can be removed: the other healthy voters form a quorum, and `damage_forbids_removal` is false.
+/// Whether this member can be removed: the other healthy voters form a quorum, and `damage_blocks_removal` is false.
 pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
     let voters = voters(observed);
     let others = voters.iter().filter(|other| other.id != listed.id);
     let healthy_others = others.filter(|other| is_healthy(observed, other)).count();
     (listed.is_learner || removal_keeps_quorum(voters.len(), healthy_others))
-        && !damage_forbids_removal(context, listed)
+        && !damage_blocks_removal(context, listed)
 }
 
 /// Whether this member must stay because another voter is corrupt. If this member is failing too, it stays only while
 /// the corrupt voter can still be expected to repair itself. Otherwise, two failing disks would block each other's
 /// replacement.
-pub(crate) fn damage_forbids_removal(context: &Context<'_>, listed: &ListedMember) -> bool {
+pub(crate) fn damage_blocks_removal(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
     let is_intact_copy = observation_of(observed, listed).is_some_and(|member| {
         member.probe.response().is_some() && damage(observed, member).is_none()
@@ -101,7 +101,7 @@ pub(crate) fn damage_forbids_removal(context: &Context<'_>, listed: &ListedMembe
 /// Returns the reason of the Progressing condition while a member is being added.
 pub(crate) fn member_add_reason(context: &Context<'_>) -> &'static str {
     let previous = &context.observed.previous_status;
-    if context.identity.replacing.is_some() || previous.voters > previous.replicas {
+    if context.identity.member_to_replace.is_some() || previous.voters > previous.replicas {
         reasons::REPLACING_MEMBER
     } else {
         reasons::SCALING_OUT
@@ -131,7 +131,7 @@ pub(crate) fn join_list(observed: &Observation) -> Vec<(String, String)> {
 }
 
 /// Picks the first of these members that is not the leader, falling back to the leader.
-pub(crate) fn leader_last<'a>(
+pub(crate) fn prefer_follower<'a>(
     observed: &Observation,
     members: impl Iterator<Item = &'a MemberObservation>,
 ) -> Option<&'a MemberObservation> {
@@ -212,7 +212,7 @@ pub(crate) fn down_reason(context: &Context<'_>, member: &MemberObservation) -> 
             Some(format!("its node {} is unresponsive", pod.node.as_deref().unwrap_or("(unknown)")))
         }
         (_, Some(pod)) if pod.waiting_reason.is_some() => pod.waiting_reason.clone(),
-        (_, None) => Some(match &member.rejection {
+        (_, None) => Some(match &member.pod_error {
             Some(rejection) => rejection.clone(),
             None => "it has no Pod".into(),
         }),
@@ -306,7 +306,7 @@ pub(crate) fn slow_reason(
 /// new member, so it gets the same timeout.
 pub(crate) fn is_repairing(context: &Context<'_>, member: &MemberObservation) -> bool {
     let observed = context.observed;
-    if damage(observed, member).is_none_or(|damage| damage.message.contains(DISK_KEEPS_FAILING)) {
+    if damage(observed, member).is_none_or(|damage| damage.message.contains(FAILING_DISK_MESSAGE)) {
         return false;
     }
     let Some(since) = damaged_since(observed, member) else {

@@ -33,7 +33,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_counts_the_stopped_member_as_a_voter() {
+    fn stopped_member_still_counts_towards_the_quorum_size() {
         assert!(!stop_keeps_quorum(1, 0));
         assert!(!stop_keeps_quorum(2, 1));
         assert!(stop_keeps_quorum(3, 2));

@@ -92,7 +92,10 @@ pub(crate) fn condition(
     let last_transition_time = previous
         .iter()
         .find(|previous| previous.type_ == kind && previous.status == status)
-        .map_or_else(|| Time(to_seconds(now)), |previous| previous.last_transition_time.clone());
+        .map_or_else(
+            || Time(truncate_to_seconds(now)),
+            |previous| previous.last_transition_time.clone(),
+        );
     Condition {
         type_: kind.to_owned(),
         status: status.to_owned(),
@@ -104,6 +107,6 @@ pub(crate) fn condition(
 }
 
 /// Truncates to whole seconds, as Kubernetes does, so that a written timestamp equals the one read back.
-pub(crate) fn to_seconds(time: Timestamp) -> Timestamp {
+pub(crate) fn truncate_to_seconds(time: Timestamp) -> Timestamp {
     Timestamp::from_second(time.as_second()).unwrap_or(time)
 }

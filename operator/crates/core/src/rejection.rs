@@ -8,7 +8,10 @@ use crate::schedule::Schedule;
 use crate::version::{Version, is_version_change_allowed};
 
 /// Returns the reason and message for rejecting the spec, or `None` if it is valid.
-pub(crate) fn rejection(spec: &ClusterSpec, observed: &Observation) -> Option<(String, String)> {
+pub(crate) fn spec_rejection(
+    spec: &ClusterSpec,
+    observed: &Observation,
+) -> Option<(String, String)> {
     let reject = |reason: &str, message: String| Some((reason.to_owned(), message));
     if let Some(message) = &observed.template_error {
         return reject(reasons::INVALID_OVERLAY, message.clone());
@@ -67,7 +70,7 @@ fn bootstrap_backup_error(spec: &ClusterSpec, observed: &Observation) -> Option<
             (!is_bootstrapped).then(|| message.clone())
         }
         Ok(desired) => {
-            let restored = identity?.restored.as_ref()?;
+            let restored = identity?.restored_from.as_ref()?;
             (restored != desired).then(|| {
                 format!(
                     "data from an earlier cluster with this name still exists. To use it, remove bootstrap.restore. To restore \
@@ -83,7 +86,7 @@ fn bootstrap_backup_error(spec: &ClusterSpec, observed: &Observation) -> Option<
 /// The restore continues, and the spec is accepted once the seed responds.
 fn unfinished_restore_error(spec: &ClusterSpec, observed: &Observation) -> Option<String> {
     let identity = observed.identity.as_ref()?;
-    let backup = identity.restored.as_ref().filter(|backup| !backup.is_empty())?;
+    let backup = identity.restored_from.as_ref().filter(|backup| !backup.is_empty())?;
     let seed = observed.member(&identity.seed);
     let has_data = identity.cluster_id.is_some()
         || seed.is_some_and(|member| {

@@ -27,7 +27,7 @@ pub struct RetentionCandidate {
 ///
 /// The rules apply per cluster id: after a total loss, backups of a new, empty cluster with the same name must not
 /// displace those of the old one.
-pub fn expired(
+pub fn expired_backups(
     backups: &[RetentionCandidate],
     rules: &RetentionSpec,
     time_zone: &TimeZone,
@@ -131,7 +131,7 @@ mod tests {
             "2026-02-01T02:00:00Z",
             "2026-02-02T01:00:00Z",
         ]);
-        let pruned = |rules| expired(&all, &rules, &TimeZone::UTC);
+        let pruned = |rules| expired_backups(&all, &rules, &TimeZone::UTC);
         assert_eq!(pruned(rules(4, 0, 0, 0, 0)), Vec::<String>::new());
         assert_eq!(pruned(rules(0, 0, 2, 0, 0)), ["2026-01-31T23:00:00Z", "2026-02-01T01:00:00Z"]);
         assert_eq!(pruned(rules(0, 0, 0, 0, 2)), ["2026-02-01T01:00:00Z", "2026-02-01T02:00:00Z"]);
@@ -145,7 +145,10 @@ mod tests {
         all[0].is_complete = false;
         all[2].is_complete = false;
         // A failed backup expires if it is older than the newest complete backup. Otherwise it is kept for inspection.
-        assert_eq!(expired(&all, &rules(0, 0, 0, 0, 0), &TimeZone::UTC), ["2026-01-01T00:00:00Z"]);
+        assert_eq!(
+            expired_backups(&all, &rules(0, 0, 0, 0, 0), &TimeZone::UTC),
+            ["2026-01-01T00:00:00Z"]
+        );
     }
 
     /// Scenario: the verification Pods are evicted for weeks.
@@ -162,8 +165,11 @@ mod tests {
             backup.is_complete = false;
             backup.has_failed_verification = true;
         }
-        assert_eq!(expired(&all, &rules(2, 0, 0, 0, 0), &TimeZone::UTC), ["2026-01-02T00:00:00Z"]);
-        assert_eq!(expired(&all, &rules(0, 0, 3, 0, 0), &TimeZone::UTC).len(), 0);
+        assert_eq!(
+            expired_backups(&all, &rules(2, 0, 0, 0, 0), &TimeZone::UTC),
+            ["2026-01-02T00:00:00Z"]
+        );
+        assert_eq!(expired_backups(&all, &rules(0, 0, 3, 0, 0), &TimeZone::UTC).len(), 0);
     }
 
     #[test]
@@ -177,7 +183,7 @@ mod tests {
         all[2].cluster_id = "b".to_owned();
         all[3].cluster_id = "b".to_owned();
         assert_eq!(
-            expired(&all, &rules(1, 0, 0, 0, 0), &TimeZone::UTC),
+            expired_backups(&all, &rules(1, 0, 0, 0, 0), &TimeZone::UTC),
             ["2026-01-01T00:00:00Z", "2026-01-03T00:00:00Z"]
         );
     }
@@ -187,6 +193,9 @@ mod tests {
         let mut all =
             backups(&["2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z", "2026-01-03T00:00:00Z"]);
         all[1].is_verified = true;
-        assert_eq!(expired(&all, &rules(1, 0, 0, 0, 0), &TimeZone::UTC), ["2026-01-01T00:00:00Z"]);
+        assert_eq!(
+            expired_backups(&all, &rules(1, 0, 0, 0, 0), &TimeZone::UTC),
+            ["2026-01-01T00:00:00Z"]
+        );
     }
 }

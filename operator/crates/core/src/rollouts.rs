@@ -10,10 +10,10 @@ use crate::action::Action;
 use crate::classify::{ClusterHealth, classify};
 use crate::observation::{ClusterName, MemberObservation, Observation};
 use crate::rules::rollout::is_operator_upgrade_rollout;
-use crate::schedule::window_is_open;
+use crate::schedule::is_window_open;
 
 /// A restarted operator waits this long, to discover the rollouts that are already in progress.
-const ROLLOUT_DELAY: SignedDuration = SignedDuration::from_secs(60);
+const STARTUP_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
 /// The clusters that hold one of a limited number of rollout slots.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl RolloutLimiter {
         let is_inactive = spec.paused
             || spec.hibernated
             || observed.is_deleting
-            || !window_is_open(&spec.maintenance.window, now);
+            || !is_window_open(&spec.maintenance.window, now);
         let has_new_template =
             |member: &MemberObservation| member.template_hash == observed.desired_template_hash;
         let rollback = observed.rollback.as_ref();
@@ -65,7 +65,7 @@ impl RolloutLimiter {
         } else if observed.members.iter().any(has_new_template) {
             self.clusters.insert(name.clone());
         }
-        let all_were_observed = now.duration_since(first_pass) >= ROLLOUT_DELAY;
+        let all_were_observed = now.duration_since(first_pass) >= STARTUP_DELAY;
         self.has_slot(name)
             && (self.max_clusters == 0 || self.clusters.contains(name) || all_were_observed)
     }

@@ -54,7 +54,7 @@ impl Schedule {
 }
 
 /// Whether maintenance may run now. Always true without a window. An invalid window fails closed.
-pub fn window_is_open(window: &Option<MaintenanceWindow>, now: Timestamp) -> bool {
+pub fn is_window_open(window: &Option<MaintenanceWindow>, now: Timestamp) -> bool {
     let Some(window) = window else {
         return true;
     };
@@ -97,11 +97,11 @@ mod tests {
             duration: "2h".into(),
             time_zone: "UTC".into(),
         });
-        assert!(!window_is_open(&window, time("2026-07-01T01:59:59Z")));
-        assert!(window_is_open(&window, time("2026-07-01T02:00:00Z")));
-        assert!(window_is_open(&window, time("2026-07-01T03:59:59Z")));
-        assert!(!window_is_open(&window, time("2026-07-01T04:00:00Z")));
-        assert!(window_is_open(&None, time("2026-07-01T04:00:00Z")));
+        assert!(!is_window_open(&window, time("2026-07-01T01:59:59Z")));
+        assert!(is_window_open(&window, time("2026-07-01T02:00:00Z")));
+        assert!(is_window_open(&window, time("2026-07-01T03:59:59Z")));
+        assert!(!is_window_open(&window, time("2026-07-01T04:00:00Z")));
+        assert!(is_window_open(&None, time("2026-07-01T04:00:00Z")));
     }
 
     #[test]

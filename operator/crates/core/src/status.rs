@@ -14,19 +14,19 @@ use crate::damage::{FAILING_STATES, damage, damage_reason, lacks_storage_report}
 use crate::history;
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation};
 use crate::queries::{down_reason, has_lost_volume, is_claim_terminating, slow_reason, voters};
-use crate::readiness::{Readiness, condition, to_seconds};
+use crate::readiness::{Readiness, condition, truncate_to_seconds};
 use crate::rules::rollout::{
-    ROLLOUT_DEFERRED_TEXT, is_operator_upgrade_rollout, is_rollout_deferred,
+    ROLLOUT_DEFERRED_MESSAGE, is_operator_upgrade_rollout, is_rollout_deferred,
 };
-use crate::schedule::window_is_open;
-use crate::step::{Context, Explanation, UNREACHABLE_TEXT};
+use crate::schedule::is_window_open;
+use crate::step::{Context, Explanation, UNREACHABLE_MESSAGE};
 use crate::topology::{FailureDomain, HOSTNAME, domains_with_quorum};
 use crate::version::Version;
 
 /// A certificate this close to expiry should have been renewed long ago.
 const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(7 * 86400);
 /// Quota usage at which the status warns.
-const QUOTA_NEAR_PERCENT: i64 = 90;
+const NEAR_QUOTA_PERCENT: i64 = 90;
 /// How late a backup may be before BackupHealthy becomes false.
 const BACKUP_GRACE_HOURS: i64 = 1;
 
@@ -93,16 +93,17 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
     let previous = observed.previous_status.members.iter().find(|m| m.name == member.name);
     // Keep `since` while a member moves between failing states. Reset it after a successful repair, so that the member
     // has time to become ready before it is replaced.
-    let still_fails = damage_reason(state).is_some()
+    let is_still_failing = damage_reason(state).is_some()
         || (state == MemberState::Unhealthy && lacks_storage_report(member));
     let since = previous
         .filter(|previous| {
-            previous.state == state || (still_fails && FAILING_STATES.contains(&previous.state))
+            previous.state == state
+                || (is_still_failing && FAILING_STATES.contains(&previous.state))
         })
         .and_then(|previous| previous.since.clone())
         // Restart the timer if the clock has jumped back.
         .filter(|since| since.0 <= context.now)
-        .or(Some(Time(to_seconds(context.now))));
+        .or(Some(Time(truncate_to_seconds(context.now))));
     let role = match (response, listed) {
         (Some(response), _) if response.is_learner => MemberRole::Learner,
         (Some(response), _) if response.leader_id == response.member_id => MemberRole::Leader,
@@ -224,7 +225,7 @@ fn operation(context: &Context<'_>, why: &Explanation) -> Option<OperationStatus
     let started_at = previous
         .filter(|previous| previous.operation == *operation && previous.member == *member)
         .and_then(|previous| previous.started_at.clone())
-        .or(Some(Time(to_seconds(context.now))));
+        .or(Some(Time(truncate_to_seconds(context.now))));
     Some(OperationStatus {
         operation: (*operation).to_owned(),
         step: why.text.clone(),
@@ -331,7 +332,7 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
     // Between the rolling restarts that enable TLS, all members are briefly up to date.
     let is_enabling_tls = matches!(spec.tls.peer.mode, TlsMode::Allowed | TlsMode::Preferred);
     if (outdated.is_some() && !is_operator_upgrade_rollout(observed)) || is_enabling_tls {
-        if !window_is_open(&spec.maintenance.window, context.now) {
+        if !is_window_open(&spec.maintenance.window, context.now) {
             let message = "members restart in the next maintenance window";
             return Readiness::ready(reasons::UPDATE_DEFERRED, message);
         }
@@ -401,7 +402,7 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
             }
         }
         ClusterHealth::Unreachable => {
-            ConditionDraft::unknown(reasons::UNREACHABLE, UNREACHABLE_TEXT)
+            ConditionDraft::unknown(reasons::UNREACHABLE, UNREACHABLE_MESSAGE)
         }
         ClusterHealth::SplitBrain => ConditionDraft::unknown(
             reasons::SPLIT_BRAIN_SUSPECTED,
@@ -573,7 +574,7 @@ fn all_members_updated(context: &Context<'_>) -> ConditionDraft {
     } else {
         let mut message = format!("outdated members: {}", outdated.join(", "));
         if is_rollout_deferred(context.observed) {
-            message = format!("{message}; {ROLLOUT_DEFERRED_TEXT}");
+            message = format!("{message}; {ROLLOUT_DEFERRED_MESSAGE}");
         }
         ConditionDraft::new(false, reasons::MEMBERS_OUTDATED, message)
     }
@@ -638,7 +639,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
         );
     }
     match &status.capacity {
-        Some(capacity) if capacity.quota_used_percent >= QUOTA_NEAR_PERCENT => ConditionDraft::new(
+        Some(capacity) if capacity.quota_used_percent >= NEAR_QUOTA_PERCENT => ConditionDraft::new(
             false,
             reasons::NEAR_QUOTA,
             format!("{} % of the quota is used", capacity.quota_used_percent),
@@ -715,14 +716,16 @@ fn certificates_ready(context: &Context<'_>) -> ConditionDraft {
     let tls = &context.spec.tls;
     let renew_before = tls.renew_before.or(Duration::MAX).min(tls.duration.or(Duration::MAX) / 3);
     match certificates.next_expiry {
-        Some(end) if end < context.now + MAX_EXPIRY_WARNING.min(renew_before / 2) => {
+        Some(expiry) if expiry < context.now + MAX_EXPIRY_WARNING.min(renew_before / 2) => {
             ConditionDraft::new(
                 false,
                 reasons::RENEWAL_FAILED,
-                format!("a certificate expires at {end}"),
+                format!("a certificate expires at {expiry}"),
             )
         }
-        Some(end) => ConditionDraft::as_expected(format!("the next certificate expires at {end}")),
+        Some(expiry) => {
+            ConditionDraft::as_expected(format!("the next certificate expires at {expiry}"))
+        }
         None => ConditionDraft::as_expected("the certificates are valid"),
     }
 }

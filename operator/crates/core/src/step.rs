@@ -9,18 +9,18 @@ use metastore_operator_api::{ClusterSpec, ClusterStatus};
 use crate::action::{Action, TaskStep};
 use crate::classify::{ClusterHealth, classify};
 use crate::observation::{Identity, Observation};
-use crate::rejection::rejection;
+use crate::rejection::spec_rejection;
 
 /// Requeue interval while an operation is in progress.
 const BUSY_INTERVAL: Duration = Duration::from_secs(2);
 /// Requeue interval while waiting for a user or a timer.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Reported while the Pods are ready but no member responds to the operator.
-pub(crate) const UNREACHABLE_TEXT: &str = "members are ready, but the operator cannot reach any: check its network access and certificate";
+pub(crate) const UNREACHABLE_MESSAGE: &str = "members are ready, but the operator cannot reach any: check its network access and certificate";
 /// Fallback if `unhealthyAfter` is not a valid duration.
-const UNHEALTHY_AFTER: Duration = Duration::from_secs(300);
+const DEFAULT_UNHEALTHY_AFTER: Duration = Duration::from_secs(300);
 /// Fallback if `learnerStuckAfter` is not a valid duration.
-const LEARNER_STUCK_AFTER: Duration = Duration::from_secs(3600);
+const DEFAULT_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The next action, and the new status.
 #[derive(Clone, Debug, PartialEq)]
@@ -59,7 +59,7 @@ impl<'a> Context<'a> {
             identity: observed.identity.as_ref().unwrap_or(&EMPTY),
             now,
             health: classify(observed),
-            rejection: rejection(spec, observed),
+            rejection: spec_rejection(spec, observed),
         }
     }
 
@@ -71,13 +71,13 @@ impl<'a> Context<'a> {
     /// How long a member may be unhealthy before it is replaced.
     pub(crate) fn unhealthy_after(&self) -> Duration {
         let policy = &self.spec.recovery.member_replacement;
-        policy.unhealthy_after.or(UNHEALTHY_AFTER)
+        policy.unhealthy_after.or(DEFAULT_UNHEALTHY_AFTER)
     }
 
     /// How long a member may take to catch up.
     pub(crate) fn catch_up_timeout(&self) -> Duration {
         let policy = &self.spec.recovery.member_replacement;
-        policy.learner_stuck_after.or(LEARNER_STUCK_AFTER)
+        policy.learner_stuck_after.or(DEFAULT_CATCH_UP_TIMEOUT)
     }
 }
 

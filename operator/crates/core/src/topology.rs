@@ -94,8 +94,8 @@ pub(crate) fn can_rebalance(context: &Context<'_>, domain: &FailureDomain<'_>) -
         HOSTNAME => Some(&node.name),
         key => node.labels.get(key),
     });
-    let mut loads = values.map(|value| voters_in(context.observed, domain.key, value).len());
-    loads.any(|load| load + 1 < domain.members.len())
+    let mut voter_counts = values.map(|value| voters_in(context.observed, domain.key, value).len());
+    voter_counts.any(|count| count + 1 < domain.members.len())
 }
 
 /// Whether some node could host one more voter without then hosting a quorum.

@@ -159,15 +159,16 @@ fn change_permissions(
         *merged = merged.union(*access);
     }
     for (range, access) in &ranges {
-        let same: Vec<_> = current.iter().filter(|(known, _)| known == *range).collect();
-        if matches!(same.as_slice(), [(_, known)] if known == access) {
+        let same_range: Vec<_> = current.iter().filter(|(granted, _)| granted == *range).collect();
+        if matches!(same_range.as_slice(), [(_, granted)] if granted == access) {
             continue;
         }
         // A grant only overwrites the first permission with the same key. To change a later permission with that key,
         // revoke it and then grant it again.
         let first = current.iter().find(|((key, _), _)| *key == range.0);
-        let is_replaced = same.len() == 1 && first.is_some_and(|(known, _)| known == *range);
-        if !same.is_empty() && !is_replaced {
+        let is_replaced =
+            same_range.len() == 1 && first.is_some_and(|(granted, _)| granted == *range);
+        if !same_range.is_empty() && !is_replaced {
             changes.push(UserChange::Revoke((*range).clone()));
         }
         changes.push(UserChange::Grant((*range).clone(), *access));

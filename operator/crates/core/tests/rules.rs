@@ -110,7 +110,7 @@ fn fail(observed: &mut Observation, id: usize) {
     member.pod.as_mut().unwrap().is_ready = false;
 }
 
-fn unhealthy_for(observed: &mut Observation, name: &str, seconds: u64) {
+fn set_unhealthy_for(observed: &mut Observation, name: &str, seconds: u64) {
     set_state_for(observed, name, MemberState::Unhealthy, seconds);
 }
 
@@ -132,7 +132,7 @@ fn condition_of(decision: &Decision, kind: &str) -> (String, String) {
 /// The operator compacted the full store a minute ago, and nothing has changed since.
 fn set_recently_compacted(observed: &mut Observation) {
     let identity = observed.identity.as_mut().unwrap();
-    identity.reclaim_started = Some(ago(60));
+    identity.reclaim_started_at = Some(ago(60));
     identity.compacted_revision = 100;
 }
 
@@ -235,7 +235,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
         (
             |_, observed| {
                 observed.bootstrap_artifact = Some(Ok("n/c/7/old.db".into()));
-                observed.identity.as_mut().unwrap().restored = Some(String::new());
+                observed.identity.as_mut().unwrap().restored_from = Some(String::new());
             },
             "InvalidSpec",
             "To restore n/c/7/old.db instead",
@@ -457,7 +457,7 @@ fn single_member_gets_time_to_reset_the_password() {
 fn ready_but_unreachable_member_is_not_replaced() {
     let (spec, mut observed) = healthy(3);
     observed.members[2].probe = Probe::Failed("no route".into());
-    unhealthy_for(&mut observed, "m3", 86_400);
+    set_unhealthy_for(&mut observed, "m3", 86_400);
     assert!(is_wait(&decide(&spec, &observed, now())));
 }
 
@@ -512,19 +512,19 @@ fn cluster_does_not_bootstrap_over_existing_volumes() {
         Action::CreateIdentity { seed: "c-fresh".into() }
     );
     observed.unlabelled_members = vec!["c-x7k2m".into(), "c-z4d9w".into()];
-    let assert_advice = |observed: &Observation| {
+    let assert_hint = |observed: &Observation| {
         let decision = decide(&spec, observed, now());
         assert!(is_wait(&decision), "{:?}", decision.action);
         for claim in ["c-x7k2m-data", "c-z4d9w-data"] {
-            let advice = format!("kubectl label pvc {claim} ");
-            assert!(decision.why.contains(&advice), "{}", decision.why);
+            let hint = format!("kubectl label pvc {claim} ");
+            assert!(decision.why.contains(&hint), "{}", decision.why);
         }
     };
-    assert_advice(&observed);
+    assert_hint(&observed);
     // One PVC has been relabeled, and only its member is running.
     observed.members = vec![member(1)];
     fail(&mut observed, 1);
-    assert_advice(&observed);
+    assert_hint(&observed);
     observed.members = vec![member(1)];
     let adopt = Action::AdoptIdentity { cluster_id: 7 };
     assert_eq!(decide(&spec, &observed, now()).action, adopt);
@@ -606,8 +606,8 @@ fn quorum_loss_triggers_no_automatic_recovery() {
     let (spec, mut observed) = healthy(3);
     fail(&mut observed, 2);
     fail(&mut observed, 3);
-    unhealthy_for(&mut observed, "m2", 100_000);
-    unhealthy_for(&mut observed, "m3", 100_000);
+    set_unhealthy_for(&mut observed, "m2", 100_000);
+    set_unhealthy_for(&mut observed, "m3", 100_000);
     observed.member_list = None;
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision), "{:?}", decision.action);
@@ -615,7 +615,7 @@ fn quorum_loss_triggers_no_automatic_recovery() {
 }
 
 #[test]
-fn the_status_explains_an_identity_without_volumes() {
+fn status_reports_the_loss_of_all_volumes() {
     let (spec, mut observed) = healthy(3);
     observed.members.clear();
     observed.member_list = None;
@@ -630,7 +630,7 @@ fn the_status_explains_an_identity_without_volumes() {
 
 fn task(spec: TaskSpec) -> TaskObservation {
     TaskObservation {
-        created: None,
+        created_at: None,
         job: JobState::Missing,
         uid: String::new(),
         name: "t".into(),
@@ -673,15 +673,15 @@ fn quorum_recovery_rejects_a_learner_even_if_no_voter_responds() {
 }
 
 #[test]
-fn quorum_recovery_requires_consent_with_the_cluster_id() {
+fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
     let (spec, mut observed) = healthy(3);
     fail(&mut observed, 2);
     fail(&mut observed, 3);
     observed.member_list = None;
-    let recover = |consent: &str, survivor: &str| {
+    let recover = |cluster_id: &str, survivor: &str| {
         task(TaskSpec {
             recover_quorum: Some(RecoverQuorumTask {
-                accept_data_loss: consent.into(),
+                accept_data_loss: cluster_id.into(),
                 survivor: survivor.into(),
             }),
             ..TaskSpec::default()
@@ -695,8 +695,8 @@ fn quorum_recovery_requires_consent_with_the_cluster_id() {
             response.raft_index = 10 - response.member_id;
         }
     }
-    for (consent, survivor) in [("8", "m1"), ("7", "m9"), ("7", "m4"), ("7", "m5")] {
-        observed.tasks = vec![recover(consent, survivor)];
+    for (cluster_id, survivor) in [("8", "m1"), ("7", "m9"), ("7", "m4"), ("7", "m5")] {
+        observed.tasks = vec![recover(cluster_id, survivor)];
         let decision = decide(&spec, &observed, now());
         assert!(
             matches!(
@@ -720,7 +720,7 @@ fn quorum_recovery_requires_consent_with_the_cluster_id() {
         Action::UpdateIdentity(IdentityChange::SetSurvivor(Some("m1".into())))
     );
     // All other members are stopped before the survivor forces a new cluster.
-    observed.identity.as_mut().unwrap().recovering = Some("m1".into());
+    observed.identity.as_mut().unwrap().survivor = Some("m1".into());
     assert_eq!(
         decide(&spec, &observed, now()).action,
         Action::Scale { name: "m2".into(), replicas: 0 }
@@ -915,7 +915,7 @@ fn alarm_for_an_unknown_member_is_not_disarmed() {
 fn replacements_are_rate_limited_per_hour() {
     let (spec, mut observed) = healthy(3);
     fail(&mut observed, 3);
-    unhealthy_for(&mut observed, "m3", 1000);
+    set_unhealthy_for(&mut observed, "m3", 1000);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision), "{:?}", decision.action);
@@ -940,7 +940,7 @@ fn with_new_template(waiting_reason: &str, seconds: u64) -> (ClusterSpec, Observ
     let pod = observed.members[0].pod.as_mut().unwrap();
     pod.node = Some("node-1".into());
     pod.waiting_reason = Some(waiting_reason.into());
-    unhealthy_for(&mut observed, "m1", seconds);
+    set_unhealthy_for(&mut observed, "m1", seconds);
     observed.previous_status.operation = Some(OperationStatus {
         operation: "RollingUpdate".into(),
         member: Some("m1".into()),
@@ -1012,7 +1012,7 @@ fn unschedulable_pod_has_a_longer_rollback_timeout() {
 fn member_is_not_replaced_when_its_pod_cannot_start() {
     let (spec, mut observed) = healthy(3);
     fail(&mut observed, 3);
-    unhealthy_for(&mut observed, "m3", 3600);
+    set_unhealthy_for(&mut observed, "m3", 3600);
     for reason in ["ErrImagePull", "RegistryUnavailable", "SignatureValidationFailed"] {
         let pod = observed.members[2].pod.as_mut().unwrap();
         pod.waiting_reason = Some(format!("{reason}: metastore:0.1.0"));
@@ -1020,7 +1020,7 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
         assert!(is_wait(&decision), "{reason}: {decision:?}");
     }
     observed.members[2].pod = None;
-    observed.members[2].rejection = Some("pods \"m3-0\" is forbidden: exceeded quota".into());
+    observed.members[2].pod_error = Some("pods \"m3-0\" is forbidden: exceeded quota".into());
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision), "{decision:?}");
     let mut conditions = decision.status.conditions.iter();
@@ -1041,7 +1041,7 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
 fn briefly_unavailable_member_is_not_replaced() {
     let (spec, mut observed) = healthy(3);
     fail(&mut observed, 3);
-    unhealthy_for(&mut observed, "m3", 60);
+    set_unhealthy_for(&mut observed, "m3", 60);
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision), "{:?}", decision.action);
     assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "MemberDown".into()));
@@ -1053,7 +1053,7 @@ fn briefly_unavailable_member_is_not_replaced() {
 fn member_is_not_replaced_while_replacement_is_disabled_or_paused() {
     let (mut spec, mut observed) = healthy(3);
     fail(&mut observed, 3);
-    unhealthy_for(&mut observed, "m3", 86_400);
+    set_unhealthy_for(&mut observed, "m3", 86_400);
     let start_replacement = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m3".into()));
     assert_eq!(decide(&spec, &observed, now()).action, start_replacement);
     spec.recovery.member_replacement.enabled = false;
@@ -1069,14 +1069,14 @@ fn member_is_not_replaced_while_replacement_is_disabled_or_paused() {
 }
 
 /// A cluster in which m3 has been slow for `seconds`.
-fn slow_for(seconds: u64) -> (ClusterSpec, Observation) {
+fn with_slow_member(seconds: u64) -> (ClusterSpec, Observation) {
     let (spec, mut observed) = healthy(3);
-    respond_slowly(&mut observed, 3);
+    make_slow(&mut observed, 3);
     set_state_for(&mut observed, "m3", MemberState::Slow, seconds);
     (spec, observed)
 }
 
-fn respond_slowly(observed: &mut Observation, id: usize) {
+fn make_slow(observed: &mut Observation, id: usize) {
     let Probe::Responded(response) = &mut observed.members[id - 1].probe else {
         panic!("expected a probe response");
     };
@@ -1084,8 +1084,8 @@ fn respond_slowly(observed: &mut Observation, id: usize) {
 }
 
 #[test]
-fn persistently_slow_member_is_replaced_by_adding_first() {
-    let (spec, mut observed) = slow_for(1801);
+fn persistently_slow_member_gets_a_replacement_before_removal() {
+    let (spec, mut observed) = with_slow_member(1801);
     let start_replacement = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m3".into()));
     let decision = decide(&spec, &observed, now());
     assert_eq!(decision.action, start_replacement);
@@ -1096,7 +1096,7 @@ fn persistently_slow_member_is_replaced_by_adding_first() {
     let mark_replacing =
         Action::UpdateIdentity(IdentityChange::SetReplacedMember(Some("m3".into())));
     assert_eq!(decide(&spec, &observed, now()).action, mark_replacing);
-    observed.identity.as_mut().unwrap().replacing = Some("m3".into());
+    observed.identity.as_mut().unwrap().member_to_replace = Some("m3".into());
     let add_member = IdentityChange::SetPendingMember(Some("c-fresh".into()));
     assert_eq!(decide(&spec, &observed, now()).action, Action::UpdateIdentity(add_member));
 
@@ -1130,7 +1130,7 @@ fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
     }
     // The leader goes last.
     assert_eq!(decide(&spec, &observed, now()).action, replacing(Some("m2")));
-    observed.identity.as_mut().unwrap().replacing = Some("gone".into());
+    observed.identity.as_mut().unwrap().member_to_replace = Some("gone".into());
     assert_eq!(decide(&spec, &observed, now()).action, replacing(None));
 }
 
@@ -1138,7 +1138,7 @@ fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
 fn pending_member_is_removed_when_its_storage_class_is_reverted() {
     let (mut spec, mut observed) = healthy(3);
     let identity = observed.identity.as_mut().unwrap();
-    (identity.replacing, identity.pending) = (Some("m2".into()), Some("m4".into()));
+    (identity.member_to_replace, identity.pending_member) = (Some("m2".into()), Some("m4".into()));
     let mut is_abandoned = |desired: Option<&str>, has_default_class| {
         let mut observed = observed.clone();
         let learner = ListedMember { name: String::new(), is_learner: true, ..listed(4) };
@@ -1181,25 +1181,25 @@ fn slow_member_is_kept_unless_it_is_clearly_at_fault() {
         assert!(is_wait(&decision), "{why}: {:?}", decision.action);
         decision
     };
-    let (spec, observed) = slow_for(1799);
+    let (spec, observed) = with_slow_member(1799);
     assert_waits(&spec, &observed, "not slow for long enough");
-    let (spec, observed) = slow_for(200);
+    let (spec, observed) = with_slow_member(200);
     let decision = assert_waits(&spec, &observed, "only briefly slow");
     assert_eq!(condition_of(&decision, "Degraded").0, "False");
 
-    let (spec, mut observed) = slow_for(2000);
-    respond_slowly(&mut observed, 1);
+    let (spec, mut observed) = with_slow_member(2000);
+    make_slow(&mut observed, 1);
     assert_waits(&spec, &observed, "another member is slow too");
 
-    let (spec, mut observed) = slow_for(2000);
+    let (spec, mut observed) = with_slow_member(2000);
     fail(&mut observed, 1);
     assert_waits(&spec, &observed, "another member is down");
 
-    let (spec, mut observed) = slow_for(2000);
+    let (spec, mut observed) = with_slow_member(2000);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     assert_waits(&spec, &observed, "the hourly limit is reached");
 
-    let (mut spec, observed) = slow_for(2000);
+    let (mut spec, observed) = with_slow_member(2000);
     spec.recovery.member_replacement.slow_after = "0s".into();
     assert_waits(&spec, &observed, "slowAfter is disabled");
 
@@ -1209,7 +1209,7 @@ fn slow_member_is_kept_unless_it_is_clearly_at_fault() {
     assert_eq!(condition_of(&decision, "Degraded").0, "False");
 
     let (spec, mut observed) = healthy(1);
-    respond_slowly(&mut observed, 1);
+    make_slow(&mut observed, 1);
     set_state_for(&mut observed, "m1", MemberState::Slow, 2000);
     assert_waits(&spec, &observed, "there is no other member to compare with");
 }
@@ -1218,7 +1218,7 @@ fn slow_member_is_kept_unless_it_is_clearly_at_fault() {
 fn move_leader_task_without_a_target_transfers_once() {
     let (spec, mut observed) = healthy(3);
     observed.tasks = vec![TaskObservation {
-        created: None,
+        created_at: None,
         job: JobState::Missing,
         uid: String::new(),
         name: "t".into(),
@@ -1303,10 +1303,10 @@ fn external_changes_to_a_member_are_reverted() {
     observed.member_list = None;
     assert_eq!(decide(&spec, &observed, now()).action, rewrite);
     // The member's StatefulSet has been scaled.
-    for (is_fenced, found, desired) in [(false, 0, 1), (false, 2, 1), (true, 1, 0)] {
+    for (is_fenced, actual, desired) in [(false, 0, 1), (false, 2, 1), (true, 1, 0)] {
         let (spec, mut observed) = healthy(3);
         observed.members[1].is_fenced = is_fenced;
-        observed.members[1].desired_replicas = found;
+        observed.members[1].desired_replicas = actual;
         let scaled = Action::Scale { name: "m2".into(), replicas: desired };
         assert_eq!(decide(&spec, &observed, now()).action, scaled);
     }
@@ -1501,11 +1501,11 @@ fn task_replaces_an_unhealthy_member() {
         other => panic!("{other:?}"),
     };
     fail(&mut observed, 3);
-    unhealthy_for(&mut observed, "m3", 30);
+    set_unhealthy_for(&mut observed, "m3", 30);
     observed.tasks = vec![replace("m3")];
     assert!(is_wait(&decide(&spec, &observed, now())), "the member may just be restarting");
     observed.previous_status.members.clear();
-    unhealthy_for(&mut observed, "m3", 90);
+    set_unhealthy_for(&mut observed, "m3", 90);
     assert_eq!(step_of(decide(&spec, &observed, now())), TaskStep::Begin);
     observed.tasks[0].status.phase = JobPhase::Running;
     let name = "m3".to_owned();
@@ -1554,7 +1554,7 @@ fn defrag_runs_on_one_member_at_a_time_and_is_rate_limited() {
 
 #[test]
 fn member_that_has_started_never_rejoins() {
-    let run_only =
+    let require_data =
         Action::SetStartMode { name: "m3".into(), start: StartMode::Run, member_id: Some(3) };
     let joining = || {
         let (spec, mut observed) = healthy(3);
@@ -1564,21 +1564,21 @@ fn member_that_has_started_never_rejoins() {
         (spec, observed)
     };
     let (spec, mut observed) = joining();
-    assert_eq!(decide(&spec, &observed, now()).action, run_only);
+    assert_eq!(decide(&spec, &observed, now()).action, require_data);
     // The member responds, but there is no quorum to list members. It could lose its volume before the quorum returns.
     observed.member_list = None;
-    assert_eq!(decide(&spec, &observed, now()).action, run_only);
+    assert_eq!(decide(&spec, &observed, now()).action, require_data);
     // The member responds, and its name is not in the list yet.
     let (spec, mut observed) = joining();
     observed.member_list.as_mut().unwrap()[2].name = String::new();
-    assert_eq!(decide(&spec, &observed, now()).action, run_only);
+    assert_eq!(decide(&spec, &observed, now()).action, require_data);
     // The member is unresponsive, but the member list has its name.
     let (spec, mut observed) = joining();
     fail(&mut observed, 3);
-    assert_eq!(decide(&spec, &observed, now()).action, run_only);
+    assert_eq!(decide(&spec, &observed, now()).action, require_data);
     // The member has never started.
     observed.member_list.as_mut().unwrap()[2].name = String::new();
-    assert_ne!(decide(&spec, &observed, now()).action, run_only);
+    assert_ne!(decide(&spec, &observed, now()).action, require_data);
 }
 
 /// m4 was added and its node is lost: it does not respond, and its Pod status is stale.
@@ -1592,18 +1592,18 @@ fn with_new_member(
     new.probe = Probe::Failed("no response".into());
     new.pod.as_mut().unwrap().is_ready = false;
     new.pod.as_mut().unwrap().node_unresponsive_since = node_unresponsive_since;
-    let mut in_list = listed(4);
-    in_list.is_learner = true;
+    let mut entry = listed(4);
+    entry.is_learner = true;
     if !has_started {
         new.phase = MemberPhase::Joining;
         new.recorded_id = None;
         new.join_list =
             (1..=4).map(|id| (format!("m{id}"), listed(id).peer_urls[0].clone())).collect();
-        in_list.name = String::new();
-        observed.identity.as_mut().unwrap().pending = Some("m4".into());
+        entry.name = String::new();
+        observed.identity.as_mut().unwrap().pending_member = Some("m4".into());
     }
     observed.members.push(new);
-    observed.member_list.as_mut().unwrap().push(in_list);
+    observed.member_list.as_mut().unwrap().push(entry);
     (spec, observed)
 }
 
@@ -1727,16 +1727,16 @@ fn pending_learner_blocks_rollouts_but_not_certificates_or_volumes() {
         renewal.stale_objects = vec!["Secret/c-server-tls".into()];
         assert_eq!(decide(&spec, &renewal, now()).action, Action::ApplySharedObjects);
 
-        let mut growth = observed.clone();
-        growth.desired_storage_bytes = 20 << 30;
+        let mut expanding = observed.clone();
+        expanding.desired_storage_bytes = 20 << 30;
         for name in ["m1", "m2", "m3", "m4"] {
             let expansion = Action::ExpandVolume { name: name.into(), bytes: 20 << 30 };
-            assert_eq!(decide(&spec, &growth, now()).action, expansion);
-            let mut members = growth.members.iter_mut();
+            assert_eq!(decide(&spec, &expanding, now()).action, expansion);
+            let mut members = expanding.members.iter_mut();
             let member = members.find(|member| member.name == name).unwrap();
             member.claim.as_mut().unwrap().requested_bytes = 20 << 30;
         }
-        assert_eq!(decide(&spec, &growth, now()).action, waiting.action);
+        assert_eq!(decide(&spec, &expanding, now()).action, waiting.action);
 
         // The new template may be why the new member is not starting, so no other member gets it.
         let mut rollout = observed.clone();
@@ -1760,7 +1760,7 @@ fn learner_is_promoted_at_90_percent_of_the_log() {
 fn rate_limited_replacement_does_not_block_volume_expansion() {
     let (spec, mut observed) = healthy(3);
     fail(&mut observed, 3);
-    unhealthy_for(&mut observed, "m3", 1000);
+    set_unhealthy_for(&mut observed, "m3", 1000);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     assert!(is_wait(&decide(&spec, &observed, now())));
     observed.desired_storage_bytes = 20 << 30;
@@ -1903,8 +1903,8 @@ fn quota_increase_waits_for_volume_expansion() {
         (Some("8Gi"), Some("40Gi"), 5, None),
         (None, Some("40Gi"), 10, None),
     ] {
-        let found = quota(good, desired, volume_gib);
-        assert_eq!(found.as_deref(), expected, "{desired:?} on {volume_gib} Gi");
+        let actual = quota(good, desired, volume_gib);
+        assert_eq!(actual.as_deref(), expected, "{desired:?} on {volume_gib} Gi");
     }
 }
 
@@ -1917,8 +1917,9 @@ fn members_without_an_identity_accept_plaintext_and_tls() {
     };
     let new = SpecContext::default();
     assert_eq!(mode(&new), TlsMode::Required);
-    let left = SpecContext { claims: vec![ClaimObservation::default()], ..SpecContext::default() };
-    assert_eq!(mode(&left), TlsMode::Preferred);
+    let volumes_only =
+        SpecContext { claims: vec![ClaimObservation::default()], ..SpecContext::default() };
+    assert_eq!(mode(&volumes_only), TlsMode::Preferred);
 }
 
 /// A cluster that is scaling out to three members, whose last member is a learner.
@@ -1963,7 +1964,7 @@ fn unresponsive_learner_does_not_block_auto_grow() {
 }
 
 #[test]
-fn corrupt_learner_of_a_single_voter_is_fenced_and_removed() {
+fn corrupt_learner_is_fenced_and_removed_in_a_single_voter_cluster() {
     let (spec, mut observed) = with_learner(2);
     let alarm = Alarm { member_id: 2, kind: AlarmKind::Corrupt };
     observed.alarms = vec![alarm];

@@ -49,19 +49,19 @@ impl JobBuilder<'_> {
         cluster: &Cluster<'_>,
         member: &str,
     ) -> Job {
-        let mut access = PodAccess::to_source(self.pods, target);
+        let mut access = PodAccess::for_source(self.pods, target);
         access.add_cluster(cluster, &cluster.client_url(member));
         self.build(name, "backup", Some(cluster.name), access)
     }
 
     /// Builds the Job that restores a backup in scratch space and checks it against the hash of the live data.
     pub fn verify(&self, name: &str, source: &RestoreSource) -> Job {
-        self.build(name, "verify", None, PodAccess::to_source(self.pods, source))
+        self.build(name, "verify", None, PodAccess::for_source(self.pods, source))
     }
 
     /// Builds the Job that deletes a backup's snapshot file (the artifact) and manifest.
     pub fn delete(&self, name: &str, source: &RestoreSource) -> Job {
-        self.build(name, "delete", None, PodAccess::to_source(self.pods, source))
+        self.build(name, "delete", None, PodAccess::for_source(self.pods, source))
     }
 
     /// Builds a Job that runs the agent command `purpose`. `cluster` is the cluster that the Job connects to, if any.

@@ -298,7 +298,7 @@ fn add_anti_affinity(cluster: &Cluster<'_>, affinity: &mut Affinity) {
 /// not fit next to the restored data.
 fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: &mut PodSpec) {
     let jobs = cluster.job_pods();
-    let mut access = PodAccess::to_source(&jobs, &restore.source);
+    let mut access = PodAccess::for_source(&jobs, &restore.source);
     for (key, value) in [
         ("dataDirectory", json!(DATA_DIR)),
         ("name", json!(member)),

@@ -117,7 +117,7 @@ impl PodAccess {
     }
 
     /// Grants access to an artifact, or to a point in time in an archive.
-    pub(crate) fn to_source(pods: &JobPods, source: &RestoreSource) -> Self {
+    pub(crate) fn for_source(pods: &JobPods, source: &RestoreSource) -> Self {
         let mut access = Self::new(pods, Some(&source.store));
         access.settings["artifact"] = source.display_name().into();
         if let Some(history) = &source.history {

@@ -131,7 +131,7 @@ fn custom_anti_affinity_is_merged_with_the_default_spread() {
     let preferred = json!({"weight": 1, "podAffinityTerm": {
         "topologyKey": "rack", "labelSelector": {"matchLabels": {"app": "noisy"}},
     }});
-    let antiaffinity = |scheduling: Value| {
+    let anti_affinity = |scheduling: Value| {
         let spec = spec(json!({"scheduling": scheduling}));
         let set =
             with_cluster(&spec, |cluster| stateful_set(cluster, "a", "running", 1, None)).unwrap();
@@ -146,16 +146,16 @@ fn custom_anti_affinity_is_merged_with_the_default_spread() {
         (keys, pod["topologySpreadConstraints"].as_array().map_or(0, Vec::len))
     };
     let zone_and_node = ["topology.kubernetes.io/zone", "kubernetes.io/hostname"];
-    assert_eq!(antiaffinity(json!({})), (zone_and_node.map(String::from).to_vec(), 0));
+    assert_eq!(anti_affinity(json!({})), (zone_and_node.map(String::from).to_vec(), 0));
     let custom = json!({"podAntiAffinity": {
         "preferredDuringSchedulingIgnoredDuringExecution": [preferred],
     }});
     assert_eq!(
-        antiaffinity(json!({"affinity": custom, "topologyKeys": ["kubernetes.io/hostname"]})),
+        anti_affinity(json!({"affinity": custom, "topologyKeys": ["kubernetes.io/hostname"]})),
         (vec!["rack".to_owned(), "kubernetes.io/hostname".to_owned()], 0)
     );
-    assert_eq!(antiaffinity(json!({"spread": "Required"})), (Vec::new(), 2));
-    assert_eq!(antiaffinity(json!({"spread": "Off"})), (Vec::new(), 0));
+    assert_eq!(anti_affinity(json!({"spread": "Required"})), (Vec::new(), 2));
+    assert_eq!(anti_affinity(json!({"spread": "Off"})), (Vec::new(), 0));
 }
 
 #[test]
@@ -617,15 +617,15 @@ fn each_store_type_maps_to_an_archive_location() {
 
 #[test]
 fn archiver_lifecycle_follows_the_spec_without_member_restarts() {
-    let without = spec(json!({"hibernated": true}));
-    let archived = with_history(without.clone(), json!({"gcs": {"bucket": "b"}}));
+    let without_history = spec(json!({"hibernated": true}));
+    let archived = with_history(without_history.clone(), json!({"gcs": {"bucket": "b"}}));
     assert_eq!(
         with_cluster(&archived, template_hash).unwrap(),
-        with_cluster(&without, template_hash).unwrap()
+        with_cluster(&without_history, template_hash).unwrap()
     );
     let objects = with_cluster(&archived, |cluster| history_objects(cluster, false, ""));
     assert_eq!(objects[0]["spec"]["replicas"], 0);
-    for (spec, expected) in [(archived, 0), (without, objects.len())] {
+    for (spec, expected) in [(archived, 0), (without_history, objects.len())] {
         let obsolete = with_cluster(&spec, |cluster| {
             obsolete_objects(cluster, &history_objects(cluster, false, ""), Capabilities::default())
         });

@@ -54,7 +54,8 @@ async fn archiver_progress_causes_no_status_write() {
     tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
     let fields = json!([{"manager": names::FIELD_MANAGER, "subresource": "status", "time": Timestamp::now() + Duration::from_secs(3600)}]);
     harness.server.world.lock().other_pods.push(pod);
-    harness.server.world.lock().at("metastoreclusters/c")["metadata"]["managedFields"] = fields;
+    harness.server.world.lock().object_mut("metastoreclusters/c")["metadata"]["managedFields"] =
+        fields;
     harness.settle().await;
     let history = &harness.get("metastoreclusters/c")["status"]["history"];
     assert!(history["until"].is_string() && history["lastVerified"].is_string(), "{history}");
@@ -62,7 +63,7 @@ async fn archiver_progress_causes_no_status_write() {
 }
 
 /// A cluster in which every undo Job reports the same plan.
-async fn with_plan() -> Harness {
+async fn with_undo_plan() -> Harness {
     let harness = three_member_cluster().await;
     let plan = UndoStatus {
         revision: 77,
@@ -80,7 +81,7 @@ async fn with_plan() -> Harness {
 
 #[tokio::test]
 async fn plugin_applies_an_undo_plan_only_after_confirmation() {
-    let harness = with_plan().await;
+    let harness = with_undo_plan().await;
     let applied_undos = || {
         let specs = harness
             .paths("metastoretasks")
@@ -107,7 +108,7 @@ async fn plugin_applies_an_undo_plan_only_after_confirmation() {
 
 #[tokio::test]
 async fn operator_crashing_after_each_write_creates_one_undo_job() {
-    let harness = with_plan().await;
+    let harness = with_undo_plan().await;
     let task = json!({
         "apiVersion": "metastore.io/v1alpha1",
         "kind": "MetaStoreTask",
@@ -131,7 +132,7 @@ async fn operator_crashing_after_each_write_creates_one_undo_job() {
 fn recreate(harness: &Harness, path: &str) -> Value {
     let mut world = harness.server.world.lock();
     world.objects.retain(|path, _| !path.starts_with("jobs/"));
-    let object = world.at(path);
+    let object = world.object_mut(path);
     object["status"] = json!({"observedGeneration": -1});
     object["metadata"]["uid"] = json!("2");
     object.clone()
@@ -139,7 +140,7 @@ fn recreate(harness: &Harness, path: &str) -> Value {
 
 #[tokio::test]
 async fn restored_or_reapplied_task_does_not_run_again() {
-    let harness = with_plan().await;
+    let harness = with_undo_plan().await;
     let task = json!({
         "apiVersion": "metastore.io/v1alpha1",
         "kind": "MetaStoreTask",
@@ -152,7 +153,8 @@ async fn restored_or_reapplied_task_does_not_run_again() {
     let identity = harness.get("configmaps/c-identity");
     // In the first iteration, only the task's annotation records the earlier run. In the second, only the identity
     // ConfigMap does, as when a manifest is reapplied from Git.
-    harness.server.world.lock().at("configmaps/c-identity")["data"]["startedTasks"] = json!("[]");
+    harness.server.world.lock().object_mut("configmaps/c-identity")["data"]["startedTasks"] =
+        json!("[]");
     for _ in 0..2 {
         let task = serde_json::from_value(recreate(&harness, "metastoretasks/u")).unwrap();
         harness.settle().await;
@@ -162,8 +164,8 @@ async fn restored_or_reapplied_task_does_not_run_again() {
         assert_eq!(status["phase"], "Rejected");
         assert!(is_superset(&status["conditions"][1], &json!({"type": "Ready", "status": "True"})));
         let mut world = harness.server.world.lock();
-        *world.at("configmaps/c-identity") = identity.clone();
-        world.at("metastoretasks/u")["metadata"]["annotations"] = json!({});
+        *world.object_mut("configmaps/c-identity") = identity.clone();
+        world.object_mut("metastoretasks/u")["metadata"]["annotations"] = json!({});
     }
 }
 

@@ -49,7 +49,7 @@ const LIFECYCLE: &[Scenario] = &[
             let mut volumes = world.state.volumes.iter();
             let (claim, _) = volumes.find(|(_, owner)| **owner == id).unwrap();
             let path = format!("persistentvolumeclaims/{claim}");
-            world.at(&path)["status"]["phase"] = json!("Lost");
+            world.object_mut(&path)["status"]["phase"] = json!("Lost");
         },
         is_done: |world| {
             let is_lost = |claim: &Value| claim["status"]["phase"] == "Lost";
@@ -199,7 +199,7 @@ pub(super) fn is_restored(world: &World) -> bool {
 }
 
 pub(super) fn spec(world: &mut World) -> &mut Value {
-    &mut world.at("metastoreclusters/c")["spec"]
+    &mut world.object_mut("metastoreclusters/c")["spec"]
 }
 
 pub(super) fn has_voters(world: &World, count: usize) -> bool {
@@ -233,7 +233,7 @@ impl Scenario {
     fn begin(&self, harness: &Harness) {
         let mut world = harness.server.world.lock();
         (self.trigger)(&mut world);
-        let cluster = world.at("metastoreclusters/c");
+        let cluster = world.object_mut("metastoreclusters/c");
         let generation = cluster["metadata"]["generation"].as_i64().unwrap();
         cluster["metadata"]["generation"] = json!(generation + 1);
         harness.server.simulate(&mut world);
@@ -392,7 +392,7 @@ async fn alarms_are_reported_when_they_cannot_be_listed() {
 }
 
 /// A cluster with a `defrag` task.
-async fn with_defragmentation() -> Harness {
+async fn with_defrag_task() -> Harness {
     let harness = three_member_cluster().await;
     let task = json!({
         "apiVersion": "metastore.io/v1alpha1",
@@ -406,7 +406,7 @@ async fn with_defragmentation() -> Harness {
 
 #[tokio::test]
 async fn failing_long_running_call_backs_off() {
-    let harness = with_defragmentation().await;
+    let harness = with_defrag_task().await;
     harness.server.world.lock().failing_rpc = Some("Defragment");
     let mut failures = 0;
     for _ in 0..20 {
@@ -420,7 +420,7 @@ async fn failing_long_running_call_backs_off() {
 /// Defragmentation can outlast a pass. The operator sends one request and keeps reconciling meanwhile.
 #[tokio::test]
 async fn long_running_call_is_sent_once_and_polled() {
-    let harness = with_defragmentation().await;
+    let harness = with_defrag_task().await;
     harness.server.world.lock().hanging_rpc = Some("Defragment");
     for _ in 0..5 {
         assert!(harness.pass().await);
@@ -432,7 +432,7 @@ async fn long_running_call_is_sent_once_and_polled() {
         let mut volumes = world.state.volumes.iter();
         let (claim, _) = volumes.find(|(_, owner)| **owner == id).unwrap();
         let path = format!("persistentvolumeclaims/{claim}");
-        world.at(&path)["status"]["phase"] = json!("Lost");
+        world.object_mut(&path)["status"]["phase"] = json!("Lost");
         id
     };
     for _ in 0..MAX_PASSES {
@@ -513,7 +513,7 @@ async fn recreating_a_cluster_resets_backoff() {
     harness.server.faults.lock().always_reject = None;
     harness.pass().await;
     assert!(harness.get("services/c-read").is_null(), "the retry is delayed by backoff");
-    harness.server.world.lock().at("metastoreclusters/c")["metadata"]["uid"] = json!("new");
+    harness.server.world.lock().object_mut("metastoreclusters/c")["metadata"]["uid"] = json!("new");
     harness.pass().await;
     assert!(!harness.get("services/c-read").is_null());
 }

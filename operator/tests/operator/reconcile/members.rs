@@ -141,8 +141,8 @@ async fn serve(
     let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
     let token = request.headers().get("token").cloned();
     let body = axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES).await.unwrap();
-    let is_slow = server.world.lock().hanging_rpc == Some(method.as_str());
-    if is_slow {
+    let should_hang = server.world.lock().hanging_rpc == Some(method.as_str());
+    if should_hang {
         *server.hanging_calls.lock() += 1;
         std::future::pending::<()>().await;
     }
@@ -168,7 +168,7 @@ async fn serve(
         (result, change)
     };
     if let Some(change) = change
-        && server.crashes_after_change(change)
+        && server.record_change(change)
     {
         std::future::pending::<()>().await;
     }

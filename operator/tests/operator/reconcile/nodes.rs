@@ -23,7 +23,7 @@ async fn members_with_local_volumes_move_off_cordoned_nodes() {
         {
             let mut world = harness.server.world.lock();
             let claim = format!("persistentvolumeclaims/{}", names::claim(member));
-            world.at(&claim)["spec"]["volumeName"] = json!(member);
+            world.object_mut(&claim)["spec"]["volumeName"] = json!(member);
             let volume = json!({"metadata": {"name": member}, "spec": {"nodeAffinity": affinity}});
             world.objects.insert(format!("persistentvolumes/{member}"), volume);
         }

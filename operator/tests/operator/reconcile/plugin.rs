@@ -85,7 +85,7 @@ async fn the_plugin_shows_nodes_and_zones() {
         let node =
             json!({"metadata": {"name": "n1", "labels": {"topology.kubernetes.io/zone": "west"}}});
         world.objects.insert("nodes/n1".to_owned(), node);
-        world.at(&format!("pods/{leader}-0"))["spec"]["nodeName"] = json!("n1");
+        world.object_mut(&format!("pods/{leader}-0"))["spec"]["nodeName"] = json!("n1");
     }
     harness.pass().await;
     let text = plugin(&harness, &["status", "c"]).await;

@@ -54,7 +54,7 @@ async fn changed_root_password_is_applied() {
     run_scenario(
         &harness,
         "the password in the root Secret changes",
-        |world| world.at("secrets/c-root")["data"]["password"] = base64("another"),
+        |world| world.object_mut("secrets/c-root")["data"]["password"] = base64("another"),
         |world| world.state.auth.users["root"] == "another",
     )
     .await;
@@ -136,7 +136,7 @@ async fn cluster_recovers_from_its_volumes_and_spec() {
                 path.starts_with("persistentvolumeclaims/")
                     || path.starts_with("metastoreclusters/")
             });
-            world.at("metastoreclusters/c")["status"] = Value::Null;
+            world.object_mut("metastoreclusters/c")["status"] = Value::Null;
             spec(world)["image"]["repository"] = json!("nowhere");
         },
         |world| world.all("statefulsets").count() == 3,
@@ -256,7 +256,7 @@ async fn members_are_managed_while_the_spec_is_rejected() {
             spec(world)["maintenance"] = json!({"window": {"schedule": "never", "duration": "1h"}});
             let (claim, _) = world.state.volumes.iter().next().unwrap();
             let path = format!("persistentvolumeclaims/{claim}");
-            world.at(&path)["status"]["phase"] = json!("Lost");
+            world.object_mut(&path)["status"]["phase"] = json!("Lost");
         },
         |world| {
             let mut claims = world.all("persistentvolumeclaims");
@@ -276,10 +276,10 @@ async fn members_are_replaced_while_a_webhook_is_down() {
         &harness,
         "a drifted Service cannot be updated, and a volume is lost",
         |world| {
-            world.at("services/c-peer")["spec"]["clusterIP"] = json!("10.0.0.1");
+            world.object_mut("services/c-peer")["spec"]["clusterIP"] = json!("10.0.0.1");
             let (claim, _) = world.state.volumes.iter().next().unwrap();
             let path = format!("persistentvolumeclaims/{claim}");
-            world.at(&path)["status"]["phase"] = json!("Lost");
+            world.object_mut(&path)["status"]["phase"] = json!("Lost");
         },
         |world| {
             let mut claims = world.all("persistentvolumeclaims");
@@ -314,14 +314,15 @@ async fn members_are_replaced_while_other_objects_cannot_converge() {
         &harness,
         "a finalizer blocks the policy, a webhook mutates a Service, and a volume is lost",
         |world| {
-            world.at("networkpolicies/c")["metadata"]["finalizers"] = json!(["example.org/audit"]);
+            world.object_mut("networkpolicies/c")["metadata"]["finalizers"] =
+                json!(["example.org/audit"]);
             spec(world)["networkPolicy"] = json!({"enabled": false});
             let fields = json!({"spec": {"clusterIP": "10.0.0.1"}});
-            merge(world.at("services/c-peer"), fields.clone());
+            merge(world.object_mut("services/c-peer"), fields.clone());
             world.webhook = Some(("services/c-peer", fields));
             let (claim, _) = world.state.volumes.iter().next().unwrap();
             let path = format!("persistentvolumeclaims/{claim}");
-            world.at(&path)["status"]["phase"] = json!("Lost");
+            world.object_mut(&path)["status"]["phase"] = json!("Lost");
         },
         |world| {
             let mut claims = world.all("persistentvolumeclaims");
@@ -450,7 +451,7 @@ async fn password_removed_from_its_secret_is_restored() {
         &harness,
         "the root Secret loses its password, and the configuration changes",
         |world| {
-            world.at("secrets/c-root")["data"] = json!({"key": "eA=="});
+            world.object_mut("secrets/c-root")["data"] = json!({"key": "eA=="});
             spec(world)["config"] = json!({"logLevel": "warn"});
         },
         |world| {
@@ -469,7 +470,7 @@ async fn password_removed_from_its_secret_is_restored() {
 
 fn delete_with_data(world: &mut World) {
     spec(world)["deletion"] = json!({"policy": "Delete"});
-    let metadata = &mut world.at("metastoreclusters/c")["metadata"];
+    let metadata = &mut world.object_mut("metastoreclusters/c")["metadata"];
     metadata["finalizers"] = json!(["metastore.io/delete-data"]);
     metadata["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
 }
@@ -659,7 +660,7 @@ async fn test_restore_completes_despite_a_sidecar() {
             let mut world = harness.server.world.lock();
             world.has_sidecars = true;
             restore(&mut world);
-            world.at("metastoretasks/f")["spec"]["restoreInPlace"]["safetyBackup"] =
+            world.object_mut("metastoretasks/f")["spec"]["restoreInPlace"]["safetyBackup"] =
                 json!(safety_backup);
         }
         run_scenario(&harness, "a restore", |_| {}, |world| world.state.bootstraps == 2).await;
@@ -710,7 +711,8 @@ async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
         metadata["annotations"][names::EXPIRED_ANNOTATION] == "true"
     };
     assert!(!is_expired().await, "a backup must not expire while it is being restored");
-    harness.server.world.lock().at("metastoreclusters/c")["status"] = json!({"clusterID": "7"});
+    harness.server.world.lock().object_mut("metastoreclusters/c")["status"] =
+        json!({"clusterID": "7"});
     assert!(is_expired().await);
 }
 

@@ -47,7 +47,7 @@ impl Fixture {
     }
 
     fn edit_object(&self, path: &str, edit: impl FnOnce(&mut Value)) {
-        edit(self.harness.server.world.lock().at(path));
+        edit(self.harness.server.world.lock().object_mut(path));
     }
 
     fn ready_condition(&self) -> (Value, Value) {

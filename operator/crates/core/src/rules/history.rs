@@ -34,7 +34,7 @@ fn undo_step(
         let has_changed = is_pending || task.status.result != result;
         has_changed.then_some((TaskStep::ReportProgress(result), "reporting progress"))
     };
-    let is_overdue = task.created.is_some_and(|time| context.has_elapsed(time, START_TIMEOUT));
+    let is_overdue = task.created_at.is_some_and(|time| context.has_elapsed(time, START_TIMEOUT));
     let is_expired = undo.expires_at.as_ref().is_some_and(|time| context.now >= time.0);
     match &task.job {
         JobState::Missing if is_pending && is_expired => {

@@ -6,9 +6,9 @@ use metastore_operator_api::conditions::reasons;
 use crate::action::{Action, PASSWORD_HASH_PREFIX};
 use crate::classify::ClusterHealth;
 use crate::observation::{LoginState, MemberObservation};
-use crate::queries::{is_claim_terminating, is_repairing, leader_last};
+use crate::queries::{is_claim_terminating, is_repairing, prefer_follower};
 use crate::rules::rollout::RESTART_TIMEOUT;
-use crate::step::{Context, Scope, Step, UNREACHABLE_TEXT};
+use crate::step::{Context, Scope, Step, UNREACHABLE_MESSAGE};
 
 /// Deletes the data of a deleted cluster if the policy says so. Only that case gets a finalizer, because an
 /// unnecessary one would block namespace deletion.
@@ -63,7 +63,7 @@ pub(crate) fn freeze_split_brain(context: &Context<'_>) -> Option<Step> {
 /// that the operator's client certificate is missing.
 pub(crate) fn wait_while_unreachable(context: &Context<'_>) -> Option<Step> {
     (context.health == ClusterHealth::Unreachable)
-        .then(|| Step::hold(Scope::Cluster, UNREACHABLE_TEXT))
+        .then(|| Step::hold(Scope::Cluster, UNREACHABLE_MESSAGE))
 }
 
 /// Resets the root password from its Secret when the members reject both root and the operator. The valid passwords
@@ -98,7 +98,8 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
         Step::hold(Scope::Cluster, why)
     } else {
         let is_ready = |m: &&MemberObservation| m.pod.as_ref().is_some_and(|pod| pod.is_ready);
-        let name = leader_last(observed, observed.members.iter().filter(is_ready))?.name.clone();
+        let name =
+            prefer_follower(observed, observed.members.iter().filter(is_ready))?.name.clone();
         let why = "the members reject all logins: restarting one to reset the root password from its Secret";
         Step::act(Action::ResetRootPassword { name }, why)
     };
@@ -113,7 +114,7 @@ pub(crate) fn hibernate(context: &Context<'_>) -> Option<Step> {
     if !context.spec.hibernated || running().any(is_claim_terminating) {
         return None;
     }
-    Some(match leader_last(observed, running()) {
+    Some(match prefer_follower(observed, running()) {
         Some(member) => Step::act(Action::scale(&member.name, 0), "hibernating the cluster"),
         None => Step::idle(Scope::Cluster, "the cluster is hibernated"),
     })

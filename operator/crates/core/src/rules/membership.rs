@@ -11,20 +11,20 @@ use crate::classify::{ClusterHealth, is_healthy, list_entry_of, listed_name, obs
 use crate::damage::damage;
 use crate::observation::{ListedMember, MemberObservation, MemberPhase, Observation};
 use crate::queries::{
-    damage_forbids_removal, deletes_claims, desired_voters, entered_state_at, failure_reason,
+    damage_blocks_removal, deletes_claims, desired_voters, entered_state_at, failure_reason,
     has_lost_volume, is_being_replaced, is_catching_up, is_claim_terminating, is_learner_stuck,
     is_on_lost_node, is_pending_on_old_storage_class, is_under_replacement_limit, join_list,
-    leader_last, list_entry_named, may_remove, member_add_reason, peer_url, slow_reason,
+    list_entry_by_name, may_remove, member_add_reason, peer_url, prefer_follower, slow_reason,
     transfer_leadership, voters, with_down_reason,
 };
-use crate::schedule::window_is_open;
+use crate::schedule::is_window_open;
 use crate::step::{Context, Scope, Step};
 use crate::topology::{can_rebalance, domains_with_quorum, has_spare_node, is_volume_stranded};
 
 /// With the default `rebalanceAfter`, this caps the backoff between rebalancing attempts at a week.
 const MAX_REBALANCE_DOUBLINGS: u32 = 10;
 /// Fallback if `slowAfter` is not a valid duration.
-const SLOW_AFTER: Duration = Duration::from_secs(1800);
+const DEFAULT_SLOW_AFTER: Duration = Duration::from_secs(1800);
 
 /// Reserves a name for a new member if the cluster has too few. `start_new_member` then adds and starts it.
 pub(crate) fn add_voter(context: &Context<'_>) -> Option<Step> {
@@ -49,13 +49,13 @@ pub(crate) fn add_voter(context: &Context<'_>) -> Option<Step> {
 /// created twice.
 pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let name = context.identity.pending.as_ref()?;
+    let name = context.identity.pending_member.as_ref()?;
     let is_needed = observed.member_list.as_ref()?.len() < desired_voters(context);
     let clear_pending = |why| {
         let change = IdentityChange::SetPendingMember(None);
         Step::act(Action::UpdateIdentity(change), why)
     };
-    let step = match (list_entry_named(observed, name), observed.member(name)) {
+    let step = match (list_entry_by_name(observed, name), observed.member(name)) {
         // The servers reject a new member while a voter is down, so the voter must recover or be replaced first.
         (None, None) if is_needed && context.health != ClusterHealth::Healthy => return None,
         // The leftover PVC may have a different storage class, or hold a removed member's data.
@@ -84,7 +84,7 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
         (Some(listed), Some(member))
             if listed.name.is_empty() && member.phase != MemberPhase::Running =>
         {
-            await_first_start(context, listed, member)?
+            wait_for_first_start(context, listed, member)?
         }
         // If its StatefulSet is gone, `recreate_stateful_set` and `replace_failed_voter` handle that.
         (Some(_), _) => clear_pending("the new member has started"),
@@ -94,7 +94,7 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
 
 /// Waits for a member that has never started, or abandons it. Returns `None` if a voter is down, because replacing the
 /// voter must not wait for a member that may never start.
-fn await_first_start(
+fn wait_for_first_start(
     context: &Context<'_>,
     listed: &ListedMember,
     member: &MemberObservation,
@@ -174,7 +174,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
     let step = match observation_of(observed, learner) {
         _ if voters(observed).len() >= desired_voters(context) => {
             // The learner may have the only intact copy of the data.
-            if damage_forbids_removal(context, learner) {
+            if damage_blocks_removal(context, learner) {
                 return None;
             }
             remove("the learner is no longer needed")
@@ -251,8 +251,8 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
 fn is_membership_stable(context: &Context<'_>) -> bool {
     context.health == ClusterHealth::Healthy
         && voters(context.observed).len() == desired_voters(context)
-        && context.identity.replacing.is_none()
-        && context.identity.pending.is_none()
+        && context.identity.member_to_replace.is_none()
+        && context.identity.pending_member.is_none()
 }
 
 /// Replaces members whose PVCs were deleted, one at a time. Kubernetes keeps such a volume until its Pod
@@ -260,7 +260,7 @@ fn is_membership_stable(context: &Context<'_>) -> bool {
 pub(crate) fn replace_for_deleted_claim(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let leaving = observed.members.iter().filter(|m| is_claim_terminating(m));
-    let name = &leader_last(observed, leaving.filter(|_| is_membership_stable(context)))?.name;
+    let name = &prefer_follower(observed, leaving.filter(|_| is_membership_stable(context)))?.name;
     let change = IdentityChange::SetReplacedMember(Some(name.clone()));
     let why =
         format!("the volume of {name} will be deleted with its Pod: adding a new member first");
@@ -276,7 +276,7 @@ pub(crate) fn replace_for_cordoned_node(context: &Context<'_>) -> Option<Step> {
     if !may_relocate(context) || !is_membership_stable(context) || !has_spare_node(context) {
         return None;
     }
-    let name = &leader_last(
+    let name = &prefer_follower(
         observed,
         observed.members.iter().filter(|m| is_volume_stranded(observed, m)),
     )?
@@ -292,7 +292,7 @@ pub(crate) fn replace_for_cordoned_node(context: &Context<'_>) -> Option<Step> {
 /// Whether members may be moved to other nodes. The pause after a failed attempt lets tasks and restarts run.
 fn may_relocate(context: &Context<'_>) -> bool {
     let policy = &context.spec.recovery.member_replacement;
-    let abandoned = context.identity.relocation_abandoned;
+    let abandoned = context.identity.relocation_abandoned_at;
     policy.enabled
         && policy.max_per_hour > 0
         && abandoned.is_none_or(|at| context.has_elapsed(at, context.catch_up_timeout()))
@@ -302,8 +302,8 @@ fn may_relocate(context: &Context<'_>) -> bool {
 /// surplus, so `start_new_member` or `promote_learner` removes it.
 pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     let (observed, identity) = (context.observed, context.identity);
-    let name = identity.replacing.as_ref().filter(|_| identity.is_relocating)?;
-    list_entry_named(observed, name)?;
+    let name = identity.member_to_replace.as_ref().filter(|_| identity.is_relocating)?;
+    list_entry_by_name(observed, name)?;
     // Once the new member has been promoted, the old one is the one to remove.
     if voters(observed).len() >= desired_voters(context) {
         return None;
@@ -335,7 +335,7 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
         return None;
     }
     let domains = domains_with_quorum(context);
-    let attempts = context.identity.rebalances;
+    let attempts = context.identity.rebalance_attempts;
     if domains.is_empty() {
         let reset = Action::UpdateIdentity(IdentityChange::Rebalance(None));
         return attempts.map(|_| Step::act(reset, "the members are spread again"));
@@ -347,12 +347,12 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
         && attempts.is_none_or(|(count, at)| {
             context.has_elapsed(at, delay.saturating_mul(1 << count.min(MAX_REBALANCE_DOUBLINGS)))
         })
-        && window_is_open(&context.spec.maintenance.window, context.now);
+        && is_window_open(&context.spec.maintenance.window, context.now);
     if !is_due || !may_relocate(context) {
         return None;
     }
     let domain = domains.iter().find(|domain| can_rebalance(context, domain))?;
-    let name = &leader_last(observed, domain.members.iter().copied())?.name;
+    let name = &prefer_follower(observed, domain.members.iter().copied())?.name;
     let change = IdentityChange::Rebalance(Some(name.clone()));
     let why = format!("{} holds a quorum: replacing {name} with a member elsewhere", domain.value);
     Some(
@@ -366,7 +366,7 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
 pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let policy = &context.spec.recovery.member_replacement;
-    let limit = policy.slow_after.or(SLOW_AFTER);
+    let limit = policy.slow_after.or(DEFAULT_SLOW_AFTER);
     if !policy.enabled
         || limit.is_zero()
         || voters(observed).len() < 3
@@ -403,14 +403,14 @@ pub(crate) fn replace_for_storage_class(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let desired = context.spec.storage.storage_class_name.as_ref()?;
     let may_start = is_membership_stable(context)
-        && window_is_open(&context.spec.maintenance.window, context.now);
+        && is_window_open(&context.spec.maintenance.window, context.now);
     let has_other_class = |member: &&MemberObservation| {
         let claim = member.claim.as_ref();
         let class = claim.and_then(|claim| claim.storage_class.as_ref());
         class.is_some_and(|class| class != desired)
     };
     let others = observed.members.iter().filter(has_other_class);
-    let name = &leader_last(observed, others.filter(|_| may_start))?.name;
+    let name = &prefer_follower(observed, others.filter(|_| may_start))?.name;
     let change = IdentityChange::SetReplacedMember(Some(name.clone()));
     let why =
         format!("the volume of {name} has a different storage class: adding a new member first");
@@ -423,8 +423,8 @@ pub(crate) fn replace_for_storage_class(context: &Context<'_>) -> Option<Step> {
 /// Marks a replacement as finished once the old member has left the cluster.
 pub(crate) fn end_replacement(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let name = context.identity.replacing.as_ref()?;
-    let has_left = observed.member_list.is_some() && list_entry_named(observed, name).is_none();
+    let name = context.identity.member_to_replace.as_ref()?;
+    let has_left = observed.member_list.is_some() && list_entry_by_name(observed, name).is_none();
     let change = IdentityChange::SetReplacedMember(None);
     has_left.then(|| Step::act(Action::UpdateIdentity(change), format!("{name} was replaced")))
 }
@@ -475,7 +475,7 @@ pub(crate) fn remove_surplus_voter(context: &Context<'_>) -> Option<Step> {
 fn surplus_voter<'a>(context: &Context<'a>) -> Option<&'a ListedMember> {
     let observed = context.observed;
     let leader = observed.leader_id();
-    let replacing = context.identity.replacing.as_deref();
+    let replacing = context.identity.member_to_replace.as_deref();
     let node = |member: &MemberObservation| member.pod.as_ref()?.node.clone();
     voters(observed).into_iter().min_by_key(|voter| {
         let member = observation_of(observed, voter);

@@ -8,7 +8,7 @@ use crate::classify::{ClusterHealth, observation_of};
 use crate::damage::damage;
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation, TaskObservation};
 use crate::queries::{
-    deletes_claims, is_pod_current, is_under_replacement_limit, list_entry_named, may_remove,
+    deletes_claims, is_pod_current, is_under_replacement_limit, list_entry_by_name, may_remove,
 };
 use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Scope, Step};
@@ -18,7 +18,7 @@ use crate::step::{Context, Scope, Step};
 /// survivor's disk may turn out to be lost too, and the user may then name another member.
 pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let survivor = context.identity.recovering.as_ref()?;
+    let survivor = context.identity.survivor.as_ref()?;
     let finish = || {
         // Finish the task first: an unfinished task would force another recovery when the only member restarts.
         let result = format!("{survivor} is serving; scaling back up");
@@ -148,10 +148,10 @@ fn finish_recovery(
 /// removed. If the member list is unavailable, the StatefulSet is recreated, because that may restore the quorum.
 pub(crate) fn recreate_stateful_set(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let pending = context.identity.pending.as_ref();
+    let pending = context.identity.pending_member.as_ref();
     let mut claims = observed.orphan_claims.iter();
     let name = claims.find(|name| Some(*name) != pending)?;
-    if observed.member_list.is_none() || list_entry_named(observed, name).is_some() {
+    if observed.member_list.is_none() || list_entry_by_name(observed, name).is_some() {
         return Some(Step::act(
             Action::create_member(name, StartMode::Run),
             format!("{name} has a volume and no StatefulSet"),
@@ -191,9 +191,9 @@ fn begin_recovery(
         );
     }
     let why = format!("the task {} names a survivor", task.name);
-    if let Some(before) = &context.identity.recovering {
+    if let Some(previous) = &context.identity.survivor {
         let result = format!("{why}, {}, instead", request.survivor);
-        let action = finish_recovery(context.observed, before, JobPhase::Failed, result);
+        let action = finish_recovery(context.observed, previous, JobPhase::Failed, result);
         if let Some(action) = action {
             return Step::act(action, why);
         }

@@ -12,10 +12,10 @@ use crate::observation::{
 };
 use crate::queries::{
     desired_voters, failing_since, is_canary, is_down_and_outdated, is_lagging, is_outdated,
-    is_pod_current, leader_last, transfer_leadership, voters, with_down_reason,
+    is_pod_current, prefer_follower, transfer_leadership, voters, with_down_reason,
 };
 use crate::quorum::stop_keeps_quorum;
-use crate::schedule::window_is_open;
+use crate::schedule::is_window_open;
 use crate::step::{Context, Scope, Step};
 
 /// A member restarted for a new spec must be serving within this time.
@@ -23,7 +23,7 @@ pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time allowed for scheduling a Pod (possibly onto a new node), pulling its image and mounting its volumes.
 const POD_SETUP_TIMEOUT: Duration = Duration::from_secs(600);
 /// Reported while a cluster waits for other clusters to try the template of an upgraded operator.
-pub(crate) const ROLLOUT_DEFERRED_TEXT: &str =
+pub(crate) const ROLLOUT_DEFERRED_MESSAGE: &str =
     "the upgraded operator is restarting other clusters first";
 /// Waiting reasons of a container that is still being set up.
 const SETUP_REASONS: [&str; 2] = ["ContainerCreating", "PodInitializing"];
@@ -52,15 +52,15 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     // A full store rejects writes, and raising the quota requires a restart.
     let is_full = observed.alarm(AlarmKind::Nospace).is_some();
     let may_restart =
-        is_temporary || is_full || window_is_open(&context.spec.maintenance.window, context.now);
+        is_temporary || is_full || is_window_open(&context.spec.maintenance.window, context.now);
     if !may_restart || context.health != ClusterHealth::Healthy || !can_restart_one_member(observed)
     {
         return None;
     }
     if is_rollout_deferred(observed) && !is_temporary {
-        return Some(Step::idle(Scope::Nothing, ROLLOUT_DEFERRED_TEXT));
+        return Some(Step::idle(Scope::Nothing, ROLLOUT_DEFERRED_MESSAGE));
     }
-    let member = leader_last(observed, outdated())?;
+    let member = prefer_follower(observed, outdated())?;
     let name = &member.name;
     let step = match member.recorded_id.and_then(|id| transfer_leadership(context, id)) {
         Some(action) => Step::act(action, "transferring leadership before restarting the leader"),
@@ -158,12 +158,12 @@ pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
     };
     let member = observed.members.iter().find(has_failed)?;
     let name = &member.name;
-    let before = context.identity.bad_template.as_ref();
-    let before = before.filter(|bad| bad.matches_desired(observed));
+    let previous = context.identity.bad_template.as_ref();
+    let previous = previous.filter(|bad| bad.matches_desired(observed));
     let change = IdentityChange::BadTemplate(BadTemplate {
         generation: observed.generation,
         template_hash: observed.desired_template_hash.clone(),
-        first_failure: before.map_or(context.now, |bad| bad.first_failure),
+        first_failure: previous.map_or(context.now, |bad| bad.first_failure),
         last_failure: context.now,
         message: with_down_reason(
             context,

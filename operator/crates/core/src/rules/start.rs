@@ -80,8 +80,8 @@ fn create_identity(observed: &Observation) -> Step {
         );
         return Step::idle(Scope::Cluster, why);
     }
-    if let Some(advice) = unlabelled_claims_hint(observed) {
-        return Step::idle(Scope::Cluster, advice);
+    if let Some(hint) = unlabelled_claims_hint(observed) {
+        return Step::idle(Scope::Cluster, hint);
     }
     let seed = observed.next_member_name.clone();
     Step::act(Action::CreateIdentity { seed }, "there is no cluster yet")
@@ -129,8 +129,8 @@ fn adopt_identity(context: &Context<'_>) -> Step {
                 return Step::act(Action::scale(&member.name, 1), why);
             }
             // The running members cannot reach a quorum without the members on the unlabelled PVCs.
-            if let Some(advice) = unlabelled_claims_hint(observed) {
-                return Step::idle(Scope::Cluster, advice);
+            if let Some(hint) = unlabelled_claims_hint(observed) {
+                return Step::idle(Scope::Cluster, hint);
             }
             // The user may have fixed a spec that kept all members from starting.
             if let Some(step) = restart_failed_member(context) {

@@ -8,8 +8,8 @@ use metastore_operator_api::conditions::reasons;
 use crate::action::{Action, IdentityChange};
 use crate::classify::ClusterHealth;
 use crate::observation::{AlarmKind, MemberObservation, Observation, ProbeResponse};
-use crate::queries::{is_pod_current, leader_last, voting_members};
-use crate::schedule::window_is_open;
+use crate::queries::{is_pod_current, prefer_follower, voting_members};
+use crate::schedule::is_window_open;
 use crate::step::{Context, Scope, Step};
 
 /// Minimum time between automatic defragmentations of a member, in case the last one did not help.
@@ -101,14 +101,14 @@ pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
     let (observed, identity) = (context.observed, context.identity);
     let Some(alarm) = observed.alarm(AlarmKind::Nospace) else {
         let end = Action::UpdateIdentity(IdentityChange::ReclaimFinished);
-        return identity.reclaim_started.map(|_| Step::act(end, "all alarms are cleared"));
+        return identity.reclaim_started_at.map(|_| Step::act(end, "all alarms are cleared"));
     };
     let revision = compactable_revision(context)?;
     let act =
         |action, why| Some(Step::act(action, why).cluster_operation(reasons::RECLAIMING_SPACE));
     let in_flight = identity.planned_compaction.map(|(revision, _)| revision);
     let compact = Action::CompactForSpace { revision: in_flight.unwrap_or(revision) };
-    let Some(compacted_at) = identity.reclaim_started else {
+    let Some(compacted_at) = identity.reclaim_started_at else {
         return act(compact, "the store is full: compacting its history");
     };
     // The size that a member reports can be up to twice the size that it checks against the quota. The disarm threshold
@@ -188,7 +188,7 @@ pub(crate) fn defragment(context: &Context<'_>) -> Option<Step> {
     let policy = &maintenance.defrag;
     if policy.when_free_percent == 0
         || context.health != ClusterHealth::Healthy
-        || !window_is_open(&maintenance.window, context.now)
+        || !is_window_open(&maintenance.window, context.now)
     {
         return None;
     }
@@ -204,7 +204,7 @@ pub(crate) fn defragment(context: &Context<'_>) -> Option<Step> {
         last.is_none_or(|at| context.has_elapsed(at, DEFRAGMENT_INTERVAL))
             && member.probe.response().is_some_and(is_fragmented)
     };
-    let member = leader_last(observed, observed.members.iter().filter(is_due))?;
+    let member = prefer_follower(observed, observed.members.iter().filter(is_due))?;
     let name = &member.name;
     let why = format!("{name} has free space to reclaim");
     Some(Step::act(Action::defragment(name), why).member_operation(reasons::RECLAIMING_SPACE, name))

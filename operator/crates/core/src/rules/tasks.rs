@@ -10,7 +10,7 @@ use crate::classify::{ClusterHealth, is_healthy, observation_of};
 use crate::damage::damage;
 use crate::observation::{LoginState, TaskObservation};
 use crate::queries::{
-    failing_since, failure_reason, leader_last, list_entry_named, may_remove, pick_transferee,
+    failing_since, failure_reason, list_entry_by_name, may_remove, pick_transferee, prefer_follower,
 };
 use crate::step::{Context, Step};
 
@@ -54,7 +54,7 @@ pub(crate) fn replace_failed_on_request(context: &Context<'_>) -> Option<Step> {
     let (task, name) =
         tasks.find_map(|task| Some((task, &task.spec.replace_member.as_ref()?.member)))?;
     let has_started = task.status.phase != JobPhase::Pending;
-    let Some(voter) = list_entry_named(observed, name) else {
+    let Some(voter) = list_entry_by_name(observed, name) else {
         let members: Vec<_> = list.iter().map(|member| member.name.as_str()).collect();
         let result = format!("there is no member {name}; members are {}", members.join(", "));
         return (!has_started).then(|| finish(task, JobPhase::Failed, result));
@@ -205,22 +205,23 @@ pub(crate) fn end_recovery(context: &Context<'_>) -> Option<Step> {
 
 fn defragment(context: &Context<'_>, task: &TaskObservation) -> Step {
     let observed = context.observed;
-    let done = &task.status.completed_members;
-    let remaining = observed.members.iter().filter(|m| !done.contains(&m.name));
-    match leader_last(observed, remaining) {
+    let completed = &task.status.completed_members;
+    let remaining = observed.members.iter().filter(|m| !completed.contains(&m.name));
+    match prefer_follower(observed, remaining) {
         Some(member) => {
             let defragment = TaskStep::Defragment(member.name.clone());
             step(task, defragment, "defragmenting")
         }
         None => {
-            let sizes = observed.members.iter().filter(|member| done.contains(&member.name)).map(
-                |member| match member.probe.response() {
-                    Some(status) => {
-                        format!("{} ({}Ki)", member.name, status.db_size_bytes >> 10)
-                    }
-                    None => member.name.clone(),
-                },
-            );
+            let sizes =
+                observed.members.iter().filter(|member| completed.contains(&member.name)).map(
+                    |member| match member.probe.response() {
+                        Some(status) => {
+                            format!("{} ({}Ki)", member.name, status.db_size_bytes >> 10)
+                        }
+                        None => member.name.clone(),
+                    },
+                );
             let sizes: Vec<_> = sizes.collect();
             finish(task, JobPhase::Succeeded, format!("defragmented {}", sizes.join(", ")))
         }
@@ -233,9 +234,9 @@ fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Optio
     let from = observed.leader_id()?;
     let (next, failure) = if to.is_empty() {
         // `completed_members` holds the member that was leader when the task started.
-        if let (Some(before), Some(leader)) =
+        if let (Some(previous), Some(leader)) =
             (task.status.completed_members.first(), observed.leader_name())
-            && *before != leader
+            && *previous != leader
         {
             return Some(finish(task, JobPhase::Succeeded, format!("{leader} is the leader")));
         }
@@ -260,7 +261,7 @@ fn replace_member(context: &Context<'_>, task: &TaskObservation, member: &str) -
         let result = format!("{member} was replaced");
         return Some(finish(task, JobPhase::Succeeded, result));
     }
-    if context.identity.replacing.as_deref() == Some(member) {
+    if context.identity.member_to_replace.as_deref() == Some(member) {
         return None;
     }
     let change = IdentityChange::SetReplacedMember(Some(member.to_owned()));

@@ -35,14 +35,14 @@ impl Reconciler {
     }
 
     #[track_caller]
-    fn waits_after(&mut self, seconds: u64) -> Decision {
+    fn assert_waits_after(&mut self, seconds: u64) -> Decision {
         let decision = self.reconcile_after(seconds);
         assert!(is_wait(&decision), "{:?}: {}", decision.action, decision.why);
         decision
     }
 
     #[track_caller]
-    fn replaces_after(&mut self, seconds: u64, name: &str) {
+    fn assert_replaces_after(&mut self, seconds: u64, name: &str) {
         let start_replacement =
             Action::UpdateIdentity(IdentityChange::ReplacementStarted(name.into()));
         assert_eq!(self.reconcile_after(seconds).action, start_replacement);
@@ -73,14 +73,14 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
     // The readiness probe has not failed yet.
     reconciler.observed.members[2].pod.as_mut().unwrap().is_ready = true;
     reconciler.observed.desired_template_hash = "new".into();
-    let decision = reconciler.waits_after(1);
+    let decision = reconciler.assert_waits_after(1);
     assert_eq!(decision.status.members[2].state, MemberState::Corrupt);
     assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "StorageCorrupt".into()));
     // The member restarts itself.
     reconciler.set_relayed_state(3, StorageState::Unknown);
-    reconciler.waits_after(600);
+    reconciler.assert_waits_after(600);
     reconciler.repair(3);
-    let decision = reconciler.waits_after(600);
+    let decision = reconciler.assert_waits_after(600);
     assert_eq!(decision.status.members[2].state, MemberState::Repairing);
     assert_eq!(decision.status.members[2].message.as_deref(), Some(CATCHING_UP));
     assert_eq!(
@@ -90,10 +90,10 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
     // The repair has finished, but the Pod is not ready yet.
     reconciler.observed.desired_template_hash = HASH.into();
     reconciler.set_relayed_state(3, StorageState::Intact);
-    reconciler.waits_after(600);
-    reconciler.waits_after(5);
+    reconciler.assert_waits_after(600);
+    reconciler.assert_waits_after(5);
     reconciler.observed.members[2] = member(3);
-    assert_eq!(reconciler.waits_after(5).status.phase, Phase::Running);
+    assert_eq!(reconciler.assert_waits_after(5).status.phase, Phase::Running);
     assert_eq!(reconciler.events, ["StorageCorrupt", "StorageRepairing", "StorageRepaired"]);
 }
 
@@ -101,9 +101,9 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
 fn stalled_repair_leads_to_replacement() {
     let mut reconciler = Reconciler::new(3);
     reconciler.repair(3);
-    reconciler.waits_after(0);
-    reconciler.waits_after(3599);
-    reconciler.replaces_after(1, "m3");
+    reconciler.assert_waits_after(0);
+    reconciler.assert_waits_after(3599);
+    reconciler.assert_replaces_after(1, "m3");
 }
 
 #[test]
@@ -111,12 +111,12 @@ fn repair_timeout_excludes_time_without_a_quorum() {
     let mut reconciler = Reconciler::new(3);
     reconciler.repair(3);
     let list = reconciler.observed.member_list.take();
-    reconciler.waits_after(0);
-    reconciler.waits_after(7200);
+    reconciler.assert_waits_after(0);
+    reconciler.assert_waits_after(7200);
     reconciler.observed.member_list = list;
-    reconciler.waits_after(1);
-    reconciler.waits_after(3599);
-    reconciler.replaces_after(1, "m3");
+    reconciler.assert_waits_after(1);
+    reconciler.assert_waits_after(3599);
+    reconciler.assert_replaces_after(1, "m3");
 }
 
 #[test]
@@ -125,13 +125,13 @@ fn a_member_that_crashes_in_each_repair_is_replaced() {
     for _ in 0..2 {
         reconciler.repair(3);
         reconciler.observed.members[2].pod.as_mut().unwrap().waiting_reason = None;
-        reconciler.waits_after(10);
+        reconciler.assert_waits_after(10);
         reconciler.set_relayed_state(3, StorageState::Unknown);
         let pod = reconciler.observed.members[2].pod.as_mut().unwrap();
         pod.waiting_reason = Some("CrashLoopBackOff".into());
-        reconciler.waits_after(130);
+        reconciler.assert_waits_after(130);
     }
-    reconciler.replaces_after(30, "m3");
+    reconciler.assert_replaces_after(30, "m3");
     assert!(!reconciler.events.contains(&"StorageRepaired"));
 }
 
@@ -140,8 +140,8 @@ fn members_with_failing_disks_do_not_block_each_others_replacement() {
     let mut reconciler = Reconciler::new(5);
     reconciler.corrupt(4, DISK_FAILING);
     reconciler.corrupt(5, DISK_FAILING);
-    reconciler.waits_after(0);
-    reconciler.replaces_after(300, "m4");
+    reconciler.assert_waits_after(0);
+    reconciler.assert_replaces_after(300, "m4");
 }
 
 #[test]
@@ -150,19 +150,19 @@ fn no_member_is_removed_while_another_one_repairs_itself() {
     reconciler.repair(4);
     fail(&mut reconciler.observed, 5);
     reconciler.observed.members[4].claim = None;
-    reconciler.waits_after(0);
-    reconciler.waits_after(600);
+    reconciler.assert_waits_after(0);
+    reconciler.assert_waits_after(600);
     reconciler.observed.members[3] = member(4);
-    reconciler.replaces_after(1, "m5");
+    reconciler.assert_replaces_after(1, "m5");
 }
 
 #[test]
 fn intact_member_is_kept_while_another_is_corrupt() {
     let mut reconciler = Reconciler::new(4);
     reconciler.spec.replicas = 3;
-    reconciler.observed.identity.as_mut().unwrap().replacing = Some("m2".into());
+    reconciler.observed.identity.as_mut().unwrap().member_to_replace = Some("m2".into());
     reconciler.corrupt(4, DISK_FAILING);
-    reconciler.waits_after(0);
+    reconciler.assert_waits_after(0);
     reconciler.observed.members[3] = member(4);
     assert!(matches!(reconciler.reconcile_after(1).action, Action::RemoveMember { id: 2, .. }));
 }
@@ -174,7 +174,7 @@ fn scale_in_removes_the_corrupt_member_first() {
     reconciler.corrupt(4, AWAITING_REPAIR);
     assert!(matches!(reconciler.reconcile_after(0).action, Action::RemoveMember { id: 4, .. }));
     reconciler.corrupt(5, AWAITING_REPAIR);
-    reconciler.waits_after(1);
+    reconciler.assert_waits_after(1);
 }
 
 #[test]
@@ -184,11 +184,11 @@ fn corrupt_learner_is_not_promoted_and_intact_learner_is_kept() {
     reconciler.observed.member_list.as_mut().unwrap()[1].is_learner = true;
     assert!(matches!(reconciler.reconcile_after(0).action, Action::Promote { id: 2, .. }));
     reconciler.corrupt(2, AWAITING_REPAIR);
-    reconciler.waits_after(1);
+    reconciler.assert_waits_after(1);
     reconciler.observed.members[1] = member(2);
     reconciler.spec.replicas = 1;
     reconciler.corrupt(1, AWAITING_REPAIR);
-    reconciler.waits_after(1);
+    reconciler.assert_waits_after(1);
 }
 
 #[test]
@@ -204,8 +204,8 @@ fn task_replaces_a_corrupt_member_immediately() {
 #[test]
 fn corrupt_member_can_be_the_survivor_only_if_no_intact_member_responds() {
     let step_for = |reconciler: &mut Reconciler, survivor: &str| {
-        let desired = RecoverQuorumTask { accept_data_loss: "7".into(), survivor: survivor.into() };
-        let spec = TaskSpec { recover_quorum: Some(desired), ..TaskSpec::default() };
+        let request = RecoverQuorumTask { accept_data_loss: "7".into(), survivor: survivor.into() };
+        let spec = TaskSpec { recover_quorum: Some(request), ..TaskSpec::default() };
         reconciler.observed.tasks = vec![task(spec)];
         match reconciler.reconcile_after(1).action {
             Action::Task { step, .. } => step,
@@ -232,7 +232,7 @@ fn password_reset_waits_for_a_repair() {
     reconciler.spec.auth.enabled = true;
     reconciler.observed.login = LoginState::Rejected;
     reconciler.repair(3);
-    reconciler.waits_after(0);
+    reconciler.assert_waits_after(0);
     reconciler.observed.members[2] = member(3);
     assert!(matches!(reconciler.reconcile_after(1).action, Action::ResetRootPassword { .. }));
 }

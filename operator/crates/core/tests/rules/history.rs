@@ -31,8 +31,8 @@ fn with_history() -> (ClusterSpec, Observation) {
 fn backup_health(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> String {
     observed.previous_status = decide(spec, observed, now() + Duration::from_secs(seconds)).status;
     let mut all = observed.previous_status.conditions.iter();
-    let found = all.find(|found| found.type_ == conditions::BACKUP_HEALTHY).unwrap();
-    format!("{} {}: {}", found.status, found.reason, found.message)
+    let c = all.find(|c| c.type_ == conditions::BACKUP_HEALTHY).unwrap();
+    format!("{} {}: {}", c.status, c.reason, c.message)
 }
 
 #[track_caller]
@@ -164,7 +164,7 @@ fn undo_needs_only_a_quorum() {
 #[test]
 fn undo_fails_after_pending_for_an_hour() {
     let (spec, mut observed) = healthy(3);
-    observed.tasks = vec![TaskObservation { created: Some(ago(3601)), ..undo() }];
+    observed.tasks = vec![TaskObservation { created_at: Some(ago(3601)), ..undo() }];
     let step = step_of(&spec, &observed);
     assert!(matches!(step, Some(TaskStep::Finish { phase: JobPhase::Failed, .. })), "{step:?}");
 }

@@ -51,14 +51,14 @@ fn a_member_is_replaced_when_its_volume_cannot_leave_a_cordoned_node() {
 #[test]
 fn a_single_member_on_a_local_volume_is_replaced_before_it_is_evicted() {
     for (nodes, min_available) in [(&["n1", "n2"][..], None), (&["n1"], Some(1))] {
-        let (spec, mut three) = cluster_on_nodes(&["a"; 3], [0, 1, 2]);
-        pin_m2_volume(&mut three, nodes);
-        assert_eq!(three.min_available(&spec), Some(2));
+        let (spec, mut three_members) = cluster_on_nodes(&["a"; 3], [0, 1, 2]);
+        pin_m2_volume(&mut three_members, nodes);
+        assert_eq!(three_members.min_available(&spec), Some(2));
 
         let (mut spec, mut observed) = healthy(1);
-        observed.members[0].claim = three.members[1].claim.take();
+        observed.members[0].claim = three_members.members[1].claim.take();
         observed.members[0].pod.as_mut().unwrap().node = Some("n1".into());
-        observed.nodes = three.nodes;
+        observed.nodes = three_members.nodes;
         assert_eq!(observed.min_available(&spec), min_available);
         observed.nodes[1].is_cordoned = true;
         let replace = Action::UpdateIdentity(IdentityChange::Relocate("m1".into()));
@@ -75,7 +75,7 @@ fn drained_member_is_exempt_from_the_hourly_replacement_limit() {
     pin_m2_volume(&mut observed, &["n1"]);
     fail(&mut observed, 2);
     observed.members[1].pod.as_mut().unwrap().node = None;
-    unhealthy_for(&mut observed, "m2", 301);
+    set_unhealthy_for(&mut observed, "m2", 301);
     let is_removed = |observed: &Observation, now| {
         matches!(decide(&spec, observed, now).action, Action::RemoveMember { id: 2, .. })
     };
@@ -106,11 +106,11 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
         assert_eq!(condition_of(&first, "MembersSpread").1, reason, "{zones:?} {nodes:?}");
         observed.previous_status = first.status;
         assert!(is_wait(&decide(&spec, &observed, ago(1))));
-        let found = match decide(&spec, &observed, now()).action {
+        let actual = match decide(&spec, &observed, now()).action {
             Action::UpdateIdentity(IdentityChange::Rebalance(name)) => name,
             _ => None,
         };
-        assert_eq!(found.as_deref(), moved, "{zones:?} {nodes:?}");
+        assert_eq!(actual.as_deref(), moved, "{zones:?} {nodes:?}");
     }
 }
 
@@ -123,7 +123,7 @@ fn rebalancing_needs_an_eligible_node_and_backs_off() {
     spec.scheduling.tolerations =
         from_value(json!([{"key": "gpu", "operator": "Exists"}])).unwrap();
     for (attempts, is_due) in [(2, true), (3, false)] {
-        observed.identity.as_mut().unwrap().rebalances = Some((attempts, ago(2400)));
+        observed.identity.as_mut().unwrap().rebalance_attempts = Some((attempts, ago(2400)));
         assert_eq!(!is_wait(&decide(&spec, &observed, now())), is_due);
     }
     observed.members[1].pod.as_mut().unwrap().node = Some("n2".into());
@@ -165,7 +165,7 @@ fn relocation_is_cancelled_on_uncordon_or_a_stuck_learner() {
         add_pending_learner(&mut observed);
         assert!(is_wait(&decide(&spec, &observed, now())));
         if is_stuck {
-            unhealthy_for(&mut observed, "m4", 3601);
+            set_unhealthy_for(&mut observed, "m4", 3601);
         } else {
             observed.nodes[1].is_cordoned = false;
         }

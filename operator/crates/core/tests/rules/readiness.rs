@@ -11,7 +11,7 @@ use super::*;
 fn kstatus(status: &ClusterStatus) -> String {
     let is_summary = |kind: &str| ["Ready", "Reconciling", "Stalled"].contains(&kind);
     let all = status.conditions.iter().filter(|c| is_summary(&c.type_) && c.status == "True");
-    all.map(|found| format!("{} {}", found.type_, found.reason)).collect::<Vec<_>>().join(", ")
+    all.map(|c| format!("{} {}", c.type_, c.reason)).collect::<Vec<_>>().join(", ")
 }
 
 fn set_closed_window(spec: &mut ClusterSpec) {
@@ -117,7 +117,7 @@ fn cluster_is_available_while_its_service_has_a_ready_endpoint() {
 }
 
 #[test]
-fn a_restore_in_place_succeeds_only_after_the_last_restart_of_its_member() {
+fn in_place_restore_finishes_only_after_the_seed_restarts() {
     let (spec, mut observed) = healthy(1);
     observed.identity.as_mut().unwrap().restore = Some(RestoreRecord {
         task: "restore".into(),
@@ -139,7 +139,7 @@ fn latest_or_empty_accepts_the_data_of_an_earlier_cluster() {
     let latest = serde_json::json!({"restore": {"latestOrEmpty": {"store": {}}}});
     spec.bootstrap = serde_json::from_value(latest).unwrap();
     observed.bootstrap_artifact = Some(Ok("n/c".into()));
-    observed.identity.as_mut().unwrap().restored = Some(String::new());
+    observed.identity.as_mut().unwrap().restored_from = Some(String::new());
     assert_eq!(kstatus(&decide(&spec, &observed, now()).status), "Ready AsExpected");
 }
 
@@ -157,7 +157,7 @@ fn a_cluster_that_cannot_be_observed_is_not_reported_as_ready() {
 fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
     let (spec, mut observed) = healthy(1);
     let identity = observed.identity.as_mut().unwrap();
-    (identity.cluster_id, identity.restored) = (None, Some("n/c/7/b.db".into()));
+    (identity.cluster_id, identity.restored_from) = (None, Some("n/c/7/b.db".into()));
     observed.members[0].phase = MemberPhase::Bootstrapping;
     assert_eq!(condition_of(&decide(&spec, &observed, now()), "Accepted").0, "True");
     fail(&mut observed, 1);

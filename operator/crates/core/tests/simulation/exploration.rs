@@ -59,7 +59,7 @@ impl Fault {
             }
             Self::NodeRecovered(name) => {
                 let is_lost = world.sets[name].lost_at.is_some();
-                world.bring_node_back(name);
+                world.recover_node(name);
                 return is_lost;
             }
             Self::NewTemplate => world.generation += 1,
@@ -89,7 +89,7 @@ fn explore(label: &str, start: &World, faults: u32, window: usize) -> u64 {
                 paths += explore(label, &branch, faults - 1, second_fault_window());
             }
         }
-        if world.step_is_idle() {
+        if world.step_and_check_idle() {
             break;
         }
     }
@@ -101,7 +101,7 @@ fn second_fault_window() -> usize {
         .map_or(0, |steps| steps.parse().expect("a number of steps"))
 }
 
-fn converged(replicas: i32) -> World {
+fn converged_world(replicas: i32) -> World {
     let mut world = World::new(replicas);
     trace_on_panic("bootstrap", &mut world, World::converge);
     world
@@ -124,7 +124,7 @@ fn bootstrap_survives_every_fault_at_every_step() {
 #[test]
 fn scaling_survives_every_fault_at_every_step() {
     for (from, to) in [(1, 3), (3, 5), (5, 3), (3, 1)] {
-        let mut world = converged(from);
+        let mut world = converged_world(from);
         world.spec.replicas = to;
         assert_survives_faults(&format!("{from} to {to}"), &world);
     }
@@ -132,14 +132,14 @@ fn scaling_survives_every_fault_at_every_step() {
 
 #[test]
 fn restarts_and_replacements_survive_every_fault_at_every_step() {
-    let mut world = converged(3);
+    let mut world = converged_world(3);
     world.generation += 1;
     assert_survives_faults("a rollout", &world);
-    let mut world = converged(3);
+    let mut world = converged_world(3);
     let name = world.sets.keys().next().unwrap().clone();
     assert!(world.lose_volume(&name, false));
     assert_survives_faults("a replacement", &world);
-    let mut world = converged(3);
+    let mut world = converged_world(3);
     let name = world.sets.keys().next().unwrap().clone();
     assert!(world.lose_node(&name));
     assert_survives_faults("a lost node", &world);
@@ -153,7 +153,7 @@ fn restarts_and_replacements_survive_every_fault_at_every_step() {
 /// Members and the operator may crash during quorum recovery, but no further data is lost.
 #[test]
 fn quorum_recovery_survives_crashes_at_every_step() {
-    let mut start = converged(3);
+    let mut start = converged_world(3);
     assert!(start.lose_quorum());
     let mut paths = 0;
     let mut world = start;
@@ -168,7 +168,7 @@ fn quorum_recovery_survives_crashes_at_every_step() {
                 paths += 1;
             }
         }
-        if world.step_is_idle() {
+        if world.step_and_check_idle() {
             break;
         }
     }

@@ -84,7 +84,7 @@ fn inject_random_fault(world: &mut World, random: &mut StdRng) {
         9 => {
             world.lose_node(name);
         }
-        10 => world.bring_node_back(name),
+        10 => world.recover_node(name),
         11 => {
             world.tls = TlsMode::Required;
             world.log("enabling peer TLS");

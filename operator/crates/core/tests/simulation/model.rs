@@ -37,7 +37,7 @@ pub struct StatefulSet {
     join: Vec<(String, String)>,
     start: StartMode,
     /// Whether the member is configured to force a new cluster on startup.
-    forced: bool,
+    force_new_cluster: bool,
     /// Steps until the Pod runs again.
     pub down_steps: u32,
     pod_created_at: Timestamp,
@@ -52,7 +52,7 @@ pub struct Volume {
     pub member_id: Option<u64>,
     retired: bool,
     /// Steps left in the repair. Until then, the member neither serves clients nor counts toward the quorum.
-    repair: u32,
+    repair_steps: u32,
 }
 
 /// The complete state of the simulation.
@@ -151,7 +151,7 @@ impl World {
     fn desired_hash(&self) -> String {
         let mut schemes = self.desired().1.schemes().to_vec();
         schemes.sort();
-        format!("{}{}", hash_of(self.generation), schemes.join("+"))
+        format!("{}{}", hash_prefix(self.generation), schemes.join("+"))
     }
 
     /// Returns the hash of the effective template, which after a rollback is the last known good one.
@@ -192,13 +192,13 @@ impl World {
 
     /// Returns the member's ID if it is running with intact data.
     fn serving_id(&self, name: &str) -> Option<u64> {
-        self.running_id(name).filter(|_| self.volumes[name].repair == 0)
+        self.running_id(name).filter(|_| self.volumes[name].repair_steps == 0)
     }
 
     /// Whether the member is a running voter in a repair that will finish.
     fn is_repairing(&self, name: &str) -> bool {
         let is_listed = self.running_id(name).is_some_and(|id| self.voters().contains(&id));
-        is_listed && (1..=LONG_REPAIR_STEPS).contains(&self.volumes[name].repair)
+        is_listed && (1..=LONG_REPAIR_STEPS).contains(&self.volumes[name].repair_steps)
     }
 
     /// Corrupts a voter's storage, unless that could lose the quorum permanently.
@@ -206,7 +206,7 @@ impl World {
         let is_voter = self.serving_id(name).is_some_and(|id| self.voters().contains(&id));
         let is_injected = is_voter && self.has_quorum_without(name);
         if is_injected {
-            self.volumes.get_mut(name).unwrap().repair = steps;
+            self.volumes.get_mut(name).unwrap().repair_steps = steps;
             self.log(&format!("{name} needs {steps} steps for a repair"));
         }
         is_injected
@@ -224,7 +224,7 @@ impl World {
     }
 
     fn has_bad_image(&self, set: &StatefulSet) -> bool {
-        self.bad_generation.is_some_and(|bad| set.pod_hash.contains(&hash_of(bad)))
+        self.bad_generation.is_some_and(|bad| set.pod_hash.contains(&hash_prefix(bad)))
     }
 
     fn is_up(&self, id: u64) -> bool {
@@ -258,11 +258,12 @@ impl World {
     fn tick(&mut self) {
         self.now = self.now.checked_add(Duration::from_secs(10)).unwrap();
         let running = self.sets.keys().filter(|name| {
-            self.volumes.get(*name).is_some_and(|v| v.repair > 0) && self.running_id(name).is_some()
+            self.volumes.get(*name).is_some_and(|v| v.repair_steps > 0)
+                && self.running_id(name).is_some()
         });
         for name in running.filter(|_| self.has_quorum()).cloned().collect::<Vec<_>>() {
             let volume = self.volumes.get_mut(&name).unwrap();
-            volume.repair = volume.repair.saturating_sub(1);
+            volume.repair_steps = volume.repair_steps.saturating_sub(1);
         }
         let mut forced = Vec::new();
         for (name, set) in &mut self.sets {
@@ -270,7 +271,7 @@ impl World {
                 set.down_steps -= 1;
                 if set.down_steps == 0 {
                     set.pod_hash = set.hash.clone();
-                    if set.forced && set.replicas == 1 {
+                    if set.force_new_cluster && set.replicas == 1 {
                         forced.push(name.clone());
                     }
                 }
@@ -293,7 +294,7 @@ impl World {
             let Some(id) = self.serving_id(name) else {
                 continue;
             };
-            let survivor = self.identity.as_ref().and_then(|i| i.recovering.as_ref());
+            let survivor = self.identity.as_ref().and_then(|i| i.survivor.as_ref());
             assert_eq!(survivor, Some(name), "forced a new cluster without a recovery task");
             self.list.retain(|listed| listed.id == id);
             self.list[0].is_learner = false;
@@ -462,8 +463,8 @@ impl World {
                 let set = self.sets.get_mut(name).unwrap();
                 // The ConfigMap is written first.
                 set.start = start.clone();
-                set.forced = false;
-                if self.crashes_here() {
+                set.force_new_cluster = false;
+                if self.crash_point() {
                     return;
                 }
                 let set = self.sets.get_mut(name).unwrap();
@@ -483,7 +484,7 @@ impl World {
             Action::DeleteMember { name, deletes_claim } => {
                 self.assert_not_a_member(name, *deletes_claim);
                 self.retire(name, *deletes_claim);
-                if !self.crashes_here() {
+                if !self.crash_point() {
                     self.sets.remove(name);
                 }
             }
@@ -532,11 +533,11 @@ impl World {
                 let is_stopped = others.all(|(_, set)| set.replicas == 0);
                 assert!(is_stopped, "other members could contact the new cluster");
                 self.sets.get_mut(name).unwrap().phase = MemberPhase::Recovering;
-                if self.crashes_here() {
+                if self.crash_point() {
                     return;
                 }
-                self.sets.get_mut(name).unwrap().forced = true;
-                if self.crashes_here() {
+                self.sets.get_mut(name).unwrap().force_new_cluster = true;
+                if self.crash_point() {
                     return;
                 }
                 let set = self.sets.get_mut(name).unwrap();
@@ -582,12 +583,12 @@ impl World {
             assert!(!is_bootstrapped, "bootstrapped twice");
         }
         // The first call writes the ConfigMap, which has no effect without a StatefulSet.
-        if self.crashes_here() {
+        if self.crash_point() {
             return;
         }
         if *start != StartMode::Run {
             self.volumes.entry(name.to_owned()).or_default();
-            if self.crashes_here() {
+            if self.crash_point() {
                 return;
             }
         }
@@ -616,7 +617,7 @@ impl World {
                     _ => Vec::new(),
                 },
                 start: start.clone(),
-                forced: false,
+                force_new_cluster: false,
                 down_steps: 2,
                 lost_at: None,
                 pod_created_at: self.now,
@@ -675,7 +676,7 @@ impl World {
     /// such a volume, but never delete it.
     fn assert_not_a_member(&self, name: &str, deletes: bool) {
         let identity = self.identity.as_ref().unwrap();
-        let survivor = identity.recovering.clone();
+        let survivor = identity.survivor.clone();
         let is_restoring = identity.restore.as_ref().is_some_and(|r| r.is_retiring_members);
         if (is_restoring || survivor.is_some_and(|survivor| survivor != name)) && !deletes {
             return;
@@ -746,7 +747,7 @@ impl World {
         is_lost
     }
 
-    pub fn bring_node_back(&mut self, name: &str) {
+    pub fn recover_node(&mut self, name: &str) {
         let set = self.sets.get_mut(name).unwrap();
         if set.lost_at.take().is_some() {
             set.down_steps = 2;
@@ -767,7 +768,7 @@ impl World {
             .filter(|v| {
                 self.volumes.iter().any(|(name, volume)| {
                     let is_lost = self.sets.get(name).is_some_and(|set| set.lost_at.is_some());
-                    volume.member_id == Some(**v) && !is_lost && volume.repair == 0
+                    volume.member_id == Some(**v) && !is_lost && volume.repair_steps == 0
                 })
             })
             .count();
@@ -789,7 +790,7 @@ impl World {
     }
 
     /// Whether the operator crashes here, between two calls of an action.
-    fn crashes_here(&mut self) -> bool {
+    fn crash_point(&mut self) -> bool {
         let should_crash = self.crash_after == Some(0);
         self.crash_after = match self.crash_after {
             Some(calls) if !should_crash => Some(calls - 1),
@@ -811,7 +812,7 @@ impl World {
     pub fn converge(&mut self) {
         let mut idle = 0;
         for _ in 0..CONVERGENCE_STEPS {
-            idle = if self.step_is_idle() { idle + 1 } else { 0 };
+            idle = if self.step_and_check_idle() { idle + 1 } else { 0 };
             if idle == IDLE_STEPS {
                 break;
             }
@@ -829,7 +830,7 @@ impl World {
 
     /// Takes one step and returns whether the operator was idle and the cluster healthy. Idleness alone is not enough:
     /// the operator also waits while a member is down, until `unhealthyAfter` expires.
-    pub fn step_is_idle(&mut self) -> bool {
+    pub fn step_and_check_idle(&mut self) -> bool {
         let action = self.step();
         let is_idle =
             matches!(action, Action::Wait(interval) if interval >= Duration::from_secs(30));
@@ -862,7 +863,7 @@ impl World {
             self.log(&format!("volume of {other} lost"));
         }
         self.task = Some(TaskObservation {
-            created: None,
+            created_at: None,
             job: JobState::Missing,
             name: "recover".into(),
             uid: "1".into(),
@@ -895,7 +896,7 @@ impl World {
         self.restores += 1;
         let store = BackupStore::default();
         self.task = Some(TaskObservation {
-            created: None,
+            created_at: None,
             job: JobState::Missing,
             name: "restore".into(),
             uid: "1".into(),
@@ -915,7 +916,7 @@ impl World {
     }
 }
 
-fn hash_of(generation: u64) -> String {
+fn hash_prefix(generation: u64) -> String {
     format!("hash-{generation}-")
 }
 
