@@ -1,6 +1,6 @@
 apiVersion: v2
 name: metastore-operator
-description: The Kubernetes operator of MetaStore
+description: The Kubernetes operator for MetaStore
 type: application
 version: 0.1.0
 appVersion: 0.1.0

@@ -77,7 +77,7 @@ monitoring:
   podMonitor: false
   # Create alerts for members, clusters and the operator. Requires `podMonitor`.
   prometheusRule: false
-  # A ConfigMap with the Grafana dashboard.
+  # Create a ConfigMap with the Grafana dashboard.
   dashboard: false
   # Labels by which your Prometheus selects the PrometheusRule and all PodMonitors, including those of clusters.
   labels: {}

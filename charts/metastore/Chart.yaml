@@ -1,6 +1,6 @@
 apiVersion: v2
 name: metastore
-description: A MetaStore cluster of a fixed size, without the operator
+description: A fixed-size MetaStore cluster, without the operator
 type: application
 version: 0.1.0
 appVersion: 0.1.0

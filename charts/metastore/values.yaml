@@ -13,7 +13,7 @@ image:
   pullSecrets: []
 # Number of members: 1, 3, 5 or 7. It cannot be changed later; use the operator if you need to scale.
 replicaCount: 3
-# Domain of the Kubernetes cluster.
+# DNS domain of the Kubernetes cluster.
 clusterDomain: cluster.local
 # Initial cluster token. Derived from the namespace and release name by default.
 initialClusterToken: ""
@@ -55,7 +55,7 @@ service:
 pdb:
   create: true
 networkPolicy:
-  # Only members can reach the peer port, 2380, if the network enforces policies.
+  # Only members can reach the peer port, 2380, if the network plugin enforces NetworkPolicies.
   enabled: true
 metrics:
   podMonitor:

@@ -107,7 +107,7 @@ pub struct HashKv {
 ///
 /// # Errors
 ///
-/// Fails on invalid settings, or if the member, the backup store or a subprocess fails. Exit non-zero.
+/// Fails on invalid settings, or if the member, the backup store or a subprocess fails. The caller must exit non-zero.
 pub async fn run(command: AgentCommand) -> anyhow::Result<()> {
     let outcome = run_command(command).await;
     let message = match &outcome {
@@ -230,7 +230,7 @@ async fn connect(settings: &AgentSettings) -> anyhow::Result<MemberClient> {
     Ok(client.with_token(token))
 }
 
-/// Waits until the member responds, even with a rejection. CNI plugins take a while to apply policies to a new Pod.
+/// Waits until the member responds, even with an error. CNI plugins take a while to apply policies to a new Pod.
 ///
 /// # Errors
 /// Returns the last `CallError` if the member is still unreachable after the timeout. Fail the Job.

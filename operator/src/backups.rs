@@ -77,7 +77,7 @@ pub(crate) fn schedules_controller(
         .boxed()
 }
 
-/// Garbage-collects finished tasks once their TTL expires.
+/// A controller that reports why tasks are pending, and deletes finished ones once their TTL expires.
 pub(crate) fn tasks_controller(
     context: &Arc<Context>,
     client: &Client,

@@ -37,7 +37,7 @@ const ROTATION_DELAY: Duration = Duration::from_secs(86400);
 const PEER_ROTATION_DELAY: Duration = Duration::from_secs(600);
 /// Annotation that cert-manager sets on its Secrets.
 const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
-/// Annotation on the CA Secret: the last `rotation` value from the spec that was acted on.
+/// Annotation on the CA Secret: the spec's `rotation` value when the CA was last created or rotated.
 const ROTATION_ANNOTATION: &str = "metastore.io/ca-rotation";
 /// Annotation on the CA Secret: the time of the last rotation step.
 const ROTATION_STEP_ANNOTATION: &str = "metastore.io/ca-rotation-step-at";
@@ -394,7 +394,7 @@ pub struct CertificateAuthority {
     pub next: Option<(String, String)>,
     /// The previous CA, which is still trusted.
     pub previous: Option<String>,
-    /// The last `rotation` value from the spec that was acted on.
+    /// The spec's `rotation` value when the CA was last created or rotated.
     pub rotation: i64,
     /// Time of the last rotation step.
     pub last_step_at: Option<Timestamp>,
@@ -641,7 +641,7 @@ pub fn sign(
     let mut parameters = CertificateParams::new(leaf.dns_names.clone())?;
     parameters.use_authority_key_identifier_extension = true;
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    // Members are clients of each other, and of themselves.
+    // Server certificates need client auth too, because members also dial each other and themselves.
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     if leaf.is_server {
         parameters.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);

@@ -55,9 +55,10 @@ fn parse<T>(
     key: &str,
     parser: impl FnOnce(&str) -> anyhow::Result<T>,
 ) -> anyhow::Result<Option<T>> {
-    value(map, key).map(parser).transpose().with_context(|| {
-        format!("correct the malformed value of `{key}` in the ConfigMap {}", map.name_any())
-    })
+    value(map, key)
+        .map(parser)
+        .transpose()
+        .with_context(|| format!("malformed value of `{key}` in the ConfigMap {}", map.name_any()))
 }
 
 fn json<T: Default + DeserializeOwned>(map: &ConfigMap, key: &str) -> anyhow::Result<T> {

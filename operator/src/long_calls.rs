@@ -14,7 +14,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// same name would receive the stale result.
 const RESULT_TTL: Duration = Duration::from_secs(60);
 
-/// Phase and result of a task.
+/// The phase and result message of a finished request.
 pub(crate) type Outcome = anyhow::Result<(JobPhase, String)>;
 
 /// In-flight requests by name, with their last poll time. A request is sent once and may span many reconciliations.

@@ -190,7 +190,7 @@ async fn require_crds(client: &Client, namespace: Option<&str>) -> anyhow::Resul
     match clusters.list(&ListParams::default().limit(1)).await {
         Ok(_) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 404 => Err(anyhow!(
-            "the custom resources of metastore.io/v1alpha1 are not installed: install the chart \
+            "the metastore.io/v1alpha1 CRDs are not installed: install the chart \
              metastore-operator-crds, or run `kubectl apply --server-side -f crds/`"
         )),
         // The namespace may have been deleted, along with our Role. Keep managing the other namespaces.

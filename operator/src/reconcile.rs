@@ -107,7 +107,7 @@ pub async fn reconcile_once(
     let cluster = to_cluster(context, &effective, &name, &namespace, &uid);
     let decision = decide(&effective.spec, &observed.observation, now);
     if !matches!(decision.action, Action::Wait(_)) {
-        tracing::info!(namespace, cluster = name, action = ?decision.action, why = decision.why, "acting");
+        tracing::info!(namespace, cluster = name, action = ?decision.action, why = decision.why, "applying an action");
     }
     let is_deleting = object.metadata.deletion_timestamp.is_some();
     if decision.action.is_destructive() && !context.leadership.is_held() {
@@ -185,7 +185,7 @@ pub async fn reconcile_once(
             namespace,
             cluster = name,
             error = format!("{error:#}"),
-            "not promoted yet"
+            "the learner cannot be promoted yet"
         );
         return Ok(Requeue::requeue(Duration::from_secs(1)));
     }
@@ -344,7 +344,7 @@ fn action_name(action: &Action) -> &'static str {
     }
 }
 
-/// Whether the counters in the status are due for a refresh. Uses the timestamp in `managedFields`, which
+/// Whether a status change that affects only counters is due. Uses the timestamp in `managedFields`, which
 /// survives operator restarts.
 pub fn should_write_counters(metadata: &ObjectMeta, now: Timestamp) -> bool {
     let written_at = metadata

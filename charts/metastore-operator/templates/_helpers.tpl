@@ -84,7 +84,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 - apiGroups: [""]
   resources: [configmaps]
   verbs: [get, list, create, update, patch, delete]
-# With OwnerReferencesPermissionEnforcement, adopting the objects of a restored namespace needs delete.
+# With OwnerReferencesPermissionEnforcement, adopting the objects of a restored namespace requires the delete verb.
 - apiGroups: [""]
   resources: [services, serviceaccounts]
   verbs: [get, create, patch, delete]

@@ -65,7 +65,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- include "metastore.labels" . | nindent 4 }}
 type: kubernetes.io/tls
-# Members with different certificates cannot connect, and tools that re-render the chart would generate new ones.
+# Immutable, because re-rendering the chart could generate a certificate that the running members do not trust.
 immutable: true
 data: {{- toYaml $data | nindent 2 }}
 {{- end }}

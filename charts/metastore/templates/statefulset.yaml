@@ -11,7 +11,7 @@
 {{- end }}
 {{- $count := int (dig "spec" "replicas" 0 ($found | default dict)) }}
 {{- if and $count (ne $count (int .Values.replicaCount)) }}
-{{- fail (printf "replicaCount cannot change from %d to %d: the cluster could lose its quorum. Use the operator for clusters that grow and shrink" $count (int .Values.replicaCount)) }}
+{{- fail (printf "replicaCount cannot change from %d to %d: the cluster could lose its quorum. Use the operator if you need to scale" $count (int .Values.replicaCount)) }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -62,7 +62,7 @@ spec:
       {{- if .Values.affinity }}
       affinity: {{- toYaml .Values.affinity | nindent 8 }}
       {{- else if not .Values.topologySpreadConstraints }}
-      # Not spread constraints: the scheduler ignores all of them if nodes have no zone label.
+      # Use anti-affinity, because the scheduler ignores all soft spread constraints if nodes have no zone label.
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -112,7 +112,7 @@ spec:
             - --peer-key-file=/etc/metastore/tls/peer/tls.key
             - --peer-client-cert-auth=true
             - --peer-trusted-ca-file=/etc/metastore/tls/peer/ca.crt
-            # Reject client certificates from the same CA. Addresses cannot be checked: proxies change a Pod's reverse name.
+            # Reject client certificates from the same CA. Skip the source address check, which fails behind a proxy.
             - --peer-cert-allowed-hostname=$(POD_NAME).{{ include "metastore.domain" . }}
             - --peer-skip-client-san-verification=true
             {{- end }}

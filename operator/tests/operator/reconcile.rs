@@ -272,7 +272,7 @@ impl World {
         self.objects.get_mut(path).unwrap()
     }
 
-    /// Marks all Jobs as succeeded, and all backups that the test does not reconcile itself.
+    /// Marks all Jobs, and all backups that the test does not reconcile itself, as succeeded.
     fn complete_jobs(&mut self) {
         for (path, object) in &mut self.objects {
             if path.starts_with("jobs/") {

@@ -1,4 +1,4 @@
-//! `MetaStoreCluster`: the spec and status of a cluster.
+//! `MetaStoreCluster` and its spec. The status is in `cluster_status.rs`.
 
 use std::collections::BTreeMap;
 

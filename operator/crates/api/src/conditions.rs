@@ -22,9 +22,9 @@ pub const BACKUP_HEALTHY: &str = "BackupHealthy";
 pub const CERTIFICATES_READY: &str = "CertificatesReady";
 /// Reconciliation is paused.
 pub const PAUSED: &str = "Paused";
-/// Backups only: the artifact and its manifest are in the backup store.
+/// Backups: the artifact and its manifest are in the backup store. Tasks: the task has succeeded.
 pub const COMPLETE: &str = "Complete";
-/// Backups only: a test restore produced the same hash as the live data.
+/// Backups: a test restore produced the same hash as the live data. In-place restores: the test restore succeeded.
 pub const VERIFIED: &str = "Verified";
 /// Expired backups only: False while the artifact cannot be deleted. Never True, because the object is deleted next.
 pub const DELETED: &str = "Deleted";
@@ -76,7 +76,7 @@ pub mod reasons {
     pub const CERT_MANAGER_MISSING: &str = "CertManagerMissing";
     /// Fewer than a quorum of the voters respond.
     pub const QUORUM_LOST: &str = "QuorumLost";
-    /// A quorum responds, and none of its members has a leader.
+    /// A quorum responds, but its members do not agree on a leader.
     pub const NO_LEADER: &str = "NoLeader";
     /// The members reject the root password from the Secret.
     pub const PASSWORD_REJECTED: &str = "PasswordRejected";
@@ -122,7 +122,7 @@ pub mod reasons {
     pub const MEMBER_DOWN: &str = "MemberDown";
     /// A member has been slow for longer than `unhealthyAfter`.
     pub const MEMBER_SLOW: &str = "MemberSlow";
-    /// The node of a member that is not yet a voter is unresponsive, so the member is being replaced.
+    /// A learner's node is unresponsive, so the learner is being replaced.
     pub const NODE_LOST: &str = "NodeLost";
     /// A second operator installation is watching the cluster, without making changes.
     pub const DUPLICATE_OPERATOR: &str = "DuplicateOperator";

@@ -14,7 +14,7 @@ use crate::schedule::MetaStoreBackupSchedule;
 use crate::task::MetaStoreTask;
 use crate::user::MetaStoreUser;
 
-/// First line of every generated file.
+/// First line of every generated CRD manifest.
 const HEADER: &str =
     "# Generated from operator/crates/api by `make fix`; a test fails when it is stale.\n";
 

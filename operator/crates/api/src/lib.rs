@@ -45,5 +45,5 @@ pub use user::*;
 
 /// The API group of every kind.
 pub const GROUP: &str = "metastore.io";
-/// The one version that is served and stored.
+/// The only API version, both served and stored.
 pub const VERSION: &str = "v1alpha1";

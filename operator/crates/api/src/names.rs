@@ -9,7 +9,7 @@ pub const CLUSTER_LABEL: &str = "metastore.io/cluster";
 pub const MEMBER_LABEL: &str = "metastore.io/member";
 /// Label on backups: the schedule that created them.
 pub const SCHEDULE_LABEL: &str = "metastore.io/schedule";
-/// Label on Jobs and their Pods: what they do (such as `backup`, `verify` or `undo`).
+/// Label on Jobs and their Pods: their purpose (such as `backup`, `verify` or `undo`).
 pub const PURPOSE_LABEL: &str = "metastore.io/purpose";
 /// Label that selects all child objects.
 pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
@@ -36,20 +36,20 @@ pub const EXPIRED_ANNOTATION: &str = "metastore.io/expired";
 pub const STARTED_ANNOTATION: &str = "metastore.io/started-as";
 /// Annotation on a stored or failed backup: a copy of its status, which would be lost in a namespace restore.
 pub const OUTCOME_ANNOTATION: &str = "metastore.io/outcome";
-/// Annotation on a member's StatefulSet: hash of the template it was made from.
+/// Annotation on a member's StatefulSet: hash of the template it was rendered from.
 pub const TEMPLATE_HASH_ANNOTATION: &str = "metastore.io/template-hash";
 /// Prefix of the template hash of a Pod that restores a backup before it starts.
 pub const RESTORING_HASH_PREFIX: &str = "restoring-";
 /// Annotation on a member's StatefulSet: its member id, hexadecimal, once known.
 pub const MEMBER_ID_ANNOTATION: &str = "metastore.io/member-id";
-/// Annotation on a member's StatefulSet: `forming`, `joining` or `running`.
+/// Annotation on a member's StatefulSet: `forming`, `joining`, `running` or `recovering`.
 pub const PHASE_ANNOTATION: &str = "metastore.io/phase";
 /// Annotation on a member's StatefulSet: `"true"` keeps it at zero replicas until it is replaced.
 pub const FENCED_ANNOTATION: &str = "metastore.io/fenced";
 
 /// Port for clients.
 pub const CLIENT_PORT: u16 = 2379;
-/// Port for the other members.
+/// Port for peer traffic.
 pub const PEER_PORT: u16 = 2380;
 /// Port for metrics and health, without TLS: a kubelet has no client certificate.
 pub const METRICS_PORT: u16 = 2381;
@@ -60,7 +60,7 @@ pub const SERVER_CONTAINER: &str = "metastore";
 /// Name of the init container that restores a backup for the first member.
 pub const RESTORE_CONTAINER: &str = "restore";
 
-/// Name of the backup container.
+/// Name of the container in backup, test restore and undo Jobs.
 pub const AGENT_CONTAINER: &str = "agent";
 
 /// Name of the archiver container, and the `app.kubernetes.io/component` label of its Pod.
@@ -116,7 +116,7 @@ pub fn client_secret(cluster: &str) -> String {
     format!("{cluster}-client-tls")
 }
 
-/// The Secret with the password of `root`, unless the cluster names another.
+/// The Secret with the password of `root`, unless `auth.rootSecretRef` is set.
 pub fn root_secret(cluster: &str) -> String {
     format!("{cluster}-root")
 }

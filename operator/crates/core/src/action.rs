@@ -119,7 +119,7 @@ pub enum Action {
     RemoveMember {
         /// Member id.
         id: u64,
-        /// Member name, or its address if it never had a name.
+        /// Member name, taken from its peer URL if it has never started.
         name: String,
     },
     /// Update a member's peer URL.
@@ -292,7 +292,7 @@ impl Action {
 pub enum IdentityChange {
     /// The seed member is serving: record its cluster id, and mark the effective spec as known good.
     RecordClusterId(u64),
-    /// Set or clear the member that is about to be added.
+    /// Set or clear the name of the member that is about to be added.
     SetPendingMember(Option<String>),
     /// Set or clear the healthy member that is about to be replaced.
     SetReplacedMember(Option<String>),

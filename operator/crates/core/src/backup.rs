@@ -261,7 +261,7 @@ impl BackupTransition<'_> {
         }
     }
 
-    /// Returns the Job's final message, plus what it had been waiting for.
+    /// Returns the Job's failure message, plus the reason why it was pending, if it was.
     fn failure_message(&self, kind: &str, message: &str) -> String {
         let mut conditions = self.status.conditions.iter();
         let pending = conditions.find(|c| c.type_ == kind && c.reason == reasons::JOB_PENDING);
@@ -370,7 +370,7 @@ impl BackupTransition<'_> {
         BackupAction::StartJob { purpose, artifact: self.artifact(), member: String::new() }
     }
 
-    /// Deletes the artifact first, then the object.
+    /// Deletes an expired backup: first the artifact, then the object.
     fn expire(&mut self) -> BackupAction {
         if self.status.cluster_id.is_none() {
             return BackupAction::Delete;

@@ -154,7 +154,7 @@ fn due_backup(
     if must_wait {
         return None;
     }
-    // Named after the due time, so that a retry after a crash creates no duplicate.
+    // Name the backup after its due time, so that a retry after a crash creates no duplicate.
     let timestamp = due.filter(|_| !is_requested).unwrap_or(now);
     let name = format!("{}-{}", observed.name, timestamp.strftime("%Y%m%d%H%M%S"));
     status.last_run_now.clone_from(&observed.run_now);

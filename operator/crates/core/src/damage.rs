@@ -20,7 +20,7 @@ pub(crate) struct StorageDamage<'a> {
     pub(crate) message: &'a str,
 }
 
-/// Returns the reason for conditions and events, or `None` if the state does not indicate damage.
+/// Returns the `reason` to use in conditions and events, or `None` if the state does not indicate damage.
 pub(crate) fn damage_reason(state: MemberState) -> Option<&'static str> {
     match state {
         MemberState::Corrupt => Some(reasons::STORAGE_CORRUPT),

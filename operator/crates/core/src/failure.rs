@@ -35,7 +35,7 @@ pub fn status_after_action(
     let mut forbidden = old.iter().find_map(forbidden_message);
     match failure {
         Some(failure) => {
-            // A promotion fails until the learner has caught up.
+            // A promotion is expected to fail until the learner has caught up, so do not report it.
             if !matches!(decision.action, Action::Promote { .. }) {
                 let message = format!("{}: {}", decision.why, failure.message);
                 set_progress_error(&mut status, reasons::RECONCILE_FAILED, message);
@@ -91,12 +91,14 @@ fn set_progress_error(status: &mut ClusterStatus, reason: &str, message: String)
     condition.message = condition.message.chars().take(MAX_MESSAGE_CHARS).collect();
 }
 
+/// Returns the message that `set_forbidden` recorded. Matches the prefix, because `InvalidSpec` has other causes too.
 fn forbidden_message(condition: &Condition) -> Option<&str> {
     let message = condition.message.strip_prefix(FORBIDDEN_PREFIX);
     message.filter(|_| condition.type_ == conditions::ACCEPTED)
 }
 
-/// Not every 403 comes from RBAC: admission returns it too, for example for a volume that cannot be expanded.
+/// Reports a 403. RBAC and admission (of a volume expansion, say) return the same status, so only the message tells
+/// them apart.
 fn set_forbidden(status: &mut ClusterStatus, message: &str, old: &[Condition], now: Timestamp) {
     let is_rbac = message.contains("User ") && message.contains(" cannot ");
     let reason = if is_rbac { reasons::FORBIDDEN_BY_RBAC } else { reasons::INVALID_SPEC };

@@ -87,7 +87,7 @@ pub(crate) fn health_problem(
         let cause = cause.map_or("its Pod reports no error", String::as_str);
         let message = match &status.until {
             Some(until) => format!("the history ends at {}: {cause}", until.0),
-            None => format!("the history has not started: {cause}"),
+            None => format!("archiving has not started: {cause}"),
         };
         return Some((reasons::HISTORY_BEHIND, message));
     }

@@ -42,7 +42,7 @@ pub struct Observation {
     pub has_root_password: bool,
     /// Objects that the operator did not create, but whose names the cluster needs.
     pub name_conflicts: Vec<String>,
-    /// Durable operator state. Absent until the cluster is bootstrapped.
+    /// Durable operator state. Absent until bootstrapping starts, or if its ConfigMap is lost.
     pub identity: Option<Identity>,
     /// Names of shared objects, such as Services and disruption budgets, that differ from the desired state.
     pub stale_objects: Vec<String>,
@@ -54,8 +54,7 @@ pub struct Observation {
     pub members: Vec<MemberObservation>,
     /// Members that have a PVC but no StatefulSet, excluding retired ones.
     pub orphan_claims: Vec<String>,
-    /// Members whose PVCs have lost their labels, matched by name. Only set while there is no identity
-    /// ConfigMap.
+    /// Members whose PVCs have lost their labels, matched by name. Only set while there is no identity ConfigMap.
     pub unlabelled_members: Vec<String>,
     /// The cluster's member list, from a linearizable read made after `members` was observed.
     pub member_list: Option<Vec<ListedMember>>,
@@ -176,7 +175,7 @@ pub struct Identity {
     pub pending_member: Option<String>,
     /// A healthy member to be replaced. Its replacement is added first.
     pub member_to_replace: Option<String>,
-    /// The `member_to_replace` member is only being relocated to another node, so the replacement can be cancelled.
+    /// `member_to_replace` is only being relocated to another node, so the replacement can be cancelled.
     pub is_relocating: bool,
     /// When a relocation was last abandoned.
     pub relocation_abandoned_at: Option<Timestamp>,

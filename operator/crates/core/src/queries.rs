@@ -74,7 +74,7 @@ pub(crate) fn desired_voters(context: &Context<'_>) -> usize {
     desired + usize::from(is_listed)
 }
 
-/// Whether this member can be removed: the other healthy voters form a quorum, and `damage_blocks_removal` is false.
+/// Whether this member can be removed: the other healthy voters form a quorum, and no repair depends on it.
 pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
     let voters = voters(observed);

@@ -151,7 +151,7 @@ mod tests {
         );
     }
 
-    /// Scenario: the verification Pods are evicted for weeks.
+    /// Verification may fail for weeks, for example if its Pods keep being evicted.
     #[test]
     fn backups_that_failed_verification_are_retained_separately() {
         let mut all = backups(&[

@@ -358,7 +358,9 @@ fn members_spread(context: &Context<'_>) -> ConditionDraft {
             reasons::QUORUM_IN_ONE_ZONE,
             format!("a quorum runs in {key}={value}"),
         ),
-        None => ConditionDraft::as_expected("no node, nor one of several zones, hosts a quorum"),
+        None => {
+            ConditionDraft::as_expected("no quorum shares a node, or a zone if there are several")
+        }
     }
 }
 
@@ -642,7 +644,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
         Some(capacity) if capacity.quota_used_percent >= NEAR_QUOTA_PERCENT => ConditionDraft::new(
             false,
             reasons::NEAR_QUOTA,
-            format!("{} % of the quota is used", capacity.quota_used_percent),
+            format!("{}% of the quota is in use", capacity.quota_used_percent),
         ),
         Some(_) => ConditionDraft::as_expected("there is free space"),
         None => ConditionDraft::unknown(reasons::UNKNOWN, "no member is responding"),
@@ -675,7 +677,7 @@ fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDra
         return match history.map(|history| &history.from) {
             Some(Some(_)) => ConditionDraft::as_expected("the history is being archived"),
             Some(None) => {
-                ConditionDraft::unknown(reasons::UNKNOWN, "the history has not started yet")
+                ConditionDraft::unknown(reasons::UNKNOWN, "archiving has not started yet")
             }
             None => {
                 ConditionDraft::unknown(reasons::NO_SCHEDULE, "there is no MetaStoreBackupSchedule")

@@ -13,7 +13,7 @@ use crate::rejection::spec_rejection;
 
 /// Requeue interval while an operation is in progress.
 const BUSY_INTERVAL: Duration = Duration::from_secs(2);
-/// Requeue interval while waiting for a user or a timer.
+/// Requeue interval while waiting for a user action or a timeout.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Reported while the Pods are ready but no member responds to the operator.
 pub(crate) const UNREACHABLE_MESSAGE: &str = "members are ready, but the operator cannot reach any: check its network access and certificate";
@@ -146,7 +146,7 @@ impl Step {
         Self::Hold { scope, why: Explanation::new(why), interval: BUSY_INTERVAL, in_backoff: false }
     }
 
-    /// Waits for a user or a timer.
+    /// Waits for a user action or a timeout, with a longer requeue interval than `hold`.
     pub(crate) fn idle(scope: Scope, why: impl Into<String>) -> Self {
         Self::Hold { scope, why: Explanation::new(why), interval: IDLE_INTERVAL, in_backoff: false }
     }

@@ -116,8 +116,8 @@ pub(crate) fn is_volume_stranded(observed: &Observation, member: &MemberObservat
 impl Observation {
     /// Returns the `minAvailable` of the PodDisruptionBudget, or `None` if the cluster should have no budget.
     ///
-    /// A budget blocks every eviction of a single member. That is right only for a local volume, which would be lost
-    /// with its node: the drain then waits until the member has been replaced.
+    /// In a single-member cluster, a budget blocks all evictions. That is only useful for a local volume, which would
+    /// be lost with its node: the drain then waits until the member has been replaced.
     pub fn min_available(&self, spec: &ClusterSpec) -> Option<i32> {
         let voters = self.member_list.as_ref().map_or(self.previous_status.voters, |list| {
             list.iter().map(|member| i32::from(!member.is_learner)).sum()

@@ -77,7 +77,7 @@ pub fn user_wait_reason(
         return Some((reasons::UNKNOWN, message));
     };
     if !cluster.spec.auth.enabled {
-        let message = format!("auth.enabled of the MetaStoreCluster {name} is false");
+        let message = format!("the MetaStoreCluster {name} does not set auth.enabled");
         return Some((reasons::DISABLED, message));
     }
     let status = user.status.as_ref();

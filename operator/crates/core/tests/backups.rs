@@ -19,7 +19,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
 
-/// The most steps that a backup may take, whatever happens to its Jobs.
+/// A backup must finish within this many steps, even if its Jobs fail or disappear.
 const MAX_STEPS: usize = 60;
 const RUNS: u64 = 500;
 const HOUR: SignedDuration = SignedDuration::from_hours(1);
@@ -94,7 +94,7 @@ impl World {
 
 fn random_job_outcome(purpose: &str, random: &mut StdRng) -> JobState {
     JobState::Succeeded(match (random.random_range(0..6), purpose) {
-        (0, _) => return JobState::Failed("no room".into()),
+        (0, _) => return JobState::Failed("disk full".into()),
         // Kubernetes has deleted the Job or its Pod.
         (1, _) => return JobState::Missing,
         (2, "backup" | "verify") => JobReport::Lost("no Pod".into()),

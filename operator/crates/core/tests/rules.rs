@@ -927,7 +927,7 @@ fn replacements_are_rate_limited_per_hour() {
     assert!(!is_wait(&decide(&spec, &observed, now())));
 }
 
-/// Three members, the first of which has restarted with a new template and is not serving.
+/// A three-member cluster in which m1 has restarted with a new template and has been down for `seconds`.
 fn with_new_template(waiting_reason: &str, seconds: u64) -> (ClusterSpec, Observation) {
     let (spec, mut observed) = healthy(3);
     observed.generation = 4;
@@ -1658,7 +1658,7 @@ fn uncreatable_member_is_removed_when_it_blocks_other_changes() {
 
 #[test]
 fn new_member_is_kept_while_its_node_may_recover() {
-    // The time from which the node counts as unresponsive is in the future, only a minute ago, or unset.
+    // The kubelet's deadline is in the future, passed only a minute ago, or is unset.
     let ahead = now().checked_add(Duration::from_secs(30)).unwrap();
     for node_unresponsive_since in [Some(ahead), Some(ago(60)), None] {
         for has_started in [false, true] {
@@ -1862,7 +1862,7 @@ fn effective_spec_reflects_existing_volumes_and_versions() {
     let effective = EffectiveSpec::new(&desired, &spec_context);
     assert_eq!(effective.smallest_volume_bytes, Some(10 << 30));
     let size = effective.spec.storage.size.units();
-    assert_eq!(size, Some(15 << 30), "the smallest request of any claim");
+    assert_eq!(size, Some(15 << 30), "the size is the smallest PVC request");
     assert_eq!(effective.spec.version.as_deref(), Some("0.9.1"));
     desired.storage.auto_grow = Some(AutoGrow::default());
     let effective = EffectiveSpec::new(&desired, &spec_context);
@@ -1971,7 +1971,7 @@ fn corrupt_learner_is_fenced_and_removed_in_a_single_voter_cluster() {
     assert_eq!(decide(&spec, &observed, now()).action, Action::Fence { name: "m2".into() });
     observed.members[1].is_fenced = true;
     observed.members[1].desired_replicas = 0;
-    assert!(is_wait(&decide(&spec, &observed, now())), "it is not promoted while it stops");
+    assert!(is_wait(&decide(&spec, &observed, now())), "a fenced learner is not promoted");
     fail(&mut observed, 2);
     observed.members[1].pod = None;
     assert_eq!(decide(&spec, &observed, now()).action, Action::Disarm(alarm));

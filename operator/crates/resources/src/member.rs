@@ -35,7 +35,7 @@ const TERMINATION_GRACE_SECONDS: i64 = 60;
 /// The largest affinity weight that Kubernetes accepts.
 const MAX_AFFINITY_WEIGHT: i32 = 100;
 
-/// The backup that seeds the first member.
+/// The backup that the first member (the seed) restores.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SeedRestore {
     /// Location of the backup.

@@ -22,8 +22,8 @@ use crate::parts::{
 };
 use crate::third_party::{CERTIFICATE, CertificateSpec, Kind, POD_MONITOR, PrivateKey, object};
 
-/// Builds all shared objects. The PodDisruptionBudget requires `min_available`, and client Services require
-/// `is_open_to_clients`.
+/// Builds all shared objects. The PodDisruptionBudget is omitted if `min_available` is `None`, and the client Services
+/// are omitted unless `is_open_to_clients` is set.
 pub fn shared_objects(
     cluster: &Cluster<'_>,
     min_available: Option<i32>,

@@ -6,7 +6,7 @@ use super::*;
 use futures::StreamExt;
 use metastore_proto::etcdserverpb as pb;
 
-/// The most passes that a scenario may take, including crashes and faults.
+/// A scenario must converge within this many passes, including those that crash or hit a fault.
 const MAX_SCENARIO_PASSES: usize = 400;
 /// Testing all crash points takes minutes, so each run tests only one shard of them, chosen by the seed.
 const SHARDS: u64 = 24;
@@ -463,7 +463,7 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
         ("GET", "/pods", 503, "ObservationFailed", "rejected with 503"),
     ] {
         harness.server.faults.lock().always_reject = Some((rejected_method, part, code));
-        spec(&mut harness.server.world.lock())["config"] = json!({"logLevel": format!("error")});
+        spec(&mut harness.server.world.lock())["config"] = json!({"logLevel": "error"});
         for _ in 0..5 {
             assert!(harness.try_pass().await.unwrap().is_err());
         }

@@ -24,7 +24,7 @@ pub(super) const DB_SIZE: i64 = 64 << 20;
 pub(super) const DB_IN_USE: i64 = 8 << 20;
 pub(super) const QUOTA: i64 = 2 << 30;
 
-/// The committed state, and the state of each member.
+/// The replicated state of the cluster, and the local state of each member.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ClusterState {
     pub(super) list: Vec<pb::Member>,
@@ -329,7 +329,7 @@ impl World {
             }
             .encode_to_vec()),
             "Compact" => self.compact(&decode(body)),
-            // Only sent to a cluster that mirrors another.
+            // Only called during a live migration.
             "MirrorStatus" => Ok(MirrorStatusResponse {
                 header: self.header(id),
                 stage: if self.state.has_cut_over {

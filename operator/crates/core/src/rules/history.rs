@@ -51,7 +51,7 @@ fn undo_step(
         }
         // A second Job could resurrect keys that clients have deleted since the first.
         JobState::Missing => fail(
-            "its Job is gone, and may have written keys; a dry run with `at` shows what is left"
+            "its Job is gone, and may have written keys; check with a dry run that sets `at`"
                 .into(),
         ),
         JobState::Running => report_progress(None),
@@ -61,7 +61,7 @@ fn undo_step(
             Some((finish_step(undo, report), "finished"))
         }
         JobState::Succeeded(_) => {
-            fail("its Job has ended, and its report is lost; a dry run shows what is left".into())
+            fail("its Job succeeded, but the report was lost; check with a dry run".into())
         }
     }
 }

@@ -23,7 +23,7 @@ pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
         (true, true) => Step::act(finalizer(false), "the policy is to keep the data"),
         (true, false) => Step::idle(
             Scope::Cluster,
-            "the object is being deleted; Kubernetes removes the objects that belong to it",
+            "the cluster is being deleted; Kubernetes garbage-collects its child objects",
         ),
         (false, present) if present != deletes => {
             Step::act(finalizer(deletes), "the finalizer must match the deletion policy")
@@ -52,7 +52,7 @@ pub(crate) fn pause(context: &Context<'_>) -> Option<Step> {
     Some(Step::idle(Scope::Cluster, why))
 }
 
-/// Blocks all changes while members belong to different clusters, since a change could hit the wrong data.
+/// Blocks all changes while members belong to different clusters, since a change could affect the wrong cluster.
 pub(crate) fn freeze_split_brain(context: &Context<'_>) -> Option<Step> {
     let why = "members report a foreign cluster id";
     (context.health == ClusterHealth::SplitBrain)

@@ -151,7 +151,7 @@ pub(crate) fn delete_orphans(context: &Context<'_>) -> Option<Step> {
         .find(|listed| listed.name.is_empty() && observation_of(observed, listed).is_none())?;
     Some(Step::act(
         Action::remove_member(unstarted.id, name_or_unknown(observed, unstarted)),
-        "a member was added that has no StatefulSet",
+        "an unstarted member has no StatefulSet",
     ))
 }
 
@@ -202,7 +202,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
                 let action = Action::Promote { id: learner.id, name };
                 Step::act(action, "promoting the learner once it has caught up")
             }
-            // Repairing a voter must not wait for a learner that may never respond.
+            // Replacing a voter must not wait for a learner that may never respond.
             None if context.health == ClusterHealth::Degraded => return None,
             None => {
                 let why = with_down_reason(context, "the learner is not ready", member);
@@ -282,7 +282,7 @@ pub(crate) fn replace_for_cordoned_node(context: &Context<'_>) -> Option<Step> {
     )?
     .name;
     let change = IdentityChange::Relocate(name.clone());
-    let why = format!("the volume of {name} cannot leave its cordoned node: adding a new member");
+    let why = format!("the volume of {name} is pinned to a cordoned node: adding a new member");
     Some(
         Step::act(Action::UpdateIdentity(change), why)
             .member_operation(reasons::REPLACING_MEMBER, name),
@@ -298,8 +298,8 @@ fn may_relocate(context: &Context<'_>) -> bool {
         && abandoned.is_none_or(|at| context.has_elapsed(at, context.catch_up_timeout()))
 }
 
-/// Cancels a relocation if it is no longer needed or the new member is stuck. The learner is then
-/// surplus, so `start_new_member` or `promote_learner` removes it.
+/// Cancels a relocation if it is no longer needed or the new member is stuck. The learner is then surplus, so
+/// `start_new_member` or `promote_learner` removes it.
 pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     let (observed, identity) = (context.observed, context.identity);
     let name = identity.member_to_replace.as_ref().filter(|_| identity.is_relocating)?;

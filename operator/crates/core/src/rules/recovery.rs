@@ -154,7 +154,7 @@ pub(crate) fn recreate_stateful_set(context: &Context<'_>) -> Option<Step> {
     if observed.member_list.is_none() || list_entry_by_name(observed, name).is_some() {
         return Some(Step::act(
             Action::create_member(name, StartMode::Run),
-            format!("{name} has a volume and no StatefulSet"),
+            format!("{name} has a volume but no StatefulSet"),
         ));
     }
     let action = Action::RetireClaim { name: name.clone(), deletes_claim: deletes_claims(context) };

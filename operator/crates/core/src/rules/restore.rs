@@ -105,7 +105,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
     match restore.safety_backup {
         _ if !request.safety_backup => {}
         Some(JobPhase::Succeeded) => {}
-        // An election, or members that only the operator cannot reach, do not count as quorum loss.
+        // Neither an election nor a partition between the operator and the members counts as quorum loss.
         _ if !is_serving && !is_quorum_lost(context) => {
             return hold(
                 "the current data cannot be backed up yet; set safetyBackup: false to skip this",

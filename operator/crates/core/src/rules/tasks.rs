@@ -153,7 +153,7 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
             return Some(finish(task, JobPhase::Failed, why));
         }
         let redirect = TaskStep::RedirectService(request.service.clone());
-        return Some(step(task, redirect, "the Service now selects this cluster"));
+        return Some(step(task, redirect, "redirecting the Service"));
     }
     if let Some(request) = &spec.revert_service {
         if is_authoritative {
@@ -161,7 +161,7 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
             return Some(finish(task, JobPhase::Failed, why));
         }
         let revert = TaskStep::RevertService(request.service.clone());
-        return Some(step(task, revert, "the Service selects etcd again"));
+        return Some(step(task, revert, "reverting the Service"));
     }
     if is_authoritative {
         let last = mirror.last_revision.unwrap_or(0);
