@@ -235,6 +235,17 @@ impl Server {
     }
 }
 
+fn add_task(world: &mut World, name: &str, mut spec: Value) {
+    spec["clusterRef"] = json!({"name": "c"});
+    let task = json!({
+        "apiVersion": "metastore.io/v1alpha1",
+        "kind": "MetaStoreTask",
+        "metadata": {"name": name, "namespace": "n", "uid": name, "generation": 1},
+        "spec": spec,
+    });
+    world.objects.insert(format!("metastoretasks/{name}"), task);
+}
+
 /// JSON merge patch (RFC 7396).
 fn merge(target: &mut Value, change: Value) {
     let Value::Object(change) = change else {

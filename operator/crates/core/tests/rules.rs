@@ -104,6 +104,11 @@ fn member(id: u64) -> MemberObservation {
     }
 }
 
+fn response_mut(member: &mut MemberObservation) -> &mut ProbeResponse {
+    let Probe::Responded(response) = &mut member.probe else { panic!("no probe response") };
+    response
+}
+
 fn fail(observed: &mut Observation, id: usize) {
     let member = &mut observed.members[id - 1];
     member.probe = Probe::Failed("no response".into());
@@ -465,9 +470,7 @@ fn ready_but_unreachable_member_is_not_replaced() {
 fn cluster_id_mismatch_freezes_the_cluster() {
     let (mut spec, mut observed) = healthy(3);
     spec.replicas = 5;
-    if let Probe::Responded(response) = &mut observed.members[2].probe {
-        response.cluster_id = 8;
-    }
+    response_mut(&mut observed.members[2]).cluster_id = 8;
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision));
     assert_eq!(condition_of(&decision, "ClusterIDConsistent").0, "False");
@@ -557,9 +560,7 @@ fn deleted_identity_is_rebuilt_from_member_responses() {
     let (spec, mut observed) = healthy(3);
     observed.identity = None;
     assert_eq!(decide(&spec, &observed, now()).action, Action::AdoptIdentity { cluster_id: 7 });
-    if let Probe::Responded(response) = &mut observed.members[2].probe {
-        response.cluster_id = 8;
-    }
+    response_mut(&mut observed.members[2]).cluster_id = 8;
     assert!(is_wait(&decide(&spec, &observed, now())));
 }
 
@@ -661,8 +662,7 @@ fn quorum_recovery_rejects_a_learner_even_if_no_voter_responds() {
     fail(&mut observed, 2);
     fail(&mut observed, 3);
     observed.member_list = None;
-    let Probe::Responded(response) = &mut observed.members[0].probe else { unreachable!() };
-    response.is_learner = true;
+    response_mut(&mut observed.members[0]).is_learner = true;
     let request = RecoverQuorumTask { accept_data_loss: "7".into(), survivor: "m1".into() };
     observed.tasks = vec![task(TaskSpec { recover_quorum: Some(request), ..TaskSpec::default() })];
     let action = decide(&spec, &observed, now()).action;
@@ -764,10 +764,7 @@ fn full_store_is_compacted_and_disarmed_while_a_member_is_down() {
     assert_eq!(decide(&spec, &observed, now()).action, compaction);
     set_recently_compacted(&mut observed);
     assert_eq!(decide(&spec, &observed, now()).action, Action::Disarm(alarm));
-    let Probe::Responded(response) = &mut observed.members[1].probe else {
-        panic!("expected a probe response");
-    };
-    response.db_in_use_bytes = 9 << 30;
+    response_mut(&mut observed.members[1]).db_in_use_bytes = 9 << 30;
     let action = decide(&spec, &observed, now()).action;
     assert!(matches!(action, Action::Wait(_)), "{action:?}");
 }
@@ -1077,10 +1074,7 @@ fn with_slow_member(seconds: u64) -> (ClusterSpec, Observation) {
 }
 
 fn make_slow(observed: &mut Observation, id: usize) {
-    let Probe::Responded(response) = &mut observed.members[id - 1].probe else {
-        panic!("expected a probe response");
-    };
-    response.response_time = Duration::from_millis(1001);
+    response_mut(&mut observed.members[id - 1]).response_time = Duration::from_millis(1001);
 }
 
 #[test]
@@ -1103,9 +1097,7 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
     let (spec, mut observed) = healthy(3);
     set_state_for(&mut observed, "m2", MemberState::Slow, 1801);
     for (member, index) in [(0, 60_001), (1, 10_000), (2, 60_001)] {
-        let Probe::Responded(response) = &mut observed.members[member].probe else {
-            panic!("expected a probe response");
-        };
+        let response = response_mut(&mut observed.members[member]);
         (response.raft_index, response.raft_applied_index) = (index, index);
     }
     let start_replacement = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m2".into()));
@@ -1377,10 +1369,7 @@ fn alarms_and_auth_are_left_alone_while_mirroring() {
         assert!(!matches!(decide(&spec, &observed, now()).action, Action::Wait(_)));
         let mut mirroring = observed.clone();
         for member in &mut mirroring.members {
-            let Probe::Responded(response) = &mut member.probe else {
-                panic!("expected a probe response");
-            };
-            response.is_mirroring = true;
+            response_mut(member).is_mirroring = true;
         }
         let action = decide(&spec, &mirroring, now()).action;
         assert!(matches!(action, Action::Wait(_)), "{action:?}");
@@ -1671,10 +1660,7 @@ fn new_member_is_kept_while_its_node_may_recover() {
     // A member that responds is running, even if its kubelet is down.
     let (spec, mut observed) = with_new_member(true, Some(ago(10_000)));
     observed.members[3].probe = member(4).probe;
-    let Probe::Responded(response) = &mut observed.members[3].probe else {
-        panic!("expected a probe response");
-    };
-    response.is_learner = true;
+    response_mut(&mut observed.members[3]).is_learner = true;
     assert_eq!(
         decide(&spec, &observed, now()).action,
         Action::Promote { id: 4, name: "m4".into() }
@@ -1957,9 +1943,8 @@ fn unresponsive_learner_does_not_block_auto_grow() {
     spec.storage.auto_grow = Some(AutoGrow { max_size: "12Gi".into(), step_percent: 15 });
     observed.alarms = vec![Alarm { member_id: 1, kind: AlarmKind::Nospace }];
     set_recently_compacted(&mut observed);
-    if let Probe::Responded(response) = &mut observed.members[0].probe {
-        (response.db_size_bytes, response.db_in_use_bytes) = (9 << 30, 9 << 30);
-    }
+    let response = response_mut(&mut observed.members[0]);
+    (response.db_size_bytes, response.db_in_use_bytes) = (9 << 30, 9 << 30);
     assert!(matches!(decide(&spec, &observed, now()).action, Action::ExpandVolume { .. }));
 }
 

@@ -109,13 +109,7 @@ async fn plugin_applies_an_undo_plan_only_after_confirmation() {
 #[tokio::test]
 async fn operator_crashing_after_each_write_creates_one_undo_job() {
     let harness = with_undo_plan().await;
-    let task = json!({
-        "apiVersion": "metastore.io/v1alpha1",
-        "kind": "MetaStoreTask",
-        "metadata": {"name": "u", "namespace": "n", "uid": "1"},
-        "spec": {"clusterRef": {"name": "c"}, "undo": {"target": "key=a"}},
-    });
-    harness.server.world.lock().objects.insert("metastoretasks/u".into(), task);
+    add_task(&mut harness.server.world.lock(), "u", json!({"undo": {"target": "key=a"}}));
     *harness.server.crash_policy.lock() = CrashPolicy::AfterEachWrite;
     harness.settle().await;
     let status = &harness.get("metastoretasks/u")["status"];
@@ -141,13 +135,7 @@ fn recreate(harness: &Harness, path: &str) -> Value {
 #[tokio::test]
 async fn restored_or_reapplied_task_does_not_run_again() {
     let harness = with_undo_plan().await;
-    let task = json!({
-        "apiVersion": "metastore.io/v1alpha1",
-        "kind": "MetaStoreTask",
-        "metadata": {"name": "u", "namespace": "n", "uid": "1"},
-        "spec": {"clusterRef": {"name": "c"}, "undo": {"target": "key=a"}},
-    });
-    harness.server.world.lock().objects.insert("metastoretasks/u".into(), task);
+    add_task(&mut harness.server.world.lock(), "u", json!({"undo": {"target": "key=a"}}));
     harness.settle().await;
     assert_eq!(harness.get("metastoretasks/u")["status"]["phase"], "Succeeded");
     let identity = harness.get("configmaps/c-identity");
@@ -173,13 +161,7 @@ async fn restored_or_reapplied_task_does_not_run_again() {
 async fn recreated_failed_task_is_stalled() {
     // The task fails because its undo Job leaves no termination message.
     let harness = three_member_cluster().await;
-    let task = json!({
-        "apiVersion": "metastore.io/v1alpha1",
-        "kind": "MetaStoreTask",
-        "metadata": {"name": "t", "namespace": "n", "uid": "1"},
-        "spec": {"clusterRef": {"name": "c"}, "undo": {"target": "key=a"}},
-    });
-    harness.server.world.lock().objects.insert("metastoretasks/t".into(), task);
+    add_task(&mut harness.server.world.lock(), "t", json!({"undo": {"target": "key=a"}}));
     *harness.server.crash_policy.lock() = CrashPolicy::AfterEachWrite;
     harness.settle().await;
     assert_eq!(harness.get("metastoretasks/t")["status"]["phase"], "Failed");

@@ -97,15 +97,7 @@ const LIFECYCLE: &[Scenario] = &[
                 ("d", json!({"verifyConsistency": {}})),
                 ("e", json!({"replaceMember": {"member": member}})),
             ] {
-                let mut spec = task;
-                spec["clusterRef"] = json!({"name": "c"});
-                let task = json!({
-                    "apiVersion": "metastore.io/v1alpha1",
-                    "kind": "MetaStoreTask",
-                    "metadata": {"name": name, "namespace": "n", "generation": 1},
-                    "spec": spec,
-                });
-                world.objects.insert(format!("metastoretasks/{name}"), task);
+                add_task(world, name, task);
             }
         },
         is_done: |world| {
@@ -394,13 +386,7 @@ async fn alarms_are_reported_when_they_cannot_be_listed() {
 /// A cluster with a `defrag` task.
 async fn with_defrag_task() -> Harness {
     let harness = three_member_cluster().await;
-    let task = json!({
-        "apiVersion": "metastore.io/v1alpha1",
-        "kind": "MetaStoreTask",
-        "metadata": {"name": "defrag", "namespace": "n", "generation": 1},
-        "spec": {"clusterRef": {"name": "c"}, "defrag": {}},
-    });
-    harness.server.world.lock().objects.insert("metastoretasks/defrag".to_owned(), task);
+    add_task(&mut harness.server.world.lock(), "defrag", json!({"defrag": {}}));
     harness
 }
 

@@ -3,18 +3,6 @@
 use super::lifecycle::{run_scenario, spec, three_member_cluster};
 use super::*;
 
-fn add_task(world: &mut World, name: &str, task: Value) {
-    let mut spec = task;
-    spec["clusterRef"] = json!({"name": "c"});
-    let task = json!({
-        "apiVersion": "metastore.io/v1alpha1",
-        "kind": "MetaStoreTask",
-        "metadata": {"name": name, "namespace": "n", "uid": name, "generation": 1},
-        "spec": spec,
-    });
-    world.objects.insert(format!("metastoretasks/{name}"), task);
-}
-
 fn phase(world: &World, task: &str) -> Value {
     world.object(&format!("metastoretasks/{task}"))["status"]["phase"].clone()
 }

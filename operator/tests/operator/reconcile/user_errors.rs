@@ -229,15 +229,8 @@ async fn service_of_another_managed_cluster_is_not_redirected() {
         "redirect the Service of a mirrored MetaStore",
         |world| {
             spec(world)["bootstrap"] = json!({"mirror": {"endpoints": ["http://other:2379"]}});
-            let task = json!({
-                "apiVersion": "metastore.io/v1alpha1",
-                "kind": "MetaStoreTask",
-                "metadata": {"name": "redirect", "namespace": "n", "generation": 1},
-                "spec": {"clusterRef": {"name": "c"}, "redirectService": {"service": "other"}},
-            });
-            let objects = [("services/other", service()), ("metastoretasks/redirect", task)];
-            let objects = objects.map(|(path, object)| (path.to_owned(), object));
-            world.objects.extend(objects);
+            world.objects.insert("services/other".to_owned(), service());
+            add_task(world, "redirect", json!({"redirectService": {"service": "other"}}));
         },
         |world| world.object("metastoretasks/redirect")["status"]["phase"] == "Failed",
     )

@@ -216,9 +216,7 @@ fn corrupt_member_can_be_the_survivor_only_if_no_intact_member_responds() {
     reconciler.observed.member_list = None;
     fail(&mut reconciler.observed, 3);
     reconciler.corrupt(1, AWAITING_REPAIR);
-    if let Probe::Responded(response) = &mut reconciler.observed.members[0].probe {
-        response.raft_index = 10;
-    }
+    response_mut(&mut reconciler.observed.members[0]).raft_index = 10;
     let step = step_for(&mut reconciler, "m1");
     assert!(matches!(step, TaskStep::Finish { phase: JobPhase::Rejected, .. }), "{step:?}");
     assert_eq!(step_for(&mut reconciler, "m2"), TaskStep::Begin);

@@ -142,10 +142,9 @@ fn slow_compaction_is_measured_against_the_usage_at_its_start() {
 #[test]
 fn learner_is_neither_counted_toward_the_quota_nor_defragmented() {
     let (spec, mut observed) = with_learner_at(899);
-    if let Probe::Responded(response) = &mut observed.members[3].probe {
-        response.db_in_use_bytes = 20 << 30;
-        response.db_size_bytes = 200 << 30;
-    }
+    let response = response_mut(&mut observed.members[3]);
+    response.db_in_use_bytes = 20 << 30;
+    response.db_size_bytes = 200 << 30;
     let decision = decide(&spec, &observed, now());
     assert_eq!(condition_of(&decision, "StorageHealthy").0, "True");
     assert!(is_wait(&decision), "{:?}", decision.action);
