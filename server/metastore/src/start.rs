@@ -429,7 +429,7 @@ async fn join(
     let handler = Arc::clone(&peer_service) as Arc<dyn PeerHandler>;
     let listener_handler = Arc::clone(&handler);
     let peer_sockets = sockets.peer_sockets;
-    let consensus = Consensus::start_with_transport(
+    let consensus = Consensus::start(
         assemble::consensus_options(config, &identity, health),
         log,
         Arc::clone(&state_machine) as _,

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -41,8 +40,7 @@ use crate::read_index::ReadIndexRounds;
 use crate::recovery::RecoveryGate;
 use crate::state_machine::{LogPosition, StateMachine};
 use crate::status::{ConsensusStatus, PeerProgress, ReadIndex};
-use crate::transport::tcp::SharedTcpListener;
-use crate::transport::{Connector, Listener, Peers, TcpConnector};
+use crate::transport::{Connector, Listener, Peers};
 
 /// A handle to a member's Raft node. It can be cloned and used from any runtime.
 ///
@@ -93,49 +91,12 @@ const TRANSFER_LAG_MAX: u64 = 1000;
 type MakeListeners = Box<dyn FnOnce() -> io::Result<Vec<Box<dyn Listener>>> + Send>;
 
 impl Consensus {
-    /// Starts the node on a dedicated thread. `listeners` are bound to the peer addresses, and may be empty in a
-    /// single-member cluster.
-    ///
-    /// # Errors
-    /// A [`StartError`] if the options or the storage are invalid, or a thread cannot be spawned. Do not retry.
-    pub fn start(
-        options: ConsensusOptions,
-        log: impl EntryLog,
-        state_machine: Arc<dyn StateMachine>,
-        peers: Arc<dyn PeerResolver>,
-        listeners: Vec<TcpListener>,
-        handler: Arc<dyn PeerHandler>,
-    ) -> Result<Self, StartError> {
-        let parts = NodeDependencies {
-            options: options.clone(),
-            log: Arc::new(log),
-            state_machine,
-            resolver: peers,
-            handler: handler.clone(),
-            connector: Arc::new(TcpConnector),
-            apply_thread: true,
-        };
-        let listeners = move || {
-            listeners
-                .into_iter()
-                .map(|listener| {
-                    listener.set_nonblocking(true)?;
-                    Ok(Box::new(SharedTcpListener {
-                        listener: tokio::net::TcpListener::from_std(listener)?,
-                        handler: handler.clone(),
-                    }) as Box<dyn Listener>)
-                })
-                .collect()
-        };
-        Self::start_thread(options, parts, Box::new(listeners))
-    }
-
-    /// Like [`Self::start`], with a custom transport. `listeners` is called inside the Raft thread's runtime.
+    /// Starts the node on a dedicated thread. `listeners` is called inside the Raft thread's runtime.
     ///
     /// # Errors
     /// A [`StartError`] if the options or storage are invalid, or a thread or listener cannot be created. Do not retry.
     #[allow(clippy::too_many_arguments)]
-    pub fn start_with_transport(
+    pub fn start(
         options: ConsensusOptions,
         log: impl EntryLog,
         state_machine: Arc<dyn StateMachine>,

@@ -375,7 +375,7 @@ pub fn start_member_with(
         },
     );
     let handler = handler_calls.clone();
-    let consensus = Consensus::start_with_transport(
+    let consensus = Consensus::start(
         options,
         log,
         state_machine.clone(),
