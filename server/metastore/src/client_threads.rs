@@ -37,7 +37,7 @@ type AcceptedConnection = (DetachedSocket, Arc<ClientEndpoint>);
 /// The threads that serve clients.
 pub struct ClientThreads {
     connections: Vec<mpsc::Sender<AcceptedConnection>>,
-    serving: Arc<ConnectionContext>,
+    context: Arc<ConnectionContext>,
     ready: watch::Receiver<bool>,
 }
 
@@ -52,31 +52,31 @@ impl ClientThreads {
         count: usize,
     ) -> std::io::Result<Self> {
         let ready = routes.services.member().ready.subscribe();
-        let serving = Arc::new(ConnectionContext::new(routes, options));
+        let context = Arc::new(ConnectionContext::new(routes, options));
         let mut connections = Vec::with_capacity(count);
         for number in 0..count.max(1) {
             let (sender, mut receiver) =
                 mpsc::channel::<AcceptedConnection>(PENDING_CONNECTIONS_MAX);
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtimes::register(&runtime);
-            let serving = Arc::clone(&serving);
+            let context = Arc::clone(&context);
             thread::Builder::new().name(format!("client-{number}")).spawn(move || {
                 runtime.block_on(async move {
-                    Mailbox::open();
+                    Mailbox::install();
                     tokio::spawn(keep_timer_armed());
                     while let Some((socket, endpoint)) = receiver.recv().await {
-                        tokio::spawn(serve(socket, endpoint, Arc::clone(&serving)));
+                        tokio::spawn(serve(socket, endpoint, Arc::clone(&context)));
                     }
                 });
             })?;
             connections.push(sender);
         }
-        Ok(Self { connections, serving, ready })
+        Ok(Self { connections, context, ready })
     }
 
     /// Shuts down all connections gracefully and waits for in-flight requests to finish.
     pub async fn drain(&self) {
-        self.serving.drain().await;
+        self.context.drain().await;
     }
 
     /// Accepts connections and distributes them round robin, until draining starts.
@@ -84,12 +84,12 @@ impl ClientThreads {
         tokio::select! {
             // Accept first: closing the socket would reset connections in the backlog.
             biased;
-            () = self.accept_all(&socket, endpoint) => {}
-            () = self.serving.until_draining() => {}
+            () = self.accept_loop(&socket, endpoint) => {}
+            () = self.context.wait_for_drain() => {}
         }
     }
 
-    async fn accept_all(&self, socket: &Socket, endpoint: Arc<ClientEndpoint>) {
+    async fn accept_loop(&self, socket: &Socket, endpoint: Arc<ClientEndpoint>) {
         for target in self.connections.iter().cycle() {
             let stream = loop {
                 match socket.accept().await {

@@ -18,7 +18,7 @@ use metastore_api::http_endpoints::{
 use metastore_data_directory::identity::{Identity, SeedMember};
 use metastore_data_directory::ids;
 use metastore_grpc::body::BoxError;
-use metastore_member::peers::transport::{PeerDialer, address_of};
+use metastore_member::peers::transport::{PeerDialer, peer_address};
 use metastore_network::ListenUrl;
 use metastore_options::{
     ClusterState, Config, ConfigError, DiscoverySettings, InitialCluster, same_addresses,
@@ -61,7 +61,7 @@ pub async fn resolve_identity(
     dialer: &PeerDialer,
 ) -> Result<Identity, BootstrapError> {
     let (cluster, token) = configured_members(config).await?;
-    let seeds = seeds_of(&cluster, token);
+    let seeds = seed_members(&cluster, token);
     match config.initial_cluster_state {
         ClusterState::New => {
             let local_id = seeds
@@ -104,7 +104,7 @@ pub async fn mirror_seed_member(config: &Config) -> Result<Option<SeedMember>, B
         return Ok(None);
     }
     let (cluster, token) = configured_members(config).await?;
-    let mut seeds = seeds_of(&cluster, token);
+    let mut seeds = seed_members(&cluster, token);
     match (seeds.pop(), seeds.is_empty()) {
         (Some(seed), true) if seed.name == config.name => Ok(Some(seed)),
         _ => Err(BootstrapError::Configuration(
@@ -134,7 +134,7 @@ async fn configured_members(config: &Config) -> Result<(InitialCluster, &str), B
     Ok((cluster, &config.initial_cluster_token))
 }
 
-fn seeds_of(cluster: &InitialCluster, token: &str) -> Vec<SeedMember> {
+fn seed_members(cluster: &InitialCluster, token: &str) -> Vec<SeedMember> {
     cluster
         .members
         .iter()
@@ -161,7 +161,7 @@ async fn discover(
             "discovery cluster {cluster} has duplicate url"
         )));
     }
-    Ok(seeds_of(&cluster, &discovery.token))
+    Ok(seed_members(&cluster, &discovery.token))
 }
 
 /// Fails if a running cluster lists this member as started. The member has then lost its data directory, including its
@@ -262,7 +262,7 @@ fn identity_from_members(
     }
     let mut local = None;
     for member in members {
-        if name_of(member, configured)? == name {
+        if configured_name(member, configured)? == name {
             local = Some(member);
         }
     }
@@ -297,7 +297,7 @@ fn identity_from_members(
 }
 
 /// A member's name in `--initial-cluster`, matched by URL text or else by resolved address.
-fn name_of<'a>(
+fn configured_name<'a>(
     member: &HttpMember,
     configured: &'a InitialCluster,
 ) -> Result<&'a str, BootstrapError> {
@@ -470,7 +470,7 @@ async fn fetch(
     let host = if url.is_unix() { "localhost" } else { url.authority() };
     let request = Request::get(path).header(header::HOST, host).body(Empty::<Bytes>::new())?;
     let exchange = async {
-        let stream = dialer.dial(&address_of(&url)).await?;
+        let stream = dialer.dial(&peer_address(&url)).await?;
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         // Connection errors also fail the request.

@@ -38,8 +38,8 @@ pub fn generate_certificates(config: &mut Config) -> Result<(), TlsError> {
     let directory = config.data_dir.join("fixtures");
     let years = config.self_signed_cert_validity_years;
     let client_urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
-    let client_hosts = tls::hosts_of(client_urls);
-    let peer_hosts = tls::hosts_of(&config.listen_peer_urls);
+    let client_hosts = tls::url_hosts(client_urls);
+    let peer_hosts = tls::url_hosts(&config.listen_peer_urls);
     for (side, settings, hosts) in [
         ("peer", &mut config.peer_tls, peer_hosts),
         ("client", &mut config.client_tls, client_hosts),
@@ -161,7 +161,7 @@ pub struct ClientSocket {
     /// The bound address, once connections are being accepted.
     bound_address: Option<String>,
     /// `--socket-reuse-port`.
-    reuses_port: bool,
+    reuse_port: bool,
     plan: EndpointPlan,
     /// Settings for accepted connections.
     pub endpoint: Arc<ClientEndpoint>,
@@ -202,12 +202,12 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
             Ok(ClientSocket {
                 socket,
                 bound_address: None,
-                reuses_port: config.socket_reuse_port,
+                reuse_port: config.socket_reuse_port,
                 endpoint: Arc::new(ClientEndpoint {
                     traffic: plan.traffic,
                     tls,
                     insecure: plan.insecure,
-                    identifies_clients: settings.client_cert_auth,
+                    client_cert_auth: settings.client_cert_auth,
                 }),
                 plan,
             })
@@ -233,7 +233,7 @@ fn is_in_use(error: &io::Error) -> bool {
 
 impl ClientSocket {
     /// Whether the source cluster must release the address before this member can serve on it.
-    pub const fn waits_for_address(&self) -> bool {
+    pub const fn is_waiting_for_address(&self) -> bool {
         self.socket.is_none() && self.bound_address.is_none()
     }
 
@@ -247,7 +247,7 @@ impl ClientSocket {
     /// # Errors
     /// Any bind error other than `AddrInUse`. Do not retry.
     pub fn try_bind(&mut self) -> io::Result<bool> {
-        match BoundSocket::bind(&self.plan.address, self.reuses_port) {
+        match BoundSocket::bind(&self.plan.address, self.reuse_port) {
             Err(error) if is_in_use(&error) => return Ok(false),
             bound => self.socket = Some(bound?),
         }

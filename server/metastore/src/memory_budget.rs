@@ -39,10 +39,10 @@ impl MemoryBudget {
         // An autoscaler may have lowered the cgroup limit since the operator set `--memory-budget-bytes`.
         let limit = cgroup_limit(Path::new("/"));
         let bytes = Some(bytes.min(limit.unwrap_or(total))).filter(|bytes| *bytes > 0);
-        Self::of(bytes.or(limit).unwrap_or(DEFAULT_BYTES))
+        Self::new(bytes.or(limit).unwrap_or(DEFAULT_BYTES))
     }
 
-    fn of(bytes: u64) -> Self {
+    fn new(bytes: u64) -> Self {
         let bytes = bytes.max(BYTES_MIN);
         let is_low_memory = bytes <= LOW_MEMORY_BYTES_MAX;
         let share =
@@ -93,18 +93,18 @@ mod tests {
     fn budget_leaves_headroom_and_scales_the_cache() {
         for mebibytes in [64, 128, 256, 512, 1024, 8192, 1 << 20] {
             let bytes = mebibytes * MEBIBYTE;
-            let budget = MemoryBudget::of(bytes);
+            let budget = MemoryBudget::new(bytes);
             let sum =
                 budget.engine + budget.metadata_cache + budget.recent_events + budget.watch_inbox;
             assert!(sum as u64 <= bytes / 100 * 55, "{mebibytes} MiB: {budget:?}");
         }
-        assert!(MemoryBudget::of(8192 * MEBIBYTE).engine as u64 > 3072 * MEBIBYTE);
-        assert_eq!(MemoryBudget::of(1), MemoryBudget::of(BYTES_MIN));
+        assert!(MemoryBudget::new(8192 * MEBIBYTE).engine as u64 > 3072 * MEBIBYTE);
+        assert_eq!(MemoryBudget::new(1), MemoryBudget::new(BYTES_MIN));
     }
 
     #[test]
     fn small_budgets_admit_fewer_proposals() {
-        let proposals = |mebibytes: u64| MemoryBudget::of(mebibytes * MEBIBYTE).proposals >> 20;
+        let proposals = |mebibytes: u64| MemoryBudget::new(mebibytes * MEBIBYTE).proposals >> 20;
         assert_eq!([128, 512, 8192].map(proposals), [16, 64, 64]);
     }
 

@@ -92,7 +92,7 @@ impl Routes {
             () = tokio::time::sleep(READY_TIMEOUT) => {
                 return http_response::error(StatusCode::SERVICE_UNAVAILABLE, "the member is not ready");
             }
-            () = member.replication.drained() => {
+            () = member.replication.wait_for_drain() => {
                 return http_response::error(StatusCode::SERVICE_UNAVAILABLE, "the member is stopping");
             }
         }

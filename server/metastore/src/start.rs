@@ -111,15 +111,15 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         tokio::select! {
             () = first_start::wait_for_intact_peer(&sockets.dialer, identity.cluster_id, &peer_urls) => {}
             never = listeners::refuse_connections(&sockets.peer_sockets) => match never {},
-            _ = signals.stop() => return Ok(()),
+            _ = signals.recv() => return Ok(()),
         }
         health.schedule_repair();
     }
-    let after_failure = |error| restart_if_corrupt(&config, &health, error);
+    let handle_failure = |error| restart_if_corrupt(&config, &health, error);
     let data =
-        MemberData::open(&config, &directory, identity, &health, tokens).map_err(after_failure)?;
+        MemberData::open(&config, &directory, identity, &health, tokens).map_err(handle_failure)?;
     mark_directory(&config, &directory);
-    let running = join(&config, data, &health, sockets).await.map_err(after_failure)?;
+    let running = join(&config, data, &health, sockets).await.map_err(handle_failure)?;
     tokio::spawn(reserve::maintain(Arc::clone(&running.member), directory.clone()));
     let keyspace = Arc::clone(&running.member.keyspace);
     let mirror = match &source {
@@ -146,9 +146,9 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         }
         ExitReason::Repair => {
             drain(&running.member, &clients).await;
-            Err(after_failure(RunError::Fatal(health.problem().unwrap_or_default())))
+            Err(handle_failure(RunError::Fatal(health.problem().unwrap_or_default())))
         }
-        ExitReason::Failed(message) => Err(after_failure(RunError::Fatal(message))),
+        ExitReason::Failed(message) => Err(handle_failure(RunError::Fatal(message))),
         ExitReason::Removed => handle_removal(&config, &running.member),
     };
     stop(&config, &running.member, &running.stop, outcome.is_ok()).await;
@@ -179,7 +179,7 @@ struct Signals {
 
 impl Signals {
     /// Waits for a stop signal and returns its name.
-    async fn stop(&mut self) -> &'static str {
+    async fn recv(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "terminated",
             _ = self.interrupt.recv() => "interrupt",
@@ -287,7 +287,7 @@ async fn resolve_identity(
     {
         tokio::select! {
             seeded = crate::mirror::seed(config, source, directory, member) => seeded?,
-            _ = signals.stop() => return Ok(None),
+            _ = signals.recv() => return Ok(None),
         }
         return Ok(identity_file::read(directory)?);
     }
@@ -295,7 +295,7 @@ async fn resolve_identity(
     let identity = tokio::select! {
         identity = first_start::resolve_identity(config, &sockets.dialer) => identity?,
         never = listeners::refuse_connections(&sockets.peer_sockets) => match never {},
-        _ = signals.stop() => return Ok(None),
+        _ = signals.recv() => return Ok(None),
     };
     identity_file::write(directory, &identity)?;
     Ok(Some(identity))
@@ -539,7 +539,7 @@ fn serve(
         }
         member.ready.send_replace(true);
         for socket in others {
-            if let Some(settings) = settings.clone().filter(|_| socket.waits_for_address()) {
+            if let Some(settings) = settings.clone().filter(|_| socket.is_waiting_for_address()) {
                 let (keyspace, threads) = (Arc::clone(&member.keyspace), Arc::clone(&threads));
                 let marker = crate::mirror::address_marker(&data_directory, &socket);
                 tokio::spawn(async move {
@@ -586,7 +586,7 @@ enum ExitReason {
 
 async fn wait_for_exit(signals: &mut Signals, mut events: mpsc::Receiver<PeerEvent>) -> ExitReason {
     tokio::select! {
-        signal = signals.stop() => {
+        signal = signals.recv() => {
             tracing::info!(signal, "received signal; shutting down");
             ExitReason::Signal
         }

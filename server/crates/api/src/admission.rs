@@ -367,7 +367,8 @@ impl StreamCall {
     /// source cluster stalls.
     pub fn interrupted(&self) -> BoxFuture<'static, EtcdError> {
         let replication = &self.member().replication;
-        let (drained, leaderless) = (replication.drained(), replication.leaderless());
+        let (drained, leaderless) =
+            (replication.wait_for_drain(), replication.wait_until_leaderless());
         let stalled = self.keyspace().wait_for_stall();
         let requires_leader = self.requires_leader;
         Box::pin(async move {

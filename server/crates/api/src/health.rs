@@ -48,7 +48,7 @@ pub async fn watch(
         // The protocol allows the service to appear later, so the stream stays open.
         _ => ServingStatus::ServiceUnknown,
     };
-    let end = call.member().replication.drained();
+    let end = call.member().replication.wait_for_drain();
     let end = end.map(|()| Err(Status::cancelled("Stream has ended.")));
     let statuses = stream::once(std::future::ready(Ok(response(status))));
     Ok(statuses.chain(stream::once(end)).boxed())

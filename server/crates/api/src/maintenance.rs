@@ -44,7 +44,7 @@ pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, 
 }
 
 pub async fn status(call: &Call, request: StatusRequest) -> Result<StatusResponse, Status> {
-    Ok(call.member().status_of(MemberId(request.member)).await?)
+    Ok(call.member().member_status(MemberId(request.member)).await?)
 }
 
 pub async fn defragment(

@@ -316,7 +316,7 @@ pub struct StateMachineAdapter {
     /// The log's first index decides whether the current snapshot is still usable.
     log: Arc<dyn EntryLog>,
     applier: Arc<Applier>,
-    execution: ApplyExecutor,
+    executor: ApplyExecutor,
     counters: Arc<Counters>,
     building_snapshot: Arc<AtomicBool>,
     single_member: Arc<AtomicBool>,
@@ -349,7 +349,7 @@ impl StateMachineAdapter {
             }
         })?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        adapter.execution = ApplyExecutor::Thread {
+        adapter.executor = ApplyExecutor::Thread {
             jobs,
             unfinished,
             single_member: adapter.single_member.clone(),
@@ -383,7 +383,7 @@ impl StateMachineAdapter {
             }),
             state_machine,
             log,
-            execution: ApplyExecutor::Inline,
+            executor: ApplyExecutor::Inline,
             counters,
             building_snapshot: Arc::new(AtomicBool::new(false)),
             single_member: Arc::new(AtomicBool::new(false)),
@@ -402,8 +402,8 @@ impl StateMachineAdapter {
 
     async fn submit(&self, job: Job) -> oneshot::Receiver<Result<(), StateMachineError>> {
         let (done, result) = oneshot::channel();
-        match &self.execution {
-            ApplyExecutor::Thread { jobs, unfinished, .. } if !self.execution.is_inline(&job) => {
+        match &self.executor {
+            ApplyExecutor::Thread { jobs, unfinished, .. } if !self.executor.is_inline(&job) => {
                 unfinished.fetch_add(1, Ordering::Relaxed);
                 // Fails only if the thread has exited, which the receiver reports.
                 let _ = jobs.send((job, done)).await;

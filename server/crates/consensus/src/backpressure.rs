@@ -42,7 +42,7 @@ impl ProposalLimiter {
     }
 
     /// Waits until a command of this size may enter the Raft core. Hold the permit until the command completes.
-    pub(crate) async fn enter(&self, command_bytes: usize) -> OwnedSemaphorePermit {
+    pub(crate) async fn acquire(&self, command_bytes: usize) -> OwnedSemaphorePermit {
         // A command larger than the whole budget runs on its own.
         let bytes = (command_bytes + PROPOSAL_OVERHEAD_BYTES).min(self.bytes_max) as u32;
         if !self.disk_is_behind()

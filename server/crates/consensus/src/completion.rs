@@ -46,7 +46,7 @@ struct MailboxState {
 impl Mailbox {
     /// Installs a mailbox on this thread. Call it inside the thread's current-thread runtime. Channels created on this
     /// thread use the mailbox for as long as the runtime lives.
-    pub fn open() {
+    pub fn install() {
         let mailbox = Arc::new(Self { state: Mutex::default() });
         tokio::spawn(DrainTask { mailbox: mailbox.clone(), draining: Vec::new() });
         MAILBOX.with(|current| *current.borrow_mut() = Some(mailbox));

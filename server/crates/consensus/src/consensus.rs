@@ -105,7 +105,7 @@ impl Consensus {
         listeners: impl FnOnce() -> io::Result<Vec<Box<dyn Listener>>> + Send + 'static,
         handler: Arc<dyn PeerHandler>,
     ) -> Result<Self, StartError> {
-        let parts = NodeDependencies {
+        let dependencies = NodeDependencies {
             options: options.clone(),
             log: Arc::new(log),
             state_machine,
@@ -114,7 +114,7 @@ impl Consensus {
             connector,
             apply_thread: true,
         };
-        Self::start_thread(options, parts, Box::new(listeners))
+        Self::start_thread(options, dependencies, Box::new(listeners))
     }
 
     /// Starts the node without spawning threads, for simulations. The state machine runs in tasks of the current
@@ -131,7 +131,7 @@ impl Consensus {
         listeners: Vec<Box<dyn Listener>>,
         handler: Arc<dyn PeerHandler>,
     ) -> Result<Self, StartError> {
-        let parts = NodeDependencies {
+        let dependencies = NodeDependencies {
             options: options.clone(),
             log: Arc::new(log),
             state_machine,
@@ -140,13 +140,13 @@ impl Consensus {
             connector,
             apply_thread: false,
         };
-        let node = Node::start(parts, listeners).await?;
+        let node = Node::start(dependencies, listeners).await?;
         Ok(Self::from_node(options, node, None, Vec::new()))
     }
 
     fn start_thread(
         options: ConsensusOptions,
-        parts: NodeDependencies,
+        dependencies: NodeDependencies,
         listeners: MakeListeners,
     ) -> Result<Self, StartError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -157,9 +157,9 @@ impl Consensus {
         let (stop, stopped) = oneshot::channel::<()>();
         let thread = std::thread::Builder::new().name("raft".into()).spawn(move || {
             runtime.block_on(async move {
-                Mailbox::open();
+                Mailbox::install();
                 let node = match listeners() {
-                    Ok(listeners) => Node::start(parts, listeners).await,
+                    Ok(listeners) => Node::start(dependencies, listeners).await,
                     Err(error) => Err(error.into()),
                 };
                 let failed = node.is_err();
@@ -248,7 +248,7 @@ impl Consensus {
     pub async fn propose(&self, command: Bytes) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
         self.wait_for_lease().await.map_err(|leader| ProposeError::NotLeader { leader })?;
-        let permit = inner.limiter.enter(command.len()).await;
+        let permit = inner.limiter.acquire(command.len()).await;
         let (responder, response) = completion::channel_with_permit(Some(permit));
         inner
             .raft
@@ -270,7 +270,7 @@ impl Consensus {
     ) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
         self.wait_for_lease().await.map_err(|leader| ProposeError::NotLeader { leader })?;
-        let permit = inner.limiter.enter(command.len()).await;
+        let permit = inner.limiter.acquire(command.len()).await;
         let (responder, response) = completion::channel_with_permit(Some(permit));
         inner
             .raft

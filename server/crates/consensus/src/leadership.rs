@@ -214,10 +214,10 @@ impl Leadership {
 
     /// The leader, if there has been recent contact.
     pub(crate) fn leader(&self) -> Option<u64> {
-        self.leader_of(self.role())
+        self.live_leader(self.role())
     }
 
-    fn leader_of(&self, role: Role) -> Option<u64> {
+    fn live_leader(&self, role: Role) -> Option<u64> {
         let leader = role.leader?;
         let age = if !role.is_leader {
             if leader == self.member {
@@ -267,7 +267,7 @@ impl Leadership {
 
     pub(crate) fn status(&self) -> ConsensusStatus {
         let role = self.role();
-        let leader = self.leader_of(role);
+        let leader = self.live_leader(role);
         let membership = self.membership();
         let voters: BTreeSet<MemberId> = membership.voter_ids().map(MemberId).collect();
         let learners: BTreeSet<MemberId> =

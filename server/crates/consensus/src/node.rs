@@ -204,7 +204,7 @@ fn millis(duration: Duration) -> u64 {
 impl Node {
     /// Starts everything on the current runtime.
     pub(crate) async fn start(
-        parts: NodeDependencies,
+        dependencies: NodeDependencies,
         listeners: Vec<Box<dyn Listener>>,
     ) -> Result<Self, StartError> {
         let NodeDependencies {
@@ -215,7 +215,7 @@ impl Node {
             handler,
             connector,
             apply_thread,
-        } = parts;
+        } = dependencies;
         let config = Arc::new(raft_config(&options)?);
         let health =
             options.health.clone().unwrap_or_else(|| Arc::new(parking_lot::Mutex::new(None)));

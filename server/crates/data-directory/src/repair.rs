@@ -297,13 +297,17 @@ fn log_repair_start(reason: &str, directory: &str) {
     event(Level::Warn, "Storage repair started".to_owned());
 }
 
-/// Lists the quarantine directories under `parent`. The latest repair's is included only if `includes_last`.
-pub fn quarantine_directories(health: &Health, parent: &Path, includes_last: bool) -> Vec<PathBuf> {
+/// Lists the quarantine directories under `parent`. The latest repair's is included only if `include_latest`.
+pub fn quarantine_directories(
+    health: &Health,
+    parent: &Path,
+    include_latest: bool,
+) -> Vec<PathBuf> {
     let last = health.totals().repairs;
     let is_listed = |name: &str| {
         let number =
             name.strip_prefix(QUARANTINE_PREFIX).and_then(|number| number.parse::<u64>().ok());
-        number.is_some_and(|number| includes_last || number != last)
+        number.is_some_and(|number| include_latest || number != last)
     };
     let entries = fs::read_dir(parent).into_iter().flatten().flatten();
     let listed = entries.filter(|entry| entry.file_name().to_str().is_some_and(is_listed));

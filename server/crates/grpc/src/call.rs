@@ -42,7 +42,7 @@ pub async fn read_message(mut body: RequestBody, bytes_max: usize) -> Result<Byt
     let mut received = BytesMut::new();
     let mut expected = None;
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(status_of)?;
+        let frame = frame.map_err(to_status)?;
         let Ok(data) = frame.into_data() else {
             continue;
         };
@@ -73,7 +73,7 @@ pub async fn read_message(mut body: RequestBody, bytes_max: usize) -> Result<Byt
 }
 
 /// Converts a body error to a status. Anything but a `Status` means that the client disconnected.
-fn status_of(error: BoxError) -> Status {
+fn to_status(error: BoxError) -> Status {
     match error.downcast::<Status>() {
         Ok(status) => *status,
         Err(error) => Status::new(Code::Cancelled, error.to_string()),

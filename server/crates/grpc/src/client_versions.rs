@@ -34,7 +34,7 @@ pub fn count(call_type: CallType, version: Option<&str>) {
     let counters = match LAST.get() {
         Some(last) if last.version == version => last,
         _ => {
-            let entry = counters_of(version);
+            let entry = version_counters(version);
             LAST.set(Some(entry));
             entry
         }
@@ -46,7 +46,7 @@ pub fn count(call_type: CallType, version: Option<&str>) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-fn counters_of(version: &str) -> &'static ClientVersion {
+fn version_counters(version: &str) -> &'static ClientVersion {
     let find = |versions: &[&'static ClientVersion], label: &str| {
         versions.iter().find(|known| known.version == label).copied()
     };

@@ -107,7 +107,7 @@ pub struct ClientEndpoint {
     pub insecure: bool,
     /// Whether the certificate authenticates the client (`--client-cert-auth`). Otherwise, as in etcd, a certificate
     /// required by `--trusted-ca-file` only permits connecting.
-    pub identifies_clients: bool,
+    pub client_cert_auth: bool,
 }
 
 /// Connection options.
@@ -166,7 +166,7 @@ impl HttpOptions {
 /// immediately while any data is buffered.
 async fn peek(stream: &TcpStream) -> io::Result<Option<Protocol>> {
     let mut first = [0; PREFACE.len()];
-    match within_header_timeout(stream.peek(&mut first)).await? {
+    match with_header_timeout(stream.peek(&mut first)).await? {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),
         length => Ok(Protocol::detect(&first[..length])),
     }
@@ -175,7 +175,7 @@ async fn peek(stream: &TcpStream) -> io::Result<Option<Protocol>> {
 /// Reads enough bytes to detect the protocol, and returns a stream that replays them.
 async fn detect_protocol(mut stream: BoxedStream) -> io::Result<(Protocol, BoxedStream)> {
     let mut first = Vec::with_capacity(PREFACE.len());
-    let protocol = within_header_timeout(async {
+    let protocol = with_header_timeout(async {
         loop {
             if stream.read_buf(&mut first).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
@@ -190,7 +190,7 @@ async fn detect_protocol(mut stream: BoxedStream) -> io::Result<(Protocol, Boxed
     Ok((protocol, Box::new(stream)))
 }
 
-async fn within_header_timeout<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+async fn with_header_timeout<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     match tokio::time::timeout(HEADER_TIMEOUT, work).await {
         Ok(result) => result,
         Err(_) => Err(io::ErrorKind::TimedOut.into()),
@@ -211,9 +211,9 @@ type Handler = dyn Fn(
 /// ```no_run
 /// # use metastore_grpc::connection::{ConnectionOptions, ConnectionService, ConnectionContext};
 /// # async fn example(service: impl ConnectionService, options: ConnectionOptions) {
-/// let serving = ConnectionContext::new(service, &options);
+/// let context = ConnectionContext::new(service, &options);
 /// // Pass it to `serve` with each accepted socket. On shutdown:
-/// serving.drain().await;
+/// context.drain().await;
 /// # }
 /// ```
 pub struct ConnectionContext {
@@ -237,8 +237,8 @@ impl ConnectionContext {
     }
 
     /// Waits until draining starts.
-    pub async fn until_draining(&self) {
-        wait_for_drain(&mut self.draining.subscribe()).await;
+    pub async fn wait_for_drain(&self) {
+        drain_signal(&mut self.draining.subscribe()).await;
     }
 
     /// Shuts down all connections gracefully and waits for in-flight requests to finish.
@@ -248,7 +248,7 @@ impl ConnectionContext {
     }
 }
 
-async fn wait_for_drain(draining: &mut watch::Receiver<bool>) {
+async fn drain_signal(draining: &mut watch::Receiver<bool>) {
     // An error means that the server is gone.
     let _ = draining.wait_for(|draining| *draining).await;
 }
@@ -267,7 +267,7 @@ where
         tokio::select! {
             biased;
             output = &mut connection => return output,
-            () = wait_for_drain(&mut draining) => {}
+            () = drain_signal(&mut draining) => {}
         }
         shut_down(connection.as_mut());
         connection.await
@@ -279,11 +279,11 @@ where
 pub fn serve(
     socket: DetachedSocket,
     endpoint: Arc<ClientEndpoint>,
-    serving: Arc<ConnectionContext>,
+    context: Arc<ConnectionContext>,
 ) -> BoxFuture<'static, ()> {
     async move {
         let result = match socket.attach() {
-            Ok(socket) => serve_socket(socket, &endpoint, &serving).await,
+            Ok(socket) => serve_socket(socket, &endpoint, &context).await,
             Err(error) => {
                 tracing::warn!(%error, "failed to register a connection");
                 return;
@@ -301,7 +301,7 @@ type ConnectionResult = io::Result<()>;
 async fn serve_socket(
     socket: StreamSocket,
     endpoint: &ClientEndpoint,
-    serving: &Arc<ConnectionContext>,
+    context: &Arc<ConnectionContext>,
 ) -> ConnectionResult {
     let mut detected = None;
     if endpoint.insecure
@@ -321,10 +321,10 @@ async fn serve_socket(
         }
     };
     match protocol {
-        Protocol::Tls => serve_tls(stream, &remote, endpoint, serving).await,
+        Protocol::Tls => serve_tls(stream, &remote, endpoint, context).await,
         plain => {
             let remote = remote.socket_address();
-            serve_http(stream, plain, remote, None, endpoint, serving).await
+            serve_http(stream, plain, remote, None, endpoint, context).await
         }
     }
 }
@@ -333,7 +333,7 @@ async fn serve_tls(
     stream: BoxedStream,
     remote: &Remote,
     endpoint: &ClientEndpoint,
-    serving: &Arc<ConnectionContext>,
+    context: &Arc<ConnectionContext>,
 ) -> ConnectionResult {
     let Some(tls) = &endpoint.tls else {
         return Err(io::Error::other(format!(
@@ -344,7 +344,7 @@ async fn serve_tls(
         return Ok(());
     };
     let tls_extensions = Some(TlsExtensions {
-        certificate: common_name.filter(|_| endpoint.identifies_clients).map(|name| {
+        certificate: common_name.filter(|_| endpoint.client_cert_auth).map(|name| {
             PeerCertificate {
                 common_name: Some(name).filter(|name| !name.is_empty()).map(Arc::from),
             }
@@ -361,7 +361,7 @@ async fn serve_tls(
         None => detect_protocol(stream).await?,
     };
     let remote = remote.socket_address();
-    serve_http(stream, protocol, remote, tls_extensions, endpoint, serving).await
+    serve_http(stream, protocol, remote, tls_extensions, endpoint, context).await
 }
 
 /// The extensions added to requests on a TLS connection.
@@ -385,16 +385,16 @@ async fn serve_http(
     remote: Option<SocketAddr>,
     tls_extensions: Option<TlsExtensions>,
     endpoint: &ClientEndpoint,
-    serving: &Arc<ConnectionContext>,
+    context: &Arc<ConnectionContext>,
 ) -> ConnectionResult {
     let traffic = endpoint.traffic;
-    let options = &serving.options;
+    let options = &context.options;
     // etcd does not limit pings on a TLS port that also serves HTTP, because it uses net/http there, not grpc-go.
     let enforces_pings =
         protocol == Protocol::Http2 && (tls_extensions.is_none() || traffic == Traffic::Grpc);
     let pings = enforces_pings.then(|| PingEnforcer::new(options.ping_interval_min));
     let open_requests = pings.as_ref().map(PingEnforcer::open_requests).unwrap_or_default();
-    let shared = Arc::clone(serving);
+    let shared = Arc::clone(context);
     let service = service_fn(move |mut request: Request<Incoming>| {
         if let Some(tls_extensions) = &tls_extensions {
             tls_extensions.add_to(&mut request);
@@ -405,7 +405,7 @@ async fn serve_http(
             Ok::<_, Infallible>(response.map(|body| ChunkedBody::new(body, protocol, open_request)))
         })
     });
-    let draining = serving.draining.subscribe();
+    let draining = context.draining.subscribe();
     match protocol {
         Protocol::Http2 => {
             let stream = FrameStream::new(stream, pings);

@@ -119,9 +119,9 @@ impl Counters {
 static HISTOGRAMS_ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// Enables the call latency histograms (`--metrics=extensive`).
-pub fn enable_latency_histograms(histogram_of: impl Fn(&[&str]) -> Histogram) {
+pub fn enable_latency_histograms(new_histogram: impl Fn(&[&str]) -> Histogram) {
     for counters in COUNTERS.iter().filter(|counters| counters.is_always_exported()) {
-        counters.handling_seconds.get_or_init(|| histogram_of(&counters.labels()));
+        counters.handling_seconds.get_or_init(|| new_histogram(&counters.labels()));
     }
     HISTOGRAMS_ENABLED.store(true, Ordering::Relaxed);
 }
@@ -325,7 +325,7 @@ impl Body for CountedResponseBody {
                     let (messages, bytes) = this.messages.feed(data);
                     this.call.sent(messages, bytes);
                 } else if let Some(trailers) = frame.trailers_ref() {
-                    this.call.end(code_of(trailers));
+                    this.call.end(status_code(trailers));
                 }
             }
             Poll::Ready(Some(Err(status))) => this.call.end(status.code()),
@@ -343,7 +343,7 @@ impl Body for CountedResponseBody {
     }
 }
 
-fn code_of(trailers: &HeaderMap) -> Code {
+fn status_code(trailers: &HeaderMap) -> Code {
     Status::from_header_map(trailers).map_or(Code::Unknown, |status| status.code())
 }
 
@@ -351,7 +351,7 @@ fn code_of(trailers: &HeaderMap) -> Code {
 pub fn collect(families: &mut Families) {
     const LABELS: [&str; 3] = ["grpc_type", "grpc_service", "grpc_method"];
     let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    let labels_of = |counters: &Counters| -> Labels {
+    let rpc_labels = |counters: &Counters| -> Labels {
         let values = counters.labels().map(str::to_owned);
         LABELS.into_iter().zip(values).collect()
     };
@@ -360,7 +360,7 @@ pub fn collect(families: &mut Families) {
         .filter(|counters| counters.is_always_exported() || load(&counters.started) > 0)
         .collect();
     let mut by_method = |name: &str, value: &dyn Fn(&Counters) -> u64| {
-        let samples = exported.iter().map(|rpc| (labels_of(rpc), value(rpc) as f64));
+        let samples = exported.iter().map(|rpc| (rpc_labels(rpc), value(rpc) as f64));
         families.add_all(name, samples);
     };
     by_method("grpc_server_started_total", &|rpc| load(&rpc.started));
@@ -373,7 +373,7 @@ pub fn collect(families: &mut Families) {
     for counters in &exported {
         for (code, count) in CODE_NAMES.iter().zip(&counters.handled) {
             if counters.is_always_exported() || load(count) > 0 {
-                let mut labels = labels_of(counters);
+                let mut labels = rpc_labels(counters);
                 labels.push(("grpc_code", (*code).to_owned()));
                 families.add_labelled("grpc_server_handled_total", labels, load(count) as f64);
             }

@@ -80,10 +80,11 @@ impl Member {
         let consensus = &self.replication.consensus;
         let response = consensus.call_peer(member, call, body, timeout).await;
         let response = response.map_err(|error| RequestError::Unknown(error.to_string()))?;
-        let hash: HashKvResponse = PeerResponse::read(response).map_err(|error| match error {
-            LeaderCallError::Failed(error) => error,
-            error => RequestError::Unknown(error.to_string()),
-        })?;
+        let hash: HashKvResponse =
+            PeerResponse::decode_result(response).map_err(|error| match error {
+                LeaderCallError::Failed(error) => error,
+                error => RequestError::Unknown(error.to_string()),
+            })?;
         Ok(HashKv {
             hash: hash.hash,
             revision: hash.header.map_or(0, |header| header.revision),
@@ -392,10 +393,10 @@ pub async fn check_self_periodically(member: Arc<Member>) {
             continue;
         }
         let mut hash_time = Duration::ZERO;
-        let verdict = member.check_self(&mut hash_time).await;
+        let outcome = member.check_self(&mut hash_time).await;
         let long_delay = SELF_CHECK_INTERVAL.max(SELF_CHECK_DELAY_FACTOR * hash_time);
         let is_repeated = std::mem::take(&mut saw_mismatch);
-        delay = match verdict {
+        delay = match outcome {
             Ok(SelfCheck::Equal) => {
                 checked_index = index;
                 long_delay
@@ -510,10 +511,10 @@ mod tests {
     #[test]
     fn an_unresponsive_or_differently_compacted_peer_is_inconclusive() {
         let local = hash(1, 5);
-        let verdict = compare_hashes(LEADER, &local, &[unresponsive(2), peer(3, local)]);
-        assert_eq!(verdict, HashComparison::Unknown { checked: 1 });
-        let verdict = compare_hashes(LEADER, &local, &[peer(2, hash(9, 4)), peer(3, local)]);
-        assert_eq!(verdict, HashComparison::Unknown { checked: 1 });
+        let outcome = compare_hashes(LEADER, &local, &[unresponsive(2), peer(3, local)]);
+        assert_eq!(outcome, HashComparison::Unknown { checked: 1 });
+        let outcome = compare_hashes(LEADER, &local, &[peer(2, hash(9, 4)), peer(3, local)]);
+        assert_eq!(outcome, HashComparison::Unknown { checked: 1 });
         assert_eq!(compare_hashes(LEADER, &local, &[]), HashComparison::Equal, "a single member");
     }
 
@@ -521,7 +522,7 @@ mod tests {
     fn a_member_is_rebuilt_only_if_a_quorum_agrees_on_other_data() {
         let (local, other) = (hash(1, 5), hash(9, 5));
         let evaluate = |peers: &[_], voters| evaluate_self_check(&local, 10, peers, voters);
-        let differs = |verdict| matches!(verdict, SelfCheck::Differs(_));
+        let differs = |outcome| matches!(outcome, SelfCheck::Differs(_));
         let error = |error: EtcdError| Err(error.into());
         assert!(differs(evaluate(&[Ok(other), Ok(other)], 3)));
         let behind = [error(EtcdError::FutureRev), error(EtcdError::FutureRev)];

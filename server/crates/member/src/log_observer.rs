@@ -14,13 +14,13 @@ pub struct LogObserver;
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(1);
 
 impl Observer for LogObserver {
-    fn written(&self, bytes: u64, records: u64, duration: Duration) {
+    fn on_write(&self, bytes: u64, records: u64, duration: Duration) {
         METRICS.log_write.observe(duration.as_secs_f64());
         METRICS.log_write_bytes.add(i64::try_from(bytes).unwrap_or(i64::MAX));
         METRICS.log_sync_records.observe(records as f64);
     }
 
-    fn synced(&self, duration: Duration) {
+    fn on_sync(&self, duration: Duration) {
         METRICS.log_sync.observe(duration.as_secs_f64());
         WAL_FSYNC_LATENCIES.observe(duration.as_secs_f64());
         if duration > SLOW_SYNC_THRESHOLD {
@@ -33,7 +33,7 @@ impl Observer for LogObserver {
         }
     }
 
-    fn segment_started(&self, _sequence: u64) {
+    fn on_new_segment(&self, _sequence: u64) {
         METRICS.log_segments_started.inc();
     }
 }
@@ -68,9 +68,9 @@ mod tests {
         let subscriber =
             tracing_subscriber::fmt().json().with_writer(move || writer.clone()).finish();
         tracing::subscriber::with_default(subscriber, || {
-            LogObserver.synced(SLOW_SYNC_THRESHOLD);
+            LogObserver.on_sync(SLOW_SYNC_THRESHOLD);
             assert!(lines.0.lock().is_empty(), "no warning at the threshold");
-            LogObserver.synced(Duration::from_millis(1500));
+            LogObserver.on_sync(Duration::from_millis(1500));
         });
         let line = String::from_utf8(lines.0.lock().clone()).expect("text");
         for part in ["WARN", "slow fdatasync", "\"took\":\"1.5s\"", "\"1s\""] {

@@ -60,7 +60,7 @@ impl Member {
     }
 
     async fn is_intact(&self, member: MemberId) -> bool {
-        self.status_of(member).await.is_ok_and(|status| is_intact(&status.errors))
+        self.member_status(member).await.is_ok_and(|status| is_intact(&status.errors))
     }
 
     async fn transfer_to_intact_voter(&self) {
@@ -100,7 +100,7 @@ impl Member {
             consensus.call_peer(leader, call as u32, Bytes::new(), timeout).await.ok()
         };
         let status = call(PeerCall::Status, self.replication.status_timeout()).await;
-        let status = status.and_then(|body| PeerResponse::read(body).ok());
+        let status = status.and_then(|body| PeerResponse::decode_result(body).ok());
         if !status.is_some_and(|status: StatusResponse| is_intact(&status.errors)) {
             return false;
         }
@@ -115,7 +115,7 @@ impl Member {
         };
         let scrub = tokio::select! {
             biased;
-            body = call(PeerCall::Scrub, Duration::MAX) => body.and_then(|body| PeerResponse::read(body).ok()),
+            body = call(PeerCall::Scrub, Duration::MAX) => body.and_then(|body| PeerResponse::decode_result(body).ok()),
             () = leader_changed => None,
         };
         scrub.is_some_and(|response: ScrubResponse| response.corruption.is_empty())

@@ -89,7 +89,7 @@ pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
 /// Whether a quorum of voters responds and has enough disk space.
 async fn quorum_has_space(member: &Member) -> bool {
     let voters = member.replication.consensus.voters();
-    let statuses = join_all(voters.iter().map(|voter| member.status_of(*voter))).await;
+    let statuses = join_all(voters.iter().map(|voter| member.member_status(*voter))).await;
     let has_space = statuses
         .iter()
         .flatten()

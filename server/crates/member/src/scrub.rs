@@ -73,13 +73,13 @@ impl Member {
     }
 
     fn scrub_blocking(&self, rate: ScrubRate) -> Result<ScrubResponse, RequestError> {
-        let urgency = usize::from(rate == ScrubRate::Urgent);
-        self.scrubs.urgent.fetch_add(urgency, Ordering::Relaxed);
+        let urgent_increment = usize::from(rate == ScrubRate::Urgent);
+        self.scrubs.urgent.fetch_add(urgent_increment, Ordering::Relaxed);
         let running = self.scrubs.running.lock();
         let (started, known) = (Instant::now(), self.health.corruption());
         let result = self.verify_storage(&mut self.rate_limiter());
         drop(running);
-        self.scrubs.urgent.fetch_sub(urgency, Ordering::Relaxed);
+        self.scrubs.urgent.fetch_sub(urgent_increment, Ordering::Relaxed);
         match &result {
             Ok(None) => {
                 self.health.record_clean_scrub(known.as_ref());

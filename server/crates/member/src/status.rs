@@ -66,7 +66,7 @@ impl Member {
     ///
     /// # Errors
     /// `MemberNotFound`, an engine error, or `Unknown` if the member is unreachable, which can be retried.
-    pub async fn status_of(&self, member: MemberId) -> Result<StatusResponse, RequestError> {
+    pub async fn member_status(&self, member: MemberId) -> Result<StatusResponse, RequestError> {
         if self.is_this_member(member) {
             return self.status();
         }

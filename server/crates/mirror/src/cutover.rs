@@ -112,7 +112,7 @@ impl Mirror {
                 space.used_bytes(),
             ));
         }
-        match self.alarms(AlarmAction::Get, 0, AlarmType::None).await {
+        match self.call_alarm(AlarmAction::Get, 0, AlarmType::None).await {
             Ok(response) if response.alarms.is_empty() => {}
             Ok(_) => blockers.push("the source cluster has an alarm".to_owned()),
             Err(error) => blockers.push(format!("the source cluster does not respond: {error}")),
@@ -181,7 +181,7 @@ impl Mirror {
         let status = replication.status();
         let members = status.voters.union(&status.learners);
         let others = members.filter(|member| **member != replication.member_id);
-        let statuses = join_all(others.map(|member| replication.status_of(*member))).await;
+        let statuses = join_all(others.map(|member| replication.peer_status(*member))).await;
         let quotas = statuses.into_iter().flatten().map(|status| {
             let used = status.db_size_in_use.cast_unsigned();
             (used, u64::try_from(status.db_size_quota).ok())
@@ -296,7 +296,7 @@ impl Mirror {
             if options.accepts_data_loss {
                 self.finish_without_source(cutover_id).await
             } else {
-                self.fence(cutover_id).await
+                self.fence_and_finish(cutover_id).await
             }
         };
         let begin = CutoverStep { step: Step::Begin as i32, cutover_id, ..CutoverStep::default() };
@@ -352,8 +352,8 @@ impl Mirror {
     }
 
     /// Fences the source and completes the cutover. Returns the source's last revision.
-    async fn fence(&self, cutover_id: u64) -> Result<i64, IngestError> {
-        let response = self.alarms(AlarmAction::Activate, cutover_id, AlarmType::Corrupt);
+    async fn fence_and_finish(&self, cutover_id: u64) -> Result<i64, IngestError> {
+        let response = self.call_alarm(AlarmAction::Activate, cutover_id, AlarmType::Corrupt);
         let header = response.await?.header.unwrap_or_default();
         let last_revision = header.revision;
         self.keyspace.mirror().wait_for_revision(last_revision).await;
@@ -362,7 +362,7 @@ impl Mirror {
         self.sync_leases().await?;
         // Check that our alarm is still the only one. A script that disarms all alarms would have unfenced the source,
         // and a second alarm could mean that another mirror of the same source is cutting over.
-        let raised = self.alarms(AlarmAction::Get, 0, AlarmType::None).await?;
+        let raised = self.call_alarm(AlarmAction::Get, 0, AlarmType::None).await?;
         if !matches!(raised.alarms.as_slice(), [alarm] if alarm.member_id == cutover_id) {
             let reason = "another client has raised or disarmed an alarm".to_owned();
             return Err(IngestError::Rejected(reason));
@@ -403,7 +403,7 @@ impl Mirror {
         if is_authoritative {
             return Ok(true);
         }
-        self.alarms(AlarmAction::Deactivate, cutover_id, AlarmType::Corrupt).await?;
+        self.call_alarm(AlarmAction::Deactivate, cutover_id, AlarmType::Corrupt).await?;
         Ok(true)
     }
 
@@ -442,7 +442,7 @@ impl Mirror {
         }
     }
 
-    pub(crate) async fn alarms(
+    pub(crate) async fn call_alarm(
         &self,
         action: AlarmAction,
         member_id: u64,

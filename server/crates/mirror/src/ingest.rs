@@ -315,7 +315,7 @@ impl Mirror {
             return Err(IngestError::WrongCluster("they point to this cluster".to_owned()));
         }
         if header.revision < local_revision {
-            return Err(restored_error(&format!(
+            return Err(source_restored_error(&format!(
                 "its revision went back from {local_revision} to {}",
                 header.revision
             )));
@@ -336,7 +336,7 @@ impl Mirror {
             match response {
                 Ok(response) if response.kvs.first() == expected => {}
                 Ok(_) => {
-                    return Err(restored_error(&format!(
+                    return Err(source_restored_error(&format!(
                         "it has a different change at revision {revision}"
                     )));
                 }
@@ -425,7 +425,7 @@ impl Mirror {
             return Ok(());
         }
         self.idle_watch_timeouts.store(0, Ordering::Relaxed);
-        let granted_leases = self.unknown_leases(&events).await?;
+        let granted_leases = self.fetch_unknown_leases(&events).await?;
         self.is_applying.store(true, Ordering::Relaxed);
         let applied =
             self.propose(MirrorBatch { events, granted_leases, term, ..MirrorBatch::default() });
@@ -446,7 +446,7 @@ impl Mirror {
     }
 
     /// Fetches the leases that these events refer to and that are unknown locally.
-    async fn unknown_leases(
+    async fn fetch_unknown_leases(
         &self,
         events: &[Event],
     ) -> Result<Vec<LeaseGrantRequest>, IngestError> {
@@ -562,7 +562,7 @@ fn compacted_error(compact_revision: i64, revision: i64) -> IngestError {
     ))
 }
 
-fn restored_error(detail: &str) -> IngestError {
+fn source_restored_error(detail: &str) -> IngestError {
     IngestError::Permanent(format!("the source cluster was restored from a backup: {detail}"))
 }
 

@@ -133,7 +133,7 @@ impl<'a> Replay<'a> {
         if status.is_mirroring || header.member_id == mirror.keyspace.replication().member_id.0 {
             return Err(rejected("--mirror-endpoints point to this cluster itself".to_owned()));
         }
-        let alarms = mirror.alarms(AlarmAction::Get, 0, AlarmType::None).await?;
+        let alarms = mirror.call_alarm(AlarmAction::Get, 0, AlarmType::None).await?;
         if !alarms.alarms.is_empty() {
             let reason =
                 "the other cluster has an alarm; recreate it from a snapshot of this cluster";

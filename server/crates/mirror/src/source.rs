@@ -305,7 +305,7 @@ impl SourceCluster {
         macro_rules! invoke {
             ($rpc:ident, $request:expr, $variant:ident: $response:ty) => {{
                 let response: $response = self.invoke(&rpc::$rpc, &$request).await?;
-                let revision = revision_of(response.header.as_ref());
+                let revision = header_revision(response.header.as_ref());
                 (CommandOutput::Store(CommandResponse::$variant(response)), revision)
             }};
         }
@@ -329,7 +329,7 @@ impl SourceCluster {
             }
             Request::Alarm(request) => {
                 let response: AlarmResponse = self.invoke(&rpc::ALARM, &request).await?;
-                let revision = revision_of(response.header.as_ref());
+                let revision = header_revision(response.header.as_ref());
                 (CommandOutput::Alarms(response.alarms), revision)
             }
             Request::AuthEnable(request) => self.change_auth(&rpc::AUTH_ENABLE, &request).await?,
@@ -388,7 +388,7 @@ impl SourceCluster {
     ) -> Result<(CommandOutput, i64), RequestError> {
         // All of these responses consist only of a header.
         let response: AuthEnableResponse = self.invoke(rpc, request).await?;
-        let revision = revision_of(response.header.as_ref());
+        let revision = header_revision(response.header.as_ref());
         let applied = AuthApplied { index: LogIndex(0), auth_revision: 0, revision };
         Ok((CommandOutput::Auth(applied), revision))
     }
@@ -442,7 +442,7 @@ impl Source for SourceCluster {
     }
 }
 
-fn revision_of(header: Option<&ResponseHeader>) -> i64 {
+fn header_revision(header: Option<&ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 

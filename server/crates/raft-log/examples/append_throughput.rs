@@ -21,11 +21,11 @@ struct Totals {
 }
 
 impl Observer for Totals {
-    fn written(&self, bytes: u64, _records: u64, _duration: Duration) {
+    fn on_write(&self, bytes: u64, _records: u64, _duration: Duration) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    fn synced(&self, duration: Duration) {
+    fn on_sync(&self, duration: Duration) {
         self.syncs.fetch_add(1, Ordering::Relaxed);
         let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.sync_nanoseconds.fetch_add(nanoseconds, Ordering::Relaxed);

@@ -446,12 +446,12 @@ impl RaftLog {
         if let Err(failure) = inner.check_usable() {
             return Err((done, failure.to_io()));
         }
-        let request_seq = inner.last_request_number + 1;
+        let request_seq = inner.last_request_seq + 1;
         let (request, bytes) = match prepare(&mut inner, request_seq) {
             Ok(accepted) => accepted,
             Err(error) => return Err((done, error)),
         };
-        inner.last_request_number = request_seq;
+        inner.last_request_seq = request_seq;
         let bytes = bytes + REQUEST_OVERHEAD_BYTES;
         let queued_bytes = shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         inner.queue.push(Operation { request_seq, request, done, bytes });
@@ -560,7 +560,7 @@ fn open_parts(
             segments: recovered.segments.clone(),
             synced_end: end,
             queue: Vec::new(),
-            last_request_number: 0,
+            last_request_seq: 0,
             writer_parked: false,
             closing: false,
             failure: None,

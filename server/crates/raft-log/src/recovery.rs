@@ -19,7 +19,7 @@ use crate::record::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, decode_positi
 use crate::repair::QUARANTINE_PREFIX;
 use crate::segment::{
     HEADER_BYTES, LOCK_NAME, RecordReader, SPARE_NAME, Segment, SegmentHeader,
-    UNFINISHED_SPARE_NAME, sequence_of,
+    UNFINISHED_SPARE_NAME, parse_segment_name,
 };
 use crate::synced_end::SYNCED_END_NAME;
 use crate::types::{LogPosition, LogState, is_valid_next_index, next_index};
@@ -61,7 +61,8 @@ pub(crate) fn recover(directory: &LogDirectory, segment_bytes: u64) -> Result<Re
         directory.disk.remove(&path).map_err(LogError::io("remove", &path))?;
     }
     let spare_ready = names.iter().any(|name| name == SPARE_NAME);
-    let mut sequences: Vec<u64> = names.iter().filter_map(|name| sequence_of(name)).collect();
+    let mut sequences: Vec<u64> =
+        names.iter().filter_map(|name| parse_segment_name(name)).collect();
     sequences.sort_unstable();
     if sequences.is_empty() {
         check_no_foreign_files(directory, &names)?;

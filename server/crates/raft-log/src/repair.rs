@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::disk::Disk;
 use crate::error::LogError;
-use crate::segment::{HEADER_BYTES, RecordReader, Segment, SegmentHeader, sequence_of};
+use crate::segment::{HEADER_BYTES, RecordReader, Segment, SegmentHeader, parse_segment_name};
 use crate::synced_end::SYNCED_END_NAME;
 use crate::types::LogIdentity;
 
@@ -19,7 +19,7 @@ const VERIFY_CHUNK_BYTES: usize = 128 * 1024;
 /// [`LogError::Io`] if the directory exists but cannot be listed. Do not assume that the log is missing.
 pub fn has_segments(disk: &dyn Disk, directory: &Path) -> Result<bool, LogError> {
     match disk.list(directory) {
-        Ok(names) => Ok(names.iter().any(|name| sequence_of(name).is_some())),
+        Ok(names) => Ok(names.iter().any(|name| parse_segment_name(name).is_some())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(LogError::io("list", directory)(error)),
     }
@@ -34,7 +34,7 @@ pub fn quarantine(disk: &dyn Disk, directory: &Path, name: &str) -> Result<(), L
     disk.create_directory(&target).map_err(LogError::io("create the directory", &target))?;
     for file in disk.list(directory).map_err(LogError::io("list", directory))? {
         let path = directory.join(&file);
-        if sequence_of(&file).is_some() || file == SYNCED_END_NAME {
+        if parse_segment_name(&file).is_some() || file == SYNCED_END_NAME {
             disk.rename(&path, &target.join(file)).map_err(LogError::io("move", &path))?;
         } else if file == crate::segment::SPARE_NAME {
             // A recycled segment has records that would be valid again when the sequence numbers start over.

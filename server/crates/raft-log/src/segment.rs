@@ -72,7 +72,7 @@ pub(crate) fn segment_name(sequence: u64) -> String {
 }
 
 /// Parses the sequence number from a segment's file name.
-pub(crate) fn sequence_of(name: &str) -> Option<u64> {
+pub(crate) fn parse_segment_name(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".log")?;
     let sequence = u64::from_str_radix(digits, 16).ok()?;
     (segment_name(sequence) == name).then_some(sequence)
@@ -314,9 +314,9 @@ mod tests {
 
     #[test]
     fn only_canonical_segment_names_are_parsed() {
-        assert_eq!(sequence_of(&segment_name(0x1f)), Some(0x1f));
+        assert_eq!(parse_segment_name(&segment_name(0x1f)), Some(0x1f));
         for name in ["1.log", "spare", "000000000000001F.log", "000000000000001f.wal"] {
-            assert_eq!(sequence_of(name), None, "{name}");
+            assert_eq!(parse_segment_name(name), None, "{name}");
         }
     }
 }

@@ -68,7 +68,7 @@ pub(crate) struct Inner {
     /// How far the segments are synced.
     pub synced_end: SegmentOffset,
     pub queue: Vec<Operation>,
-    pub last_request_number: u64,
+    pub last_request_seq: u64,
     pub writer_parked: bool,
     pub closing: bool,
     pub failure: Option<Arc<Failure>>,

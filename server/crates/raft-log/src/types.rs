@@ -96,17 +96,17 @@ pub struct LogIdentity {
 pub trait Observer: Send + Sync {
     /// Reports one group commit's write: its size including framing, its record count and its latency (etcd:
     /// `etcd_disk_wal_write_duration_seconds`, `etcd_disk_wal_write_bytes_total`).
-    fn written(&self, bytes: u64, records: u64, duration: Duration) {
+    fn on_write(&self, bytes: u64, records: u64, duration: Duration) {
         let _ = (bytes, records, duration);
     }
 
     /// Reports the latency of a successful `fdatasync` (etcd: `etcd_disk_wal_fsync_duration_seconds`).
-    fn synced(&self, duration: Duration) {
+    fn on_sync(&self, duration: Duration) {
         let _ = duration;
     }
 
     /// A new segment was started.
-    fn segment_started(&self, sequence: u64) {
+    fn on_new_segment(&self, sequence: u64) {
         let _ = sequence;
     }
 }

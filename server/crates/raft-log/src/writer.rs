@@ -89,7 +89,7 @@ struct SegmentRemoval {
     /// Signalled once the removal is durable. The space is freed afterwards.
     durable: mpsc::Receiver<Result<(), LogError>>,
     /// Whether one of the segments was recycled as the spare (the preallocated next segment).
-    recycles: bool,
+    has_recycled: bool,
 }
 
 /// The thread that zeroes the next segment.
@@ -304,7 +304,7 @@ impl Writer {
             Request::Append(entries) => entries.iter().try_for_each(|entry| self.put_entry(entry)),
             Request::Vote(vote) => {
                 self.rotate_if_full(record_bytes(vote.len()))?;
-                self.frame().put(&mut self.buffer, RecordKind::Vote, [vote, &[]]);
+                self.framing().put(&mut self.buffer, RecordKind::Vote, [vote, &[]]);
                 self.must_sync = true;
                 self.vote = Some(vote.clone());
                 self.records += 1;
@@ -355,7 +355,7 @@ impl Writer {
                 offset,
             }));
         }
-        self.frame().put_entry(&mut self.buffer, entry);
+        self.framing().put_entry(&mut self.buffer, entry);
         self.must_sync = true;
         self.next = Some(entry.index + 1);
         self.records += 1;
@@ -368,12 +368,12 @@ impl Writer {
         position: Option<LogPosition>,
     ) -> Result<(), LogError> {
         self.rotate_if_full(entry_record_bytes(0))?;
-        self.frame().put_position(&mut self.buffer, kind, position);
+        self.framing().put_position(&mut self.buffer, kind, position);
         self.records += 1;
         Ok(())
     }
 
-    fn frame(&self) -> RecordFraming {
+    fn framing(&self) -> RecordFraming {
         RecordFraming {
             seed: self.segment.seed(),
             group: self.group,
@@ -406,7 +406,7 @@ impl Writer {
             self.dirty = true;
             self.offset += self.buffer.len() as u64;
             if let Some(observer) = &self.shared.options.observer {
-                observer.written(self.buffer.len() as u64, self.records, started.elapsed());
+                observer.on_write(self.buffer.len() as u64, self.records, started.elapsed());
             }
             self.records = 0;
             self.buffer.clear();
@@ -449,7 +449,7 @@ impl Writer {
             let started = Instant::now();
             self.segment.file.sync_data().map_err(LogError::io("sync", &self.segment.path))?;
             if let Some(observer) = &self.shared.options.observer {
-                observer.synced(started.elapsed());
+                observer.on_sync(started.elapsed());
             }
             let end = (self.segment.sequence, self.offset);
             self.synced_end.write(end)?;
@@ -470,8 +470,8 @@ impl Writer {
         }
         self.join_spare_thread(true);
         // Do not overwrite a recycled file until its rename is durable.
-        let recycles = self.removal.as_ref().is_some_and(|removal| removal.recycles);
-        self.finish_removal(recycles)?;
+        let has_recycled = self.removal.as_ref().is_some_and(|removal| removal.has_recycled);
+        self.finish_removal(has_recycled)?;
         let needed = (HEAD_BYTES as u64 + record_bytes).next_multiple_of(4096);
         let header = SegmentHeader {
             identity: self.directory.identity,
@@ -492,7 +492,7 @@ impl Writer {
         inner.segments.insert(self.segment.sequence, self.segment.clone());
         drop(inner);
         if let Some(observer) = &self.shared.options.observer {
-            observer.segment_started(self.segment.sequence);
+            observer.on_new_segment(self.segment.sequence);
         }
         Ok(())
     }
@@ -504,20 +504,20 @@ impl Writer {
 
     /// Encodes the vote and the purge and commit positions for a new segment, so that older segments can be deleted.
     fn encode_state(&self, header: &SegmentHeader) -> Vec<u8> {
-        let frame = RecordFraming {
+        let framing = RecordFraming {
             seed: header.sequence as u32,
             group: header.first_group,
             group_start: HEADER_BYTES as u32,
         };
         let mut records = Vec::new();
         if let Some(vote) = &self.vote {
-            frame.put(&mut records, RecordKind::Vote, [vote, &[]]);
+            framing.put(&mut records, RecordKind::Vote, [vote, &[]]);
         }
         if self.purged.is_some() {
-            frame.put_position(&mut records, RecordKind::Purge, self.purged);
+            framing.put_position(&mut records, RecordKind::Purge, self.purged);
         }
         if self.committed.is_some() {
-            frame.put_position(&mut records, RecordKind::Committed, self.committed);
+            framing.put_position(&mut records, RecordKind::Committed, self.committed);
         }
         records
     }
@@ -543,7 +543,7 @@ impl Writer {
         }
         self.join_spare_thread(false);
         let mut removed = Vec::new();
-        let mut recycles = false;
+        let mut has_recycled = false;
         for segment in retired {
             // Do not recycle a file that a reader still holds.
             let unused = Arc::strong_count(&segment) == 1;
@@ -553,7 +553,7 @@ impl Writer {
                 && segment.bytes == self.shared.options.segment_bytes;
             self.directory.retire_segment(&segment.path, recycle)?;
             self.spare_ready |= recycle;
-            recycles |= recycle;
+            has_recycled |= recycle;
             if !recycle {
                 removed.push(segment);
             }
@@ -571,7 +571,7 @@ impl Writer {
         });
         match remover {
             Ok(_) => {
-                self.removal = Some(SegmentRemoval { durable: removal, recycles });
+                self.removal = Some(SegmentRemoval { durable: removal, has_recycled });
                 Ok(())
             }
             Err(error) => {

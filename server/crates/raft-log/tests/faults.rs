@@ -74,7 +74,7 @@ fn disk_with_log(entries: u64) -> (SimulatedDisk, Model) {
         log.append(vec![entry(index, 50 + index as usize % 100)], ignore());
     }
     log.save_committed(LogPosition { term: 1, index: entries - 1 });
-    let model = Model::of(&log);
+    let model = Model::from_log(&log);
     (disk, model)
 }
 
@@ -124,7 +124,7 @@ fn a_flipped_bit_in_acknowledged_data_is_detected() {
             assert!(message.contains("replace this member, or restore a snapshot"), "{message}");
         }
         disk.flip_bit(&path, offset, bit);
-        assert_eq!(Model::of(&open(&disk).unwrap()), model);
+        assert_eq!(Model::from_log(&open(&disk).unwrap()), model);
     });
 }
 
@@ -164,14 +164,14 @@ fn records_left_by_a_torn_write_are_never_replayed() {
             if sector <= 1 + lost_sectors { 0 } else { choices - 1 }
         });
         let log = open(&disk).unwrap();
-        let mut model = Model::of(&log);
+        let mut model = Model::from_log(&log);
         assert!(model.entries.len() <= 3, "the torn write is truncated");
         let next = LogEntry { index: model.next(), term: 2, payload: vec![0xff; 1000].into() };
         complete(|done| log.append(vec![next.clone()], done)).unwrap();
         model.last = Some(next.position());
         model.entries.insert(next.index, next);
         drop(log);
-        assert_eq!(Model::of(&open(&disk).unwrap()), model);
+        assert_eq!(Model::from_log(&open(&disk).unwrap()), model);
     }
 }
 
@@ -289,7 +289,7 @@ fn a_full_disk_fails_the_log_and_loses_nothing() {
     assert!(matches!(log.read(0, 1, 1), Err(LogError::Failed { .. })));
     drop(log);
     let log = open(&disk).unwrap();
-    assert_eq!(Model::of(&log), model);
+    assert_eq!(Model::from_log(&log), model);
     let next = entry(log.state().last.unwrap().index + 1, 10);
     complete(|done| log.append(vec![next], done)).unwrap();
 }
@@ -338,9 +338,9 @@ fn an_entry_larger_than_a_segment_survives_reopening() {
         complete(|done| log.append(vec![entry(index, 100_000 * (index as usize % 2))], done))
             .unwrap();
     }
-    let model = Model::of(&log);
+    let model = Model::from_log(&log);
     drop(log);
-    assert_eq!(Model::of(&open(&disk).unwrap()), model);
+    assert_eq!(Model::from_log(&open(&disk).unwrap()), model);
 }
 
 #[test]
@@ -388,11 +388,11 @@ struct Counts {
 }
 
 impl Observer for Counts {
-    fn written(&self, _bytes: u64, records: u64, _duration: Duration) {
+    fn on_write(&self, _bytes: u64, records: u64, _duration: Duration) {
         self.records.fetch_add(records as usize, Ordering::Relaxed);
     }
 
-    fn synced(&self, _duration: Duration) {
+    fn on_sync(&self, _duration: Duration) {
         self.syncs.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -450,9 +450,9 @@ fn purged_segments_are_removed_and_recycled() {
     }
     let segments = (1..1000).filter(|sequence| disk.content(&segment(*sequence)).is_some());
     assert!(segments.count() <= 2, "old segments are gone");
-    let model = Model::of(&log);
+    let model = Model::from_log(&log);
     drop(log);
-    assert_eq!(Model::of(&open(&disk).unwrap()), model);
+    assert_eq!(Model::from_log(&open(&disk).unwrap()), model);
 }
 
 const SECOND_PROCESS_DIRECTORY: &str = "RAFT_LOG_SECOND_PROCESS_DIRECTORY";

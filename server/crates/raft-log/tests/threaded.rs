@@ -78,7 +78,7 @@ fn the_log_equals_the_model() {
                 assert_eq!(log.state().last, driver.model.last);
                 assert_eq!(log.state().purged, driver.model.purged);
             }
-            assert_eq!(Model::of(&log), driver.model);
+            assert_eq!(Model::from_log(&log), driver.model);
             drop(log);
             driver.base = driver.model.clone();
             driver.changes.clear();

@@ -98,7 +98,7 @@ impl Replication {
             .await
             // The member is unreachable or the response was lost. `NotLeader` makes the caller retry.
             .map_err(|_| LeaderCallError::NotLeader)?;
-        match PeerResponse::read(response) {
+        match PeerResponse::decode_result(response) {
             Err(LeaderCallError::Failed(RequestError::Etcd(error))) if is_retryable(error) => {
                 Err(LeaderCallError::NotLeader)
             }

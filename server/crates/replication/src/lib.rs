@@ -154,7 +154,7 @@ impl Replication {
     }
 
     /// Waits until [`Self::drain`] is called.
-    pub fn drained(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub fn wait_for_drain(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut draining = self.draining.subscribe();
         async move {
             // An error means that the sender is gone: the server has stopped.
@@ -162,7 +162,7 @@ impl Replication {
         }
     }
 
-    /// Checks for a leader once per election timeout until shutdown. [`Self::leaderless`] waits on the result.
+    /// Checks for a leader once per election timeout until shutdown. [`Self::wait_until_leaderless`] waits on the result.
     pub async fn monitor_leader(self: Arc<Self>) {
         let mut misses = 0;
         while self.sleep(self.options.election_timeout).await {
@@ -178,7 +178,7 @@ impl Replication {
     }
 
     /// Waits until there has been no leader for about three election timeouts. Does not poll.
-    pub fn leaderless(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub fn wait_until_leaderless(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut leaderless = self.leaderless.subscribe();
         async move {
             if leaderless.wait_for(|is_leaderless| *is_leaderless).await.is_err() {
@@ -231,7 +231,7 @@ impl Replication {
 
     /// How many read index requests have timed out.
     pub fn read_index_timeouts(&self) -> u64 {
-        self.read_index_timer.timed_out()
+        self.read_index_timer.timeouts()
     }
 
     /// How many of `members`, including this one, have been connected for `at_least`.

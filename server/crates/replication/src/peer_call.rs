@@ -136,7 +136,7 @@ const REJECTED: &[u8] = &[2];
 
 impl ProposeResponse {
     /// Decodes the response to [`PeerCall::Propose`].
-    pub(crate) fn read(response: Result<Bytes, PeerError>) -> Self {
+    pub(crate) fn decode(response: Result<Bytes, PeerError>) -> Self {
         match response {
             Ok(bytes) if bytes.as_ref() == ACCEPTED => Self::Accepted,
             Ok(bytes) if bytes.as_ref() == REJECTED => Self::Rejected,
@@ -146,7 +146,7 @@ impl ProposeResponse {
     }
 
     /// Encodes the response to a forwarded proposal.
-    pub fn write<T>(outcome: &Result<T, ProposeError>) -> Bytes {
+    pub fn encode<T>(outcome: &Result<T, ProposeError>) -> Bytes {
         Bytes::from_static(match outcome {
             Ok(_) => ACCEPTED,
             Err(ProposeError::NotLeader { .. }) => REJECTED,
@@ -192,7 +192,7 @@ enum Outcome {
 
 impl PeerResponse {
     /// Encodes a response.
-    pub fn write<T: Message>(response: Result<T, LeaderCallError>) -> Bytes {
+    pub fn encode_result<T: Message>(response: Result<T, LeaderCallError>) -> Bytes {
         let outcome = match response {
             Ok(value) => Outcome::Value(value.encode_to_vec().into()),
             Err(LeaderCallError::NotLeader) => Outcome::NotLeader(true),
@@ -206,7 +206,7 @@ impl PeerResponse {
     ///
     /// # Errors
     /// [`LeaderCallError::NotLeader`]: retry. `Failed` holds the peer's error, or `Unknown` for a malformed response.
-    pub fn read<T: Message + Default>(response: Bytes) -> Result<T, LeaderCallError> {
+    pub fn decode_result<T: Message + Default>(response: Bytes) -> Result<T, LeaderCallError> {
         let malformed = |error: prost::DecodeError| {
             RequestError::Unknown(format!("malformed peer response: {error}"))
         };
@@ -227,23 +227,24 @@ mod tests {
 
     #[test]
     fn values_and_errors_round_trip() {
-        let read =
-            |response| PeerResponse::read::<LeaseRenewRequest>(PeerResponse::write(response));
+        let round_trip = |response| {
+            PeerResponse::decode_result::<LeaseRenewRequest>(PeerResponse::encode_result(response))
+        };
         // An empty message is a value as well.
         for id in [0, 7] {
             let lease = LeaseRenewRequest { id, keyspace: 0 };
-            assert_eq!(read(Ok(lease)).expect("a value"), lease);
+            assert_eq!(round_trip(Ok(lease)).expect("a value"), lease);
         }
-        let rejected = read(Err(LeaderCallError::NotLeader));
+        let rejected = round_trip(Err(LeaderCallError::NotLeader));
         assert!(matches!(rejected, Err(LeaderCallError::NotLeader)));
         for known in EtcdError::ALL {
-            let failed = read(Err((*known).into()));
+            let failed = round_trip(Err((*known).into()));
             assert!(
                 matches!(failed, Err(LeaderCallError::Failed(RequestError::Etcd(error))) if error == *known),
                 "{known:?} became {failed:?}"
             );
         }
-        let failed = read(Err(RequestError::Unknown("the disk is gone".to_owned()).into()));
+        let failed = round_trip(Err(RequestError::Unknown("the disk is gone".to_owned()).into()));
         assert_eq!(failed.expect_err("an error").to_string(), "the disk is gone");
     }
 }

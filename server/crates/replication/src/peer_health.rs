@@ -127,7 +127,7 @@ impl PeerHealth {
 pub async fn run(replication: Arc<Replication>) {
     let mut status = replication.watch_status();
     while !replication.is_stopping() {
-        let members = members_of(&status.borrow_and_update());
+        let members = member_ids(&status.borrow_and_update());
         let others = members.iter().filter(|id| **id != replication.member_id);
         futures::future::join_all(others.map(|id| ping(&replication, *id))).await;
         replication.peer_health.members.lock().retain(|id, _| members.contains(id));
@@ -135,12 +135,12 @@ pub async fn run(replication: Arc<Replication>) {
             () = tokio::time::sleep(INTERVAL) => {}
             () = replication.peer_health.inactive_peer_pinged.notified() => {}
             // Watch the Raft configuration, because a new member appears there before it appears in `MemberList`.
-            Ok(_) = status.wait_for(|status| members_of(status) != members) => {}
+            Ok(_) = status.wait_for(|status| member_ids(status) != members) => {}
         }
     }
 }
 
-fn members_of(status: &ConsensusStatus) -> BTreeSet<MemberId> {
+fn member_ids(status: &ConsensusStatus) -> BTreeSet<MemberId> {
     status.voters.union(&status.learners).copied().collect()
 }
 
@@ -154,12 +154,13 @@ impl Replication {
     ///
     /// # Errors
     /// [`RequestError::Unknown`] if the peer is unreachable, times out or returns an error. Safe to retry.
-    pub async fn status_of(&self, member: MemberId) -> Result<StatusResponse, RequestError> {
+    pub async fn peer_status(&self, member: MemberId) -> Result<StatusResponse, RequestError> {
         let (call, timeout) = (PeerCall::Status as u32, self.status_timeout());
         let response = self.consensus.call_peer(member, call, Bytes::new(), timeout);
-        let unreachable = |error: &dyn std::fmt::Display| RequestError::Unknown(error.to_string());
-        let response = response.await.map_err(|error| unreachable(&error))?;
-        PeerResponse::read(response).map_err(|error| unreachable(&error))
+        let unknown_error =
+            |error: &dyn std::fmt::Display| RequestError::Unknown(error.to_string());
+        let response = response.await.map_err(|error| unknown_error(&error))?;
+        PeerResponse::decode_result(response).map_err(|error| unknown_error(&error))
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 pub(crate) struct ReadIndexTimer {
     running: AtomicBool,
     ended: Arc<Notify>,
-    timed_out: AtomicU64,
+    timeouts: AtomicU64,
 }
 
 impl ReadIndexTimer {
@@ -27,7 +27,7 @@ impl ReadIndexTimer {
         let this = self.clone();
         tokio::spawn(async move {
             if tokio::time::timeout(timeout, ended).await.is_err() {
-                this.timed_out.fetch_add(1, Ordering::Relaxed);
+                this.timeouts.fetch_add(1, Ordering::Relaxed);
             }
             this.running.store(false, Ordering::Relaxed);
         });
@@ -41,8 +41,8 @@ impl ReadIndexTimer {
     }
 
     /// How many times the timer has expired.
-    pub fn timed_out(&self) -> u64 {
-        self.timed_out.load(Ordering::Relaxed)
+    pub fn timeouts(&self) -> u64 {
+        self.timeouts.load(Ordering::Relaxed)
     }
 }
 
@@ -61,32 +61,32 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_reads_count_as_one_timeout() {
-        let reads = Arc::new(ReadIndexTimer::default());
+        let timer = Arc::new(ReadIndexTimer::default());
         for _ in 0..3 {
-            reads.begin(TIMEOUT);
+            timer.begin(TIMEOUT);
             advance(TIMEOUT / 7).await;
         }
-        assert_eq!(reads.timed_out(), 0);
+        assert_eq!(timer.timeouts(), 0);
         advance(TIMEOUT).await;
-        assert_eq!(reads.timed_out(), 1);
-        reads.begin(TIMEOUT);
+        assert_eq!(timer.timeouts(), 1);
+        timer.begin(TIMEOUT);
         advance(TIMEOUT).await;
-        assert_eq!(reads.timed_out(), 2);
+        assert_eq!(timer.timeouts(), 2);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_confirmation_resets_the_timer() {
-        let reads = Arc::new(ReadIndexTimer::default());
-        reads.end();
-        reads.begin(TIMEOUT);
+        let timer = Arc::new(ReadIndexTimer::default());
+        timer.end();
+        timer.begin(TIMEOUT);
         advance(TIMEOUT - Duration::from_secs(1)).await;
-        reads.end();
+        timer.end();
         advance(TIMEOUT).await;
-        assert_eq!(reads.timed_out(), 0);
-        reads.begin(TIMEOUT);
+        assert_eq!(timer.timeouts(), 0);
+        timer.begin(TIMEOUT);
         advance(TIMEOUT - Duration::from_secs(1)).await;
-        assert_eq!(reads.timed_out(), 0);
+        assert_eq!(timer.timeouts(), 0);
         advance(Duration::from_secs(1)).await;
-        assert_eq!(reads.timed_out(), 1);
+        assert_eq!(timer.timeouts(), 1);
     }
 }

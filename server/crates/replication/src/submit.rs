@@ -204,7 +204,7 @@ impl Replication {
         tokio::select! {
             biased;
             result = pending.wait() => Forwarded::Applied(result),
-            outcome = call => match ProposeResponse::read(outcome) {
+            outcome = call => match ProposeResponse::decode(outcome) {
                 ProposeResponse::Accepted => Forwarded::Accepted,
                 ProposeResponse::Rejected => Forwarded::Rejected,
                 ProposeResponse::Unknown => Forwarded::OutcomeUnknown(sent),

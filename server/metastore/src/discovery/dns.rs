@@ -57,7 +57,7 @@ pub async fn find(config: &Config, domain: &str) -> Result<String, DiscoveryErro
     Ok(members.join(","))
 }
 
-async fn address_of(host: &str, port: u16) -> Result<SocketAddr, DiscoveryError> {
+async fn resolve_host(host: &str, port: u16) -> Result<SocketAddr, DiscoveryError> {
     let mut addresses = tokio::net::lookup_host((host, port))
         .await
         .map_err(|error| DiscoveryError::Dns(format!("lookup {host}: {error}")))?;
@@ -71,7 +71,7 @@ async fn advertised_addresses(
     let mut local_urls = BTreeMap::new();
     for url in urls {
         let host = url.host.trim_matches(['[', ']']);
-        local_urls.insert(address_of(host, url.port).await?, url.clone());
+        local_urls.insert(resolve_host(host, url.port).await?, url.clone());
     }
     Ok(local_urls)
 }
@@ -80,7 +80,7 @@ async fn advertised_addresses(
 async fn resolve(targets: Vec<SrvRecord>) -> Vec<(SrvRecord, SocketAddr)> {
     let mut resolved = Vec::new();
     for target in targets {
-        match address_of(&target.host, target.port).await {
+        match resolve_host(&target.host, target.port).await {
             Ok(address) => resolved.push((target, address)),
             Err(error) => tracing::warn!(%error, "the target of an SRV record cannot be resolved"),
         }

@@ -169,7 +169,7 @@ fn endpoint(tls: Option<&TlsSettings>, traffic: Traffic) -> anyhow::Result<Clien
         .map(|settings| ServerTls::open(settings, Endpoint::Client, traffic.protocols()))
         .transpose()
         .map_err(|error| anyhow!("failed to create TLS listener: {error}"))?;
-    Ok(ClientEndpoint { traffic, insecure: tls.is_none(), tls, identifies_clients: false })
+    Ok(ClientEndpoint { traffic, insecure: tls.is_none(), tls, client_cert_auth: false })
 }
 
 async fn bind(address: &str) -> anyhow::Result<BoundSocket> {

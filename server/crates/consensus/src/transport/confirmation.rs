@@ -24,10 +24,10 @@ pub(crate) async fn confirm_recovery(
         let committed = state.local_committed().copied();
         // Confirm only when no membership change can be pending. During one, the old and the new quorum might overlap
         // only in the recovering member.
-        let has_committed_in_term = committed
+        let is_membership_stable = committed
             .is_some_and(|last| last.leader_id.term == vote.leader_id.term)
             && *membership.log_id() <= committed;
-        (*state.vote_ref() == vote && has_committed_in_term)
+        (*state.vote_ref() == vote && is_membership_stable)
             .then(|| (state.log_ids.last().copied(), membership))
     });
     let Ok(Some((last_log, membership))) = state.await else {

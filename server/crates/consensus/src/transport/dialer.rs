@@ -239,7 +239,7 @@ impl Dialer {
             channel: channel.into(),
         });
         writer.flush_within(timeout).await.map_err(unreachable)?;
-        let welcome: peer::Welcome = reader.expect(timeout).await.map_err(unreachable)?;
+        let welcome: peer::Welcome = reader.next_within(timeout).await.map_err(unreachable)?;
         self.check_welcome(member, address, &welcome)?;
         Ok(Connection { reader, writer })
     }

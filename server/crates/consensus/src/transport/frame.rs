@@ -148,9 +148,9 @@ impl FrameReader {
     }
 
     /// Reads the client's first message.
-    pub(crate) async fn hello(&mut self, timeout: Duration) -> io::Result<peer::Hello> {
+    pub(crate) async fn read_hello(&mut self, timeout: Duration) -> io::Result<peer::Hello> {
         self.frames.decoder_mut().message_bytes_max = HELLO_BYTES_MAX;
-        let hello = self.expect(timeout).await;
+        let hello = self.next_within(timeout).await;
         self.frames.decoder_mut().message_bytes_max = MESSAGE_BYTES_MAX;
         hello
     }
@@ -161,7 +161,7 @@ impl FrameReader {
     }
 
     /// Like [`Self::next`], but fails on EOF or after `timeout`.
-    pub(crate) async fn expect<M: Message + Default>(
+    pub(crate) async fn next_within<M: Message + Default>(
         &mut self,
         timeout: Duration,
     ) -> io::Result<M> {

@@ -93,15 +93,14 @@ impl LeaderLossDetector {
         for _ in 0..CAMPAIGN_ATTEMPTS_MAX {
             tokio::time::sleep(CAMPAIGN_STAGGER).await;
             let started = Instant::now();
-            let quorum_confirms_leader_loss =
-                self.quorum_confirms_leader_loss(&voters, lost, term).await;
+            let is_confirmed = self.quorum_confirms_leader_loss(&voters, lost, term).await;
             // Allow twice this member's polling time, because the member whose turn is earlier may have to reconnect.
             let turn = CAMPAIGN_STAGGER + 2 * started.elapsed();
             tokio::time::sleep(turn * rank as u32).await;
             if is_resolved() {
                 return;
             }
-            if quorum_confirms_leader_loss && self.recovery.can_campaign() {
+            if is_confirmed && self.recovery.can_campaign() {
                 // Campaign as in a leadership transfer, so that voters do not wait for the leader lease to expire.
                 let vote = RaftVote::new_committed(term, lost);
                 let transfer = TransferLeaderRequest::new(vote, self.member, None);
@@ -131,7 +130,7 @@ impl LeaderLossDetector {
         let mut agreed = 1;
         while agreed < quorum {
             match responses.next().await {
-                Some(confirms_leader_loss) => agreed += usize::from(confirms_leader_loss),
+                Some(is_confirmed) => agreed += usize::from(is_confirmed),
                 None => return false,
             }
         }

@@ -39,11 +39,11 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 
     async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> PeerNetwork {
         let link = self.peers.link(target);
-        PeerNetwork { append: AppendClient::new(link.clone()), link, replicates: true }
+        PeerNetwork { append: AppendClient::new(link.clone()), link, is_replication: true }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &EmptyNode) -> PeerNetwork {
-        PeerNetwork { replicates: false, ..self.new_client(target, node).await }
+        PeerNetwork { is_replication: false, ..self.new_client(target, node).await }
     }
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct PeerNetwork {
     append: AppendClient,
     link: Arc<PeerLink>,
     /// True for the replication client, false for the heartbeat client.
-    replicates: bool,
+    is_replication: bool,
 }
 
 impl PeerNetwork {
@@ -98,7 +98,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let counters = &self.link.counters;
-        let failures = u64::from(self.replicates);
+        let failures = u64::from(self.is_replication);
         let count = move |_: &RPCError<TypeConfig>| {
             counters.replication_failures.fetch_add(failures, Ordering::Relaxed);
         };

@@ -84,7 +84,7 @@ impl PeerServer {
     async fn handshake(&self, stream: BoxedStream) -> Option<IdentifiedConnection> {
         // Traffic is attributed to the sender only after the `Hello`.
         let (mut reader, mut writer) = split(stream, Arc::default());
-        let hello = reader.hello(NEGOTIATION_TIMEOUT).await.ok()?;
+        let hello = reader.read_hello(NEGOTIATION_TIMEOUT).await.ok()?;
         self.respond_to_hello(&hello, &mut writer).await?;
         let counters = self.dialer.counters.peer(hello.sender);
         reader.set_counters(counters.clone());

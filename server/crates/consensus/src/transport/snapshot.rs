@@ -137,7 +137,7 @@ async fn transfer(
     writer.flush_within(timeout).await?;
 
     loop {
-        let response: peer::SnapshotResponse = reader.expect(timeout).await?;
+        let response: peer::SnapshotResponse = reader.next_within(timeout).await?;
         use peer::snapshot_response::Result as Outcome;
         match response.result {
             Some(Outcome::Working(_)) => {}
@@ -207,8 +207,8 @@ impl SnapshotService {
         let receiving = counters.snapshots_received.start();
         self.next_transfer.notify_waiters();
         // An installation in progress is not cancelled.
-        let receiver = tokio::time::timeout(KEEPALIVE_INTERVAL, self.receiving.lock()).await;
-        let Ok(_receiver) = receiver else {
+        let guard = tokio::time::timeout(KEEPALIVE_INTERVAL, self.receiving.lock()).await;
+        let Ok(_guard) = guard else {
             let busy = peer::snapshot_response::Result::Failed("receiving another snapshot".into());
             let _ = respond(&mut connection, busy).await;
             return;
@@ -279,7 +279,8 @@ impl SnapshotService {
         &self,
         connection: &mut Connection,
     ) -> io::Result<(RaftVote, SnapshotOf<TypeConfig, SnapshotFiles>, IncomingDirectory)> {
-        let first: peer::SnapshotFrame = connection.reader.expect(self.progress_timeout).await?;
+        let first: peer::SnapshotFrame =
+            connection.reader.next_within(self.progress_timeout).await?;
         let Some(peer::snapshot_frame::Frame::Start(start)) = first.frame else {
             return Err(io::Error::other("missing SnapshotStart frame"));
         };
@@ -355,7 +356,8 @@ impl SnapshotService {
             let _ = respond(connection, peer::snapshot_response::Result::Working(true)).await;
             checksums.push(checksum);
         }
-        let last: peer::SnapshotFrame = connection.reader.expect(self.progress_timeout).await?;
+        let last: peer::SnapshotFrame =
+            connection.reader.next_within(self.progress_timeout).await?;
         let Some(peer::snapshot_frame::Frame::End(end)) = last.frame else {
             return Err(io::Error::other("missing SnapshotEnd frame"));
         };
@@ -367,7 +369,8 @@ impl SnapshotService {
     }
 
     async fn next_chunk(&self, connection: &mut Connection) -> io::Result<Bytes> {
-        let next: peer::SnapshotFrame = connection.reader.expect(self.progress_timeout).await?;
+        let next: peer::SnapshotFrame =
+            connection.reader.next_within(self.progress_timeout).await?;
         match next.frame {
             Some(peer::snapshot_frame::Frame::Chunk(chunk)) if !chunk.data.is_empty() => {
                 Ok(chunk.data)

@@ -68,14 +68,14 @@ pub async fn with_timeout<T>(reason: &str, future: impl Future<Output = T>) -> T
 
 /// A [`PeerHandler`] that records its calls.
 #[derive(Default)]
-pub struct HandlerCalls {
+pub struct RecordingHandler {
     consensus: OnceLock<Consensus>,
     pub removed: Mutex<bool>,
     pub fatal: Mutex<Option<String>>,
-    pub foreign: Arc<Mutex<Option<Vec<u8>>>>,
+    pub non_peer_bytes: Arc<Mutex<Option<Vec<u8>>>>,
 }
 
-impl PeerHandler for HandlerCalls {
+impl PeerHandler for RecordingHandler {
     fn call(
         &self,
         _from: MemberId,
@@ -104,11 +104,11 @@ impl PeerHandler for HandlerCalls {
     }
 
     fn handle_non_peer_connection(&self, first: Bytes, mut stream: BoxedStream) {
-        let foreign = self.foreign.clone();
+        let non_peer_bytes = self.non_peer_bytes.clone();
         tokio::spawn(async move {
             let mut bytes = first.to_vec();
             loop {
-                *foreign.lock() = Some(bytes.clone());
+                *non_peer_bytes.lock() = Some(bytes.clone());
                 if !stream.read_buf(&mut bytes).await.is_ok_and(|read| read > 0) {
                     break;
                 }
@@ -143,7 +143,7 @@ impl PeerResolver for Resolver {
 pub struct Member {
     pub consensus: Consensus,
     pub state_machine: Arc<TestStateMachine>,
-    pub handler_calls: Arc<HandlerCalls>,
+    pub handler_calls: Arc<RecordingHandler>,
 }
 
 pub struct Cluster {
@@ -364,7 +364,7 @@ pub fn start_member_with(
 ) -> Result<Member, StartError> {
     let options = ConsensusOptions { member_id: MemberId(member), ..options.clone() };
     let state_machine = Arc::new(TestStateMachine::open(&directory.join("state_machine")));
-    let handler_calls = Arc::new(HandlerCalls::default());
+    let handler_calls = Arc::new(RecordingHandler::default());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     network.set_address(
         member,

@@ -8,7 +8,7 @@ use metastore_consensus::completion::{Batch, Dropped, Mailbox, channel};
 fn a_mailbox_delivers_single_and_batched_responses() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
-        Mailbox::open();
+        Mailbox::install();
         for batched in [false, true] {
             let mut receivers = Vec::new();
             let mut senders = Vec::new();

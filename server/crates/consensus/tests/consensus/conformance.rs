@@ -15,7 +15,7 @@ use openraft::entry::RaftEntry;
 use openraft::storage::RaftStateMachine;
 use openraft::testing::log::{StoreBuilder, Suite};
 
-use super::cluster::{HandlerCalls, open_log};
+use super::cluster::{RecordingHandler, open_log};
 use super::state_machine::TestStateMachine;
 
 /// A log that may start at any index. The suite, unlike openraft itself, starts logs above 0 and then reads from 0.
@@ -76,7 +76,7 @@ impl StoreBuilder<TypeConfig, LogAdapter, StateMachineAdapter, tempfile::TempDir
         // The suite applies entries at arbitrary indexes.
         state_machine.gaps_allowed.store(true, Ordering::Relaxed);
         let (log, state_machine) =
-            adapters(log, Arc::new(state_machine), Arc::new(HandlerCalls::default())).unwrap();
+            adapters(log, Arc::new(state_machine), Arc::new(RecordingHandler::default())).unwrap();
         Ok((directory, log, state_machine))
     }
 }

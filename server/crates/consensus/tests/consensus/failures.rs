@@ -406,11 +406,11 @@ async fn a_non_peer_connection_reaches_the_handler_intact() {
         panic!("the test network is TCP");
     };
     for request in [&b"GET /version HTTP/1.1\r\n\r\n"[..], b"metastore-peex"] {
-        *cluster.member(1).handler_calls.foreign.lock() = None;
+        *cluster.member(1).handler_calls.non_peer_bytes.lock() = None;
         let mut stream = TcpStream::connect((host.as_str(), port)).await.unwrap();
         stream.write_all(request).await.unwrap();
         eventually("the handler reads the whole request", || {
-            let received = cluster.member(1).handler_calls.foreign.lock().clone();
+            let received = cluster.member(1).handler_calls.non_peer_bytes.lock().clone();
             received.filter(|received| received == request)
         })
         .await;

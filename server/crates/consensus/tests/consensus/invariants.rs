@@ -15,7 +15,9 @@ use metastore_raft_log::{
 };
 use prost::Message;
 
-use super::cluster::{CLUSTER, Cluster, HandlerCalls, eventually, new_log, open_log, test_options};
+use super::cluster::{
+    CLUSTER, Cluster, RecordingHandler, eventually, new_log, open_log, test_options,
+};
 use super::state_machine::TestStateMachine;
 
 fn at(term: u64, index: u64) -> LogPosition {
@@ -59,7 +61,7 @@ fn fatal_error_after(stored_commit: Option<u64>, act: fn(&Invariants)) -> Option
     }
     let state_machine = Arc::new(TestStateMachine::open(&directory.path().join("state_machine")));
     (0..2).for_each(|index| apply(&*state_machine, at(2, index)));
-    let calls = Arc::new(HandlerCalls::default());
+    let calls = Arc::new(RecordingHandler::default());
     let member = invariants(Arc::new(log), state_machine, calls.clone()).unwrap();
     let before = (member.state(), member.applied());
     let panicked = catch_unwind(AssertUnwindSafe(|| act(&member))).is_err();
@@ -142,14 +144,14 @@ fn a_former_leader_restarts_between_snapshot_install_and_purge() {
     let state_machine = Arc::new(TestStateMachine::open(&directory.path().join("state_machine")));
     (0..=3).for_each(|index| apply(&*state_machine, at(4, index)));
     let member =
-        invariants(Arc::new(log), state_machine, Arc::new(HandlerCalls::default())).unwrap();
+        invariants(Arc::new(log), state_machine, Arc::new(RecordingHandler::default())).unwrap();
     append(&member, 6, 4);
     assert_eq!(member.state().purged, Some(at(4, 3)));
     member.close();
 }
 
 #[test]
-fn a_change_of_leader_violates_nothing() {
+fn a_leader_change_violates_no_invariant() {
     let reason = fatal_error_after(Some(3), |member| {
         // An append from a deposed leader arrives. Then member 2 wins term 3, in which this member voted for itself.
         member.check_leader(1, [at(1, 3)]);
@@ -192,7 +194,7 @@ async fn a_member_stops_when_its_leader_has_diverged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forced_new_cluster_violates_nothing() {
+async fn a_forced_new_cluster_violates_no_invariant() {
     let mut cluster = Cluster::with_voters(3, test_options()).await;
     cluster.propose("before").await;
     cluster.converge().await;

@@ -101,7 +101,7 @@ async fn a_failing_state_machine_is_fatal() {
 }
 
 #[test]
-fn a_member_that_is_not_among_the_voters_cannot_initialize() {
+fn a_non_voter_cannot_bootstrap() {
     let directory = tempfile::tempdir().unwrap();
     let log = open_log(directory.path(), 1);
     let error = bootstrap_cluster(&log, MemberId(1), [2, 3].map(MemberId).into()).unwrap_err();

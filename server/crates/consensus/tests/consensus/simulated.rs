@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::cluster::{CLUSTER, ECHO, HandlerCalls, Resolver, eventually};
+use super::cluster::{CLUSTER, ECHO, RecordingHandler, Resolver, eventually};
 use super::network::Network;
 use super::state_machine::TestStateMachine;
 
@@ -213,7 +213,7 @@ async fn start(
         Arc::new(Resolver { network: network.clone(), state_machine: state_machine.clone() }),
         Arc::new(PipeConnector(pipes.clone(), member)),
         vec![Box::new(PipeListener(receiver))],
-        Arc::new(HandlerCalls::default()),
+        Arc::new(RecordingHandler::default()),
     )
     .await
     .unwrap();
@@ -245,7 +245,7 @@ async fn start_three_with(
     members
 }
 
-async fn agreed_leader(members: &BTreeMap<u64, (Consensus, Arc<TestStateMachine>)>) -> u64 {
+async fn wait_for_leader(members: &BTreeMap<u64, (Consensus, Arc<TestStateMachine>)>) -> u64 {
     eventually("a leader", || {
         let leader = members[&1].0.leader()?;
         let mut all = members.values();
@@ -266,7 +266,7 @@ async fn assert_stable_leader(latency: Duration, heartbeat: Duration, election: 
         ..ConsensusOptions::new(CLUSTER, MemberId(0))
     };
     let members = start_three_with(directory.path(), &pipes, &Arc::default(), &options, seed).await;
-    let leader = agreed_leader(&members).await;
+    let leader = wait_for_leader(&members).await;
     let (consensus, _) = &members[&leader];
     // The first write also opens connections, which takes a few round trips.
     while let Err(error) = consensus.propose("first".into()).await {
@@ -321,7 +321,7 @@ async fn a_distant_leader_accepts_writes_after_being_idle() {
         let directory = tempfile::tempdir().unwrap();
         let pipes = Arc::new(PipeNetwork { latency: round_trip / 2, ..PipeNetwork::default() });
         let members = start_three(directory.path(), &pipes, &Arc::default(), seed).await;
-        let leader = agreed_leader(&members).await;
+        let leader = wait_for_leader(&members).await;
         let (consensus, _) = &members[&leader];
         let (follower, _) = &members[&(leader % 3 + 1)];
         let mut term = 0;
@@ -365,7 +365,7 @@ async fn distant_members_do_not_keep_splitting_the_vote() {
         let pipes =
             Arc::new(PipeNetwork { latency: Duration::from_millis(400), ..PipeNetwork::default() });
         let members = start_three(directory.path(), &pipes, &Arc::default(), seed).await;
-        let term = members[&agreed_leader(&members).await].0.term();
+        let term = members[&wait_for_leader(&members).await].0.term();
         assert!(term.0 < 8, "term {term}; random_seed = {seed}");
         for (consensus, _) in members.values() {
             consensus.shutdown().await;
@@ -410,7 +410,7 @@ async fn measure_outage(seed: u64, is_refusing: bool, latency: Duration) -> Dura
 /// With default timers (100 ms, 1 s), a silent leader is usually replaced after one to two election timeouts, and
 /// later only after a split vote.
 #[tokio::test(start_paused = true)]
-async fn a_dead_leader_is_replaced_after_few_election_timeouts() {
+async fn a_dead_leader_is_replaced_within_a_few_election_timeouts() {
     let seed = metastore_mutations::seed();
     let outage = measure_outage(seed, false, Duration::ZERO).await;
     assert!(
@@ -553,10 +553,10 @@ async fn an_idle_leader_on_a_high_latency_link_never_reports_quorum_loss() {
     let pipes =
         Arc::new(PipeNetwork { latency: Duration::from_millis(300), ..PipeNetwork::default() });
     let members = start_three(directory.path(), &pipes, &Arc::default(), 1).await;
-    agreed_leader(&members).await;
+    wait_for_leader(&members).await;
     // New connections take some round trips.
     tokio::time::sleep(Duration::from_secs(10)).await;
-    let (leader, _) = &members[&agreed_leader(&members).await];
+    let (leader, _) = &members[&wait_for_leader(&members).await];
     for _ in 0..100 {
         assert!(leader.is_leader());
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -571,7 +571,7 @@ async fn start_with_leader(
     seed: u64,
 ) -> (BTreeMap<u64, (Consensus, Arc<TestStateMachine>)>, u64) {
     let members = start_three_with(directory, pipes, &Arc::default(), options, seed).await;
-    let leader = agreed_leader(&members).await;
+    let leader = wait_for_leader(&members).await;
     members[&leader].0.propose("first".into()).await.unwrap();
     (members, leader)
 }

@@ -31,7 +31,7 @@ async fn propose_until_purged(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_begins_at_the_snapshot() {
+async fn a_restarted_member_recovers_from_its_snapshot() {
     let mut cluster = Cluster::with_voters(1, options()).await;
     propose_until_purged(&cluster).await;
     let before = cluster.read(1).await;
@@ -43,7 +43,7 @@ async fn a_restart_begins_at_the_snapshot() {
 
 /// Writes four times the log's size limit, in too few entries to trigger a snapshot by count.
 #[tokio::test(flavor = "multi_thread")]
-async fn few_large_entries_do_not_fill_the_disk() {
+async fn a_few_large_entries_do_not_fill_the_disk() {
     const LOG_BYTES_MAX: u64 = 4 << 20;
     let options = ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..test_options() };
     let cluster = Cluster::with_voters(1, options).await;

@@ -39,7 +39,7 @@ pub(super) struct FrameHeader {
 
 impl FrameHeader {
     /// Parses the frame header at the front of `bytes`, or returns `None` if it is incomplete.
-    fn read(bytes: &[u8]) -> Option<Self> {
+    fn parse(bytes: &[u8]) -> Option<Self> {
         let &[high, middle, low, kind, flags, a, b, c, d] = bytes.first_chunk::<HEADER_BYTES>()?;
         Some(Self {
             payload_bytes: usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low),
@@ -78,7 +78,7 @@ impl FrameQueue {
     }
 
     /// Removes the first `count` ready bytes.
-    pub(super) fn remove(&mut self, count: usize) {
+    pub(super) fn consume(&mut self, count: usize) {
         self.consumed += count;
         if self.consumed == self.bytes.len() {
             self.bytes.clear();
@@ -121,7 +121,7 @@ impl FrameQueue {
             let payload = self.payload_left.min(self.bytes.len() - self.inspected);
             self.inspected += payload;
             self.payload_left -= payload;
-            let Some(header) = FrameHeader::read(&self.bytes[self.inspected..]) else {
+            let Some(header) = FrameHeader::parse(&self.bytes[self.inspected..]) else {
                 return;
             };
             let start = self.inspected + HEADER_BYTES;
@@ -181,7 +181,7 @@ mod tests {
                 // Simulate a slow reader that consumes one byte at a time.
                 while let Some(byte) = queue.ready().first() {
                     passed.push(*byte);
-                    queue.remove(1);
+                    queue.consume(1);
                 }
                 queue.release_buffer();
             }

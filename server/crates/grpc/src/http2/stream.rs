@@ -159,7 +159,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
             if bytes == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.outgoing.remove(bytes);
+            self.outgoing.consume(bytes);
         }
         Pin::new(&mut self.socket).poll_flush(context)
     }
@@ -206,7 +206,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncRead for FrameStream<T> {
         let ready = shared.incoming.ready();
         let bytes = ready.len().min(buffer.remaining());
         buffer.put_slice(&ready[..bytes]);
-        shared.incoming.remove(bytes);
+        shared.incoming.consume(bytes);
         Poll::Ready(Ok(()))
     }
 }

@@ -294,7 +294,7 @@ impl Member {
         // The new member counts as unavailable, so a quorum of the larger cluster must be connected without it (etcd's
         // `isConnectedToQuorumAfterAddingNewMemberSince`).
         let voters = self.voter_ids();
-        let quorum = quorum_of(voters.len() + 1);
+        let quorum = quorum_size(voters.len() + 1);
         let is_sole_voter = voters.len() == 1;
         if !is_sole_voter && self.replication.count_connected_for(HEALTH_INTERVAL, &voters) < quorum
         {
@@ -320,7 +320,7 @@ impl Member {
         let (started, voters) = self.started_voters(None);
         // Adding a second member to a cluster of one must be possible, or it could never grow.
         let members = voters + 1;
-        (started == 1 && members == 2) || started >= quorum_of(members)
+        (started == 1 && members == 2) || started >= quorum_size(members)
     }
 
     fn check_can_promote(&self, id: MemberId) -> Result<(), LeaderCallError> {
@@ -339,7 +339,7 @@ impl Member {
         // The learner counts as a started voter of the future quorum.
         let (started, voters) = self.started_voters(None);
         let members = voters + 1;
-        if started + 1 < quorum_of(members) {
+        if started + 1 < quorum_size(members) {
             return Err(EtcdError::MemberNotEnoughStarted.into());
         }
         Ok(())
@@ -355,7 +355,7 @@ impl Member {
             return Ok(());
         }
         let (started, voters) = self.started_voters(Some(id));
-        if started < quorum_of(voters) {
+        if started < quorum_size(voters) {
             return Err(EtcdError::MemberNotEnoughStarted.into());
         }
         let inactive = id != self.replication.member_id
@@ -433,6 +433,6 @@ fn record_event(change: &Change) {
     event(Level::Info, text);
 }
 
-fn quorum_of(voters: usize) -> usize {
+fn quorum_size(voters: usize) -> usize {
     voters / 2 + 1
 }

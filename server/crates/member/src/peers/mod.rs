@@ -15,7 +15,7 @@ use metastore_proto::{MemberId, RequestError};
 use metastore_replication::{LeaderCallError, PeerCall, PeerResponse};
 use prost::Message;
 
-use self::transport::address_of;
+use self::transport::peer_address;
 use crate::Member;
 use crate::cluster::SharedMemberList;
 
@@ -44,7 +44,7 @@ impl PeerResolver for Peers {
         };
         urls.iter()
             .filter_map(|url| ListenUrl::parse(url).ok())
-            .map(|url| address_of(&url))
+            .map(|url| peer_address(&url))
             .collect()
     }
 
@@ -77,7 +77,7 @@ impl Member {
         let consensus = &self.replication.consensus;
         let response = consensus.call_peer(member, call as u32, body, timeout).await;
         let response = response.map_err(|error| RequestError::Unknown(error.to_string()))?;
-        PeerResponse::read(response).map_err(|error| match error {
+        PeerResponse::decode_result(response).map_err(|error| match error {
             LeaderCallError::NotLeader => EtcdError::NotLeader.into(),
             LeaderCallError::Failed(error) => error,
         })

@@ -61,7 +61,7 @@ async fn handle_as_leader<Req: LeaderOnlyRequest>(
 ) -> Result<Bytes, HandlerError> {
     let request = Req::decode(body)?;
     check_keyspace(request.keyspace())?;
-    Ok(PeerResponse::write(handler.handle(&request).await))
+    Ok(PeerResponse::encode_result(handler.handle(&request).await))
 }
 
 async fn dispatch(
@@ -76,7 +76,9 @@ async fn dispatch(
             Ok(Bytes::new())
         }
         PeerCall::ServerVersion => Ok(Bytes::from_static(version::ETCD_VERSION.as_bytes())),
-        PeerCall::Status => Ok(PeerResponse::write(member.status().map_err(LeaderCallError::from))),
+        PeerCall::Status => {
+            Ok(PeerResponse::encode_result(member.status().map_err(LeaderCallError::from)))
+        }
         PeerCall::RecentMetricsAndEvents => {
             let seconds: [u8; 4] = body[..].try_into().map_err(|_| "invalid body length")?;
             let recent = member.local_overview(u32::from_be_bytes(seconds));
@@ -84,15 +86,15 @@ async fn dispatch(
         }
         PeerCall::Defragment => {
             let done = member.defragment().await;
-            Ok(PeerResponse::write(done.map_err(LeaderCallError::from)))
+            Ok(PeerResponse::encode_result(done.map_err(LeaderCallError::from)))
         }
-        PeerCall::Scrub => Ok(PeerResponse::write(
+        PeerCall::Scrub => Ok(PeerResponse::encode_result(
             member.scrub(ScrubRate::Urgent).await.map_err(LeaderCallError::from),
         )),
         PeerCall::MoveLeader => {
             let target: [u8; 8] = body[..].try_into().map_err(|_| "invalid body length")?;
             let moved = member.move_leader(MemberId(u64::from_be_bytes(target))).await;
-            Ok(PeerResponse::write(moved.map_err(LeaderCallError::from)))
+            Ok(PeerResponse::encode_result(moved.map_err(LeaderCallError::from)))
         }
         PeerCall::HashKv => {
             let request = PeerHashKvRequest::decode(body)?;
@@ -102,7 +104,7 @@ async fn dispatch(
             }
             let hash = member.keyspace.hash_kv(request.revision).await;
             let hash = hash.map(|hash| member.keyspace.hash_response(&hash));
-            Ok(PeerResponse::write(hash.map_err(LeaderCallError::from)))
+            Ok(PeerResponse::encode_result(hash.map_err(LeaderCallError::from)))
         }
         PeerCall::Propose => {
             let (term, command) = decode_proposal(body)?;
@@ -112,7 +114,7 @@ async fn dispatch(
             }
             let consensus = &member.replication.consensus;
             let outcome = consensus.propose_in_term(command, term).await;
-            Ok(ProposeResponse::write(&outcome))
+            Ok(ProposeResponse::encode(&outcome))
         }
         PeerCall::LeaseRenew => {
             handle_as_leader::<LeaseRenewRequest>(&*member.keyspace, body).await

@@ -45,7 +45,7 @@ async fn connect_tcp(host: &str, port: u16, local: Option<IpAddr>) -> io::Result
 
 /// Converts a peer URL to an address.
 #[must_use]
-pub fn address_of(url: &ListenUrl) -> PeerAddress {
+pub fn peer_address(url: &ListenUrl) -> PeerAddress {
     let encrypted = url.scheme.is_secure();
     match url.socket_path() {
         Some(path) => PeerAddress::Unix { path: PathBuf::from(path), encrypted },
@@ -91,17 +91,17 @@ impl PeerDialer {
                 let stream = connect_tcp(host, *port, self.local_address)
                     .await
                     .map_err(|error| dial_error(address, &error))?;
-                self.encrypt(stream, host, *encrypted).await
+                self.maybe_start_tls(stream, host, *encrypted).await
             }
             PeerAddress::Unix { path, encrypted } => {
                 let stream =
                     UnixStream::connect(path).await.map_err(|error| dial_error(address, &error))?;
-                self.encrypt(stream, "localhost", *encrypted).await
+                self.maybe_start_tls(stream, "localhost", *encrypted).await
             }
         }
     }
 
-    async fn encrypt(
+    async fn maybe_start_tls(
         &self,
         stream: impl PeerStream,
         host: &str,

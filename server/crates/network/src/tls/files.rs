@@ -28,7 +28,7 @@ struct FileMetadata {
 }
 
 impl FileStamp {
-    fn of(path: &PathBuf) -> Self {
+    fn from_path(path: &PathBuf) -> Self {
         Self(std::fs::metadata(path).ok().map(|metadata| FileMetadata {
             device: metadata.dev(),
             inode: metadata.ino(),
@@ -137,7 +137,7 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
 
 fn stat(paths: &[PathBuf]) -> (Vec<FileStamp>, bool) {
     let now = SystemTime::now();
-    let stamps: Vec<_> = paths.iter().map(FileStamp::of).collect();
+    let stamps: Vec<_> = paths.iter().map(FileStamp::from_path).collect();
     let is_settled = stamps.iter().all(|stamp| stamp.is_settled(now));
     (stamps, is_settled)
 }

@@ -28,7 +28,7 @@ use rustls::pki_types::pem::PemObject;
 pub use cipher_suites::check_names as check_cipher_suite_names;
 pub use client::ClientTls;
 pub use peer_certificate::PeerCertificate;
-pub use self_signed::{generate, hosts_of};
+pub use self_signed::{generate, url_hosts};
 pub use server::{AcceptedConnection, Endpoint, Remote, ServerTls};
 pub use settings::{TlsSettings, TlsVersion};
 pub use text::{handshake_error, open_error};

@@ -29,7 +29,7 @@ pub struct GeneratedCertificate {
 
 /// The hosts of the given URLs, excluding Unix sockets.
 #[must_use]
-pub fn hosts_of<'a>(urls: impl IntoIterator<Item = &'a ListenUrl>) -> Vec<String> {
+pub fn url_hosts<'a>(urls: impl IntoIterator<Item = &'a ListenUrl>) -> Vec<String> {
     let mut hosts: Vec<String> = urls
         .into_iter()
         .filter(|url| !url.is_unix() && !url.host.is_empty())

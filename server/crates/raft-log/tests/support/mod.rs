@@ -89,7 +89,7 @@ impl Model {
     }
 
     /// Reads the part of the log's state that must survive crashes.
-    pub fn of(log: &RaftLog) -> Self {
+    pub fn from_log(log: &RaftLog) -> Self {
         let state = log.state();
         let first = state.purged.map_or(0, |purged| purged.index + 1);
         let end = state.last.map_or(0, |last| last.index + 1);
@@ -256,7 +256,7 @@ impl Driver {
     /// Checks a reopened log: it must equal the base plus a prefix of the changes that includes all acknowledged ones.
     /// The recovered state becomes the new `base`.
     pub fn check_recovered(&mut self, log: &RaftLog) {
-        let actual = Model::of(log);
+        let actual = Model::from_log(log);
         let acknowledged = self.acknowledged.load(Ordering::Relaxed);
         let mut model = self.base.clone();
         for change in &self.changes[..acknowledged] {
