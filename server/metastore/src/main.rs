@@ -14,7 +14,7 @@ use metastore_telemetry::log;
 use rustix::fs::Mode;
 use rustix::process::{Resource, getrlimit, setrlimit, umask};
 
-/// Requests take 10% longer with the system allocator.
+/// Uses mimalloc, because requests take 10% longer with the system allocator.
 #[cfg(feature = "profiles")]
 #[global_allocator]
 static ALLOCATOR: metastore_telemetry::heap_profile::SamplingAllocator<mimalloc::MiMalloc> =
@@ -24,8 +24,8 @@ static ALLOCATOR: metastore_telemetry::heap_profile::SamplingAllocator<mimalloc:
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    // Zeroing a 2 MiB page stalls a put for 4 to 6 ms on a virtual machine, and inflates the memory of a small store.
-    // A failure is harmless otherwise.
+    // Huge pages inflate the memory use of a small store, and zeroing one stalls a put for 4 to 6 ms on a virtual
+    // machine. Disabling them is best effort.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     raise_open_file_limit();
     let mut arguments = std::env::args_os().skip(1).peekable();

@@ -22,9 +22,9 @@ pub struct MemoryBudget {
     pub deletions: usize,
     /// Raft proposals in flight. Budgeted as in-flight request memory.
     pub proposals: usize,
-    /// Recent events, for watchers that are a little behind.
+    /// The cache of recent events, for slightly lagging watchers.
     pub recent_events: usize,
-    /// Events between the apply thread and the watch hub. Unread large catch-up responses may use as much again.
+    /// Events between the apply thread and the watch hub. Large catch-up responses have a separate, equal limit.
     pub watch_inbox: usize,
     /// Whether the allocator should spend CPU time to save memory.
     pub is_low_memory: bool,

@@ -20,7 +20,7 @@ pub fn lock() -> Result<(), RunError> {
         capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
     if let (Some(limit), false) = (limit, has_ipc_lock) {
         return Err(RunError::Fatal(format!(
-            "cannot lock the memory: this process may lock {limit} bytes; {MEMLOCK_HINT}"
+            "cannot lock the memory: this process may lock only {limit} bytes; {MEMLOCK_HINT}"
         )));
     }
     mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT).map_err(

@@ -78,7 +78,7 @@ impl ConnectionService for Routes {
 }
 
 impl Routes {
-    /// Holds a request back until the member has caught up, or fails it with 503.
+    /// Delays a request until the member has caught up, or fails it with 503.
     async fn call_when_ready(
         self: Arc<Self>,
         request: Request<RequestBody>,

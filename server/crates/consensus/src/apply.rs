@@ -130,7 +130,7 @@ pub(crate) struct AppliedWatermark {
 }
 
 impl AppliedWatermark {
-    /// Wakes the readers waiting for `position` or less. The position is monotonic.
+    /// Wakes the readers waiting for `position` or an earlier one. The position is monotonic.
     pub(crate) fn publish(&self, position: LogPosition) {
         // Index before term: a reader that sees a term also sees at least its first applied index.
         self.next.fetch_max(position.index + 1, Ordering::SeqCst);
@@ -338,8 +338,7 @@ impl StateMachineAdapter {
         let thread = std::thread::Builder::new().name("apply".into()).spawn({
             let unfinished = unfinished.clone();
             move || {
-                // This channel parks an idle thread at once. One that spins first would cost 3% of the server's CPU
-                // time.
+                // This channel parks an idle thread at once. Spinning first would cost 3% of the server's CPU time.
                 while let Some((job, done)) = receiver.blocking_recv() {
                     let result = applier.run(job);
                     unfinished.fetch_sub(1, Ordering::Release);

@@ -18,9 +18,9 @@ use crate::state_machine::LogPosition;
 /// Election timeouts without a commit before the leader steps down. This exceeds the timeout for connecting to a peer,
 /// which is four election timeouts.
 const STALL_ELECTION_TIMEOUTS: u32 = 5;
-/// Election timeouts for which a leader refrains from campaigning after stepping down.
+/// How many election timeouts a former leader waits before it campaigns again.
 const ELECTION_DELAY_TIMEOUTS: u32 = 3;
-/// Failures during a stall after which replication to a member counts as broken.
+/// Replication to a member counts as broken after this many failures during a stall.
 const FAILURES_MIN: u64 = 2;
 
 /// A period in which this leader has committed nothing.

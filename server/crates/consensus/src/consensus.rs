@@ -209,7 +209,7 @@ impl Consensus {
     }
 
     /// Requests a new snapshot, because the current one may pin files that the store has since rewritten. Does not
-    /// wait, since the build is deferred while a follower receives the current snapshot. Does nothing if there is none.
+    /// wait, since the build is deferred while a follower receives the current snapshot. A no-op without a snapshot.
     pub fn replace_snapshot(&self) {
         let leadership = &self.inner.leadership;
         if leadership.snapshot_index().is_some() {
@@ -521,7 +521,7 @@ impl Consensus {
     /// Reads and verifies the whole log on disk, calling `throttle` with the size of each read. Blocks.
     ///
     /// # Errors
-    /// `InvalidData` if it is corrupt, which is also reported to [`ConsensusOptions::health`]. Retry other errors later.
+    /// `InvalidData` for corruption, which is also reported to [`ConsensusOptions::health`]. Retry other errors later.
     pub fn verify_log(&self, throttle: &mut dyn FnMut(usize)) -> io::Result<()> {
         self.inner.log.verify(throttle)
     }

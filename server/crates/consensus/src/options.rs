@@ -43,13 +43,13 @@ pub struct ConsensusOptions {
     pub snapshot_log_bytes: u64,
     /// Entries retained in the log before the last snapshot; default 5 000.
     pub snapshot_catchup_entries: u64,
-    /// Log size above which fewer than `snapshot_catchup_entries` are retained; default 512 MiB. Applying half this
-    /// size triggers a snapshot, regardless of the entry count. Entries after the last snapshot are never purged.
+    /// The log's size limit, which overrides `snapshot_catchup_entries`; default 512 MiB. Applying half this size
+    /// triggers a snapshot, regardless of the entry count. Entries after the last snapshot are never purged.
     pub log_bytes_max: u64,
     /// Backpressure limit; default 64 MiB. It applies separately to pending proposals, to the local disk queue, and to
     /// each follower's unacknowledged entries.
     pub in_flight_bytes_max: usize,
-    /// How long a membership change may take before its outcome is reported as unknown; default 5 s + 2 E.
+    /// How long a membership change may take before its outcome is reported as unknown; default 7 s.
     pub change_timeout: Duration,
     /// How long a snapshot transfer may stall before it is aborted; default 30 s. Its total time is unlimited.
     pub snapshot_progress_timeout: Duration,

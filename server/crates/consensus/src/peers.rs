@@ -43,7 +43,7 @@ impl std::fmt::Display for PeerAddress {
     }
 }
 
-/// Looks up peers in the application's member list. Called on every connect, so reads must be cheap.
+/// Looks up peers in the application's member list. Called on every connection attempt, so it must be cheap.
 pub trait PeerResolver: Send + Sync + 'static {
     /// A member's peer addresses, tried in order. Empty if unknown.
     fn addresses(&self, member: MemberId) -> Vec<PeerAddress>;

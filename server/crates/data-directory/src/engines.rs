@@ -59,7 +59,7 @@ pub struct EngineDirectory {
     kind: EngineKind,
     root: PathBuf,
     rocksdb: RocksDbOptions,
-    /// Numbers the unfinished snapshots, since one may be built while another is being installed.
+    /// Gives unfinished snapshots unique names, since one may be built while another is being installed.
     next_snapshot_number: AtomicU64,
     health: Arc<Health>,
 }

@@ -97,8 +97,7 @@ pub(crate) struct Repair {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct HealthRecord {
-    /// The peer URLs of the other voters. They are copied here because a repair needs them when the store is
-    /// unreadable.
+    /// The other voters' peer URLs, copied here because a repair needs them when the store is unreadable.
     pub peer_urls: Vec<String>,
     /// Whether the member was last started with `--wal-dir`.
     #[serde(rename = "is_log_elsewhere")]
@@ -307,8 +306,7 @@ impl Health {
         })
     }
 
-    /// Records a clean scrub. Clears the corruption that was `known` when the scrub started, unless a repair is already
-    /// scheduled.
+    /// Records a clean scrub. Clears the corruption that was `known` at its start, unless a repair is scheduled.
     pub fn record_clean_scrub(&self, known: Option<&Corruption>) {
         self.update_best_effort(|record| {
             record.totals.scrubbed_at = now();

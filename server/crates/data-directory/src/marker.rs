@@ -51,7 +51,7 @@ pub fn contains_log(directory: &Path) -> bool {
 /// Rejects a directory with files from two stores. `wal_directory` is `--wal-dir`.
 ///
 /// # Errors
-/// An I/O error that names the conflicting files and tells the administrator what to do, or the error from listing them.
+/// An I/O error if the files conflict or cannot be listed. Show it to the administrator, and do not start.
 pub fn check_not_merged(member_directory: &Path, wal_directory: Option<&Path>) -> io::Result<()> {
     if let [first, .., last] = &markers(member_directory)?[..] {
         return Err(io::Error::other(format!(

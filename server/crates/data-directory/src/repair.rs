@@ -297,7 +297,7 @@ fn log_repair_start(reason: &str, directory: &str) {
     event(Level::Warn, "Storage repair started".to_owned());
 }
 
-/// Lists the quarantine directories under `parent`. The latest repair's is included only if `include_latest`.
+/// Lists the quarantine directories under `parent`. Skips the latest repair's unless `include_latest` is set.
 pub fn quarantine_directories(
     health: &Health,
     parent: &Path,

@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_field_of_a_wrong_wire_type_counts_as_unknown() {
-        // Field 1 (key) as a 32-bit number, then field 2 (value) as it should be.
+        // Field 1 (key) wrongly encoded as fixed32, then a valid field 2 (value).
         let bytes = Bytes::from_static(b"\x0d\0\0\0\0\x12\x01v");
         assert!(PutRequest::decode(bytes.clone()).is_err());
         let request: PutRequest = decode_known_fields(&bytes).expect("well-formed fields");

@@ -24,7 +24,7 @@ use crate::frame::PREFIX_BYTES;
 
 /// Number of gRPC codes.
 const CODES: usize = 17;
-/// Go's names of the codes, by number.
+/// grpc-go's names for the status codes, indexed by code.
 pub const CODE_NAMES: [&str; CODES] = [
     "OK",
     "Canceled",
@@ -45,7 +45,7 @@ pub const CODE_NAMES: [&str; CODES] = [
     "Unauthenticated",
 ];
 
-/// Services whose counters etcd exports from the start. Others appear when they are used.
+/// Services whose counters etcd exports even when they are zero. Others appear on first use.
 const ALWAYS_EXPORTED: [&str; 2] = ["/etcdserverpb.", "/grpc.health.v1."];
 
 // Aligned to avoid false sharing between threads.
@@ -115,7 +115,7 @@ impl Counters {
     }
 }
 
-/// Whether durations of calls are measured: `--metrics=extensive`.
+/// Whether call latencies are measured: `--metrics=extensive`.
 static HISTOGRAMS_ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// Enables the call latency histograms (`--metrics=extensive`).
@@ -198,7 +198,7 @@ impl Drop for CountedCall {
     }
 }
 
-/// Counts a call that tonic handles: its messages in both directions and its end.
+/// Records metrics for a call that tonic handles: its messages in both directions and its final status.
 pub async fn observe<F, Fut>(
     rpc: &'static Rpc,
     request: Request<RequestBody>,

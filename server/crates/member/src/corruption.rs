@@ -440,7 +440,7 @@ pub async fn monitor_kv_hash(member: Arc<Member>) {
     }
 }
 
-/// Runs the `CompactHashCheck` check.
+/// Periodically compares compaction hashes, if `CompactHashCheck` is enabled.
 pub async fn monitor_compact_hash(member: Arc<Member>) {
     let Some(interval) = member.options.compact_hash_check_interval else {
         return;

@@ -124,7 +124,7 @@ pub struct Member {
     defragmenting: tokio::sync::Mutex<()>,
     started: Instant,
     metric_samples: recent::MetricSamples,
-    /// Becomes true when the member has caught up after its start and serves clients.
+    /// Becomes true once the member has caught up after startup and is serving clients.
     pub ready: tokio::sync::watch::Sender<bool>,
     /// The connected history archivers.
     pub archivers: archivers::Archivers,

@@ -107,8 +107,8 @@ impl Member {
         })
     }
 
-    /// Returns the cluster's status, and each member's samples and events from the last `seconds`. Skips unresponsive
-    /// members. An anonymous client gets only what `/metrics` and `/health` of this member reveal.
+    /// Returns the cluster's status, and each member's samples and events from the last `seconds`. Unresponsive members
+    /// have no samples. An anonymous client gets only what `/metrics` and `/health` of this member reveal.
     ///
     /// # Errors
     /// An [`EngineError`] other than corruption, if the key count cannot be read. Return it to the client.

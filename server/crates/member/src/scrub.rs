@@ -50,7 +50,7 @@ pub enum ScrubRate {
 pub(crate) struct ScrubState {
     /// Held during a scrub.
     running: parking_lot::Mutex<()>,
-    /// The number of running or queued urgent scrubs. They also unthrottle the scrub ahead of them.
+    /// The number of running or queued urgent scrubs. While it is nonzero, the running scrub is not throttled.
     urgent: AtomicUsize,
 }
 
@@ -58,7 +58,7 @@ impl Member {
     /// Runs a scrub, once any scrub in progress has finished. Corruption is reported in the response.
     ///
     /// # Errors
-    /// An I/O error if the scrub cannot complete, as on a full disk, or `Stopped` if its thread has died. Safe to retry.
+    /// An engine error or `Unknown` on an I/O failure, or `Stopped` if the scrub thread has died. Safe to retry.
     pub async fn scrub(self: &Arc<Self>, rate: ScrubRate) -> Result<ScrubResponse, RequestError> {
         if !self.options.use_os_threads {
             return self.scrub_blocking(ScrubRate::Urgent);
@@ -124,7 +124,9 @@ impl Member {
         };
         self.health.record_corrupt_snapshot();
         consensus.replace_snapshot();
-        Ok(Some(format!("the snapshot is corrupt, and is rebuilt from the intact store: {reason}")))
+        Ok(Some(format!(
+            "the snapshot is corrupt, and is being rebuilt from the intact store: {reason}"
+        )))
     }
 
     fn rate_limiter(&self) -> impl FnMut(usize) {
@@ -183,7 +185,7 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
         if member.replication.leader().is_none() && warned_at.elapsed() >= WARNING_INTERVAL {
             warned_at = tokio::time::Instant::now();
             tracing::warn!(
-                "the repair is waiting for a leader: start the other members; if they are damaged, too, restore a snapshot, \
+                "the repair is waiting for a leader: start the other members; if they are also damaged, restore a snapshot, \
                  or salvage the data as docs/self-healing.md describes"
             );
         }

@@ -63,7 +63,7 @@ enum Payload {
 /// Decodes a message that all members must apply identically.
 ///
 /// # Errors
-/// Fails on malformed input or unknown fields. Skipping fields, as prost does, would diverge from newer members.
+/// `Damaged` or `UnknownFields`. Skipping unknown fields, as prost does, would make this member diverge.
 /// Members write a canonical encoding, so unknown fields show up as a shorter re-encoding.
 fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, CommandError> {
     let length = bytes.len();
@@ -77,7 +77,7 @@ fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, CommandErr
 /// Decodes a command from the Raft log.
 ///
 /// # Errors
-/// Fails if the command is malformed, or needs a newer version.
+/// `Damaged` if the command is malformed, or `UnknownFields` or `UnknownKeyspace` if it needs a newer version.
 pub(crate) fn decode_command(bytes: Bytes) -> Result<Command, CommandError> {
     let command: Command = decode_replicated(bytes)?;
     check_keyspace(command.keyspace)?;
@@ -270,7 +270,7 @@ impl StateMachine {
         StateMachineError(error.to_string())
     }
 
-    /// Manages the store and snapshot subdirectories of the data directory.
+    /// The store and snapshot subdirectories of the data directory.
     pub(crate) const fn engines(&self) -> &EngineDirectory {
         &self.engines
     }

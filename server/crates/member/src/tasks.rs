@@ -28,7 +28,7 @@ use crate::{Member, corruption, defragment, recent, scrub};
 
 /// How often the leader checks for expired leases, as in etcd.
 const LEASE_TICK: Duration = Duration::from_millis(500);
-/// Maximum revocations per tick, which makes 1000 per second.
+/// Maximum revocations per tick, for a rate limit of 1000 per second.
 const REVOKES_PER_TICK: usize = 500;
 /// How often expired tokens are removed. A token is rejected as soon as it expires, even before its removal.
 const TOKEN_TICK: Duration = Duration::from_secs(1);

@@ -40,9 +40,9 @@ const FAULT_TOLERANT_VOTERS_MIN: usize = 3;
 pub struct CutoverOptions {
     /// The cutover is aborted if it pauses writes for longer than this.
     pub pause_max: Duration,
-    /// Proceed although the source is unreachable. Writes that have not been mirrored are lost.
+    /// Proceed even if the source is unreachable. Writes that have not been mirrored are lost.
     pub accepts_data_loss: bool,
-    /// Proceed although some clients still write directly to the source. Their writes will fail after the cutover.
+    /// Proceed even if some clients still write directly to the source. Their writes will fail after the cutover.
     pub accepts_direct_writers: bool,
 }
 
@@ -77,9 +77,11 @@ pub enum CutoverError {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ComparisonError {
-    #[error("the histories of both clusters could not be compared: {0}")]
+    #[error("the histories of the two clusters could not be compared: {0}")]
     Failed(String),
-    #[error("the histories of both clusters differ at revision {0}: the mirror must be recreated")]
+    #[error(
+        "the histories of the two clusters differ at revision {0}: the mirror must be recreated"
+    )]
     Diverged(i64),
 }
 
@@ -115,7 +117,7 @@ impl Mirror {
         match self.call_alarm(AlarmAction::Get, 0, AlarmType::None).await {
             Ok(response) if response.alarms.is_empty() => {}
             Ok(_) => blockers.push("the source cluster has an alarm".to_owned()),
-            Err(error) => blockers.push(format!("the source cluster does not respond: {error}")),
+            Err(error) => blockers.push(format!("the source cluster is not responding: {error}")),
         }
         if !self.keyspace.alarms().list(0).is_empty() {
             blockers.push("this cluster has an alarm".to_owned());
@@ -327,7 +329,7 @@ impl Mirror {
         };
         let outcome = match result {
             Ok(last_revision) => Ok(last_revision),
-            // The last step may have been committed although its response was lost.
+            // The last step may have been committed even though its response was lost.
             Err(reason) => match self.abort(cutover_id).await {
                 Ok(true) if self.is_latest_cutover(cutover_id) => {
                     Err(CutoverError::Aborted(reason))

@@ -49,7 +49,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LEASE_SYNC_TICKS: u32 = 10;
 /// The replication lag above which the mirror counts as behind.
 const LAG_MAX: Duration = Duration::from_secs(2);
-/// How long a watch may stay silent although the source has changes. etcd takes seconds to fragment a revision of many
+/// How long a watch may be idle while the source has newer revisions. etcd takes seconds to fragment a revision of many
 /// megabytes, and longer under load, so the timeout doubles with each retry.
 const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How many times [`WATCH_IDLE_TIMEOUT`] may double.

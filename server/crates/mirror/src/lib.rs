@@ -56,7 +56,7 @@ pub struct Mirror {
     active_cutover: Mutex<Option<u64>>,
     /// The number of watch responses received from the source.
     responses_received: AtomicU64,
-    /// How many consecutive watches delivered nothing although the source had changes.
+    /// How many consecutive watches timed out without events while the source had newer revisions.
     idle_watch_timeouts: AtomicU32,
     /// Whether the leader is waiting for a batch of mirrored key changes to be applied.
     is_applying: AtomicBool,

@@ -172,7 +172,7 @@ impl<'a> Replay<'a> {
         self.replay_until_nearly_caught_up().await
     }
 
-    /// Replays until the lag stops shrinking.
+    /// Replays until the lag is zero, or is small and no longer shrinking.
     async fn replay_until_nearly_caught_up(&mut self) -> Result<(), IngestError> {
         let mut min_lag = i64::MAX;
         let mut stalled_rounds = 0;

@@ -248,7 +248,7 @@ impl SourceCluster {
         bytes_max: u64,
     ) -> Result<SnapshotFile, RequestError> {
         let failed = |error: &dyn std::fmt::Display| {
-            RequestError::Unknown(format!("a snapshot of the source: {error}"))
+            RequestError::Unknown(format!("cannot save the source's snapshot: {error}"))
         };
         let body = one_message(&SnapshotRequest {});
         let path = rpc::SNAPSHOT.path();
@@ -451,12 +451,12 @@ fn to_request_error(status: &Status) -> RequestError {
     match EtcdError::from_text(status.message()) {
         // Clients must not mistake this for a rejection of their own password.
         Some(EtcdError::AuthFailed) => RequestError::Unknown(format!(
-            "--mirror-user cannot log in at the source cluster: {}",
+            "--mirror-user cannot log in to the source cluster: {}",
             status.message()
         )),
         Some(error) => error.into(),
         None if is_unsent(status) => RequestError::Unavailable(format!(
-            "the other cluster does not respond: {}",
+            "the other cluster is not responding: {}",
             status.message()
         )),
         // Return the error that an etcd member returns when it loses the connection to its leader.

@@ -115,7 +115,7 @@ async fn open(transport: &Endpoint, stream: BoxedStream) -> io::Result<Channel> 
         }
     });
     let mut stream = Some(TokioIo::new(stream));
-    // tonic calls the connector again to reconnect. Fail that, so that we redial ourselves.
+    // tonic calls the connector again to reconnect. Fail that call, because `Connection` does the redialing.
     let connector = tower::service_fn(move |_: Uri| {
         let stream = stream.take().ok_or(io::ErrorKind::NotConnected);
         std::future::ready(stream.map_err(io::Error::from))
@@ -153,7 +153,7 @@ mod tests {
     /// The empty SETTINGS frame that a server sends first.
     const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 
-    /// Returns a connection to fake servers run by `serve`, and a dial counter.
+    /// Returns a connection and its dial count. `serve` fakes the server side of each dial.
     fn connection(serve: fn(DuplexStream)) -> (Connection, Arc<AtomicUsize>) {
         let count = Arc::new(AtomicUsize::new(0));
         let dialled = Arc::clone(&count);

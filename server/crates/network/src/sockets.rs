@@ -212,7 +212,7 @@ enum Listener {
 pub enum StreamSocket {
     /// TCP. The remote address is saved because `getpeername` fails after a connection reset.
     Tcp(TcpStream, SocketAddr),
-    /// Over a Unix socket.
+    /// A Unix domain socket.
     Unix(UnixStream),
 }
 
@@ -220,7 +220,7 @@ pub enum StreamSocket {
 pub enum DetachedSocket {
     /// TCP, with the remote address.
     Tcp(std::net::TcpStream, SocketAddr),
-    /// Over a Unix socket.
+    /// A Unix domain socket.
     Unix(std::os::unix::net::UnixStream),
 }
 

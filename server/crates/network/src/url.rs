@@ -21,7 +21,7 @@ pub enum UrlError {
     Port { url: String, port: String },
 }
 
-/// How a listener is reached.
+/// A URL scheme.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Scheme {
     /// Plain TCP.

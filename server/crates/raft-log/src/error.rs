@@ -153,7 +153,7 @@ fn hint(error: &io::Error) -> &'static str {
             " (the file system is read-only: check the mount and the kernel log)"
         }
         io::ErrorKind::PermissionDenied => {
-            " (no permission: the directory must be writable by this user)"
+            " (permission denied: the directory must be writable by this user)"
         }
         _ => "",
     }

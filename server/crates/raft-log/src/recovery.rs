@@ -265,7 +265,7 @@ impl Replay {
         {
             if u64::from(header.group_start) > damaged {
                 let reason = format!(
-                    "no valid record, but a later write follows at {offset}, so this was durable once"
+                    "no valid record, but a later write follows at {offset}, so this data had been synced"
                 );
                 return Err(LogError::corrupt(&segment.path, damaged, reason));
             }
@@ -394,7 +394,7 @@ impl Replay {
         };
         if missing {
             let reason = format!(
-                "entries from {first} on are not here: a segment file before it is missing, or was deleted by hand"
+                "entries from {first} on were not found: an earlier segment file is missing, or was deleted by hand"
             );
             return Err(LogError::corrupt(oldest, 0, reason));
         }

@@ -77,8 +77,8 @@ pub(crate) fn is_valid_next_index(last: Option<LogPosition>, index: u64) -> bool
 /// Called exactly once: with `Ok` when this and all earlier requests are durable, or with `Err` if the request is
 /// invalid or the log has failed.
 ///
-/// It runs on the writer thread, or on the caller's if the request is rejected immediately. It must be quick. If it
-/// panics on the writer thread, all later requests fail.
+/// It runs on the writer thread, or on the caller's if writes are inline or the request is rejected immediately. It
+/// must be quick. If it panics on the writer thread, all later requests fail.
 pub type Completion = Box<dyn FnOnce(std::io::Result<()>) + Send>;
 
 /// The member that owns a log. Opening another member's log fails.
@@ -105,7 +105,7 @@ pub trait Observer: Send + Sync {
         let _ = duration;
     }
 
-    /// A new segment was started.
+    /// Reports a segment rotation.
     fn on_new_segment(&self, sequence: u64) {
         let _ = sequence;
     }
@@ -126,7 +126,7 @@ pub struct LogOptions {
     /// far behind has stopped working. Callers should apply backpressure well below the limit, using
     /// [`RaftLog::queued_bytes`](crate::RaftLog::queued_bytes).
     pub queue_bytes_max: usize,
-    /// Skips fsync on appends (`--unsafe-no-fsync`); default false. A machine crash can then lose acknowledged data.
+    /// Skips fsync on appends, for tests only; default false. A machine crash can then lose acknowledged data.
     pub unsafe_no_sync: bool,
     /// Metrics hooks; default none.
     pub observer: Option<Arc<dyn Observer>>,

@@ -162,7 +162,7 @@ impl Replication {
         }
     }
 
-    /// Checks for a leader once per election timeout until shutdown. [`Self::wait_until_leaderless`] waits on the result.
+    /// Checks for a leader once per election timeout until shutdown. Drives [`Self::wait_until_leaderless`].
     pub async fn monitor_leader(self: Arc<Self>) {
         let mut misses = 0;
         while self.sleep(self.options.election_timeout).await {
@@ -187,7 +187,7 @@ impl Replication {
         }
     }
 
-    /// Sleeps for `duration`. Returns false, early, if the server is shutting down.
+    /// Sleeps for `duration`. Returns false as soon as the server starts shutting down.
     pub async fn sleep(&self, duration: Duration) -> bool {
         tokio::select! {
             () = tokio::time::sleep(duration) => true,
@@ -210,7 +210,7 @@ impl Replication {
         REQUEST_TIMEOUT_BASE + 2 * self.options.election_timeout
     }
 
-    /// The local commit index, with the current term.
+    /// The local commit index, paired with the current term rather than the entry's own.
     pub fn committed(&self) -> Option<LogPosition> {
         Some(LogPosition { term: self.term().0, index: self.consensus.committed_index().0 })
     }

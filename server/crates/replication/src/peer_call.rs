@@ -230,7 +230,7 @@ mod tests {
         let round_trip = |response| {
             PeerResponse::decode_result::<LeaseRenewRequest>(PeerResponse::encode_result(response))
         };
-        // An empty message is a value as well.
+        // ID 0 encodes as an empty message, which must still decode as a value.
         for id in [0, 7] {
             let lease = LeaseRenewRequest { id, keyspace: 0 };
             assert_eq!(round_trip(Ok(lease)).expect("a value"), lease);

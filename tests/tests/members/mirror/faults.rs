@@ -163,7 +163,7 @@ async fn a_leader_that_cannot_reach_etcd_transfers_leadership() {
         assert_ne!(cluster.leader().await, lost);
         let rejected = cluster.members[lost].client().put("lost", "value").await;
         let rejected = rejected.unwrap_err();
-        assert!(rejected.message().contains("does not respond"), "{rejected}");
+        assert!(rejected.message().contains("is not responding"), "{rejected}");
         assert_eq!(source.client().get("lost").await.unwrap().0, None);
     })
     .await;

@@ -347,7 +347,7 @@ async fn memory_mlock_locks_memory_or_fails_startup() {
             eprintln!("partly skipped: this user cannot drop capabilities: {stderr}");
         } else {
             assert_eq!(output.status.code(), Some(1), "{stderr}");
-            assert!(stderr.contains("this process may lock 65536 bytes"), "{stderr}");
+            assert!(stderr.contains("this process may lock only 65536 bytes"), "{stderr}");
             assert!(stderr.contains("ulimit -l unlimited"), "{stderr}");
         }
 

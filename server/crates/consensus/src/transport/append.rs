@@ -35,7 +35,7 @@ use crate::recovery::RecoveryGate;
 /// Pipeline depth. openraft's receiver accepts 64 requests, so more would only queue there.
 const REQUESTS_IN_FLIGHT_MAX: usize = 64;
 
-/// Why replication to a member was aborted. See [`PeerLink::abort_replication`].
+/// The error message when replication to a member is aborted. See [`PeerLink::abort_replication`].
 const FOLLOWER_TOO_FAR_BEHIND: &str = "the follower is too far behind for the log's size limit";
 
 type Result<T> = std::result::Result<T, RPCError<TypeConfig>>;

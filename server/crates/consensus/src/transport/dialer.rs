@@ -34,7 +34,7 @@ pub(crate) struct Timeouts {
     /// Maximum silence from a peer with a request in flight, on top of the round trip. Peers send keepalives while
     /// receiving and syncing.
     pub(crate) progress: Duration,
-    /// The longest round trip at which members can still elect a leader.
+    /// The highest round-trip time at which members can still elect a leader.
     pub(crate) round_trip_max: Duration,
     /// Timeout of a leadership transfer request. The transferee syncs its log before responding.
     pub(crate) transfer: Duration,

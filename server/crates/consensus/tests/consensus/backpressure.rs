@@ -148,7 +148,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     disks[leader as usize - 1].set_blocked(true);
     // The followers form a quorum, so writes continue until the leader's disk queue is full.
     let waiting = propose_concurrently(&cluster, leader);
-    let next = eventually("another member leads", || {
+    let next = eventually("a new leader is elected", || {
         let next = cluster.consensus(leader % 3 + 1).leader()?.0;
         (next != leader).then_some(next)
     })

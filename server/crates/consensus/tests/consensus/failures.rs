@@ -374,7 +374,7 @@ async fn disk_reads_of_old_entries_do_not_block_the_leader() {
     cluster.change(1, learner).await.unwrap();
     cluster.start(2);
     let reads = || (Arc::strong_count(&read_lock) > references).then_some(());
-    eventually("the leader reads for the learner", reads).await;
+    eventually("the leader reads old entries from disk", reads).await;
     cluster.propose("meanwhile").await;
     drop(slow_disk);
     cluster.converge().await;

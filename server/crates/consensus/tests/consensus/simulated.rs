@@ -49,7 +49,7 @@ async fn forward(
     let receiving = async move {
         let mut is_handshake = true;
         let mut is_append = false;
-        // The channel is the last field of a `Hello`.
+        // Detect append connections by their channel, which is the last field of a `Hello`.
         let append = Hello { channel: Channel::Append.into(), ..Hello::default() }.encode_to_vec();
         while let Some((at, bytes)) = receiver.recv().await {
             if is_append && *pipes.appends_blocked.lock() == Some(sender_id) {
@@ -554,7 +554,7 @@ async fn an_idle_leader_on_a_high_latency_link_never_reports_quorum_loss() {
         Arc::new(PipeNetwork { latency: Duration::from_millis(300), ..PipeNetwork::default() });
     let members = start_three(directory.path(), &pipes, &Arc::default(), 1).await;
     wait_for_leader(&members).await;
-    // New connections take some round trips.
+    // Opening the connections takes a few round trips.
     tokio::time::sleep(Duration::from_secs(10)).await;
     let (leader, _) = &members[&wait_for_leader(&members).await];
     for _ in 0..100 {
@@ -603,8 +603,7 @@ async fn a_large_write_on_a_slow_link_is_limited_only_by_bandwidth() {
     }
 }
 
-/// The small call stands for a lease renewal that is forwarded while clients write large values through the same
-/// follower.
+/// Models a lease renewal that is forwarded while clients write large values through the same follower.
 #[tokio::test(start_paused = true)]
 async fn a_small_call_does_not_wait_for_large_ones() {
     const LARGE_CALLS: usize = 20;
@@ -667,7 +666,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     .await;
     pipes.limit_bandwidth(lagging_id, 200_000);
     *pipes.inbound_blocked.lock() = None;
-    eventually("the member keeps up", || {
+    eventually("the follower catches up", || {
         let installed = state_machine.installed.load(Ordering::Relaxed) > 0;
         (installed && lagging.applied_index().0 + 20 > consensus.applied_index().0).then_some(())
     })
@@ -866,6 +865,6 @@ async fn followers_apply_and_read_without_waiting_for_a_heartbeat() {
     }
     assert!(
         slowest.iter().all(|delay| *delay < IMMEDIATE),
-        "write, apply on all, read on all took up to {slowest:?}; random_seed = {seed}"
+        "slowest [write, apply, read]: {slowest:?}; random_seed = {seed}"
     );
 }

@@ -270,7 +270,7 @@ mod tests {
     fn everything_else_is_unchanged() {
         for other in [
             block(&huffman_field(EXAMPLE)),
-            // An indexed field, an empty value, and a different header with such a value.
+            // An indexed field, an empty value, and an invalid authority as the value of another header.
             block(&[0xbe]),
             block(&[0x41, 0]),
             block(b"\0\x01x\x02#x"),

@@ -67,7 +67,7 @@ pub(super) struct FrameQueue {
 }
 
 impl FrameQueue {
-    /// A queue whose first frame starts after `bytes` other bytes.
+    /// Creates a queue that passes a preface of `bytes` bytes through before the first frame.
     pub(super) fn with_preface(bytes: usize) -> Self {
         Self { payload_left: bytes, ..Self::default() }
     }

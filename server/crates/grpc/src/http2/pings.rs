@@ -3,12 +3,12 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// Early pings tolerated before the connection is closed (grpc-go's `maxPingStrikes`).
+/// The number of too-frequent pings tolerated before the connection is closed (grpc-go's `maxPingStrikes`).
 const PING_STRIKES_MAX: u8 = 2;
 /// Shortest interval between pings while no request is open.
 const IDLE_INTERVAL_MIN: Duration = Duration::from_secs(2 * 60 * 60);
 
-/// Counts the pings that come too early.
+/// Counts a strike for each ping that arrives sooner than the minimum interval.
 pub(crate) struct PingEnforcer {
     /// Shortest interval between pings while a request is open.
     interval_min: Duration,

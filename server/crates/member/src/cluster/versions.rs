@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(4);
 const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The poll interval until a new cluster has bootstrapped.
 const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Polls after which a new cluster stops waiting for all members and uses [`Version::OLDEST`].
+/// After this many polls, a new cluster stops waiting for all members and uses [`Version::OLDEST`].
 const INITIAL_POLLS: u32 = 5;
 
 /// Parses a downgrade target, `major.minor[.patch]`, ignoring the patch.
@@ -68,7 +68,7 @@ fn decide_cluster_version(
     }
 }
 
-/// Whether all members run the downgrade target. `None` stands for a member that did not respond.
+/// Whether all members run the downgrade target. `None` means that a member did not respond.
 fn is_downgraded(target: Version, members: &[Option<Version>]) -> bool {
     members
         .iter()

@@ -27,7 +27,7 @@ pub fn with_seeds(count: u64, test: impl Fn(&mut StdRng)) {
     }
 }
 
-/// Effect of one record.
+/// The effect of one record on the model.
 #[derive(Clone, Debug)]
 pub enum Change {
     Entry(LogEntry),
