@@ -26,7 +26,7 @@ fn root() -> PathBuf {
 }
 
 /// Returns all files under `dir`, relative to the root. Skips build output, installed packages and hidden directories.
-fn files_below(dir: &str) -> Vec<PathBuf> {
+fn files_under(dir: &str) -> Vec<PathBuf> {
     const SKIPPED: &[&str] = &["target", "node_modules", "bench-results"];
     let mut found = Vec::new();
     let mut dirs = vec![root().join(dir)];
@@ -49,7 +49,7 @@ fn files_below(dir: &str) -> Vec<PathBuf> {
 }
 
 fn files_with_extension(dir: &str, extension: &str) -> Vec<PathBuf> {
-    files_below(dir)
+    files_under(dir)
         .into_iter()
         .filter(|path| path.extension().is_some_and(|found| found == extension))
         .collect()
@@ -448,7 +448,7 @@ fn libraries_have_typed_errors() {
 
 #[test]
 fn every_crate_inherits_the_workspace_lints() {
-    let problems: Vec<_> = files_below("")
+    let problems: Vec<_> = files_under("")
         .into_iter()
         .filter(|path| path.file_name().is_some_and(|name| name == "Cargo.toml"))
         .filter(|path| path.parent() != Some(Path::new("")))
@@ -506,7 +506,7 @@ fn no_machine_specific_paths_are_in_the_repository() {
     let forbidden =
         [format!("/{}/", "work"), format!("/{}/", "root"), format!("/{}/runner", "home")];
     let mut problems = Vec::new();
-    for path in files_below("") {
+    for path in files_under("") {
         let Ok(text) = fs::read_to_string(root().join(&path)) else {
             continue;
         };
@@ -565,7 +565,7 @@ fn links_in_documents_resolve() {
 #[test]
 fn documents_mentioned_in_sources_exist() {
     let mut problems = BTreeSet::new();
-    for path in files_below("") {
+    for path in files_under("") {
         let is_source = path.extension().is_some_and(|extension| {
             ["rs", "sh", "toml", "proto"].iter().any(|known| extension == *known)
         });
@@ -663,7 +663,7 @@ fn troubleshooting_lists_every_error_with_its_code() {
 }
 
 #[test]
-fn options_marked_as_used_are_read() {
+fn supported_options_are_read() {
     let sources: Vec<_> = files_with_extension("server", "rs")
         .iter()
         .filter(|path| !path.ends_with("options/src/options.rs"))
@@ -703,22 +703,22 @@ fn generated_metrics_page_is_up_to_date() {
     );
 }
 
-fn check_page(path: &str, wanted: &str) {
+fn check_page(path: &str, expected: &str) {
     let path = root().join(path);
     if std::env::var_os("METASTORE_WRITE_PAGES").is_some() {
-        fs::write(&path, wanted).expect("the page can be written");
+        fs::write(&path, expected).expect("the page can be written");
         return;
     }
     let found = fs::read_to_string(&path).unwrap_or_default();
-    if let Some((line, (found, wanted))) = found
+    if let Some((line, (found, expected))) = found
         .lines()
         .chain(std::iter::repeat("(end of the page)"))
-        .zip(wanted.lines().chain(std::iter::once("(end of the page)")))
+        .zip(expected.lines().chain(std::iter::once("(end of the page)")))
         .enumerate()
-        .find(|(_, (found, wanted))| found != wanted)
+        .find(|(_, (found, expected))| found != expected)
     {
         panic!(
-            "{} is stale from line {}: run `make fix`\n found: {found}\nwanted: {wanted}",
+            "{} is stale from line {}: run `make fix`\n found: {found}\nwanted: {expected}",
             path.display(),
             line + 1
         );

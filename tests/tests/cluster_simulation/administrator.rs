@@ -165,18 +165,18 @@ impl Administrator {
         // Start the new member whatever the response is, because the change may commit even if the call fails.
         let cluster = members.members.keys().map(|id| id.0).chain([id]).collect();
         self.shared.changes.pending_starts.lock().push((id, cluster));
-        let retry_errors = [EtcdError::MemberExist, EtcdError::PeerURLExist];
-        self.change(Change::Add(record), &retry_errors).await;
+        let duplicate_errors = [EtcdError::MemberExist, EtcdError::PeerURLExist];
+        self.change(Change::Add(record), &duplicate_errors).await;
     }
 
     async fn promote(&mut self, id: u64) {
         let is_being_removed = self.shared.changes.removals.lock().contains(&id);
-        let retry_errors = if is_being_removed {
+        let duplicate_errors = if is_being_removed {
             &[][..]
         } else {
             &[EtcdError::MemberNotLearner, EtcdError::MemberNotFound]
         };
-        self.change(Change::Promote(id), retry_errors).await;
+        self.change(Change::Promote(id), duplicate_errors).await;
     }
 
     async fn remove(&mut self, id: u64) {
@@ -184,9 +184,9 @@ impl Administrator {
         self.change(Change::Remove(id), &[EtcdError::MemberNotFound]).await;
     }
 
-    /// Sends a membership change to one member. `retry_errors` are the errors that only a repeated request may get, so
+    /// Sends a membership change to one member. `duplicate_errors` are the errors that only a repeated request may get, so
     /// the simulation fails if the first request for a change gets one.
-    async fn change(&mut self, change: Change, retry_errors: &[EtcdError]) {
+    async fn change(&mut self, change: Change, duplicate_errors: &[EtcdError]) {
         let is_first = !self.requested.contains(&change);
         self.requested.push(change.clone());
         let endpoint = self.endpoint();
@@ -196,7 +196,9 @@ impl Administrator {
         });
         match call.await {
             Some(Ok(_)) => self.shared.changes.acknowledged.lock().push(change),
-            Some(Err(RequestError::Etcd(error))) if is_first && retry_errors.contains(&error) => {
+            Some(Err(RequestError::Etcd(error)))
+                if is_first && duplicate_errors.contains(&error) =>
+            {
                 let failure = format!("{change:?} was requested only once, but rejected: {error}");
                 self.shared.fail(Some(failure));
             }
@@ -217,12 +219,12 @@ impl Administrator {
         let Some(leader) = self.leader().await else {
             return;
         };
-        let moved = invoke(&self.shared.endpoints[leader as usize - 1], move |member| {
+        let transfer = invoke(&self.shared.endpoints[leader as usize - 1], move |member| {
             Box::pin(async move {
                 member.replication.consensus.transfer_leader(MemberId(to), TRANSFER_TIMEOUT).await
             })
         });
         // The transfer may fail: the target may be a learner, or down.
-        let _outcome = moved.await;
+        let _outcome = transfer.await;
     }
 }

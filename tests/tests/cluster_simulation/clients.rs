@@ -153,7 +153,7 @@ pub(crate) async fn read(
             let revision = response.header.expect("responses have headers").revision;
             let observed = response.kvs.first().map(|pair| {
                 let pair = pair.decode().expect("a valid key-value pair");
-                (value_of(&pair.value), pair.mod_revision)
+                (parse_value(&pair.value), pair.mod_revision)
             });
             Ok(Action::Get { observed, revision })
         })
@@ -427,13 +427,13 @@ fn to_change(event: &Event) -> Change {
     Change {
         revision: pair.mod_revision,
         key: String::from_utf8(pair.key.to_vec()).expect("a client's key"),
-        value: (!deleted).then(|| value_of(&pair.value)),
+        value: (!deleted).then(|| parse_value(&pair.value)),
         created: !deleted && pair.create_revision == pair.mod_revision,
-        previous: previous.map(|pair| value_of(&pair.value)),
+        previous: previous.map(|pair| parse_value(&pair.value)),
     }
 }
 
 /// Parses a value written by a client.
-pub(crate) fn value_of(bytes: &[u8]) -> Value {
+pub(crate) fn parse_value(bytes: &[u8]) -> Value {
     std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok()).expect("a client's value")
 }

@@ -46,7 +46,7 @@ impl Damage {
 
     /// Whether the damage may affect the log's last write. Such damage is never combined with a power failure, because
     /// the member could not distinguish it from a torn write.
-    const fn may_hit_the_tail(self) -> bool {
+    const fn may_affect_log_tail(self) -> bool {
         matches!(self, Self::FlippedBitInLog | Self::ZeroedEndOfLog | Self::NewestSegmentDeleted)
     }
 }
@@ -164,7 +164,7 @@ impl Simulation {
     }
 
     /// Stops one of the members in `corruption_targets`, and damages its files.
-    pub(crate) fn damage_a_member(&mut self) {
+    pub(crate) fn damage_random_member(&mut self) {
         let Some(&id) = self.corruption_targets.choose(&mut self.random) else {
             return;
         };
@@ -176,7 +176,7 @@ impl Simulation {
         let position = self.corruption_targets.iter().position(|victim| *victim == id).unwrap();
         self.corruption_targets.remove(position);
         let damage = *Damage::ALL.choose(&mut self.random).unwrap();
-        let loses_power = !damage.may_hit_the_tail() && self.random.random_bool(0.5);
+        let loses_power = !damage.may_affect_log_tail() && self.random.random_bool(0.5);
         self.handle_event(Event::Crash {
             member: id,
             kind: if loses_power { Crash::PowerLost } else { Crash::Killed },
@@ -225,9 +225,9 @@ pub(crate) fn follower_loses_committed_write(
     simulation.member(victim).crash(Crash::Killed);
     let backup = simulation.member(victim).backup();
     simulation.handle_event(Event::Start { member: victim });
-    simulation.step_writes(PROGRESS_WRITES)?;
+    simulation.wait_for_writes(PROGRESS_WRITES)?;
     simulation.member(lagging).crash(Crash::Killed);
-    simulation.step_writes(if damage == Some(Damage::ZeroedEndOfLog) {
+    simulation.wait_for_writes(if damage == Some(Damage::ZeroedEndOfLog) {
         2
     } else {
         PROGRESS_WRITES
@@ -251,7 +251,7 @@ pub(crate) fn follower_loses_committed_write(
     simulation.step_for(SETTLING_TICKS)?;
     simulation.handle_event(Event::Start { member: leader });
     simulation.wait_until_healthy()?;
-    simulation.step_writes(PROGRESS_WRITES)?;
+    simulation.wait_for_writes(PROGRESS_WRITES)?;
     simulation.stop_and_check()
 }
 

@@ -33,7 +33,7 @@ impl Invariants {
         let highest = terms.entry(member).or_default();
         let mut damaged = self.terms_after_damage.lock();
         let before =
-            damaged.get_mut(&member).map_or(*highest, |lower| std::mem::replace(lower, term));
+            damaged.get_mut(&member).map_or(*highest, |last| std::mem::replace(last, term));
         assert!(
             before <= term,
             "member {member} had written a vote in term {before}, and is in term {term}"

@@ -68,13 +68,13 @@ impl LeaseExpiries {
     }
 
     /// The number of granted leases that have not expired.
-    pub(crate) fn alive(&self) -> usize {
+    pub(crate) fn live_count(&self) -> usize {
         let expiries = self.expired_at.lock();
         let promised_expiries = self.promised_expiries.lock();
         promised_expiries.keys().filter(|id| !expiries.contains_key(id)).count()
     }
 
-    pub(crate) fn expired(&self) -> usize {
+    pub(crate) fn expired_count(&self) -> usize {
         self.expired_at.lock().len()
     }
 }

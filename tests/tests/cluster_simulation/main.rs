@@ -49,7 +49,7 @@ mod store_disk;
 mod version;
 
 use administrator::{MEMBER_ID_MAX, administrator};
-use clients::{Shared, client, value_of, watch_member, watcher};
+use clients::{Shared, client, parse_value, watch_member, watcher};
 use conditions::Conditions;
 use damage::Damage;
 use invariants::Invariants;
@@ -288,15 +288,15 @@ impl Simulation {
     /// Starts new members, and stops those that know they were removed.
     fn apply_membership_changes(&mut self) {
         let pending_starts = std::mem::take(&mut *self.shared.changes.pending_starts.lock());
-        for (id, joined) in pending_starts {
+        for (id, initial_cluster) in pending_starts {
             let member = self.members.get_mut(&id).unwrap();
             if !member.exists() {
-                member.configure(&joined, false);
+                member.configure(&initial_cluster, false);
                 self.schedule(1, 300, Event::Start { member: id });
             }
         }
         let removed = |member: &&Member| {
-            member.notified_removed.load(Ordering::Relaxed) && !member.is_removed
+            member.removal_notified.load(Ordering::Relaxed) && !member.is_removed
         };
         let removed: Vec<u64> =
             self.members.values().filter(removed).map(|member| member.id).collect();
@@ -423,7 +423,7 @@ impl Simulation {
                 if self.tick < FAULTS_END {
                     self.inject_fault();
                     if !self.corruption_targets.is_empty() && self.random.random_bool(0.3) {
-                        self.damage_a_member();
+                        self.damage_random_member();
                     }
                     self.schedule(100, 900, Event::NextFault);
                 }
@@ -623,7 +623,7 @@ impl Simulation {
     }
 
     /// Steps until this many more writes are acknowledged.
-    fn step_writes(&mut self, writes: u64) -> Result<(), String> {
+    fn wait_for_writes(&mut self, writes: u64) -> Result<(), String> {
         let target = self.shared.acknowledged.load(Ordering::Relaxed) + writes;
         self.step_until("the cluster accepts writes", |sim| {
             sim.shared.acknowledged.load(Ordering::Relaxed) >= target
@@ -632,7 +632,7 @@ impl Simulation {
 
     /// Waits until the cluster accepts writes, and returns its leader.
     fn wait_for_leader(&mut self) -> Result<u64, String> {
-        self.step_writes(PROGRESS_WRITES)?;
+        self.wait_for_writes(PROGRESS_WRITES)?;
         let leaders = self.invoke_all(&self.running(), |member| {
             Box::pin(async move { member.replication.leader().map(|id| id.0) })
         })?;
@@ -651,7 +651,7 @@ impl Simulation {
             })
         });
         self.wait_for(committed)?;
-        self.step_writes(2 * PROGRESS_WRITES)
+        self.wait_for_writes(2 * PROGRESS_WRITES)
     }
 
     fn change_members(
@@ -691,7 +691,7 @@ impl Simulation {
             sim.events.is_empty() && sim.shared.changes.pending_starts.lock().is_empty()
         })?;
         self.heal();
-        self.step_writes(PROGRESS_WRITES)?;
+        self.wait_for_writes(PROGRESS_WRITES)?;
         self.wait_until_healthy()?;
         self.step_until("the healed cluster grows", |sim| {
             sim.shared.changes.finished.load(Ordering::Relaxed)
@@ -711,13 +711,15 @@ impl Simulation {
         self.step_until("the clients exit and their watches catch up", |sim| {
             Arc::strong_count(&sim.shared) == 1
         })?;
-        self.step_until("all leases have expired", |sim| sim.shared.lease_expiries.alive() == 0)?;
+        self.step_until("all leases have expired", |sim| {
+            sim.shared.lease_expiries.live_count() == 0
+        })?;
         self.shared.lease_expiries.check()?;
-        let members = self.wait_converged()?;
+        let members = self.wait_for_convergence()?;
         self.compare_members(&members)?;
         self.write_via_each(&members)?;
         let removed = self.check_member_list(members[0])?;
-        self.wait_removed_members_exit(&members, &removed)?;
+        self.wait_for_removed_members_to_exit(&members, &removed)?;
         self.check_history(members[0])
     }
 
@@ -772,7 +774,7 @@ impl Simulation {
     }
 
     /// Waits until all members have applied the same log, and all pending promotions are done.
-    fn wait_converged(&mut self) -> Result<Vec<u64>, String> {
+    fn wait_for_convergence(&mut self) -> Result<Vec<u64>, String> {
         let limit = self.tick + RECOVERY_TICKS_MAX;
         loop {
             let running = self.running();
@@ -858,7 +860,7 @@ impl Simulation {
     }
 
     /// Waits for removed members to exit. Skips those that know no current member, since they cannot be notified.
-    fn wait_removed_members_exit(
+    fn wait_for_removed_members_to_exit(
         &mut self,
         members: &[u64],
         removed: &BTreeSet<MemberId>,
@@ -907,7 +909,7 @@ impl Simulation {
             watches.len(),
             self.faults,
             self.shared.changes.acknowledged.lock().len(),
-            self.shared.lease_expiries.expired(),
+            self.shared.lease_expiries.expired_count(),
             self.snapshots.installed.load(Ordering::Relaxed),
             self.snapshots.forwarded.load(Ordering::Relaxed),
             self.upgrades,
@@ -930,7 +932,7 @@ fn all_events(member: &Server) -> Vec<Change> {
         Change {
             revision: event.revision.main,
             key: String::from_utf8(pair.key.to_vec()).expect("a client's key"),
-            value: (!event.tombstone).then(|| value_of(&pair.value)),
+            value: (!event.tombstone).then(|| parse_value(&pair.value)),
             created: event.created,
             previous: None,
         }
@@ -1135,7 +1137,7 @@ fn a_member_that_lost_a_write_does_not_vote_for_a_leader_without_it() {
 }
 
 #[test]
-fn a_write_whose_response_is_lost_in_a_snapshot_is_not_resent() {
+fn an_unacknowledged_write_included_in_a_snapshot_is_not_resent() {
     check([metastore_tests::seed()], snapshot_includes_unacknowledged_write);
 }
 
@@ -1206,8 +1208,8 @@ fn a_new_leader_knows_a_member_added_by_its_predecessor() {
         let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
         let id = SLOW_DISKS.initial_members + 1;
         let added = simulation.change_members(leader, MemberChange::Add(learner(id)));
-        let before_the_sync = Conditions::SLOW_DISKS.sync_ticks / 2;
-        simulation.step_for(before_the_sync)?;
+        let half_sync_ticks = Conditions::SLOW_DISKS.sync_ticks / 2;
+        simulation.step_for(half_sync_ticks)?;
         simulation.network.partition(leader, other);
         simulation.network.partition(leader, third);
         simulation.wait_for(added)??;

@@ -135,7 +135,7 @@ pub(crate) struct Member {
     pub(crate) paused_until: u64,
     pub(crate) version: Arc<Version>,
     /// Set when a peer reports that this member was removed.
-    pub(crate) notified_removed: Arc<AtomicBool>,
+    pub(crate) removal_notified: Arc<AtomicBool>,
     /// Whether the member has exited after its removal. It is never restarted.
     pub(crate) is_removed: bool,
     /// `None` until [`Self::configure`] is called.
@@ -167,7 +167,7 @@ impl Member {
             crash_pending: Arc::default(),
             paused_until: 0,
             version: Arc::default(),
-            notified_removed: Arc::default(),
+            removal_notified: Arc::default(),
             is_removed: false,
             identity: None,
             needs_repair: Arc::default(),
@@ -286,7 +286,7 @@ impl Member {
             disk_delay: self.disk_delay.clone(),
             environment: self.environment.clone(),
             crash_pending: self.crash_pending.clone(),
-            notified_removed: self.notified_removed.clone(),
+            removal_notified: self.removal_notified.clone(),
             version: self.version.clone(),
             seed: self.random.random(),
         };
@@ -338,7 +338,7 @@ struct Process {
     disk_delay: Arc<AtomicU64>,
     environment: Environment,
     crash_pending: Arc<AtomicBool>,
-    notified_removed: Arc<AtomicBool>,
+    removal_notified: Arc<AtomicBool>,
     version: Arc<Version>,
     seed: u64,
 }
@@ -390,9 +390,9 @@ impl Process {
 
         let tokens = TokenProvider::from_options(&config.auth_token, config.auth_token_ttl)
             .map_err(|error| error.to_string())?;
-        let replayed = last.map(|last| LogIndex(last.index));
+        let last_index = last.map(|last| LogIndex(last.index));
         let state_machine =
-            assemble::state_machine(&config, &identity, engines, tokens, replayed, self.seed)
+            assemble::state_machine(&config, &identity, engines, tokens, last_index, self.seed)
                 .map_err(|error| error.to_string())?;
         let hub = state_machine.keyspace().hub.clone();
         tokio::spawn(drive_hub(hub, self.seed));
@@ -437,7 +437,7 @@ impl Process {
                 biased;
                 () = &mut repair => return Err("the storage is corrupt".into()),
                 event = peer_events.recv() => match event {
-                    Some(PeerEvent::Removed) => self.notified_removed.store(true, Ordering::Relaxed),
+                    Some(PeerEvent::Removed) => self.removal_notified.store(true, Ordering::Relaxed),
                     Some(PeerEvent::Fatal(message)) => return Err(message),
                     None => return Err("the peer service has stopped".into()),
                 },

@@ -18,8 +18,8 @@ use crate::member::Environment;
 use crate::version::Version;
 
 /// The placeholder sent instead of a RocksDB snapshot, padded to a realistic size. See `prepare_for_sending`.
-const REFERENCE_FILE: &str = "reference";
-const REFERENCE_BYTES: usize = 60_000;
+const PLACEHOLDER_FILE: &str = "reference";
+const PLACEHOLDER_BYTES: usize = 60_000;
 
 /// Counts of snapshots over all members of a simulation.
 #[derive(Default)]
@@ -29,7 +29,7 @@ pub(crate) struct SnapshotCounts {
     pub(crate) forwarded: AtomicU64,
     /// Members that have started receiving a snapshot since this list was last drained.
     pub(crate) receivers: Mutex<Vec<u64>>,
-    references: AtomicU64,
+    placeholders: AtomicU64,
 }
 
 pub(crate) struct RecordingStateMachine {
@@ -81,33 +81,33 @@ impl RecordingStateMachine {
         if self.environment.engine == "memory" {
             return Ok(snapshot);
         }
-        let number = self.environment.snapshots.references.fetch_add(1, Ordering::Relaxed);
-        let (files, reference) =
-            (referenced_files(number), referenced_files(number).with_extension("reference"));
+        let number = self.environment.snapshots.placeholders.fetch_add(1, Ordering::Relaxed);
+        let (files, placeholder) =
+            (staging_directory(number), staging_directory(number).with_extension("reference"));
         fs::create_dir(&files)?;
         for file in fs::read_dir(&snapshot.directory)? {
             let name = file?.file_name();
             fs::hard_link(snapshot.directory.join(&name), files.join(&name))?;
         }
-        fs::create_dir(&reference)?;
-        fs::write(reference.join(REFERENCE_FILE), format!("{number:REFERENCE_BYTES$}"))?;
-        Ok(SnapshotFiles { directory: reference.into(), ..snapshot })
+        fs::create_dir(&placeholder)?;
+        fs::write(placeholder.join(PLACEHOLDER_FILE), format!("{number:PLACEHOLDER_BYTES$}"))?;
+        Ok(SnapshotFiles { directory: placeholder.into(), ..snapshot })
     }
 }
 
-fn referenced_files(number: u64) -> PathBuf {
+fn staging_directory(number: u64) -> PathBuf {
     std::env::temp_dir().join(format!("snapshot-{number}"))
 }
 
 /// Replaces a received placeholder with the snapshot's files, and syncs them as a real transfer would.
-fn resolve_reference(directory: &Path) -> io::Result<()> {
-    let reference = directory.join(REFERENCE_FILE);
-    if !reference.exists() {
+fn resolve_placeholder(directory: &Path) -> io::Result<()> {
+    let placeholder = directory.join(PLACEHOLDER_FILE);
+    if !placeholder.exists() {
         return Ok(());
     }
-    let number = fs::read_to_string(&reference)?.trim().parse().map_err(io::Error::other)?;
-    fs::remove_file(reference)?;
-    for file in fs::read_dir(referenced_files(number))? {
+    let number = fs::read_to_string(&placeholder)?.trim().parse().map_err(io::Error::other)?;
+    fs::remove_file(placeholder)?;
+    for file in fs::read_dir(staging_directory(number))? {
         let file = file?;
         let copy = directory.join(file.file_name());
         fs::copy(file.path(), &copy)?;
@@ -159,7 +159,7 @@ impl StateMachine for RecordingStateMachine {
         directory: &Path,
         announced: &AppliedState,
     ) -> Result<(), StateMachineError> {
-        resolve_reference(directory).unwrap();
+        resolve_placeholder(directory).unwrap();
         self.inner.verify_snapshot(directory, announced)
     }
 
@@ -168,7 +168,7 @@ impl StateMachine for RecordingStateMachine {
         directory: &Path,
         applied: AppliedState,
     ) -> Result<(), StateMachineError> {
-        resolve_reference(directory).unwrap();
+        resolve_placeholder(directory).unwrap();
         self.inner.install_snapshot(directory, applied)?;
         *self.was_installed.lock() = true;
         self.environment.snapshots.installed.fetch_add(1, Ordering::Relaxed);

@@ -61,10 +61,10 @@ impl Contents {
                 })
             });
             // A background thread may delete obsolete files concurrently.
-            let is_gone = |name: &io::Result<Entry>| {
-                name.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+            let is_gone = |entry: &io::Result<Entry>| {
+                entry.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
             };
-            let entries = entries.filter(|name| !is_gone(name)).collect::<io::Result<_>>()?;
+            let entries = entries.filter(|entry| !is_gone(entry)).collect::<io::Result<_>>()?;
             self.directories.insert(metadata.ino(), entries);
         } else {
             self.files.insert(metadata.ino(), fs::read(path)?);

@@ -39,7 +39,7 @@ impl Stores {
             let builder = MemberBuilder::new(binary).flag(FAST_BCRYPT);
             flags.iter().fold(builder, |builder, flag| builder.flag(*flag))
         });
-        let members = Self::ready(builders).await;
+        let members = Self::start_members(builders).await;
         Self {
             sessions: members.iter().map(|member| Session::new(&member.endpoint())).collect(),
             _members: members,
@@ -47,7 +47,7 @@ impl Stores {
         }
     }
 
-    async fn ready(builders: [MemberBuilder; 2]) -> Vec<Member> {
+    async fn start_members(builders: [MemberBuilder; 2]) -> Vec<Member> {
         let mut members: Vec<Member> = builders.into_iter().map(MemberBuilder::spawn).collect();
         for member in &mut members {
             member.ready().await;
@@ -71,7 +71,7 @@ impl Stores {
                 .flag("--client-cert-auth")
                 .flag(format!("--trusted-ca-file={}", ca.display()))
         });
-        let members = Self::ready(builders).await;
+        let members = Self::start_members(builders).await;
         let configs: HashMap<String, _> = names
             .iter()
             .map(|name| {
@@ -124,9 +124,9 @@ const USERS: &str = "
     none: user-add alice alicepw
     none: user-add bob bobpw
     none: role-add role
-    none: permit role read r s
-    none: permit role write w x
-    none: permit role readwrite b c
+    none: role-grant role read r s
+    none: role-grant role write w x
+    none: role-grant role readwrite b c
     none: user-grant alice role
     none: put r1 v
     none: put b1 v
@@ -158,8 +158,8 @@ async fn user_and_role_management_matches_etcd() {
             none: user-revoke root root
             none: role-get root
             none: role-delete root
-            none: permit role read a b
-            none: forbid role a b
+            none: role-grant role read a b
+            none: role-revoke role a b
             bad: status
             bad: put a b
             # Users.
@@ -189,24 +189,24 @@ async fn user_and_role_management_matches_etcd() {
             none: role-list
             none: role-get a
             none: role-get root
-            none: permit a none
-            none: permit nothing none
-            none: permit nothing read k ''
-            none: permit a read '' ''
-            none: permit a read '' \\0
-            none: permit a read k k
-            none: permit a read k a
-            none: permit a read k m
-            none: permit a write c ''
-            none: permit a readwrite k m
-            none: permit a read k \\0
-            none: permit a write k \\0
-            none: permit a 7 x y
+            none: role-grant a none
+            none: role-grant nothing none
+            none: role-grant nothing read k ''
+            none: role-grant a read '' ''
+            none: role-grant a read '' \\0
+            none: role-grant a read k k
+            none: role-grant a read k a
+            none: role-grant a read k m
+            none: role-grant a write c ''
+            none: role-grant a readwrite k m
+            none: role-grant a read k \\0
+            none: role-grant a write k \\0
+            none: role-grant a 7 x y
             none: role-get a
             none: status
-            none: forbid a k \\0
-            none: forbid a k \\0
-            none: forbid a k ''
+            none: role-revoke a k \\0
+            none: role-revoke a k \\0
+            none: role-revoke a k ''
             none: role-get a
             none: user-add alice alicepw
             none: user-grant alice b
@@ -254,8 +254,8 @@ async fn user_and_role_management_matches_etcd() {
             alice: user-revoke alice a
             alice: role-add x
             alice: role-delete a
-            alice: permit a read x y
-            alice: forbid a c ''
+            alice: role-grant a read x y
+            alice: role-revoke a c ''
             bad: user-get alice
             bad: status
             bad: enable
@@ -317,15 +317,15 @@ async fn role_changes_take_effect_immediately() {
         .run(
             "
             alice: get r1
-            root: forbid role r s
+            root: role-revoke role r s
             alice: get r1
-            root: permit role read r1 r5
-            root: permit role read r5 s
+            root: role-grant role read r1 r5
+            root: role-grant role read r5 s
             alice: get r1 s
             alice: get r s
             root: role-add more
-            root: permit role read r ''
-            root: permit more read r\\0 r1
+            root: role-grant role read r ''
+            root: role-grant more read r\\0 r1
             alice: get r s
             root: user-grant alice more
             alice: get r s
@@ -397,11 +397,11 @@ async fn tokens_and_auth_changes_apply_on_all_members() {
         }
     }
     // A permission revoked through one member is revoked on all.
-    assert_eq!(first.run("root: forbid role r s").await, "ok");
+    assert_eq!(first.run("root: role-revoke role r s").await, "ok");
     let mut last = Session::new(&cluster.members[2].endpoint());
     last.tokens.clone_from(&first.tokens);
     assert_eq!(last.run("alice: get r1").await, "PermissionDenied: etcdserver: permission denied");
-    assert_eq!(first.run("root: permit role read r s").await, "ok");
+    assert_eq!(first.run("root: role-grant role read r s").await, "ok");
 
     // A restart loses only the tokens.
     cluster.members[1].kill();

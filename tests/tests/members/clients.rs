@@ -487,11 +487,11 @@ async fn etcdctl_watch_elect_keep_alive_and_lock_work() {
 
     let output = run(etcdctl(&endpoint, &["lease", "grant", "3"]), "", COMMAND_TIMEOUT);
     let lease = output.split_whitespace().nth(1).unwrap().to_owned();
-    let alive = RunningCommand::start(etcdctl(&endpoint, &["lease", "keep-alive", &lease]));
+    let keep_alive = RunningCommand::start(etcdctl(&endpoint, &["lease", "keep-alive", &lease]));
     for _ in 0..4 {
-        assert!(alive.line().contains("keepalived with TTL(3)"));
+        assert!(keep_alive.line().contains("keepalived with TTL(3)"));
     }
-    drop(alive);
+    drop(keep_alive);
 
     let holder = RunningCommand::start(etcdctl(&endpoint, &["lock", "mutex"]));
     assert!(holder.line().starts_with("mutex/"));

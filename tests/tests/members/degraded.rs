@@ -69,7 +69,7 @@ where
 /// Checks that three members with this round-trip time keep their leader, and that requests take about one round trip.
 /// Allows `elections_max` elections on a busy machine.
 async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u64) {
-    const TIME: Duration = Duration::from_secs(12);
+    const DURATION: Duration = Duration::from_secs(12);
     let cluster = Cluster::start_with_options(
         ClusterOptions {
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
@@ -81,17 +81,17 @@ async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u
     .await;
     let leader = &cluster.members[cluster.leader().await];
     let client = leader.client();
-    let (before, end) = (raft_term(leader).await, Instant::now() + TIME);
+    let (before, end) = (raft_term(leader).await, Instant::now() + DURATION);
     let (puts, reads) = tokio::join!(
         measure_latencies(end, || client.put("key", "value")),
         measure_latencies(end, || client.get("key")),
     );
     let elections = raft_term(leader).await - before;
     let median =
-        |latencies: &[Duration]| latencies.get(latencies.len() / 2).copied().unwrap_or(TIME);
+        |latencies: &[Duration]| latencies.get(latencies.len() / 2).copied().unwrap_or(DURATION);
     let (put, read) = (median(&puts), median(&reads));
     let row = format!("{} between members", milliseconds(round_trip));
-    report(format!("{row}, new leaders in {TIME:?}"), elections);
+    report(format!("{row}, new leaders in {DURATION:?}"), elections);
     report(format!("{row}, put"), milliseconds(put));
     report(format!("{row}, linearizable read"), milliseconds(read));
     assert!(elections <= threshold(0, elections_max), "{elections} elections");
@@ -117,7 +117,7 @@ async fn the_leader_is_stable_at_300_ms_round_trip() {
 #[ignore = "needs external tools"]
 async fn slow_disks_only_add_latency() {
     const DELAY: Duration = Duration::from_millis(300);
-    const TIME: Duration = Duration::from_secs(2);
+    const DURATION: Duration = Duration::from_secs(2);
     with_test_timeout(async {
         let started = Instant::now();
         let mut cluster =
@@ -127,9 +127,10 @@ async fn slow_disks_only_add_latency() {
         report(format!("{row}, cluster startup"), milliseconds(started.elapsed()));
         let leader = cluster.leader().await;
         let client = cluster.members[leader].client();
-        let puts =
-            measure_latencies(Instant::now() + scaled_timeout(TIME), || client.put("key", "value"))
-                .await;
+        let puts = measure_latencies(Instant::now() + scaled_timeout(DURATION), || {
+            client.put("key", "value")
+        })
+        .await;
         let put = puts[puts.len() / 2];
         report(format!("{row}, put"), milliseconds(put));
 
@@ -142,8 +143,11 @@ async fn slow_disks_only_add_latency() {
             responses.map_err(|error| error.to_string())
         })
         .await;
-        let recovered = killed.elapsed();
-        report(format!("{row}, first puts after the leader is killed"), milliseconds(recovered));
+        let recovery_time = killed.elapsed();
+        report(
+            format!("{row}, first puts after the leader is killed"),
+            milliseconds(recovery_time),
+        );
         assert!(put < threshold(DELAY * 6 / 5, scaled_timeout(4 * DELAY)), "{put:?}");
     })
     .await;

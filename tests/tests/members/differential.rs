@@ -51,21 +51,21 @@ struct Stores {
 
 impl Stores {
     async fn start(flags: &[&str]) -> Self {
-        let with = |builder: MemberBuilder, more: &[&str]| {
-            flags.iter().chain(more).fold(builder, |builder, flag| builder.flag(*flag))
+        let with_flags = |builder: MemberBuilder, extra: &[&str]| {
+            flags.iter().chain(extra).fold(builder, |builder, flag| builder.flag(*flag))
         };
         let mut names = vec!["etcd"];
-        let mut builders = vec![with(MemberBuilder::new(Binary::Etcd), &[])];
+        let mut builders = vec![with_flags(MemberBuilder::new(Binary::Etcd), &[])];
         match binaries::server_under_test() {
             Binary::Etcd => {
                 names.push("second etcd");
-                builders.push(with(MemberBuilder::new(Binary::Etcd), &[]));
+                builders.push(with_flags(MemberBuilder::new(Binary::Etcd), &[]));
             }
             Binary::MetaStore => {
                 for engine in ["rocksdb", "memory"] {
                     let flag = format!("--engine={engine}");
                     names.push(engine);
-                    builders.push(with(MemberBuilder::new(Binary::MetaStore), &[&flag]));
+                    builders.push(with_flags(MemberBuilder::new(Binary::MetaStore), &[&flag]));
                 }
             }
         }
@@ -76,9 +76,9 @@ impl Stores {
             stores.push(Store::new(name, member.client()).await);
         }
         if std::env::var_os("METASTORE_TEST_MIRROR").is_some() {
-            let source = with(MemberBuilder::new(Binary::Etcd), &[]).start().await;
+            let source = with_flags(MemberBuilder::new(Binary::Etcd), &[]).start().await;
             let mirror_flag = format!("--mirror-endpoints={}", source.endpoint());
-            let mirror = with(MemberBuilder::new(Binary::MetaStore), &[&mirror_flag]);
+            let mirror = with_flags(MemberBuilder::new(Binary::MetaStore), &[&mirror_flag]);
             let mirror = mirror.start().await;
             stores.push(Store::new("mirror of etcd", mirror.client()).await);
             members.extend([source, mirror]);

@@ -64,10 +64,10 @@ pub struct ArchiveFixture {
 
 impl ArchiveFixture {
     async fn new() -> Self {
-        Self::of(MemberBuilder::new(server_under_test()).start().await)
+        Self::with_member(MemberBuilder::new(server_under_test()).start().await)
     }
 
-    pub fn of(member: Member) -> Self {
+    pub fn with_member(member: Member) -> Self {
         let s3 = std::env::var_os("METASTORE_TEST_S3")
             .map(|binary| (binary.into(), format!("127.0.0.1:{}", free_port())));
         let directory = tempfile::tempdir().unwrap();
@@ -96,7 +96,7 @@ impl ArchiveFixture {
         }
     }
 
-    fn from(&self) -> String {
+    fn source_flag(&self) -> String {
         format!("--from={}", self.location())
     }
 
@@ -142,7 +142,7 @@ impl ArchiveFixture {
     }
 
     /// Makes all later commands use one of [`AGE_KEYS`].
-    fn encrypt(&mut self, key: usize) {
+    fn use_age_key(&mut self, key: usize) {
         fs::write(self.path("age.key"), AGE_KEYS[key]).unwrap();
         self.flags = vec![format!("--age-key-file={}", self.path("age.key"))];
     }
@@ -219,11 +219,12 @@ impl ArchiveFixture {
     }
 
     fn status(&self) -> Result<Value, String> {
-        Ok(serde_json::from_str(&self.try_run(&["status", &self.from(), "-w", "json"])?).unwrap())
+        Ok(serde_json::from_str(&self.try_run(&["status", &self.source_flag(), "-w", "json"])?)
+            .unwrap())
     }
 
     /// Waits until the newest timeline has a snapshot and ends with this revision. Returns the status.
-    pub async fn wait_archived(&self, revision: i64) -> Value {
+    pub async fn wait_for_archive(&self, revision: i64) -> Value {
         eventually(&format!("revision {revision} is archived"), TIMEOUT, || async {
             let status = self.status()?;
             let newest = status["timelines"].as_array().unwrap().last().unwrap();
@@ -237,10 +238,10 @@ impl ArchiveFixture {
     }
 
     pub async fn put(&self, key: &str, value: &str) -> i64 {
-        self.put_leased(key, value, 0).await
+        self.put_with_lease(key, value, 0).await
     }
 
-    async fn put_leased(&self, key: &str, value: &str, lease: i64) -> i64 {
+    async fn put_with_lease(&self, key: &str, value: &str, lease: i64) -> i64 {
         let request = pb::PutRequest {
             key: key.to_owned().into(),
             value: value.to_owned().into(),
@@ -360,7 +361,7 @@ impl Archiver {
         fs::read_to_string(&self.log).unwrap()
     }
 
-    async fn wait_logged(&self, text: &str) {
+    async fn wait_for_log(&self, text: &str) {
         eventually(&format!("the archiver logs {text:?}"), TIMEOUT, || async {
             self.log().contains(text).then_some(()).ok_or_else(|| self.log())
         })

@@ -38,7 +38,7 @@ fn ctl_command() -> Command {
 }
 
 /// Starts a single-member cluster that mirrors `source`.
-async fn mirror_of(source: &Member) -> Cluster {
+async fn start_mirror(source: &Member) -> Cluster {
     let flag = format!("--mirror-endpoints={}", source.endpoint());
     Cluster::start_with(Binary::MetaStore, 1, &[&flag]).await
 }
@@ -78,7 +78,7 @@ async fn leases(client: &Client) -> Vec<i64> {
 }
 
 /// Waits until the mirror has the source's history, up to its latest revision, and the same leases.
-async fn assert_equal(source: &Client, mirror: &Client) {
+async fn assert_in_sync(source: &Client, mirror: &Client) {
     // Pass an explicit revision, because etcd 3.5 does not report which one it hashed.
     let revision = source.status().await.unwrap().header.unwrap().revision;
     let expected = source.hash_kv(revision).await.unwrap();
@@ -112,8 +112,8 @@ async fn a_mirror_stays_in_sync_through_restarts_on_both_sides() {
             etcd.put(format!("key{}", number % 7), format!("{number}")).await.unwrap();
         }
 
-        let mut cluster = mirror_of(&source).await;
-        assert_equal(&etcd, &cluster.members[0].client()).await;
+        let mut cluster = start_mirror(&source).await;
+        assert_in_sync(&etcd, &cluster.members[0].client()).await;
         let header = |status: pb::StatusResponse| status.header.unwrap();
         let expected = header(etcd.status().await.unwrap());
         let actual = header(cluster.members[0].client().status().await.unwrap());
@@ -139,11 +139,11 @@ async fn a_mirror_stays_in_sync_through_restarts_on_both_sides() {
         cluster.restart_all().await;
         load.stop_and_check().await;
         // Compact only now: compacting revisions that are not mirrored yet would stall the mirror permanently.
-        assert_equal(&etcd, &cluster.members[0].client()).await;
+        assert_in_sync(&etcd, &cluster.members[0].client()).await;
         let revision = header(etcd.status().await.unwrap()).revision;
         compact(&etcd, revision - 100).await;
         for client in cluster.clients() {
-            assert_equal(&etcd, &client).await;
+            assert_in_sync(&etcd, &client).await;
         }
     })
     .await;
@@ -159,7 +159,7 @@ async fn writes_are_forwarded_to_etcd_and_mirrored_back() {
             etcd.put("before", format!("{number}")).await.unwrap();
         }
         compact(&etcd, 15).await;
-        let mut cluster = mirror_of(&source).await;
+        let mut cluster = start_mirror(&source).await;
         cluster.add_member(false).await;
         for (number, client) in cluster.clients().iter().enumerate() {
             let key = format!("key{number}");
@@ -186,7 +186,7 @@ async fn writes_are_forwarded_to_etcd_and_mirrored_back() {
             }
         })
         .await;
-        assert_equal(&etcd, &client).await;
+        assert_in_sync(&etcd, &client).await;
     })
     .await;
 }
@@ -196,7 +196,7 @@ async fn writes_are_forwarded_to_etcd_and_mirrored_back() {
 async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
     with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
-        let mut cluster = mirror_of(&source).await;
+        let mut cluster = start_mirror(&source).await;
         for _ in 1..3 {
             cluster.add_member(false).await;
         }
@@ -222,11 +222,11 @@ async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
         // The killed leader never reported its last forwarded writes, so the mirror attributes them to clients that
         // write directly to etcd.
         eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
-            let cut_over = metastorectl(&cluster, &["cutover", "--accept-direct-writers"]);
-            if cut_over.status.success() {
+            let output = metastorectl(&cluster, &["cutover", "--accept-direct-writers"]);
+            if output.status.success() {
                 Ok(())
             } else {
-                Err(String::from_utf8_lossy(&cut_over.stderr).into_owned())
+                Err(String::from_utf8_lossy(&output.stderr).into_owned())
             }
         })
         .await;
@@ -256,7 +256,7 @@ async fn a_failure_during_cutover_neither_loses_nor_duplicates_writes() {
 
 async fn fail_during_cutover(delay: Duration, victim: &str) {
     let mut source = Member::start(Binary::Etcd).await;
-    let mut cluster = mirror_of(&source).await;
+    let mut cluster = start_mirror(&source).await;
     for _ in 1..3 {
         cluster.add_member(false).await;
     }
@@ -287,9 +287,9 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
     load.wait_for_progress(100, "writes continue").await;
     cluster.restart_all().await;
     eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
-        let cut_over = metastorectl(&cluster, &["cutover", "--accept-direct-writers"]);
-        let text = String::from_utf8_lossy(&cut_over.stderr).into_owned();
-        if cut_over.status.success() || text.contains("has already cut over") {
+        let output = metastorectl(&cluster, &["cutover", "--accept-direct-writers"]);
+        let text = String::from_utf8_lossy(&output.stderr).into_owned();
+        if output.status.success() || text.contains("has already cut over") {
             Ok(())
         } else {
             Err(text)
@@ -313,7 +313,7 @@ async fn a_very_large_revision_is_mirrored() {
         let source = MemberBuilder::new(Binary::Etcd).flag("--max-txn-ops=5000");
         let source = source.start().await;
         let etcd = source.client();
-        let cluster = mirror_of(&source).await;
+        let cluster = start_mirror(&source).await;
         let name = "n".repeat(1100);
         let keys: Vec<String> = (0..KEYS).map(|number| format!("big/{number}/{name}")).collect();
         for keys in keys.chunks(1000) {
@@ -334,7 +334,7 @@ async fn a_very_large_revision_is_mirrored() {
         };
         etcd.kv.clone().delete_range(delete).await.unwrap();
         let mirror = cluster.members[0].client();
-        assert_equal(&etcd, &mirror).await;
+        assert_in_sync(&etcd, &mirror).await;
         mirror.put("after", "value").await.unwrap();
     })
     .await;
@@ -349,7 +349,7 @@ async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let etcd = source.client();
-        let cluster = mirror_of(&source).await;
+        let cluster = start_mirror(&source).await;
         let name = "n".repeat(KEY_BYTES);
         // With such keys, etcd can exceed its request timeout. Both requests are idempotent, so retry.
         for number in 0..KEYS {
@@ -378,7 +378,7 @@ async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
 async fn only_one_mirror_can_cut_over_and_no_new_one_starts() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
-        let mirrors = [mirror_of(&source).await, mirror_of(&source).await];
+        let mirrors = [start_mirror(&source).await, start_mirror(&source).await];
         let endpoints = mirrors.each_ref().map(|mirror| mirror.members[0].endpoint());
         let cutovers = endpoints.clone().map(|endpoint| {
             std::thread::spawn(move || {
@@ -391,11 +391,11 @@ async fn only_one_mirror_can_cut_over_and_no_new_one_starts() {
         assert_ne!(succeeded, [true, true]);
         if succeeded == [false, false] {
             eventually("one of them cuts over", MIRROR_TIMEOUT, || async {
-                let cut_over = metastorectl(&mirrors[0], &["cutover"]);
-                if cut_over.status.success() {
+                let output = metastorectl(&mirrors[0], &["cutover"]);
+                if output.status.success() {
                     Ok(())
                 } else {
-                    Err(String::from_utf8_lossy(&cut_over.stderr).into_owned())
+                    Err(String::from_utf8_lossy(&output.stderr).into_owned())
                 }
             })
             .await;
@@ -416,14 +416,14 @@ async fn a_warm_standby_cuts_over_after_the_source_is_lost() {
         let client = first.client();
         grant(&client, 7, 600).await;
         put_with_lease(&client, "leased", 7).await;
-        let standby = mirror_of(&first).await;
+        let standby = start_mirror(&first).await;
         let last = client.put("last", "value").await.unwrap();
-        assert_equal(&client, &standby.members[0].client()).await;
+        assert_in_sync(&client, &standby.members[0].client()).await;
         first.kill();
         let rejected = metastorectl(&standby, &["cutover"]);
         assert!(!rejected.status.success());
-        let cut_over = metastorectl(&standby, &["cutover", "--accept-data-loss"]);
-        assert!(cut_over.status.success(), "{cut_over:?}");
+        let output = metastorectl(&standby, &["cutover", "--accept-data-loss"]);
+        assert!(output.status.success(), "{output:?}");
         let client = standby.members[0].client();
         assert_eq!(client.put("next", "value").await.unwrap(), last + 1);
         assert_eq!(leases(&client).await, [7]);
@@ -536,7 +536,7 @@ async fn a_cutover_under_load_loses_no_write() {
         let etcd = source.client();
         grant(&etcd, 7, 600).await;
         put_with_lease(&etcd, "leased", 7).await;
-        let mut cluster = mirror_of(&source).await;
+        let mut cluster = start_mirror(&source).await;
         for _ in 1..3 {
             cluster.add_member(false).await;
         }
@@ -545,9 +545,9 @@ async fn a_cutover_under_load_loses_no_write() {
 
         let dry_run = metastorectl(&cluster, &["cutover", "--dry-run"]);
         assert!(dry_run.status.success(), "{dry_run:?}");
-        let cut_over = metastorectl(&cluster, &["cutover"]);
-        assert!(cut_over.status.success(), "{cut_over:?}");
-        eprintln!("{}", String::from_utf8_lossy(&cut_over.stdout));
+        let output = metastorectl(&cluster, &["cutover"]);
+        assert!(output.status.success(), "{output:?}");
+        eprintln!("{}", String::from_utf8_lossy(&output.stdout));
         load.wait_for_progress(50, "the load continues without etcd").await;
 
         let last = etcd.get("leased").await.unwrap().1;
@@ -574,7 +574,7 @@ async fn direct_writers_block_a_cutover() {
     with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         source.client().put("early", "value").await.unwrap();
-        let mut cluster = mirror_of(&source).await;
+        let mut cluster = start_mirror(&source).await;
         cluster.add_member(false).await;
         // Restart an idle source, so that no event tells the mirror that the source is available again.
         source.terminate().await;
@@ -613,15 +613,15 @@ async fn direct_writers_block_a_cutover() {
             "{text}"
         );
         assert!(!metastorectl(&cluster, &["cutover"]).status.success());
-        let cut_over = metastorectl(&cluster, &["cutover", "--accept-direct-writers"]);
-        assert!(cut_over.status.success(), "{cut_over:?}");
+        let output = metastorectl(&cluster, &["cutover", "--accept-direct-writers"]);
+        assert!(output.status.success(), "{output:?}");
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn an_address_is_taken_only_after_etcd_releases_it_permanently() {
+async fn a_shared_address_is_bound_only_after_etcd_releases_it_permanently() {
     with_test_timeout(TEST_TIMEOUT, async {
         let etcd_builder = MemberBuilder::new(Binary::Etcd);
         let etcd_url = format!("http://{}", etcd_builder.client_address());
@@ -762,7 +762,7 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
         let found = etcd.get("after").await.unwrap().0.unwrap();
         assert_eq!(found.mod_revision, revision);
         for client in cluster.clients() {
-            assert_equal(&etcd, &client).await;
+            assert_in_sync(&etcd, &client).await;
         }
         assert_eq!(leases(&etcd).await, [5, 8]);
         keep_renewing.store(false, Ordering::Relaxed);
@@ -775,8 +775,8 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
         })
         .await;
 
-        let cut_over = metastorectl(&cluster, &["cutover"]);
-        assert!(cut_over.status.success(), "{cut_over:?}");
+        let output = metastorectl(&cluster, &["cutover"]);
+        assert!(output.status.success(), "{output:?}");
         drop(source);
         load.wait_for_progress(50, "the load continues without etcd").await;
         load.stop_and_check().await;
@@ -821,7 +821,7 @@ async fn a_rollback_copies_missing_changes_and_rejects_a_former_source() {
         compact(&client, revision).await;
         let source = roll_back(&cluster, source).await;
         let etcd = source.client();
-        assert_equal(&etcd, &client).await;
+        assert_in_sync(&etcd, &client).await;
         assert_eq!(leases(&etcd).await, [7]);
         // Only the authoritative cluster expires leases, and the expiry is mirrored.
         grant(&client, 9, 5).await;
@@ -833,9 +833,9 @@ async fn a_rollback_copies_missing_changes_and_rejects_a_former_source() {
             }
         })
         .await;
-        assert_equal(&etcd, &client).await;
-        let cut_over = metastorectl(&cluster, &["cutover"]);
-        assert!(cut_over.status.success(), "{cut_over:?}");
+        assert_in_sync(&etcd, &client).await;
+        let output = metastorectl(&cluster, &["cutover"]);
+        assert!(output.status.success(), "{output:?}");
         grant(&client, 10, 2).await;
         eventually("MetaStore expires leases again", MIRROR_TIMEOUT, || async {
             match leases(&client).await {
@@ -862,7 +862,7 @@ async fn all_responses_carry_the_term_of_the_source() {
             source.terminate().await;
             source.restart().await;
         }
-        let cluster = mirror_of(&source).await;
+        let cluster = start_mirror(&source).await;
         let client = cluster.members[0].client();
         let create = pb::WatchCreateRequest { key: "key".into(), ..Default::default() };
         let create = pb::WatchRequest {

@@ -341,10 +341,10 @@ async fn without_quorum_only_serializable_reads_succeed() {
             id: lost_ids[1],
             peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
         };
-        let mut removing = client.cluster.clone();
+        let mut second_client = client.cluster.clone();
         let wait = Duration::from_millis(8500);
         let (removed, updated) = tokio::join!(
-            tokio::time::timeout(wait, removing.member_remove(removal)),
+            tokio::time::timeout(wait, second_client.member_remove(removal)),
             tokio::time::timeout(wait, membership.member_update(update)),
         );
         assert!(removed.is_err(), "unexpected response: {removed:?}");

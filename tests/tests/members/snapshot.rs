@@ -116,7 +116,7 @@ struct StoreSummary {
 }
 
 impl StoreSummary {
-    async fn of(client: &Client) -> Self {
+    async fn fetch(client: &Client) -> Self {
         // HashKV is local, so first make the member catch up with a linearizable read.
         client.get("anything").await.unwrap();
         let hash = client
@@ -157,7 +157,7 @@ async fn etcd_starts_from_our_snapshot_with_equal_data() {
             let dir = TestDir::new();
             let ours = start_metastore(engine).await;
             contents::fill(&ours.client()).await;
-            let expected = StoreSummary::of(&ours.client()).await;
+            let expected = StoreSummary::fetch(&ours.client()).await;
             let file = dir.path("ours.db");
             save(&ours, &file);
 
@@ -170,7 +170,7 @@ async fn etcd_starts_from_our_snapshot_with_equal_data() {
             let data = dir.path("etcd");
             restore(&tool("etcdutl"), &file, &builder, &data, &[]);
             let etcd = builder.data_dir(&data).start().await;
-            assert_eq!(StoreSummary::of(&etcd.client()).await, expected, "{engine}");
+            assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected, "{engine}");
             etcd.client().put("after", "restore").await.unwrap();
             ours.assert_log_is_clean();
         }
@@ -213,14 +213,14 @@ async fn an_empty_store_can_be_saved_and_restored() {
         for engine in ENGINES {
             let dir = TestDir::new();
             let ours = start_metastore(engine).await;
-            let expected = StoreSummary::of(&ours.client()).await;
+            let expected = StoreSummary::fetch(&ours.client()).await;
             let file = dir.path("ours.db");
             save(&ours, &file);
             let builder = MemberBuilder::new(Binary::Etcd);
             let data = dir.path("etcd");
             restore(&tool("etcdutl"), &file, &builder, &data, &[]);
             let etcd = builder.data_dir(&data).start().await;
-            assert_eq!(StoreSummary::of(&etcd.client()).await, expected, "{engine}");
+            assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected, "{engine}");
         }
     })
     .await;

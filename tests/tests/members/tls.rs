@@ -279,7 +279,7 @@ async fn tls_alerts_match_etcd() {
 }
 
 /// Returns whether the response to an HTTP/2 request over TLS has a `date` header.
-async fn has_date(
+async fn has_date_header(
     address: &str,
     config: &rustls::ClientConfig,
     request: http::Request<()>,
@@ -318,7 +318,8 @@ async fn only_non_grpc_responses_have_a_date_header() {
             .header("te", "trailers");
         let version = http::Request::get(url("/version"));
         for (request, expected) in [(range, false), (version, true)] {
-            let found = has_date(&member.address(), &config, request.body(()).unwrap()).await;
+            let found =
+                has_date_header(&member.address(), &config, request.body(()).unwrap()).await;
             assert_eq!(found, expected, "{binary:?}");
         }
     }

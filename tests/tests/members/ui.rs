@@ -62,10 +62,10 @@ struct Appearance {
 
 impl Page {
     async fn open(address: &str) -> Self {
-        Self::open_as(address, Appearance::default()).await
+        Self::open_with(address, Appearance::default()).await
     }
 
-    async fn open_as(address: &str, appearance: Appearance) -> Self {
+    async fn open_with(address: &str, appearance: Appearance) -> Self {
         let port = free_port();
         let driver = Command::new(browser_driver().unwrap())
             .arg(format!("--port={port}"))
@@ -147,7 +147,7 @@ impl Page {
         .await;
     }
 
-    async fn write(&self, css: &str, text: &str) {
+    async fn fill(&self, css: &str, text: &str) {
         // A field may exist before it is visible.
         eventually(&format!("{css} accepts input"), PAGE_TIMEOUT, || async {
             let field = self.client.find(Locator::Css(css)).await;
@@ -188,7 +188,7 @@ impl Page {
     /// Fills in the dialog that is open, and clicks on its main button.
     async fn submit(&self, fields: &[(&str, &str)]) {
         for (name, text) in fields {
-            self.write(&format!("dialog [name={name}]"), text).await;
+            self.fill(&format!("dialog [name={name}]"), text).await;
         }
         self.click_on(Locator::Css("dialog [value=yes]")).await;
     }
@@ -262,7 +262,7 @@ impl Drop for Page {
     }
 }
 
-async fn member(flags: &[&str]) -> Member {
+async fn start_member(flags: &[&str]) -> Member {
     let builder = MemberBuilder::new(Binary::MetaStore);
     flags.iter().fold(builder, |builder, flag| builder.flag(*flag)).start().await
 }
@@ -315,7 +315,7 @@ async fn the_overview_reports_down_members_with_advice() {
 
         // Without a quorum, a write is shown as unconfirmed. Its outcome is shown once the quorum is restored.
         page.navigate("#/keys?key=busy&show=edit").await;
-        page.write("textarea", "later").await;
+        page.fill("textarea", "later").await;
         cluster.members[1].kill();
         // Wait for the leader to be gone, so that the next write cannot be appended and committed later.
         client.put("other", "a").await.unwrap_err();
@@ -482,7 +482,7 @@ async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
 #[ignore = "needs external tools"]
 async fn a_nospace_alarm_is_resolved_by_compacting_and_disarming() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let member = member(&["--quota-backend-bytes=4000000"]).await;
+        let member = start_member(&["--quota-backend-bytes=4000000"]).await;
         let client = member.client();
         let value = "x".repeat(100_000);
         for _ in 0..37 {
@@ -670,7 +670,7 @@ async fn the_overview_shows_the_state_of_a_live_migration() {
     with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         source.client().put("key", "a").await.unwrap();
-        let mirror = member(&[&format!("--mirror-endpoints={}", source.endpoint())]).await;
+        let mirror = start_member(&[&format!("--mirror-endpoints={}", source.endpoint())]).await;
         let page = Page::open(&mirror.endpoint()).await;
         page.wait_for_text("Revisions behind: 0.").await;
         source.kill();
@@ -686,8 +686,8 @@ async fn a_follower_runs_maintenance_on_other_members() {
     with_test_timeout(TEST_TIMEOUT, async {
         let cluster = Cluster::start_with(Binary::MetaStore, 3, &STABLE_LEADER_FLAGS).await;
         let before = cluster.leader().await;
-        let [own, next] = [1, 2].map(|distance| (before + distance) % 3);
-        let page = Page::open(&cluster.members[own].endpoint()).await;
+        let [local, next] = [1, 2].map(|distance| (before + distance) % 3);
+        let page = Page::open(&cluster.members[local].endpoint()).await;
         page.click("Maintenance").await;
         page.click("Defragment …").await;
         page.select("member", "all, one at a time").await;
@@ -731,7 +731,7 @@ const UNLOADS_WITHOUT_WARNING: &str =
 #[ignore = "needs external tools"]
 async fn a_key_can_be_browsed_edited_and_diffed() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let member = member(&[]).await;
+        let member = start_member(&[]).await;
         let client = member.client();
         for number in 0..300 {
             let key = format!("/app/many/{number:03}");
@@ -772,7 +772,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
 
         page.press("e").await;
         assert_eq!(page.run(UNLOADS_WITHOUT_WARNING).await, json!(true));
-        page.write("textarea", "yellow").await;
+        page.fill("textarea", "yellow").await;
         assert_eq!(page.run(UNLOADS_WITHOUT_WARNING).await, json!(false));
         // The unsaved text survives navigating back and forward.
         page.run("history.back()").await;
@@ -788,7 +788,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
 
         // Another client changes the key first.
         page.click("Edit").await;
-        page.write("textarea", "white").await;
+        page.fill("textarea", "white").await;
         client.put("/app/colour", "black").await.unwrap();
         page.click("Save").await;
         page.wait_for_text("Another client changed this key. Nothing was written.")
@@ -808,7 +808,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         let (found, _) = client.get("/app/colour").await.unwrap();
         assert_eq!(found.unwrap().value, "white");
 
-        page.write("[type=search]", "MANY 7").await;
+        page.fill("[type=search]", "MANY 7").await;
         page.wait_for_text("57 keys").await;
         page.click("New key").await;
         page.submit(&[("key", "/app/colour"), ("value", "fresh")])
@@ -829,7 +829,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         page.wait_for_text("fresh").await;
         let (found, _) = client.get(r"C:\x41b").await.unwrap();
         assert_eq!(found.unwrap().value, "fresh");
-        page.write("[type=search]", r"C:\x41").await;
+        page.fill("[type=search]", r"C:\x41").await;
         let names = "return [...document.querySelectorAll('.names .name')].map(({textContent}) => textContent)";
         page.wait_for_result(names, json!([r"C:\x5cx41b"])).await;
 
@@ -848,7 +848,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
             physical: true,
         };
         client.kv.clone().compact(compaction).await.unwrap();
-        page.write("[type=search]", "/app/many/00").await;
+        page.fill("[type=search]", "/app/many/00").await;
         page.click_list_item("/app/many/000").await;
         page.wait_for_result(shows_value, json!(true)).await;
         page.run("document.querySelector('#edit').isMarked = true")
@@ -880,7 +880,7 @@ fn stored_object(kind: &str, name: &str, rest: &[u8]) -> Vec<u8> {
 #[ignore = "needs external tools"]
 async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let member = member(&[]).await;
+        let member = start_member(&[]).await;
         let client = member.client();
         let entry = |value: &[u8]| field(2, &[field(1, b"colour"), field(2, value)].concat());
         let map = |value| stored_object("ConfigMap", "settings", &entry(value));
@@ -933,7 +933,7 @@ async fn markup_in_keys_and_values_is_escaped() {
     const MARKUP: &str =
         "<img src=x onerror=\"window.injected=1\"><script>window.injected=1</script>";
     with_test_timeout(TEST_TIMEOUT, async {
-        let member = member(&[]).await;
+        let member = start_member(&[]).await;
         let client = member.client();
         client.put(format!("hostile/{MARKUP}"), MARKUP).await.unwrap();
         client.put(&b"hostile/\xff\xfe\x00\x1b[31m"[..], &b"\xff\x00broken"[..]).await.unwrap();
@@ -1005,7 +1005,7 @@ async fn markup_in_keys_and_values_is_escaped() {
 #[ignore = "needs external tools"]
 async fn a_watch_misses_nothing_while_its_member_restarts() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let mut member = member(&[]).await;
+        let mut member = start_member(&[]).await;
         member.client().put("w/1", "before").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
         page.navigate("#/watch?prefix=w/").await;
@@ -1043,9 +1043,9 @@ async fn a_watch_misses_nothing_while_its_member_restarts() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn a_watch_hides_heartbeats_and_no_other_change() {
+async fn the_watch_view_hides_only_heartbeats() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let member = member(&[]).await;
+        let member = start_member(&[]).await;
         let client = member.client();
         let page = Page::open(&member.endpoint()).await;
         page.navigate("#/watch").await;
@@ -1099,7 +1099,7 @@ async fn a_watch_hides_heartbeats_and_no_other_change() {
 #[ignore = "needs external tools"]
 async fn the_tree_marks_sizes_that_are_estimates() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let member = member(&[]).await;
+        let member = start_member(&[]).await;
         let client = member.client();
         for number in 0..40 {
             client
@@ -1130,7 +1130,7 @@ async fn the_tree_marks_sizes_that_are_estimates() {
 #[ignore = "needs external tools"]
 async fn the_tree_indicates_a_truncated_prefix_list() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let member = member(&[]).await;
+        let member = start_member(&[]).await;
         let client = member.client();
         let puts = (0..=1000).map(|number| client.put(format!("/many/{number:04}/key"), "1"));
         futures::future::try_join_all(puts).await.unwrap();
@@ -1138,16 +1138,16 @@ async fn the_tree_indicates_a_truncated_prefix_list() {
         page.navigate("#/keys?prefix=/many/").await;
         let last_rows = "return [...document.querySelectorAll('[role=treeitem]')].slice(-2).map(({id, textContent}) => id || textContent)";
         page.wait_for_result(last_rows, json!(["/many/0999/", "Use the search for more prefixes."])).await;
-        page.write("[type=search]", "/many/1").await;
+        page.fill("[type=search]", "/many/1").await;
         page.click_list_item("/many/1000/key").await;
         page.wait_for_text("version 1").await;
 
         // A key is shown before the tree has loaded.
         page.click("Overview").await;
         page.wait_for_text("All is well.").await;
-        let hold_prefixes = "const original = window.fetch;
+        let block_prefixes = "const original = window.fetch;
             window.fetch = (...request) => (request[0].includes('prefixes.json') ? new Promise(() => {}) : original(...request));";
-        page.run(hold_prefixes).await;
+        page.run(block_prefixes).await;
         page.navigate("#/keys?key=/many/0500/key").await;
         page.wait_for_text("version 1").await;
         page.close().await;
@@ -1159,7 +1159,7 @@ async fn the_tree_indicates_a_truncated_prefix_list() {
 #[ignore = "needs external tools"]
 async fn escape_closes_a_dialog_unless_it_has_a_typed_value() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let member = member(&[]).await;
+        let member = start_member(&[]).await;
         member.client().put("key", "a").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
         let is_open = "return Boolean(document.querySelector('dialog[open]'))";
@@ -1174,7 +1174,7 @@ async fn escape_closes_a_dialog_unless_it_has_a_typed_value() {
         assert!(member.client().get("key").await.unwrap().0.is_some());
 
         page.click("New key").await;
-        page.write("dialog [name=value]", "typed").await;
+        page.fill("dialog [name=value]", "typed").await;
         // Press Escape repeatedly, because a browser lets a page refuse only the first request to close a dialog.
         for _ in 0..3 {
             page.press_key(Key::Escape).await;
@@ -1197,14 +1197,14 @@ async fn arrow_keys_select_a_member_and_a_time_in_the_plots() {
         page.wait_for_text("All 3 members are responding.").await;
         page.run("document.querySelector('.plots').focus()").await;
         // The highlighted member in the table, and the index of the highlighted value in the first plot.
-        let chosen = "return [document.querySelector('tr.focus strong').textContent,
+        let selection = "return [document.querySelector('tr.focus strong').textContent,
             [...document.querySelector('.each').children].findIndex(({className}) => className)]";
         page.press_key(Key::Up).await;
         for (key, member) in
             [(Key::Up, 0), (Key::Down, 1), (Key::Down, 2), (Key::Down, 2), (Key::Up, 1)]
         {
             page.press_key(key).await;
-            page.wait_for_result(chosen, json!([format!("m{member}"), member])).await;
+            page.wait_for_result(selection, json!([format!("m{member}"), member])).await;
         }
         page.press_key(Key::Left).await;
         page.wait_for_result("return document.querySelectorAll('line.now').length", json!(5)).await;
@@ -1219,7 +1219,7 @@ async fn arrow_keys_select_a_member_and_a_time_in_the_plots() {
 #[ignore = "needs external tools"]
 async fn prefixes_and_keys_are_selected_with_the_keyboard() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let member = member(&[]).await;
+        let member = start_member(&[]).await;
         for key in ["a/key", "b/inner/first", "b/inner/second"] {
             member.client().put(key, format!("value of {key}")).await.unwrap();
         }
@@ -1261,7 +1261,7 @@ async fn prefixes_and_keys_are_selected_with_the_keyboard() {
 #[ignore = "needs external tools"]
 async fn the_overview_reports_an_unstarted_member() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let member = member(&[]).await;
+        let member = start_member(&[]).await;
         let page = Page::open(&member.endpoint()).await;
         page.wait_for_text("Write your first key.").await;
         assert!(!page.text().await.contains("undefined"));
@@ -1282,14 +1282,14 @@ async fn the_overview_reports_an_unstarted_member() {
 #[ignore = "needs external tools"]
 async fn archiver_lag_archived_versions_and_undo_are_shown() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let setup = ArchiveFixture::of(member(&[]).await);
+        let setup = ArchiveFixture::with_member(start_member(&[]).await);
         let archiver = setup.start_archiver("archiver", &[]);
-        setup.wait_archived(1).await;
+        setup.wait_for_archive(1).await;
         for value in ["red", "green", "blue"] {
             setup.put("app/colour", value).await;
         }
-        setup.wait_archived(setup.delete_prefix("app/").await).await;
-        setup.wait_archived(setup.advance_and_compact().await).await;
+        setup.wait_for_archive(setup.delete_prefix("app/").await).await;
+        setup.wait_for_archive(setup.advance_and_compact().await).await;
         let page = Page::open(&setup.member.endpoint()).await;
         page.wait_for_text("s behind").await;
 
@@ -1321,7 +1321,7 @@ async fn archiver_lag_archived_versions_and_undo_are_shown() {
 #[ignore = "needs external tools"]
 async fn leases_are_shown_with_their_keys_and_revoked() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let member = member(&[]).await;
+        let member = start_member(&[]).await;
         let client = member.client();
         let page = Page::open(&member.endpoint()).await;
         page.click("Leases").await;
@@ -1353,7 +1353,7 @@ async fn leases_are_shown_with_their_keys_and_revoked() {
 #[ignore = "needs external tools"]
 async fn users_log_in_and_see_only_permitted_keys() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let mut member = member(&[]).await;
+        let mut member = start_member(&[]).await;
         let client = member.client();
         put_with_lease(&member, "secret", "hidden", 0xabc).await;
         let mut auth = pb::auth_client::AuthClient::new(client.channel.clone());
@@ -1408,7 +1408,7 @@ async fn users_log_in_and_see_only_permitted_keys() {
                 page.click_list_item("own/key").await;
                 page.wait_for_text("1 key").await;
                 page.wait_for_text("mine").await;
-                page.write("main [type=search]", "single").await;
+                page.fill("main [type=search]", "single").await;
                 page.click_list_item("single").await;
                 page.wait_for_text("only this one").await;
                 page.click("Users").await;
@@ -1437,8 +1437,8 @@ async fn users_log_in_and_see_only_permitted_keys() {
         page.click("Cancel").await;
         page.wait_for_text("Log in to see this view.").await;
         page.click("Keys").await;
-        page.write("dialog [name=name]", "root").await;
-        page.write("dialog [name=password]", &format!("pass{}", char::from(Key::Enter))).await;
+        page.fill("dialog [name=name]", "root").await;
+        page.fill("dialog [name=password]", &format!("pass{}", char::from(Key::Enter))).await;
         page.wait_for_text("3 keys").await;
         page.close().await;
     })
@@ -1449,7 +1449,7 @@ async fn users_log_in_and_see_only_permitted_keys() {
 #[ignore = "needs external tools"]
 async fn the_read_only_ui_downloads_a_snapshot_and_has_no_write_actions() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let member = member(&["--ui-read-only"]).await;
+        let member = start_member(&["--ui-read-only"]).await;
         member.client().put("a", "b").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
         page.click("Maintenance").await;
@@ -1511,12 +1511,12 @@ const VIEWS: &[&str] = &[
 #[ignore = "needs external tools"]
 async fn axe_finds_no_accessibility_violations() {
     with_test_timeout(2 * TEST_TIMEOUT, async {
-        let member = member(&[]).await;
+        let member = start_member(&[]).await;
         member.client().put("/config/colour", "red").await.unwrap();
         member.client().put("/config/colour", "blue").await.unwrap();
         for (is_light, is_narrow) in [(false, false), (false, true), (true, false), (true, true)] {
             let appearance = Appearance { is_light, is_narrow, ..Appearance::default() };
-            let page = Page::open_as(&member.endpoint(), appearance).await;
+            let page = Page::open_with(&member.endpoint(), appearance).await;
             for view in VIEWS {
                 page.navigate(&format!("#/{view}")).await;
                 page.client.refresh().await.unwrap();
@@ -1544,7 +1544,7 @@ const BYTES_MAX: u64 = 68 * 1024;
 #[ignore = "needs external tools"]
 async fn the_ui_is_small_and_loads_views_on_demand() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let member = member(&[]).await;
+        let member = start_member(&[]).await;
         member.client().put("/config/colour", "red").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
         page.wait_for_text("All is well.").await;
@@ -1589,7 +1589,7 @@ async fn take_screenshots_for_the_guide() {
     };
     with_test_timeout(TEST_TIMEOUT, async {
         let page =
-            Page::open_as(&address, Appearance { is_high_dpi: true, ..Appearance::default() })
+            Page::open_with(&address, Appearance { is_high_dpi: true, ..Appearance::default() })
                 .await;
         page.wait_for_text("All is well.").await;
         page.screenshot("overview").await;

@@ -157,8 +157,8 @@ async fn lease_ttl_does_not_leak_a_recently_attached_key() {
         let command = format!("alice: lease-ttl-keys {lease}");
         assert_eq!(alice.run(&command).await, "ok 100 []");
         cluster.members[lagging].pause();
-        let attached = format!("root: put-lease secret{lease} {lease}");
-        assert_eq!(root.run(&attached).await, "ok");
+        let attach = format!("root: put-lease secret{lease} {lease}");
+        assert_eq!(root.run(&attach).await, "ok");
         let mut session_copy = alice.clone();
         let response = tokio::spawn(async move { session_copy.run(&command).await });
         // Let the request reach the member before it resumes.

@@ -249,7 +249,7 @@ impl Session {
                 }
             }};
         }
-        macro_rules! done {
+        macro_rules! call_ok {
             ($method:ident, $message:expr) => {
                 check_header(call!($method, $message).header).map(|_| "ok".to_owned())
             };
@@ -257,14 +257,14 @@ impl Session {
         let first = text(words, 0);
         let second = text(words, 1);
         Some(match name {
-            "enable" => done!(auth_enable, AuthEnableRequest {}),
-            "disable" => done!(auth_disable, AuthDisableRequest {}),
+            "enable" => call_ok!(auth_enable, AuthEnableRequest {}),
+            "disable" => call_ok!(auth_disable, AuthDisableRequest {}),
             "status" => {
                 let response = call!(auth_status, AuthStatusRequest {});
                 check_header(response.header)
                     .map(|_| format!("ok {} {}", response.enabled, response.auth_revision))
             }
-            "user-add" => done!(
+            "user-add" => call_ok!(
                 user_add,
                 AuthUserAddRequest {
                     name: first,
@@ -272,7 +272,7 @@ impl Session {
                     ..AuthUserAddRequest::default()
                 }
             ),
-            "user-add-without-password" => done!(
+            "user-add-without-password" => call_ok!(
                 user_add,
                 AuthUserAddRequest {
                     name: first,
@@ -280,8 +280,8 @@ impl Session {
                     ..AuthUserAddRequest::default()
                 }
             ),
-            "user-delete" => done!(user_delete, AuthUserDeleteRequest { name: first }),
-            "user-passwd" => done!(
+            "user-delete" => call_ok!(user_delete, AuthUserDeleteRequest { name: first }),
+            "user-passwd" => call_ok!(
                 user_change_password,
                 AuthUserChangePasswordRequest {
                     name: first,
@@ -289,7 +289,7 @@ impl Session {
                     ..AuthUserChangePasswordRequest::default()
                 }
             ),
-            "user-passwd-hash" => done!(
+            "user-passwd-hash" => call_ok!(
                 user_change_password,
                 AuthUserChangePasswordRequest {
                     name: first,
@@ -306,13 +306,13 @@ impl Session {
                 check_header(response.header).map(|_| format!("ok {:?}", response.users))
             }
             "user-grant" => {
-                done!(user_grant_role, AuthUserGrantRoleRequest { user: first, role: second })
+                call_ok!(user_grant_role, AuthUserGrantRoleRequest { user: first, role: second })
             }
             "user-revoke" => {
-                done!(user_revoke_role, AuthUserRevokeRoleRequest { name: first, role: second })
+                call_ok!(user_revoke_role, AuthUserRevokeRoleRequest { name: first, role: second })
             }
-            "role-add" => done!(role_add, AuthRoleAddRequest { name: first }),
-            "role-delete" => done!(role_delete, AuthRoleDeleteRequest { role: first }),
+            "role-add" => call_ok!(role_add, AuthRoleAddRequest { name: first }),
+            "role-delete" => call_ok!(role_delete, AuthRoleDeleteRequest { role: first }),
             "role-list" => {
                 let response = call!(role_list, AuthRoleListRequest {});
                 check_header(response.header).map(|_| format!("ok {:?}", response.roles))
@@ -326,7 +326,7 @@ impl Session {
                     .collect();
                 check_header(response.header).map(|_| format!("ok {permissions:?}"))
             }
-            "permit" => {
+            "role-grant" => {
                 let perm_type = match second.as_str() {
                     "none" => None,
                     "read" => Some(0),
@@ -339,9 +339,12 @@ impl Session {
                     key: bytes(words, 2),
                     range_end: bytes(words, 3),
                 });
-                done!(role_grant_permission, AuthRoleGrantPermissionRequest { name: first, perm })
+                call_ok!(
+                    role_grant_permission,
+                    AuthRoleGrantPermissionRequest { name: first, perm }
+                )
             }
-            "forbid" => done!(
+            "role-revoke" => call_ok!(
                 role_revoke_permission,
                 AuthRoleRevokePermissionRequest {
                     role: first,
@@ -561,9 +564,9 @@ impl Session {
                 MemberUpdateRequest { id: id(), peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()] }
             ),
             "member-promote" => call!(cluster.member_promote, MemberPromoteRequest { id: id() }),
-            "status-of-member" => call!(maintenance.status, StatusRequest::default()),
+            "endpoint-status" => call!(maintenance.status, StatusRequest::default()),
             "alarm-list" => call!(maintenance.alarm, AlarmRequest::default()),
-            "alarm-clear" => call!(
+            "alarm-disarm" => call!(
                 maintenance.alarm,
                 AlarmRequest { action: AlarmAction::Deactivate as i32, ..AlarmRequest::default() }
             ),

@@ -96,7 +96,7 @@ async fn compare(stores: &mut Stores, caller: &str, script: &str) -> Vec<String>
 const REVOCATION_SCRIPT: &str = "
     root: put r1 v
     next
-    root: forbid role r s
+    root: role-revoke role r s
     none: login root rootpw
     root: put r1 v
     next

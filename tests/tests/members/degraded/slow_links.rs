@@ -57,7 +57,7 @@ async fn a_new_member_needs_one_snapshot_while_clients_write() {
             client.put(format!("{number}"), value).await.unwrap();
         }
         let writer = client.clone();
-        let writing = tokio::spawn(async move {
+        let writer_task = tokio::spawn(async move {
             let mut ticker = tokio::time::interval(Duration::from_millis(10));
             loop {
                 ticker.tick().await;
@@ -81,8 +81,8 @@ async fn a_new_member_needs_one_snapshot_while_clients_write() {
         }
         let snapshots = cluster.members[0].metric("etcd_network_snapshot_send_success");
         report(format!("{row}, snapshots"), snapshots);
-        assert!(!writing.is_finished(), "the writer stopped early");
-        writing.abort();
+        assert!(!writer_task.is_finished(), "the writer stopped early");
+        writer_task.abort();
         caught_up.expect("the new member catches up");
         assert!(snapshots <= 2.0, "{snapshots} snapshots");
     })

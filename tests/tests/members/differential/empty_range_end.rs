@@ -72,8 +72,8 @@ async fn assert_only_the_key_is_affected(client: Client) {
     assert_eq!(counts.collect::<Vec<_>>(), [1, 1]);
     assert!(client.get("c").await.unwrap().0.is_some());
 
-    let from_the_start = pb::WatchCreateRequest { start_revision: 1, ..Default::default() };
-    let create = field(1, &[from_the_start.encode_to_vec(), key_with_empty_end("b")].concat());
+    let from_revision_1 = pb::WatchCreateRequest { start_revision: 1, ..Default::default() };
+    let create = field(1, &[from_revision_1.encode_to_vec(), key_with_empty_end("b")].concat());
     let mut responses = call(&client, "/etcdserverpb.Watch/Watch", create).await;
     let mut keys = Vec::new();
     while keys.len() < 2 {

@@ -67,9 +67,9 @@ impl Fixtures {
             // Only the first round's archiver merges its change files, so the archive has merged and unmerged files.
             let merge_interval = if round == 1 { "1s" } else { "1h" };
             let archiver = has_archive.then(|| self.archiver(&member, merge_interval));
-            self.wait_archived(&member, has_archive).await;
+            self.wait_for_archive(&member, has_archive).await;
             let revision = self.run_workload(&member, round);
-            self.wait_archived(&member, has_archive).await;
+            self.wait_for_archive(&member, has_archive).await;
             self.metastorectl(&member, &format!("compaction {revision}"));
             if round == 1 {
                 eventually("there is a Raft snapshot and a merged file", STEP_TIMEOUT, || async {
@@ -162,7 +162,7 @@ impl Fixtures {
         Archiver(command.spawn().unwrap())
     }
 
-    async fn wait_archived(&self, member: &Member, has_archive: bool) {
+    async fn wait_for_archive(&self, member: &Member, has_archive: bool) {
         if !has_archive {
             return;
         }

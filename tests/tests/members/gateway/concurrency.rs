@@ -108,8 +108,8 @@ impl Clients {
     ) -> Result<(LeaderKey, i64), Status> {
         let request =
             CampaignRequest { name: name.to_owned().into(), lease, value: value.to_owned().into() };
-        let won = self.election.clone().campaign(request).await?.into_inner();
-        Ok((won.leader.expect("a leader key"), revision(won.header)))
+        let response = self.election.clone().campaign(request).await?.into_inner();
+        Ok((response.leader.expect("a leader key"), revision(response.header)))
     }
 
     async fn leader(&self, name: &str) -> String {
@@ -127,14 +127,14 @@ impl Clients {
     async fn proclaim(&self, leader: Option<LeaderKey>, value: &str) -> String {
         let request = ProclaimRequest { leader, value: value.to_owned().into() };
         match self.election.clone().proclaim(request).await {
-            Ok(done) => format!("at {}", revision(done.into_inner().header)),
+            Ok(response) => format!("at {}", revision(response.into_inner().header)),
             Err(status) => describe_status(&status),
         }
     }
 
     async fn resign(&self, leader: Option<LeaderKey>) -> String {
         match self.election.clone().resign(ResignRequest { leader }).await {
-            Ok(done) => format!("at {}", revision(done.into_inner().header)),
+            Ok(response) => format!("at {}", revision(response.into_inner().header)),
             Err(status) => describe_status(&status),
         }
     }
@@ -196,7 +196,7 @@ async fn locks_match_etcd() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn a_lock_without_a_lease_gets_one() {
+async fn a_lock_request_without_a_lease_is_granted_a_lease() {
     with_test_timeout(async {
         for member in start_both(&[]).await {
             let clients = Clients::new(&member);

@@ -361,17 +361,17 @@ async fn methods_headers_and_legacy_paths_match_etcd() {
     .await;
 }
 
-/// Opens a stream, runs `meanwhile`, and returns the first `lines` lines.
+/// Opens a stream, runs `on_open`, and returns the first `lines` lines.
 async fn stream_lines(
     member: &Member,
     request: HttpRequest,
     lines: usize,
-    meanwhile: impl AsyncFnOnce(),
+    on_open: impl AsyncFnOnce(),
 ) -> Vec<String> {
     let address = member.address();
     let mut stream = request.open(&address).await;
     let mut transcript = vec![format!("{} {:?}", stream.status, stream.header("content-type"))];
-    meanwhile().await;
+    on_open().await;
     for _ in 0..lines {
         let line = stream.line().await.unwrap_or_else(|| "END".into());
         transcript.push(normalize(&line, &address));

@@ -15,14 +15,15 @@ use super::*;
 impl ArchiveFixture {
     /// Returns the archived changes under a prefix.
     fn log(&self, prefix: &str) -> Vec<Value> {
-        let log = self.run(&["log", &format!("prefix={prefix}"), &self.from(), "-w", "json"]);
+        let log =
+            self.run(&["log", &format!("prefix={prefix}"), &self.source_flag(), "-w", "json"]);
         log.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     /// Asserts that the archive has every revision after the first exactly once.
     async fn assert_all_archived(&self) {
         let newest = self.revision().await;
-        assert_eq!(self.wait_archived(newest).await["gaps"], 0);
+        assert_eq!(self.wait_for_archive(newest).await["gaps"], 0);
         let revisions: Vec<_> =
             self.log("").iter().map(|line| line["revision"].as_i64().unwrap()).collect();
         assert!(revisions.iter().copied().eq(2..=newest), "{revisions:?}");
@@ -31,21 +32,21 @@ impl ArchiveFixture {
     /// Starts an archiver, and waits for its first snapshot.
     async fn start_synced_archiver(&self, flags: &[&str]) -> Archiver {
         let archiver = self.start_archiver("archiver", flags);
-        self.wait_archived(self.revision().await).await;
+        self.wait_for_archive(self.revision().await).await;
         archiver
     }
 
     /// Writes a key, and waits until it is archived, so that later changes go to another file.
-    async fn put_archived(&self, key: &str, value: &str) -> i64 {
+    async fn put_and_archive(&self, key: &str, value: &str) -> i64 {
         let revision = self.put(key, value).await;
-        self.wait_archived(revision).await;
+        self.wait_for_archive(revision).await;
         revision
     }
 
     fn export_at(&self, restore_point: &str) -> Result<i64, String> {
         let output = self.try_run(&[
             "export",
-            &self.from(),
+            &self.source_flag(),
             "--at",
             restore_point,
             "-w",
@@ -73,15 +74,15 @@ fn spawn_writer(client: Client) -> (tokio::task::JoinHandle<()>, Arc<AtomicI64>)
 async fn compacted_keys_are_restored_from_an_encrypted_archive() {
     with_test_timeout(async {
         let mut setup = ArchiveFixture::new().await;
-        setup.encrypt(0);
+        setup.use_age_key(0);
         setup.put("a/untouched", "top secret").await;
         setup.put("a/changed", "first").await;
         let archiver = setup.start_synced_archiver(&[]).await;
-        setup.put_archived("a/changed", "top secret too").await;
+        setup.put_and_archive("a/changed", "top secret too").await;
         let expected = setup.keys("a/").await;
         let deleted = setup.delete_prefix("a/").await;
-        setup.wait_archived(deleted).await;
-        setup.wait_archived(setup.advance_and_compact().await).await;
+        setup.wait_for_archive(deleted).await;
+        setup.wait_for_archive(setup.advance_and_compact().await).await;
 
         let log = setup.log("a/");
         assert_eq!(
@@ -111,7 +112,7 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         archiver.stop();
         fs::rename(snapshot, setup.path("snapshot")).unwrap();
         assert_contains(
-            &setup.run(&["undo", "prefix=a/", &setup.from(), "--yes"]),
+            &setup.run(&["undo", "prefix=a/", &setup.source_flag(), "--yes"]),
             &format!("revision {deleted}"),
         );
         assert_eq!(setup.keys("a/").await, expected);
@@ -121,7 +122,7 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         setup.delete_prefix("a/").await;
         setup.advance_and_compact().await;
         assert_contains(
-            &setup.run(&["undo", "prefix=a/", &setup.from(), "--yes"]),
+            &setup.run(&["undo", "prefix=a/", &setup.source_flag(), "--yes"]),
             "later deletions are not archived",
         );
         assert_eq!(setup.keys("a/").await, expected);
@@ -130,7 +131,7 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         setup.run(&[
             "undo",
             "key=a/changed",
-            &format!("{}/000001/snapshots/{name}", setup.from()),
+            &format!("{}/000001/snapshots/{name}", setup.source_flag()),
             "--exact",
             "--yes",
         ]);
@@ -139,13 +140,13 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         for file in [setup.files("000001/changes"), setup.files("000001/snapshots")].concat() {
             assert!(fs::read(file).unwrap().starts_with(b"age-encryption.org/"));
         }
-        setup.encrypt(1);
-        setup.assert_fails(&["log", "prefix=a/", &setup.from()], "another key");
-        setup.start_archiver("wrong-key", &[]).wait_logged("use the right --age-key-file").await;
+        setup.use_age_key(1);
+        setup.assert_fails(&["log", "prefix=a/", &setup.source_flag()], "another key");
+        setup.start_archiver("wrong-key", &[]).wait_for_log("use the right --age-key-file").await;
         setup.flags.clear();
-        setup.assert_fails(&["log", "prefix=a/", &setup.from()], "use --age-key-file");
+        setup.assert_fails(&["log", "prefix=a/", &setup.source_flag()], "use --age-key-file");
         // An archiver that lacks the encryption key must not continue in plaintext.
-        setup.start_archiver("no-key", &[]).wait_logged("use --age-key-file").await;
+        setup.start_archiver("no-key", &[]).wait_for_log("use --age-key-file").await;
         assert!(setup.files("000002").is_empty());
     })
     .await;
@@ -162,7 +163,7 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
         fs::create_dir_all(setup.path("buckets/bucket/history/000001")).unwrap();
         let mut archivers =
             vec![setup.start_archiver("0", &flags), setup.start_archiver("1", &flags)];
-        setup.wait_archived(1).await;
+        setup.wait_for_archive(1).await;
         let (writer, _) = spawn_writer(setup.client.clone());
         for _ in 0..10 * metastore_tests::iteration_multiplier() {
             let pause = Duration::from_millis(random.random_range(100..1000));
@@ -208,7 +209,7 @@ async fn a_new_archive_does_not_hide_earlier_deletions_in_the_cluster() {
         setup.delete_prefix("a").await;
         setup.put("clock", "").await;
         let _archiver = setup.start_synced_archiver(&[]).await;
-        let from = setup.from();
+        let from = setup.source_flag();
         assert_contains(
             &setup.run(&["undo", "key=a", &from, &restore_point, "--dry-run"]),
             "create",
@@ -226,13 +227,13 @@ async fn an_incident_can_span_the_end_of_the_archive() {
         setup.put("a/1", "").await;
         let intact = setup.put("a/2", "").await;
         let archiver = setup.start_synced_archiver(&[]).await;
-        setup.wait_archived(setup.delete_prefix("a/1").await).await;
+        setup.wait_for_archive(setup.delete_prefix("a/1").await).await;
         archiver.stop();
         setup.delete_prefix("a/2").await;
-        let plan = setup.run(&["undo", "prefix=a/", &setup.from(), "--dry-run"]);
+        let plan = setup.run(&["undo", "prefix=a/", &setup.source_flag(), "--dry-run"]);
         assert_contains(&plan, &format!("The undo goes back to revision {intact}:"));
         setup.assert_fails(
-            &["export", &setup.from(), &setup.path("buckets")],
+            &["export", &setup.source_flag(), &setup.path("buckets")],
             "is not a regular file",
         );
 
@@ -240,9 +241,12 @@ async fn an_incident_can_span_the_end_of_the_archive() {
         setup.delete_prefix("b").await;
         setup.put("other", "").await;
         setup.advance_and_compact().await;
-        setup.assert_fails(&["undo", "key=b", &setup.from()], "later deletions are not archived");
         setup.assert_fails(
-            &["undo", "key=b", &setup.from(), &at],
+            &["undo", "key=b", &setup.source_flag()],
+            "later deletions are not archived",
+        );
+        setup.assert_fails(
+            &["undo", "key=b", &setup.source_flag(), &at],
             "wait for the archiver's next upload",
         );
     })
@@ -257,22 +261,22 @@ async fn an_incident_can_span_several_files() {
         let intact = setup.put("a/2", "").await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         setup.delete_prefix("a/1").await;
-        setup.put_archived("other", "").await;
+        setup.put_and_archive("other", "").await;
         setup.delete_prefix("a/2").await;
         setup.put("other", "").await;
-        setup.wait_archived(setup.advance_and_compact().await).await;
-        let plan = setup.run(&["undo", "prefix=a/", &setup.from(), "--dry-run"]);
+        setup.wait_for_archive(setup.advance_and_compact().await).await;
+        let plan = setup.run(&["undo", "prefix=a/", &setup.source_flag(), "--dry-run"]);
         assert_contains(&plan, &format!("The undo goes back to revision {intact}:"));
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_time_that_an_archiver_reports_can_be_restored() {
+async fn the_reported_archive_end_time_is_a_valid_restore_point() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
         let archiver = setup.start_synced_archiver(&[]).await;
-        let revision = setup.put_archived("a", "").await;
+        let revision = setup.put_and_archive("a", "").await;
         // While no key changes, the archive's end time advances only when the archiver writes `heartbeat.json`.
         for _ in 0..5 {
             sleep(Duration::from_millis(300)).await;
@@ -314,7 +318,7 @@ async fn changes_are_spooled_while_the_bucket_is_unreachable() {
         for _ in 0..20 {
             setup.put("a", "").await;
         }
-        archiver.wait_logged("cannot write to the bucket").await;
+        archiver.wait_for_log("cannot write to the bucket").await;
         let status = eventually("the archiver reports its lag", TIMEOUT, || async {
             Some(archiver.status())
                 .filter(|status| status["lagSeconds"].as_f64() > Some(2.0))
@@ -373,12 +377,12 @@ async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
         let archiver = setup.start_synced_archiver(&[]).await;
         let archived = setup.put("a/1", "old").await;
         let expected = setup.keys("a/").await;
-        setup.wait_archived(archived).await;
+        setup.wait_for_archive(archived).await;
         archiver.stop();
         let lost = setup.delete_prefix("a/").await;
         let next = setup.advance_and_compact().await;
         let archiver = setup.start_archiver("archiver", &[]);
-        let status = setup.wait_archived(next).await;
+        let status = setup.wait_for_archive(next).await;
         let reason =
             format!("the revisions {lost} to {next} were compacted before they were archived");
         assert_eq!(
@@ -387,8 +391,17 @@ async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
         );
         assert_contains(&setup.export_at(&lost.to_string()).unwrap_err(), &reason);
         assert_eq!(setup.export_at(&archived.to_string()), Ok(archived));
-        setup.assert_fails(&["undo", "prefix=a/", &setup.from()], "there is a gap before that");
-        setup.run(&["undo", "prefix=a/", &setup.from(), "--yes", &format!("--at={archived}")]);
+        setup.assert_fails(
+            &["undo", "prefix=a/", &setup.source_flag()],
+            "there is a gap before that",
+        );
+        setup.run(&[
+            "undo",
+            "prefix=a/",
+            &setup.source_flag(),
+            "--yes",
+            &format!("--at={archived}"),
+        ]);
         assert_eq!(setup.keys("a/").await, expected);
         eventually("the archiver reports the gap", TIMEOUT, || async {
             (archiver.status()["gaps"] == 1).then_some(()).ok_or(String::new())
@@ -399,7 +412,7 @@ async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_time_during_archiver_downtime_is_rejected() {
+async fn a_restore_point_during_archiver_downtime_is_rejected() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
         setup.start_synced_archiver(&[]).await.stop();
@@ -444,7 +457,7 @@ async fn restore_while_archiver_is_paused(same_last_change: bool) {
             setup.put(last_key, if same_last_change { "" } else { value }).await
         };
         let revision = write_history(&setup, "before restore").await;
-        setup.wait_archived(revision).await;
+        setup.wait_for_archive(revision).await;
         archiver.signal(Signal::STOP);
         setup.member.kill();
         let utility = match server_under_test() {
@@ -455,15 +468,15 @@ async fn restore_while_archiver_is_paused(same_last_change: bool) {
         setup.client = setup.member.client();
         assert_eq!(write_history(&setup, "after restore").await, revision);
         archiver.signal(Signal::CONT);
-        archiver.wait_logged("the cluster was restored: its revision").await;
-        setup.wait_archived(revision).await;
+        archiver.wait_for_log("the cluster was restored: its revision").await;
+        setup.wait_for_archive(revision).await;
 
         setup.put("a", "present").await;
         for (timeline, value) in [("1", "before restore"), ("2", "after restore")] {
             setup.run(&[
                 "undo",
                 "key=a",
-                &setup.from(),
+                &setup.source_flag(),
                 "--exact",
                 "--yes",
                 "--timeline",
@@ -485,11 +498,11 @@ async fn another_clusters_archiver_waits_until_the_first_has_stopped() {
         // A longer interval, so that the second archiver does not become active if the first is merely slow.
         let second =
             setup.start_archiver("other", &["--endpoints", &other.endpoint(), "--interval=500ms"]);
-        second.wait_logged("give each cluster its own --to").await;
-        setup.put_archived("a", "").await;
+        second.wait_for_log("give each cluster its own --to").await;
+        setup.put_and_archive("a", "").await;
         assert!(setup.files("000002").is_empty());
         first.stop();
-        second.wait_logged("the cluster was restored or replaced").await;
+        second.wait_for_log("the cluster was restored or replaced").await;
     })
     .await;
 }
@@ -500,9 +513,9 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
         let setup = ArchiveFixture::new().await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         for value in ["2", "3", "4", "5"] {
-            setup.put_archived("a", value).await;
+            setup.put_and_archive("a", value).await;
         }
-        let verify = ["status", "--verify", &setup.from()];
+        let verify = ["status", "--verify", &setup.source_flag()];
         assert_contains(&setup.run(&verify), "all files are intact");
         let snapshot = setup.files("000001/snapshots").remove(0);
         let intact = fs::read(&snapshot).unwrap();
@@ -520,7 +533,7 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
             "is missing revisions 3 to 3: cannot read",
         );
         fs::remove_file(&files[1]).unwrap();
-        let log = setup.try_run(&["log", "key=a", &setup.from()]).unwrap_err();
+        let log = setup.try_run(&["log", "key=a", &setup.source_flag()]).unwrap_err();
         assert_contains(&log, "is missing revisions 3 to 3");
         let revisions = log.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
         assert_eq!(revisions.collect::<Vec<i64>>(), [2, 4, 5]);
@@ -533,7 +546,7 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
             setup.files("000001/snapshots").get(1).cloned().ok_or(String::new())
         })
         .await;
-        let revision = setup.put_archived("a", "6").await;
+        let revision = setup.put_and_archive("a", "6").await;
         assert_eq!(setup.export_at(&revision.to_string()), Ok(revision));
         let copy = restore_metastore(&setup.path("export.db")).await;
         run_command(Command::new(metastorectl()).args([
@@ -570,8 +583,8 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
         })
         .await;
         writer.abort();
-        let newest = setup.put_archived("last", "").await;
-        archiver.wait_logged("deleted an expired file file=\"000001/snapshots/").await;
+        let newest = setup.put_and_archive("last", "").await;
+        archiver.wait_for_log("deleted an expired file file=\"000001/snapshots/").await;
         archiver.stop();
         let status = setup.status().unwrap();
         let oldest = status["timelines"].as_array().unwrap().last().unwrap()["fromRevision"]
@@ -590,10 +603,10 @@ async fn the_archive_survives_the_loss_of_one_and_of_all_members() {
     with_test_timeout(async {
         let mut cluster = metastore_tests::Cluster::start(server_under_test(), 3).await;
         let endpoints = cluster.endpoints().join(",");
-        let setup = ArchiveFixture::of(cluster.members.pop().unwrap());
+        let setup = ArchiveFixture::with_member(cluster.members.pop().unwrap());
         let archiver = setup.start_archiver("archiver", &["--endpoints", &endpoints]);
-        setup.wait_archived(1).await;
-        setup.put_archived("a", "").await;
+        setup.wait_for_archive(1).await;
+        setup.put_and_archive("a", "").await;
         cluster.members[0].kill();
         eventually("there is a leader", TIMEOUT, || async {
             setup.client.put("a", "").await.map_err(|status| status.to_string())
@@ -612,7 +625,7 @@ async fn the_archive_survives_the_loss_of_one_and_of_all_members() {
         drop(archiver);
         writer.await.unwrap();
 
-        setup.run(&["export", &setup.from(), &setup.path("export.db")]);
+        setup.run(&["export", &setup.source_flag(), &setup.path("export.db")]);
         let (pair, revision) =
             restore_metastore(&setup.path("export.db")).await.client().get("load").await.unwrap();
         assert!((archived..=acknowledged.load(Ordering::Relaxed) + 1).contains(&revision));
@@ -629,7 +642,7 @@ async fn the_archive_survives_the_loss_of_one_and_of_all_members() {
 async fn each_member_serves_the_archive_lag_and_key_history_to_the_web_ui() {
     with_test_timeout(async {
         let mut cluster = metastore_tests::Cluster::start(Binary::MetaStore, 3).await;
-        let setup = ArchiveFixture::of(cluster.members.pop().unwrap());
+        let setup = ArchiveFixture::with_member(cluster.members.pop().unwrap());
         // This member is not among the archiver's endpoints.
         let other = cluster.members[0].address();
         let get = |path: &str| {
@@ -639,10 +652,10 @@ async fn each_member_serves_the_archive_lag_and_key_history_to_the_web_ui() {
         let _archiver = setup.start_synced_archiver(&[]).await;
         let lease = setup.grant(600).await;
         setup.put("a", "1").await;
-        let last = setup.put_leased("a", "2", lease).await;
+        let last = setup.put_with_lease("a", "2", lease).await;
         setup.revoke(lease).await;
-        setup.wait_archived(last + 1).await;
-        setup.wait_archived(setup.advance_and_compact().await).await;
+        setup.wait_for_archive(last + 1).await;
+        setup.wait_for_archive(setup.advance_and_compact().await).await;
 
         let plan = eventually("the archiver serves this member", TIMEOUT, || async {
             Some(get("/history.json?key=a"))
@@ -668,16 +681,17 @@ async fn an_undo_from_another_clusters_archive_can_be_reverted() {
         let setup = ArchiveFixture::new().await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         for value in ["1", "2", "3"] {
-            setup.put_archived("a/theirs", value).await;
+            setup.put_and_archive("a/theirs", value).await;
         }
         let other = ArchiveFixture::new().await;
         other.put("a/mine", "").await;
         let (before, endpoints) =
             (other.keys("a/").await, format!("--endpoints={}", other.member.endpoint()));
-        let done = setup.run(&["undo", "prefix=a/", &setup.from(), "--at=4", "--yes", &endpoints]);
-        assert_contains(&done, "this cluster does not continue the history");
+        let report =
+            setup.run(&["undo", "prefix=a/", &setup.source_flag(), "--at=4", "--yes", &endpoints]);
+        assert_contains(&report, "this cluster does not continue the history");
         let (_, revert_arguments) =
-            done.trim_end().split_once("to revert it, run: metastore-history ").unwrap();
+            report.trim_end().split_once("to revert it, run: metastore-history ").unwrap();
         setup.run(&revert_arguments.split(' ').chain(["--yes"]).collect::<Vec<_>>());
         assert_eq!(other.keys("a/").await, before);
     })
@@ -690,7 +704,7 @@ async fn a_corrupt_last_file_is_reported_and_a_deleted_archive_is_recreated() {
         let setup = ArchiveFixture::new().await;
         let archiver = setup.start_synced_archiver(&[]).await;
         for value in ["2", "3"] {
-            setup.put_archived("a", value).await;
+            setup.put_and_archive("a", value).await;
         }
         let heartbeat = setup.path("buckets/bucket/history/000001/heartbeat.json");
         eventually("heartbeat.json records the last revision", TIMEOUT, || async {
@@ -700,7 +714,7 @@ async fn a_corrupt_last_file_is_reported_and_a_deleted_archive_is_recreated() {
         archiver.stop();
         let (last, export) = (
             setup.files("000001/changes").pop().unwrap(),
-            ["export", &setup.from(), &setup.path("export.db")].map(str::to_owned),
+            ["export", &setup.source_flag(), &setup.path("export.db")].map(str::to_owned),
         );
         let export = export.each_ref().map(String::as_str);
         fs::write(&last, "damaged").unwrap();
@@ -723,7 +737,7 @@ async fn a_corrupt_last_file_is_reported_and_a_deleted_archive_is_recreated() {
 async fn a_wrong_key_loses_no_spooled_file_and_a_new_key_triggers_a_snapshot() {
     with_test_timeout(async {
         let mut setup = ArchiveFixture::new().await;
-        setup.encrypt(0);
+        setup.use_age_key(0);
         let archiver = setup.start_synced_archiver(&[]).await;
         setup.disconnect_bucket();
         setup.put("a", "").await;
@@ -738,13 +752,13 @@ async fn a_wrong_key_loses_no_spooled_file_and_a_new_key_triggers_a_snapshot() {
         archiver.stop();
         setup.compact(revision).await;
         setup.reconnect_bucket();
-        setup.encrypt(1);
-        setup.start_archiver("archiver", &[]).wait_logged("another key").await;
+        setup.use_age_key(1);
+        setup.start_archiver("archiver", &[]).wait_for_log("another key").await;
 
         fs::write(setup.path("age.key"), AGE_KEYS.join("\n")).unwrap();
         let _archiver = setup.start_archiver("archiver", &[]);
         setup.assert_all_archived().await;
-        setup.encrypt(1);
+        setup.use_age_key(1);
         let newest = setup.put("a", "").await.to_string();
         eventually("the new key decrypts", TIMEOUT, || async { setup.export_at(&newest) }).await;
     })
@@ -758,19 +772,19 @@ async fn archive_files_are_owner_only_and_retention_is_not_shortened_implicitly(
         let setup = ArchiveFixture::new().await;
         fs::create_dir_all(setup.path("buckets/bucket/history")).unwrap();
         let archiver = setup.start_synced_archiver(&["--retention=90d"]).await;
-        archiver.wait_logged("retention=\"90d\"").await;
+        archiver.wait_for_log("retention=\"90d\"").await;
         archiver.stop();
         let first = setup.files("000001/snapshots").remove(0);
         if setup.s3.is_none() {
             assert_eq!(fs::metadata(&first).unwrap().permissions().mode() & 0o777, 0o600);
         }
-        setup.start_archiver("standby", &[]).wait_logged("retention=\"90d\"").await;
+        setup.start_archiver("standby", &[]).wait_for_log("retention=\"90d\"").await;
 
         setup.put("a", "").await;
         let archiver =
             setup.start_archiver("archiver", &["--retention=1ms", "--merge-interval=100ms"]);
-        archiver.wait_logged("shorter than the archive's retention, 90d").await;
-        setup.put_archived("b", "").await;
+        archiver.wait_for_log("shorter than the archive's retention, 90d").await;
+        setup.put_and_archive("b", "").await;
         assert_contains(archiver.status()["error"].as_str().unwrap(), "--shorten-retention");
         assert_contains(
             &fs::read_to_string(setup.path("buckets/bucket/history/retention.json")).unwrap(),
@@ -799,12 +813,12 @@ async fn a_large_deletion_takes_little_memory_and_can_be_undone() {
             line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() / 1024
         };
         let before = peak_mb();
-        setup.wait_archived(setup.delete_prefix("a/").await).await;
-        setup.wait_archived(setup.advance_and_compact().await).await;
+        setup.wait_for_archive(setup.delete_prefix("a/").await).await;
+        setup.wait_for_archive(setup.advance_and_compact().await).await;
         println!("the archiver's peak RSS went from {before} MB to {} MB", peak_mb());
         assert!(peak_mb() < before + 100);
         assert_contains(
-            &setup.run(&["undo", "prefix=a/", &setup.from(), "--yes"]),
+            &setup.run(&["undo", "prefix=a/", &setup.source_flag(), "--yes"]),
             "wrote 200 keys",
         );
     })
@@ -845,7 +859,7 @@ async fn a_snapshot_from_a_clock_that_was_behind_does_not_expire_the_archive() {
         let setup = ArchiveFixture::new().await;
         let flags = ["--retention=1h"];
         let archiver = setup.start_synced_archiver(&flags).await;
-        let newest = setup.put_archived("a", "").await;
+        let newest = setup.put_and_archive("a", "").await;
         archiver.stop();
         let recent = setup.files("000001/snapshots").remove(0);
         let name = recent.file_name().unwrap().to_str().unwrap();
@@ -859,7 +873,7 @@ async fn a_snapshot_from_a_clock_that_was_behind_does_not_expire_the_archive() {
             });
 
         let archiver = setup.start_archiver("archiver", &flags);
-        archiver.wait_logged("deleted an expired file").await;
+        archiver.wait_for_log("deleted an expired file").await;
         archiver.stop();
         assert!(!expired.exists() && base.exists() && recent.exists());
     })

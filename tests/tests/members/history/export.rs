@@ -36,16 +36,16 @@ async fn random_change(setup: &ArchiveFixture, random: &mut StdRng, leases: &mut
 }
 
 /// Exports random revisions of a random history with leases, compactions, merged files and several snapshots.
-async fn exports_match_the_history(binary: Binary, utility: &Path, target: Binary) {
+async fn assert_exports_match(binary: Binary, utility: &Path, target: Binary) {
     let seed = metastore_tests::seed();
     let mut random = StdRng::seed_from_u64(seed);
-    let setup = ArchiveFixture::of(MemberBuilder::new(binary).start().await);
+    let setup = ArchiveFixture::with_member(MemberBuilder::new(binary).start().await);
     let mut leases = Vec::new();
     for _ in 0..20 {
         random_change(&setup, &mut random, &mut leases).await;
     }
     let _archiver = setup.start_archiver("archiver", &["--merge-interval=200ms"]);
-    setup.wait_archived(setup.revision().await).await;
+    setup.wait_for_archive(setup.revision().await).await;
     let mut restore_points = Vec::new();
     for round in 0..10 {
         for _ in 0..random.random_range(1..40) {
@@ -62,7 +62,7 @@ async fn exports_match_the_history(binary: Binary, utility: &Path, target: Binar
             setup.client.hash_kv(revision).await.unwrap(),
             setup.keys("k/").await,
         ));
-        setup.wait_archived(revision).await;
+        setup.wait_for_archive(revision).await;
         if round % 3 == 1 {
             setup.compact(revision - random.random_range(0..2)).await;
         }
@@ -72,7 +72,7 @@ async fn exports_match_the_history(binary: Binary, utility: &Path, target: Binar
         let at = format!("--at={revision}");
         setup.run(&[
             "export",
-            &setup.from(),
+            &setup.source_flag(),
             &at,
             &format!("--compact-revision={}", hash.compact_revision),
             &file,
@@ -91,7 +91,7 @@ async fn exports_match_the_history(binary: Binary, utility: &Path, target: Binar
             assert!(position % 3 == 1, "revision {revision}: {report}, and {hash:?}");
         }
         if position >= 8 {
-            setup.run(&["export", &setup.from(), &at, &file]);
+            setup.run(&["export", &setup.source_flag(), &at, &file]);
             let copy = restore_and_start(utility, &file, MemberBuilder::new(target)).await;
             assert_eq!(copy.client().get("any").await.unwrap().1, revision);
             assert_eq!(keys_at(&copy.client(), "k/", 0).await, keys);
@@ -105,7 +105,7 @@ async fn exports_match_the_history(binary: Binary, utility: &Path, target: Binar
             }
         }
     }
-    setup.run(&["export", &setup.from(), "--without=k/1", &file]);
+    setup.run(&["export", &setup.source_flag(), "--without=k/1", &file]);
     let mut expected = setup.keys("k/").await;
     expected.retain(|key, _| !key.starts_with("k/1"));
     assert_eq!(keys_at(&restore_metastore(&file).await.client(), "k/", 0).await, expected);
@@ -113,7 +113,7 @@ async fn exports_match_the_history(binary: Binary, utility: &Path, target: Binar
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exports_match_the_cluster_hashes() {
-    with_test_timeout(exports_match_the_history(
+    with_test_timeout(assert_exports_match(
         server_under_test(),
         &metastorectl().with_file_name("metastoreutl"),
         Binary::MetaStore,
@@ -123,7 +123,6 @@ async fn exports_match_the_cluster_hashes() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn etcdutl_restores_the_exports_of_an_etcd() {
-    with_test_timeout(exports_match_the_history(Binary::Etcd, &tool("etcdutl"), Binary::Etcd))
-        .await;
+async fn etcdutl_restores_exports_from_an_etcd_archive() {
+    with_test_timeout(assert_exports_match(Binary::Etcd, &tool("etcdutl"), Binary::Etcd)).await;
 }

@@ -216,14 +216,14 @@ async fn an_encrypted_value_is_restored_only_if_the_cluster_still_uses_its_key()
         setup.put("/registry/secrets/other/token", "k8s:enc:aescbc:v1:older:text").await;
         setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.delete_objects(&["secrets/shop", "namespaces"]).await;
-        let untouched = setup.revision().await;
+        let start_revision = setup.revision().await;
         for target in ["namespace/shop", "prefix=/registry/"] {
             setup.assert_fails(
                 &["undo", target, "--dry-run", "--at=4"],
                 "password: the API server may lack their encryption key",
             );
         }
-        assert_eq!(setup.revision().await, untouched);
+        assert_eq!(setup.revision().await, start_revision);
         assert_contains(
             &setup.run(&["undo", "namespace/shop", "--dry-run", "--trust-encryption-keys"]),
             "Secret password",

@@ -32,7 +32,7 @@ impl ArchiveFixture {
     }
 
     /// Makes random changes until the archiver logs `text`, and then about 50 more.
-    async fn change_until(&self, random: &mut StdRng, archiver: &Archiver, text: &str) {
+    async fn write_until_logged(&self, random: &mut StdRng, archiver: &Archiver, text: &str) {
         let mut remaining = 50;
         while remaining > 0 {
             let key = format!("k/{:04}", random.random_range(0..KEYS));
@@ -40,7 +40,7 @@ impl ArchiveFixture {
                 0..=2 => drop(self.delete_prefix(&key[..5]).await),
                 3 => {
                     let lease = self.grant(600).await;
-                    self.put_leased(&key, "leased", lease).await;
+                    self.put_with_lease(&key, "leased", lease).await;
                     self.revoke(lease).await;
                 }
                 // With an open-ended range, etcd lets a revision change a key twice.
@@ -94,18 +94,18 @@ async fn archived_prev_kv_matches_a_watch_in_every_cache_state() {
         }
         let flags = ["--cache-bytes=2000000"];
         let archiver = setup.start_archiver("archiver", &flags);
-        setup.change_until(&mut random, &archiver, "from the cache").await;
+        setup.write_until_logged(&mut random, &archiver, "from the cache").await;
         setup.put("large", &"x".repeat(1_200_000)).await;
         setup.put("large too", &"x".repeat(900_000)).await;
-        setup.change_until(&mut random, &archiver, "do not fit").await;
+        setup.write_until_logged(&mut random, &archiver, "do not fit").await;
         assert!(!archiver.log().contains("cannot"), "{}", archiver.log());
         archiver.stop();
 
         // For this archiver, the data already exceeds the cache size at startup.
         let archiver = setup.start_archiver("second", &flags);
-        setup.change_until(&mut random, &archiver, "do not fit").await;
+        setup.write_until_logged(&mut random, &archiver, "do not fit").await;
         let last = setup.revision().await;
-        assert_eq!(setup.wait_archived(last).await["gaps"], 0);
+        assert_eq!(setup.wait_for_archive(last).await["gaps"], 0);
         assert!(!archiver.log().contains("from the cache"));
 
         let archived = setup.files("000001/changes").into_iter().flat_map(|file| {

@@ -28,7 +28,7 @@ fn owned_by(path: &str) -> Value {
 }
 
 impl ArchiveFixture {
-    async fn with_shop() -> Self {
+    async fn with_shop_namespace() -> Self {
         let setup = Self::new().await;
         setup.store("namespaces/shop", json!({})).await;
         setup
@@ -115,7 +115,7 @@ fn revert_target(output: &str) -> &str {
 async fn an_omitted_object_that_a_later_plan_restores_is_not_reported_as_missing() {
     with_test_timeout(async {
         let (owner, dependent) = ("deployments/shop/front", "replicasets/shop/front-1");
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         setup.store(dependent, owned_by(owner)).await;
         setup.store("namespaces/shop", terminating(json!({}))).await;
         setup.remove(dependent).await;
@@ -131,7 +131,7 @@ async fn an_omitted_object_that_a_later_plan_restores_is_not_reported_as_missing
 #[tokio::test(flavor = "multi_thread")]
 async fn edits_are_reverted_without_deleting_newer_objects() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         let paths = ["configmaps/shop/a", "configmaps/shop/b", "secrets/shop/c"];
         let mut last = 0;
         for stage in ["good", "bad"] {
@@ -194,7 +194,7 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
 #[tokio::test(flavor = "multi_thread")]
 async fn custom_prefixes_secret_annotations_and_recreated_claims_are_handled_safely() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         let key = "/kubernetes.io/namespaces/shop";
         setup.client.put(key, COMPRESSED_NAMESPACE).await.unwrap();
         setup.delete_prefix(key).await;
@@ -216,7 +216,7 @@ async fn custom_prefixes_secret_annotations_and_recreated_claims_are_handled_saf
 #[tokio::test(flavor = "multi_thread")]
 async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         setup.store_pvc_and_pv("Delete").await;
         setup.remove("").await;
         assert_contains(
@@ -224,15 +224,15 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
             "disk: their claims will not exist",
         );
         assert!(!setup.exists(PV).await);
-        let done = setup.undo("namespace/shop", 0);
-        assert!(!done.contains("check"), "{done}");
+        let report = setup.undo("namespace/shop", 0);
+        assert!(!report.contains("check"), "{report}");
         assert!(
             setup.exists(PV).await && setup.mod_revision(PV).await == setup.mod_revision(PVC).await
         );
 
         // The printed revert command deletes neither the PVC nor the PV, and works after a compaction.
         setup.advance_and_compact().await;
-        let revert = revert_target(&done);
+        let revert = revert_target(&report);
         assert_contains(&setup.undo(revert, 3), "--allow-delete=volumes");
         assert_contains(
             &setup.undo(&format!("{revert} --allow-delete=claims,namespaces"), 3),
@@ -262,7 +262,7 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stateful_set_is_not_scaled_down_if_that_deletes_claims() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         let set = |replicas: u32| {
             let (policy, templates) = (json!({"whenScaled": "Delete"}), json!([{"metadata": {"name": "data"}}]));
             json!({"spec": {"replicas": replicas, "persistentVolumeClaimRetentionPolicy": policy, "volumeClaimTemplates": templates}})
@@ -279,7 +279,7 @@ async fn a_stateful_set_is_not_scaled_down_if_that_deletes_claims() {
 #[tokio::test(flavor = "multi_thread")]
 async fn values_that_would_break_the_api_server_are_omitted() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         let service =
             |ip: &str, port: u32| json!({"spec": {"clusterIP": ip, "ports": [{"nodePort": port}]}});
         setup.store(WIDGETS, json!({"spec": {"versions": [{"name": "v1alpha1"}]}})).await;
@@ -337,7 +337,7 @@ async fn values_that_would_break_the_api_server_are_omitted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_encrypted_secret_is_omitted_after_an_api_server_restart() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         let start = async |identity: &str| {
             setup
                 .store(
@@ -363,7 +363,7 @@ async fn the_only_encrypted_secret_is_omitted_after_an_api_server_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         let release = "secrets/default/sh.helm.release.v1.shop.v1";
         let status = |status: &str| json!({"metadata": {"labels": {"status": status}}});
         let helm_object = || json!({"metadata": {"labels": {"app": "a"}, "annotations": {"meta.helm.sh/release-name": "shop"}}});
@@ -414,7 +414,7 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
 
         setup.compact(id + 1).await;
         assert_contains(&setup.undo(&format!("incident/{id}"), 1), "use --from");
-        let other = ArchiveFixture::with_shop().await;
+        let other = ArchiveFixture::with_shop_namespace().await;
         assert_contains(&other.undo(&format!("incident/{id} --dry-run --from={file}"), 3), "does not continue the history");
         assert!(!setup.undo(&format!("incident/{id} --from={file}"), 0).contains("does not continue"));
     })
@@ -429,16 +429,16 @@ async fn a_released_lock_is_not_an_incident() {
         setup.put("/app/config/b", "2").await;
         let expected = setup.keys("/app/").await;
         let id = setup.delete_prefix("/app/config/").await;
-        setup.put_leased("/app/lock/1", "", setup.grant(600).await).await;
+        setup.put_with_lease("/app/lock/1", "", setup.grant(600).await).await;
         setup.delete_prefix("/app/lock/").await;
         assert_eq!(setup.incidents(&[]), [(id, "deleted 2 keys under /app/config/".into())]);
-        let done = setup.undo("prefix=/app/", 0);
+        let report = setup.undo("prefix=/app/", 0);
         assert_eq!(setup.keys("/app/").await, expected);
         assert_contains(&setup.undo("key=/app/lock/1", 3), "--with-leases");
 
         setup.put("/app/config/b", "newer").await;
         assert_contains(
-            &setup.undo(revert_target(&done), 3),
+            &setup.undo(revert_target(&report), 3),
             "/app/config/b: they have changed again since",
         );
         assert_eq!(setup.keys("/app/").await.into_keys().collect::<Vec<_>>(), ["/app/config/b"]);
@@ -477,7 +477,7 @@ async fn one_command_in_many_namespaces_is_one_incident() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_and_its_volume_are_omitted_if_the_owner_is_deleted_during_the_undo() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         setup.store("deployments/shop/operator", json!({})).await;
         setup.store("replicasets/shop/db", owned_by("deployments/shop/operator")).await;
         setup.store_pvc_and_pv("Delete").await;
@@ -512,7 +512,7 @@ async fn a_claim_and_its_volume_are_omitted_if_the_owner_is_deleted_during_the_u
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_volume_is_reported() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         let before = setup.store_pvc_and_pv("Delete").await;
         setup.remove(PVC).await;
         let arguments = format!("namespace/shop --at={before} --recheck-after=0s");
@@ -530,7 +530,7 @@ async fn a_released_volume_is_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_volume_that_is_reclaimed_during_the_prompt_is_not_restored_without_its_data() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         let before = setup.store_pvc_and_pv("Delete").await;
         setup.store(PV, terminating(volume("Delete", "Bound"))).await;
         setup.remove(PVC).await;
@@ -547,7 +547,7 @@ async fn a_volume_that_is_reclaimed_during_the_prompt_is_not_restored_without_it
 async fn the_recheck_reports_a_lost_volume_and_does_not_rewrite_a_claim() {
     with_test_timeout(async {
         for (path, status) in [(PV, 3), (PVC, 1)] {
-            let setup = ArchiveFixture::with_shop().await;
+            let setup = ArchiveFixture::with_shop_namespace().await;
             let before = setup.store_pvc_and_pv("Delete").await;
             setup.remove(PVC).await;
             let arguments = format!("namespace/shop --at={before} --yes --recheck-after=2s");
@@ -568,7 +568,7 @@ async fn the_recheck_reports_a_lost_volume_and_does_not_rewrite_a_claim() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_claims_of_an_owned_stateful_set_are_not_written_after_it() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         let set = "statefulsets/shop/db";
         setup.store("deployments/shop/operator", json!({})).await;
         setup.store(set, owned_by("deployments/shop/operator")).await;
@@ -588,7 +588,7 @@ async fn the_claims_of_an_owned_stateful_set_are_not_written_after_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn dependents_are_not_written_if_the_write_of_their_owner_or_namespace_fails() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         setup.store_pvc_and_pv("Delete").await;
         setup.store("namespaces/other", json!({})).await;
         let chain = ["deployments/other/a", "replicasets/other/b", "configmaps/other/c"];
@@ -619,7 +619,7 @@ async fn a_matching_kms_provider_name_does_not_imply_a_matching_key() {
         let v2 = |key: &str| format!("k8s:enc:kms:v2:vault:\n\x03a:b\x12\x03{key}");
         let v1 = "k8s:enc:kms:v1:vault:text".to_owned();
         for (old, new) in [(v2("old"), v2("new")), (v1.clone(), v1)] {
-            let setup = ArchiveFixture::with_shop().await;
+            let setup = ArchiveFixture::with_shop_namespace().await;
             setup.put("/registry/secrets/other/stays", &old).await;
             setup.put("/registry/secrets/shop/deleted", &old).await;
             setup.remove("secrets/shop").await;
@@ -675,7 +675,7 @@ async fn a_slow_command_shows_progress() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retained_volume_that_was_reclaimed_under_a_later_policy_is_omitted() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         let before = setup.store_pvc_and_pv("Retain").await;
         setup.remove(PVC).await;
         setup.store(PV, volume("Retain", "Released")).await;
@@ -691,7 +691,7 @@ async fn a_retained_volume_that_was_reclaimed_under_a_later_policy_is_omitted() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_volume_whose_deletion_is_not_in_the_history_needs_a_flag() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         let before = setup.store_pvc_and_pv("Delete").await;
         let [early, late] = ["early.db", "late.db"].map(|name| setup.path(name));
         setup.ctl(&["snapshot", "save", &early]);
@@ -712,7 +712,7 @@ async fn a_volume_whose_deletion_is_not_in_the_history_needs_a_flag() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_omitted_pod_owned_claim_fails_the_undo_unless_it_is_ephemeral() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         let pod = json!({"kind": "Pod", "name": "db-1", "uid": "pod"});
         for (name, status) in [("data-db-1", 3), ("db-1-scratch", 0)] {
             let path = format!("persistentvolumeclaims/shop/{name}");
@@ -728,7 +728,7 @@ async fn an_omitted_pod_owned_claim_fails_the_undo_unless_it_is_ephemeral() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_custom_resource_that_may_own_an_encrypted_object_is_not_deleted() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop().await;
+        let setup = ArchiveFixture::with_shop_namespace().await;
         let (widget, encrypted) = ("example.com/widgets/shop/new", "k8s:enc:aescbc:v1:key1:x");
         let before = setup.put("/registry/secrets/shop/older", encrypted).await;
         setup.store(widget, json!({})).await;

@@ -14,16 +14,16 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
         for (key, lease) in
             [("a/1", 0), ("a/2", 0), ("a/held", active), ("a/lost", revoked), ("b", 0)]
         {
-            setup.put_leased(key, "old", lease).await;
+            setup.put_with_lease(key, "old", lease).await;
         }
         let mut original = setup.keys("a/").await;
         let deleted = setup.delete_prefix("a/").await;
         setup.put("a/2", "new").await;
         setup.put("a/3", "new").await;
         // Revoking this lease causes the newest deletion, but the undo must still choose the earlier prefix deletion.
-        setup.put_leased("a/lock", "", revoked).await;
+        setup.put_with_lease("a/lock", "", revoked).await;
         setup.revoke(revoked).await;
-        let (before, untouched) = (setup.keys("a/").await, setup.revision().await);
+        let (before, start_revision) = (setup.keys("a/").await, setup.revision().await);
 
         let plan = setup.try_run(&["undo", "prefix=a/", "--dry-run"]).unwrap_err();
         assert_contains(&plan, &format!("incident/{deleted} deleted 2 keys under a/"));
@@ -32,15 +32,15 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
         assert_contains(&plan, "a/lost: their leases have expired");
         assert_contains(&plan, "a/2: they were recreated");
         setup.assert_fails(&["undo", "prefix=a/"], "nothing was written");
-        assert_eq!(setup.revision().await, untouched);
+        assert_eq!(setup.revision().await, start_revision);
 
-        let done = setup.try_run(&["undo", "prefix=a/", "--yes", "--with-leases"]).unwrap_err();
+        let report = setup.try_run(&["undo", "prefix=a/", "--yes", "--with-leases"]).unwrap_err();
         let mut expected = before.clone();
         expected.extend(["a/1", "a/held"].map(|key| (key.to_owned(), original[key].clone())));
         assert_eq!(setup.keys("a/").await, expected);
-        assert_eq!(setup.revision().await, untouched + 1, "expected a single transaction");
+        assert_eq!(setup.revision().await, start_revision + 1, "expected a single transaction");
 
-        setup.revert(&done);
+        setup.revert(&report);
         assert_eq!(setup.keys("a/").await, before);
 
         let at = format!("--at={}", deleted - 1);
@@ -68,9 +68,9 @@ async fn the_undo_of_a_binary_key_can_be_reverted() {
         setup.client.put(&key[..], "old").await.unwrap();
         setup.delete_prefix("a").await;
         let target = OsString::from_vec([b"key=", &key[..]].concat());
-        let done = run_command(setup.command(&["undo", "--yes"]).arg(target)).unwrap();
+        let report = run_command(setup.command(&["undo", "--yes"]).arg(target)).unwrap();
         assert!(setup.client.get(&key[..]).await.unwrap().0.is_some());
-        setup.revert(&done);
+        setup.revert(&report);
         assert!(setup.client.get(&key[..]).await.unwrap().0.is_none());
     })
     .await;
@@ -82,7 +82,7 @@ async fn a_key_written_after_the_plan_is_not_overwritten() {
         let setup = ArchiveFixture::new().await;
         let lease = setup.grant(600).await;
         for (key, lease) in [("a/1", 0), ("a/2", 0), ("a/3", lease), ("a/4", 0)] {
-            setup.put_leased(key, "old", lease).await;
+            setup.put_with_lease(key, "old", lease).await;
         }
         setup.delete_prefix("a/").await;
         let mut undo = setup.command(&["undo", "prefix=a/", "--with-leases"]);
@@ -133,7 +133,7 @@ async fn many_large_keys_are_restored_within_the_request_limits() {
         let builder = MemberBuilder::new(server_under_test())
             .flag("--max-txn-ops=40")
             .flag("--max-request-bytes=700000");
-        let setup = ArchiveFixture::of(builder.start().await);
+        let setup = ArchiveFixture::with_member(builder.start().await);
         for number in 0..10 {
             setup.put(&format!("a/large/{number}"), &"x".repeat(600_000)).await;
         }
@@ -158,7 +158,7 @@ async fn many_large_keys_are_restored_within_the_request_limits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_are_restored_one_by_one_without_nested_transactions() {
     with_test_timeout(async {
-        let setup = ArchiveFixture::of(
+        let setup = ArchiveFixture::with_member(
             MemberBuilder::new(server_under_test()).flag("--max-txn-ops=1").start().await,
         );
         setup.put("a/1", "first").await;

@@ -54,7 +54,7 @@ async fn a_mirror_that_missed_compacted_revisions_forwards_no_write() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let etcd = source.client();
-        let mut cluster = mirror_of(&source).await;
+        let mut cluster = start_mirror(&source).await;
         let mirror = &mut cluster.members[0];
         mirror.client().put("first", "value").await.unwrap();
         mirror.terminate().await;
@@ -95,13 +95,13 @@ async fn a_restored_source_is_detected() {
         copy_dir(&data, &backup);
         source.restart().await;
         // One mirror sees the revision go backwards. The other only sees the new history, at a higher revision.
-        let running = mirror_of(&source).await;
-        let mut paused = mirror_of(&source).await;
+        let running = start_mirror(&source).await;
+        let mut paused = start_mirror(&source).await;
         for number in 0..10 {
             let client = running.members[0].client();
             client.put("undone", format!("{number}")).await.unwrap();
         }
-        assert_equal(&source.client(), &paused.members[0].client()).await;
+        assert_in_sync(&source.client(), &paused.members[0].client()).await;
 
         paused.members[0].pause();
         source.terminate().await;
@@ -126,8 +126,8 @@ async fn a_restored_source_is_detected() {
         paused.members[0].restart().await;
         assert_not_ready(&paused.members[0], "was restored");
         source.kill();
-        let cut_over = metastorectl(&paused, &["cutover", "--accept-data-loss"]);
-        assert!(cut_over.status.success(), "{cut_over:?}");
+        let output = metastorectl(&paused, &["cutover", "--accept-data-loss"]);
+        assert!(output.status.success(), "{output:?}");
         let client = paused.members[0].client();
         client.put("after", "value").await.unwrap();
         assert_eq!(http::get(&paused.members[0].address(), "/readyz").status, 200);
@@ -140,7 +140,7 @@ async fn a_restored_source_is_detected() {
 async fn a_leader_that_cannot_reach_etcd_transfers_leadership() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
-        let mut cluster = mirror_of(&source).await;
+        let mut cluster = start_mirror(&source).await;
         for _ in 1..3 {
             cluster.add_member(false).await;
         }
@@ -150,9 +150,9 @@ async fn a_leader_that_cannot_reach_etcd_transfers_leadership() {
         member.terminate().await;
         member.restart().await;
         let status = cluster.members[lost].client().status().await.unwrap();
-        let lost_id = status.header.unwrap().member_id;
+        let isolated_id = status.header.unwrap().member_id;
         let leader = cluster.members[cluster.leader().await].client();
-        let request = pb::MoveLeaderRequest { target_id: lost_id, ..Default::default() };
+        let request = pb::MoveLeaderRequest { target_id: isolated_id, ..Default::default() };
         leader.maintenance.clone().move_leader(request).await.unwrap();
 
         let client = cluster.members[(lost + 1) % 3].client();
@@ -482,8 +482,8 @@ async fn cutover_from_three_members_to_one_is_rejected() {
         }
         // The last member is promoted once it has caught up.
         eventually("all members vote", MIRROR_TIMEOUT, || async {
-            let cut_over = metastorectl(&cluster, &["cutover"]);
-            if cut_over.status.success() { Ok(()) } else { Err(format!("{cut_over:?}")) }
+            let output = metastorectl(&cluster, &["cutover"]);
+            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
         })
         .await;
     })
@@ -514,7 +514,7 @@ async fn a_mirror_over_its_quota_cannot_cut_over() {
 async fn one_member_over_its_quota_blocks_a_cutover() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::MetaStore).await;
-        let mut cluster = mirror_of(&source).await;
+        let mut cluster = start_mirror(&source).await;
         for _ in 1..3 {
             cluster.add_member(false).await;
         }
@@ -545,7 +545,7 @@ async fn one_member_over_its_quota_blocks_a_cutover() {
 async fn only_one_of_several_concurrent_cutovers_succeeds() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
-        let cluster = mirror_of(&source).await;
+        let cluster = start_mirror(&source).await;
         let client = cluster.members[0].client();
         for number in 0..60 {
             client.put(format!("large{number}"), vec![b'x'; 1_000_000]).await.unwrap();
@@ -605,11 +605,11 @@ async fn a_large_value_is_mirrored_over_a_slow_link() {
         let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&endpoints]).await;
         let (etcd, mirror) = (source.client(), &mut cluster.members[0]);
         etcd.put("large", vec![7; 1_200_000]).await.unwrap();
-        assert_equal(&etcd, &mirror.client()).await;
+        assert_in_sync(&etcd, &mirror.client()).await;
         mirror.terminate().await;
         etcd.put("next", "value").await.unwrap();
         mirror.restart().await;
-        assert_equal(&etcd, &mirror.client()).await;
+        assert_in_sync(&etcd, &mirror.client()).await;
     })
     .await;
 }
@@ -625,10 +625,10 @@ async fn forwarded_writes_succeed_over_a_slow_link() {
         let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&endpoints]).await;
         let (etcd, mirror) = (source.client(), cluster.members[0].client());
         mirror.put("large", vec![7; 1_200_000]).await.unwrap();
-        assert_equal(&etcd, &mirror).await;
+        assert_in_sync(&etcd, &mirror).await;
         etcd.put("another", vec![7; 1_200_000]).await.unwrap();
         mirror.put("behind it", "value").await.unwrap();
-        assert_equal(&etcd, &mirror).await;
+        assert_in_sync(&etcd, &mirror).await;
     })
     .await;
 }
@@ -637,7 +637,7 @@ async fn forwarded_writes_succeed_over_a_slow_link() {
 #[ignore = "needs external tools"]
 async fn an_etcd_restore_that_only_undoes_a_deletion_is_detected() {
     with_test_timeout(TEST_TIMEOUT, async {
-        for (compacts, reason) in [(false, "was restored"), (true, "has compacted")] {
+        for (should_compact, reason) in [(false, "was restored"), (true, "has compacted")] {
             let mut source = Member::start(Binary::Etcd).await;
             source.client().put("old", "value").await.unwrap();
             source.terminate().await;
@@ -645,7 +645,7 @@ async fn an_etcd_restore_that_only_undoes_a_deletion_is_detected() {
             let backup = data.with_file_name("backup");
             copy_dir(&data, &backup);
             source.restart().await;
-            let mut cluster = mirror_of(&source).await;
+            let mut cluster = start_mirror(&source).await;
             let mirror = &mut cluster.members[0];
             let deletion = pb::DeleteRangeRequest { key: "old".into(), ..Default::default() };
             mirror.client().kv.clone().delete_range(deletion).await.unwrap();
@@ -658,7 +658,7 @@ async fn an_etcd_restore_that_only_undoes_a_deletion_is_detected() {
             let etcd = source.client();
             etcd.put("instead", "value").await.unwrap();
             let next = etcd.put("next", "value").await.unwrap();
-            if compacts {
+            if should_compact {
                 compact(&etcd, next).await;
             }
             mirror.restart().await;

@@ -65,7 +65,7 @@ async fn migrate_and_roll_back() {
 
     workload.stop_and_check().await;
     for client in cluster.clients() {
-        assert_equal(&etcd.client(), &client).await;
+        assert_in_sync(&etcd.client(), &client).await;
     }
 }
 

@@ -754,9 +754,9 @@ async fn watch_lock_elect_and_keep_alive_commands_work() {
 
     let granted = RunningCommand::start(&endpoint, &["lease", "grant", "3"]).line();
     let lease = granted.split_whitespace().nth(1).unwrap().to_owned();
-    let alive = RunningCommand::start(&endpoint, &["lease", "keep-alive", &lease]);
+    let keep_alive = RunningCommand::start(&endpoint, &["lease", "keep-alive", &lease]);
     for _ in 0..4 {
-        assert!(alive.line().contains("keepalived with TTL(3)"));
+        assert!(keep_alive.line().contains("keepalived with TTL(3)"));
     }
 }
 

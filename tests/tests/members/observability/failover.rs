@@ -98,7 +98,7 @@ async fn running_commands_fail_over() {
     let lock_key = lock.line().await;
     assert!(lock_key.starts_with("name/"), "{lock_key}");
     let destination = mirror.endpoint();
-    let mut mirroring = RunningCommand::start(&endpoints, &["make-mirror", &destination]);
+    let mut make_mirror = RunningCommand::start(&endpoints, &["make-mirror", &destination]);
     // The first event proves that the watch is established.
     let mut attempts = 0;
     let first_line = loop {
@@ -136,7 +136,7 @@ async fn running_commands_fail_over() {
     assert!(lock.is_running(), "the lock is lost");
     let (key, _) = cluster.members[leader].client().get(lock_key).await.unwrap();
     assert!(key.is_some(), "the key of the lock is gone");
-    assert!(watch.is_running() && mirroring.is_running());
+    assert!(watch.is_running() && make_mirror.is_running());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -312,19 +312,19 @@ async fn a_lock_is_lost_when_its_lease_expires() {
         "trap 'echo terminated; exit 0' TERM; echo runs; for i in $(seq 600); do sleep 0.1; done";
     let mut command =
         RunningCommand::start(&endpoint, &["lock", "b", "--ttl=5", "--", "sh", "-c", script]);
-    let mut alive = RunningCommand::start(&endpoint, &["lease", "keep-alive", lease]);
+    let mut keep_alive = RunningCommand::start(&endpoint, &["lease", "keep-alive", lease]);
     assert!(lock.line().await.starts_with("a/"));
     assert_eq!(command.line().await, "runs");
-    assert!(alive.line().await.contains("keepalived"));
+    assert!(keep_alive.line().await.contains("keepalived"));
     // Outlast the TTLs, to show that the leases are renewed.
     tokio::time::sleep(Duration::from_secs(7)).await;
-    assert!(lock.is_running() && command.is_running() && alive.is_running());
+    assert!(lock.is_running() && command.is_running() && keep_alive.is_running());
     member.pause();
     assert_eq!(lock.exit_code().await, Some(1));
     assert_eq!(command.line().await, "terminated");
     assert_eq!(command.exit_code().await, Some(1));
-    assert_eq!(alive.exit_code().await, Some(0));
-    let last = alive.lines.iter().last().unwrap();
+    assert_eq!(keep_alive.exit_code().await, Some(0));
+    let last = keep_alive.lines.iter().last().unwrap();
     assert_eq!(last, format!("lease {lease} expired or revoked."));
 }
 
@@ -363,21 +363,21 @@ async fn commands_reauthenticate_after_token_expiry() {
     let builder = MemberBuilder::new(Binary::MetaStore).flag("--auth-token-ttl=3");
     let mut member = builder.start().await;
     let endpoint = member.endpoint();
-    let succeeds = |line| {
+    let run_ok = |line| {
         let output = run(&endpoint, line);
         assert!(output.status.success(), "{line}: {output:?}");
         output.stdout
     };
-    succeeds("user add root:a");
-    succeeds("user grant-role root root");
-    succeeds("auth enable");
+    run_ok("user add root:a");
+    run_ok("user grant-role root root");
+    run_ok("auth enable");
     let mut watch = RunningCommand::start(&endpoint, &["--user=root:a", "watch", "a"]);
-    succeeds("--user=root:a lock l -- sleep 8");
-    let lock_key = succeeds("--user=root:a get --prefix l/");
+    run_ok("--user=root:a lock l -- sleep 8");
+    let lock_key = run_ok("--user=root:a get --prefix l/");
     assert_eq!(lock_key, b"", "the lock is still held");
     member.kill();
     member.restart().await;
-    succeeds("--user=root:a put a 1");
+    run_ok("--user=root:a put a 1");
     assert_eq!(watch.line().await, "PUT");
 }
 

@@ -12,7 +12,7 @@ use tokio_stream::StreamExt;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Prefixes of etcd's metric families that MetaStore lacks, each with the reason.
-const ONLY_ETCD: &[(&str, &str)] = &[
+const ETCD_ONLY: &[(&str, &str)] = &[
     ("go_gc_", "there is no garbage collector"),
     ("go_info", "specific to Go"),
     ("go_memstats_", "the allocator does not track live bytes; see process_resident_memory_bytes"),
@@ -223,8 +223,8 @@ async fn metric_names_types_and_labels_match_etcd() {
     let [expected, got] = observed.try_into().expect("two stores");
     let mut report = String::new();
     for (name, expected) in &expected {
-        if ONLY_ETCD.iter().any(|(prefix, _)| name.starts_with(prefix)) {
-            assert!(!got.contains_key(name), "{name} exists now: remove it from ONLY_ETCD");
+        if ETCD_ONLY.iter().any(|(prefix, _)| name.starts_with(prefix)) {
+            assert!(!got.contains_key(name), "{name} exists now: remove it from ETCD_ONLY");
             continue;
         }
         let Some(got) = got.get(name) else {

@@ -100,12 +100,12 @@ fn span(bytes: Bytes) -> Span {
 
 /// The spans and resource attributes that the collector has received.
 #[derive(Clone, Default)]
-struct Received {
+struct Collector {
     resource: Arc<Mutex<BTreeMap<String, String>>>,
     spans: Arc<Mutex<Vec<Span>>>,
 }
 
-impl Received {
+impl Collector {
     fn record(&self, request: Bytes) {
         for (_, resource_spans) in fields(request) {
             for (tag, content) in fields(resource_spans) {
@@ -133,11 +133,11 @@ impl Received {
 }
 
 /// Starts a collector that accepts any unary gRPC call and returns an empty message.
-async fn collector() -> (String, Received) {
-    let received = Received::default();
+async fn start_collector() -> (String, Collector) {
+    let collector = Collector::default();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let shared = received.clone();
+    let shared = collector.clone();
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
@@ -168,10 +168,10 @@ async fn collector() -> (String, Received) {
             });
         }
     });
-    (address, received)
+    (address, collector)
 }
 
-fn traced<T>(message: T, sampled: bool) -> tonic::Request<T> {
+fn with_traceparent<T>(message: T, sampled: bool) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     let parent = format!("00-{TRACE_ID}-b7ad6b7169203331-0{}", u8::from(sampled));
     let parent: MetadataValue<_> = parent.parse().unwrap();
@@ -181,7 +181,7 @@ fn traced<T>(message: T, sampled: bool) -> tonic::Request<T> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sampled_spans_match_etcd() {
-    let (address, received) = collector().await;
+    let (address, collector) = start_collector().await;
     let member = MemberBuilder::new(Binary::MetaStore)
         .flag("--enable-distributed-tracing")
         .flag(format!("--distributed-tracing-address={address}"))
@@ -191,16 +191,16 @@ async fn sampled_spans_match_etcd() {
         .await;
     let mut kv = member.client().kv;
     let put = pb::PutRequest { key: "traced".into(), value: "1".into(), ..Default::default() };
-    kv.put(traced(put.clone(), true)).await.unwrap();
+    kv.put(with_traceparent(put.clone(), true)).await.unwrap();
     let range = pb::RangeRequest { key: "traced".into(), limit: 7, ..Default::default() };
-    kv.range(traced(range, true)).await.unwrap();
+    kv.range(with_traceparent(range, true)).await.unwrap();
     // Neither put is sampled: the first has an unsampled parent span, and the second gets the default rate of 0.
     let key = |key: &'static str| pb::PutRequest { key: key.into(), ..put.clone() };
-    kv.put(traced(key("unsampled"), false)).await.unwrap();
+    kv.put(with_traceparent(key("unsampled"), false)).await.unwrap();
     kv.put(key("no-parent")).await.unwrap();
 
     let spans = eventually("the spans arrive", TIMEOUT, || async {
-        let spans = received.spans.lock().unwrap().clone();
+        let spans = collector.spans.lock().unwrap().clone();
         match spans.len() {
             4 => Ok(spans),
             other => Err(format!("{other} spans")),
@@ -233,7 +233,7 @@ async fn sampled_spans_match_etcd() {
     ] {
         assert_eq!(range[name], value, "{name}");
     }
-    let resource = received.resource.lock().unwrap().clone();
+    let resource = collector.resource.lock().unwrap().clone();
     assert_eq!(resource["service.name"], "store");
     assert_eq!(resource["service.instance.id"], "member-7");
 }

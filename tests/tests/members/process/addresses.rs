@@ -74,7 +74,7 @@ async fn the_client_honors_the_proxy_environment_variables() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy = format!("http://user:secret@{}", listener.local_addr().unwrap());
         let target = member.address();
-        let serving = tokio::spawn(async move {
+        let proxy_task = tokio::spawn(async move {
             let mut client = BufReader::new(listener.accept().await.unwrap().0);
             let mut head = String::new();
             while client.read_line(&mut head).await.unwrap() > "\r\n".len() {}
@@ -88,7 +88,7 @@ async fn the_client_honors_the_proxy_environment_variables() {
         assert!(put(&member.endpoint(), &environment).await);
         assert!(put(&member.endpoint().replace("127.0.0.1", "0.0.0.0"), &environment).await);
         assert!(put("http://behind.test:2379", &environment).await);
-        let head = serving.await.unwrap();
+        let head = proxy_task.await.unwrap();
         assert!(head.starts_with("CONNECT behind.test:2379 "), "{head}");
         assert!(head.contains("Basic dXNlcjpzZWNyZXQ="), "{head}");
     })

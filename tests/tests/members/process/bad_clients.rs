@@ -110,7 +110,7 @@ async fn frame_floods_do_not_affect_other_clients() {
                 Some(flood.by_ref().take(64).collect::<Vec<_>>().concat())
             }));
             let chunks: Vec<_> = chunks.collect();
-            let attacking = {
+            let attacker = {
                 let address = member.address();
                 std::thread::spawn(move || {
                     let Ok(mut stream) = TcpStream::connect(address) else {
@@ -124,11 +124,11 @@ async fn frame_floods_do_not_affect_other_clients() {
                     }
                 })
             };
-            while !attacking.is_finished() {
+            while !attacker.is_finished() {
                 assert_serves(&client, name).await;
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            attacking.join().unwrap();
+            attacker.join().unwrap();
             assert_serves(&member.client(), name).await;
             if server_under_test() == Binary::MetaStore {
                 let growth = resident_bytes(&member).saturating_sub(before);

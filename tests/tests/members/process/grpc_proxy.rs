@@ -220,7 +220,7 @@ async fn a_namespace_isolates_its_keys() {
             let response = inside.lease.clone().lease_time_to_live(ttl_request).await.unwrap();
             assert_eq!(response.into_inner().keys, ["leased"]);
 
-            let mut watch = open(
+            let mut watch = open_watch(
                 &inside,
                 pb::WatchCreateRequest {
                     key: "leased".into(),
@@ -250,7 +250,7 @@ fn key(event: &metastore_proto::mvccpb::Event) -> String {
 }
 
 /// Opens a watch and consumes its `created` response.
-async fn open(client: &Client, create: pb::WatchCreateRequest) -> WatchStream {
+async fn open_watch(client: &Client, create: pb::WatchCreateRequest) -> WatchStream {
     let mut responses = send(client, vec![RequestUnion::CreateRequest(create)]).await;
     let created = next(&mut responses).await;
     assert!(created.created && !created.canceled, "{created:?}");
@@ -343,7 +343,7 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
             };
             let create =
                 pb::WatchCreateRequest { key: "k".into(), start_revision, ..Default::default() };
-            watches.push((start_revision, open(&client, create).await));
+            watches.push((start_revision, open_watch(&client, create).await));
         }
         let mut revisions = vec![first];
         for number in 0..WRITES {
@@ -499,7 +499,7 @@ async fn proxies_with_the_same_resolver_prefix_discover_each_other() {
         let flags = ["--resolver-prefix=proxies", &resolver_ttl];
         let etcd = Proxy::start(Binary::Etcd, &member.address(), &flags).await;
         let ours = Proxy::start(server_under_test(), &member.address(), &flags).await;
-        let listed = |client: Client| async move {
+        let list_proxies = |client: Client| async move {
             let members = client.members().await.map_err(|error| error.to_string())?;
             let addresses = members.iter().map(|member| member.client_ur_ls[0].clone());
             let names: BTreeSet<_> = members.iter().map(|member| member.name.clone()).collect();
@@ -509,9 +509,9 @@ async fn proxies_with_the_same_resolver_prefix_discover_each_other() {
         let both: BTreeSet<_> = [&etcd, &ours].map(|proxy| proxy.address.clone()).into();
         for client in [etcd.client(), ours.client()] {
             eventually("both proxies are listed", TIMEOUT, || {
-                let (both, listed) = (&both, listed(client.clone()));
+                let (both, listing) = (&both, list_proxies(client.clone()));
                 async move {
-                    match listed.await? {
+                    match listing.await? {
                         found if found == *both => Ok(()),
                         found => Err(format!("{found:?}")),
                     }
@@ -539,7 +539,7 @@ async fn proxies_with_the_same_resolver_prefix_discover_each_other() {
         drop(etcd);
         let client = ours.client();
         eventually("the killed proxy's registration expires", TIMEOUT, || async {
-            match listed(client.clone()).await? {
+            match list_proxies(client.clone()).await? {
                 found if found.len() == 1 => Ok(()),
                 found => Err(format!("{found:?}")),
             }
@@ -573,13 +573,13 @@ async fn serializable_reads_are_cached_until_a_write() {
 }
 
 /// Logs in with the password `secret`, and returns the token.
-pub async fn token(client: &Client, name: &str) -> String {
+async fn log_in(client: &Client, name: &str) -> String {
     let request = pb::AuthenticateRequest { name: name.to_owned(), password: "secret".to_owned() };
     let mut auth = AuthClient::new(client.channel.clone());
     auth.authenticate(request).await.unwrap().into_inner().token
 }
 
-pub fn with_token<T>(message: T, token: &str) -> Request<T> {
+fn with_token<T>(message: T, token: &str) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("token", token.parse().unwrap());
     request
@@ -610,7 +610,7 @@ async fn the_cache_and_watches_are_not_shared_between_users() {
             assert!(output.starts_with("exit status: 0"), "{line}: {output}");
         }
         let client = proxy.client();
-        let (root, user) = (token(&client, "root").await, token(&client, "u").await);
+        let (root, user) = (log_in(&client, "root").await, log_in(&client, "u").await);
         let range = |key: &'static str| pb::RangeRequest {
             key: key.into(),
             serializable: true,
@@ -730,7 +730,7 @@ async fn the_proxy_fails_over_between_members() {
         let client = proxy.client();
         client.put("a", "1").await.unwrap();
         let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
-        let mut watch = open(&client, create).await;
+        let mut watch = open_watch(&client, create).await;
         for lost in 0..3 {
             cluster.members[lost].kill();
             let written = eventually("the remaining members serve writes", TIMEOUT, || async {

@@ -95,7 +95,7 @@ async fn renewed_leases_survive_and_others_expire() {
             client.kv.clone().put(put).await.unwrap();
         };
         grant_with_key(1).await;
-        let mut renewing = tokio::spawn(keep_alive(client.clone(), 1, TTL));
+        let mut renewer = tokio::spawn(keep_alive(client.clone(), 1, TTL));
         let requested = Instant::now();
         grant_with_key(2).await;
         cluster.members[leader].kill();
@@ -109,7 +109,7 @@ async fn renewed_leases_survive_and_others_expire() {
         .await;
         assert!(requested.elapsed() >= ttl, "expired early, after {:?}", requested.elapsed());
         // Without renewals, lease 1 would have expired together with lease 2.
-        if let Ok(reason) = tokio::time::timeout(ttl / 2, &mut renewing).await {
+        if let Ok(reason) = tokio::time::timeout(ttl / 2, &mut renewer).await {
             panic!("keep-alive failed: {reason:?}");
         }
         assert!(client.get("k1").await.unwrap().0.is_some(), "the renewed lease expired");
@@ -129,7 +129,7 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
         let lock = |lease| LockRequest { name: "lock".into(), lease };
         let mut locks = LockClient::new(holder.channel.clone());
         locks.lock(lock(1)).await.unwrap();
-        let mut held = tokio::spawn(keep_alive(holder.clone(), 1, TTL));
+        let mut renewer = tokio::spawn(keep_alive(holder.clone(), 1, TTL));
         let contender = cluster.members[0].client();
         grant(&contender, 2, 600).await;
         let mut locks = LockClient::new(contender.channel.clone());
@@ -161,7 +161,7 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
             }
             // After two TTLs, any renewal granted by the old leader has expired.
             let period = Duration::from_secs(2 * TTL.unsigned_abs());
-            if let Ok(reason) = tokio::time::timeout(period, &mut held).await {
+            if let Ok(reason) = tokio::time::timeout(period, &mut renewer).await {
                 panic!("the lock was lost when the leader was {fault}: {reason:?}");
             }
             assert!(!contender.is_finished(), "{fault}: two clients hold the lock");
@@ -171,7 +171,7 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
                 _ => {}
             }
         }
-        held.abort();
+        renewer.abort();
         let locked = tokio::time::timeout(scaled_timeout(CHANGE_TIMEOUT), contender).await;
         locked.expect("the lease expires").unwrap();
     })
@@ -190,7 +190,7 @@ async fn time_to_live_never_reports_a_missing_lease_after_an_election() {
         let mut kv = cluster.members[0].client().kv;
         kv.put(put).await.unwrap();
         let stop = AtomicBool::new(false);
-        let polling = cluster.clients().into_iter().map(|client| {
+        let pollers = cluster.clients().into_iter().map(|client| {
             let stop = &stop;
             async move {
                 let mut responses = 0;
@@ -212,14 +212,14 @@ async fn time_to_live_never_reports_a_missing_lease_after_an_election() {
                 responses
             }
         });
-        let moving = async {
+        let transfers = async {
             for _ in 0..20 {
                 let leader = cluster.leader().await;
                 move_leader_away(&cluster, leader).await;
             }
             stop.store(true, Ordering::Relaxed);
         };
-        let (responses, ()) = tokio::join!(join_all(polling), moving);
+        let (responses, ()) = tokio::join!(join_all(pollers), transfers);
         assert!(responses.iter().all(|count| *count > 20), "{responses:?}");
     })
     .await;
@@ -268,8 +268,8 @@ async fn a_busy_leader_is_not_mistaken_for_an_expired_lease() {
             ..Default::default()
         };
         let mut kv = follower.kv.clone();
-        let deleting = tokio::spawn(async move { kv.delete_range(delete).await });
-        while !deleting.is_finished() {
+        let deletion = tokio::spawn(async move { kv.delete_range(delete).await });
+        while !deletion.is_finished() {
             match renew(&follower, 1).await {
                 Ok(ttl) => assert_eq!(ttl, TTL, "the follower reports the lease as expired"),
                 Err(status) => assert_eq!(status.code(), tonic::Code::Unavailable, "{status}"),

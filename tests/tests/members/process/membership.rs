@@ -267,7 +267,7 @@ async fn a_cluster_of_another_version_is_not_joined() {
 /// As in etcd, adding a second voter returns before that member is started.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn a_second_voter_is_added_before_it_runs() {
+async fn a_second_voter_can_be_added_before_it_starts() {
     with_test_timeout(async {
         for binary in [Binary::Etcd, server_under_test()] {
             let mut cluster = Cluster::start(binary, 1).await;

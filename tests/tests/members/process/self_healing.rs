@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// would replace the files that a test is corrupting.
 const EARLY_PURGE_FLAGS: &[&str] = &["--snapshot-count=40", "--snapshot-catchup-entries=5"];
 /// Effectively disables the periodic hash check, which reads every key.
-const NO_HASHING: &str = "--corrupt-check-time=1h";
+const NO_HASH_CHECK: &str = "--corrupt-check-time=1h";
 /// A key that the background load never reads.
 const COLD_KEY: &str = "cold";
 const BLOCK_BYTES: usize = 4096;
@@ -81,7 +81,7 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     fs::write(path, bytes).unwrap();
 }
 
-fn flip(path: &Path, offset: usize) {
+fn flip_bit(path: &Path, offset: usize) {
     let file = fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset as u64).unwrap();
@@ -89,7 +89,7 @@ fn flip(path: &Path, offset: usize) {
 }
 
 fn flip_middle(path: &Path) {
-    flip(path, fs::metadata(path).unwrap().len() as usize / 2);
+    flip_bit(path, fs::metadata(path).unwrap().len() as usize / 2);
 }
 
 fn truncate(path: &Path) {
@@ -120,7 +120,7 @@ fn damage_tables(member: &Path, damage: fn(&Path)) {
 }
 
 fn corrupt_cold_value(directory: &Path) {
-    find_cold_value(directory).iter().for_each(|(path, offset)| flip(path, *offset));
+    find_cold_value(directory).iter().for_each(|(path, offset)| flip_bit(path, *offset));
 }
 
 fn zero_cold_value(directory: &Path) {
@@ -266,11 +266,11 @@ async fn a_damaged_log_heals() {
             ("zeroed block in an old segment", true, |member| zero_cold_value(&member.join("log"))),
             ("flipped bit in an old entry", true, |member| corrupt_cold_value(&member.join("log"))),
             ("flipped bit in the last entry", true, |member| {
-                flip(&newest_segment(member), log_end(member) - 1);
+                flip_bit(&newest_segment(member), log_end(member) - 1);
             }),
             ("zeroed last block", true, zero_last_block),
             ("file truncated", true, |member| truncate(&newest_segment(member))),
-            ("flipped bit in the header", true, |member| flip(&newest_segment(member), 8)),
+            ("flipped bit in the header", true, |member| flip_bit(&newest_segment(member), 8)),
             ("log deleted", true, |member| fs::remove_dir_all(member.join("log")).unwrap()),
         ];
         assert_cases_heal(cluster, cases).await;
@@ -287,7 +287,7 @@ async fn a_damaged_store_heals() {
             ("table file truncated", true, |member| damage_tables(member, truncate)),
             ("table file deleted", true, |member| damage_tables(member, remove)),
             ("flipped bit in MANIFEST", true, |member| {
-                flip(&database_file(member, "MANIFEST"), 20)
+                flip_bit(&database_file(member, "MANIFEST"), 20)
             }),
             ("MANIFEST deleted", true, |member| remove(&database_file(member, "MANIFEST"))),
             ("flipped bit in RocksDB's CURRENT", true, |member| {
@@ -307,7 +307,7 @@ async fn a_damaged_store_heals() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_replaces_undetected_corruption_on_a_lagging_member() {
     with_test_timeout(async {
-        let mut cluster = filled_cluster(&[EARLY_PURGE_FLAGS, &[NO_HASHING]].concat()).await;
+        let mut cluster = filled_cluster(&[EARLY_PURGE_FLAGS, &[NO_HASH_CHECK]].concat()).await;
         cluster.members[0].terminate().await;
         corrupt_cold_value(&cluster.members[0].data_dir().join("member/store"));
         let load = Load::start(cluster.endpoints()[1..].to_vec(), LoadOptions::default());
@@ -343,7 +343,7 @@ async fn damaged_metadata_heals_without_a_repair() {
             ("flipped bit in COMPLETE", false, |member| {
                 files(&member.join("snapshot"), "COMPLETE")
                     .iter()
-                    .for_each(|marker| flip(marker, 3));
+                    .for_each(|marker| flip_bit(marker, 3));
             }),
             ("store/CURRENT deleted", false, |member| remove(&member.join("store/CURRENT"))),
             ("health record truncated", false, |member| truncate(&member.join("health.json"))),
@@ -365,7 +365,7 @@ async fn a_member_with_the_memory_engine_heals() {
                 files(&member.join("snapshot"), "memory").iter().for_each(|file| flip_middle(file));
             }),
             // The vote is the first record after the segment header.
-            ("flipped bit in the vote", true, |member| flip(&newest_segment(member), 128 + 24)),
+            ("flipped bit in the vote", true, |member| flip_bit(&newest_segment(member), 128 + 24)),
             ("zeroed block in the log, later entries follow", true, |member| {
                 edit(&newest_segment(member), |bytes| bytes[512..1024].fill(0));
             }),
@@ -379,7 +379,7 @@ async fn a_member_with_the_memory_engine_heals() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_corruption_does_not_spread_through_snapshots() {
     with_test_timeout(async {
-        let mut cluster = filled_cluster(&[EARLY_PURGE_FLAGS, &[NO_HASHING]].concat()).await;
+        let mut cluster = filled_cluster(&[EARLY_PURGE_FLAGS, &[NO_HASH_CHECK]].concat()).await;
         let leader = cluster.leader().await;
         let data = cluster.members[leader].data_dir().to_owned();
         corrupt_cold_value(&data.join("member/snapshot"));
@@ -508,7 +508,7 @@ async fn a_member_exits_if_the_leader_lacks_a_committed_entry() {
 
 /// A member with an empty data directory cannot know that it has run before, but the leader does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_directory_is_refused_or_catches_up() {
+async fn a_member_with_an_empty_data_directory_exits_or_catches_up() {
     with_test_timeout(async {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
@@ -608,7 +608,7 @@ async fn a_corrupt_single_member_keeps_its_store_and_serves_intact_keys() {
             tables
                 .iter()
                 .filter(|(table, _)| table.exists())
-                .for_each(|(table, offset)| flip(table, *offset))
+                .for_each(|(table, offset)| flip_bit(table, *offset))
         };
         toggle();
         member.restart().await;
@@ -815,7 +815,7 @@ async fn a_persistently_failing_disk_is_reported() {
 #[ignore = "needs external tools"]
 async fn a_leader_whose_reads_fail_with_eio_heals() {
     with_test_timeout(async {
-        let cluster = filled_cluster(&[EARLY_PURGE_FLAGS, &[NO_HASHING]].concat()).await;
+        let cluster = filled_cluster(&[EARLY_PURGE_FLAGS, &[NO_HASH_CHECK]].concat()).await;
         let member = &cluster.members[cluster.leader().await];
         let tables = files(&member.data_dir().join("member/store"), ".sst");
         let mut strace = inject_eio(member, "pread64", &tables);

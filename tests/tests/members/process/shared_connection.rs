@@ -22,7 +22,7 @@ const VALUE_BYTES: usize = 100_000;
 /// The client's connection-level flow control window.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// How much of the 160 MB of list responses may arrive between the put and its watch event.
-const BYTES_BEFORE_THE_EVENT_MAX: usize = 20 << 20;
+const BYTES_BEFORE_EVENT_MAX: usize = 20 << 20;
 
 /// Calls a method. A streaming call stays open for further requests.
 async fn call(
@@ -112,7 +112,7 @@ async fn an_event_is_not_blocked_by_lists_on_its_connection() {
             read_chunk(&mut watch).await.unwrap();
             let before = read_bytes.load(Ordering::Relaxed) - bytes_at_put;
             assert!(
-                before < BYTES_BEFORE_THE_EVENT_MAX,
+                before < BYTES_BEFORE_EVENT_MAX,
                 "{}: {before} bytes of lists came before the event",
                 binary.name()
             );

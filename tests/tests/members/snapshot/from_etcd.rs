@@ -28,7 +28,7 @@ async fn our_member_starts_from_a_directory_that_etcdutl_restored() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let etcd = filled_etcd().await;
-        let expected = StoreSummary::of(&etcd.client()).await;
+        let expected = StoreSummary::fetch(&etcd.client()).await;
         let file = dir.path("etcd.db");
         save(&etcd, &file);
         for engine in ENGINES {
@@ -36,16 +36,16 @@ async fn our_member_starts_from_a_directory_that_etcdutl_restored() {
             let data = dir.path(engine);
             restore(&tool("etcdutl"), &file, &builder, &data, &[]);
             let mut ours = metastore_on(builder, &data, engine).start().await;
-            assert_eq!(StoreSummary::of(&ours.client()).await, expected, "{engine}");
+            assert_eq!(StoreSummary::fetch(&ours.client()).await, expected, "{engine}");
             assert!(data.join("member/etcd-snap/db").is_file(), "{engine}");
             assert!(!data.join("member/snap/db").is_file(), "{engine}");
 
             let revision = ours.client().put("after", "restore").await.unwrap();
             assert_eq!(revision, expected.revision + 1);
-            let after = StoreSummary::of(&ours.client()).await;
+            let after = StoreSummary::fetch(&ours.client()).await;
             ours.kill();
             ours.restart().await;
-            assert_eq!(StoreSummary::of(&ours.client()).await, after, "{engine}");
+            assert_eq!(StoreSummary::fetch(&ours.client()).await, after, "{engine}");
             ours.assert_log_is_clean();
         }
     })
@@ -58,7 +58,7 @@ async fn a_separate_wal_directory_is_imported_too() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let etcd = filled_etcd().await;
-        let expected = StoreSummary::of(&etcd.client()).await;
+        let expected = StoreSummary::fetch(&etcd.client()).await;
         let file = dir.path("etcd.db");
         save(&etcd, &file);
         let builder = MemberBuilder::new(Binary::MetaStore);
@@ -66,10 +66,10 @@ async fn a_separate_wal_directory_is_imported_too() {
         let wal_dir = format!("--wal-dir={}", text(&log));
         restore(&tool("etcdutl"), &file, &builder, &data, &[&wal_dir]);
         let mut ours = metastore_on(builder, &data, "rocksdb").flag(wal_dir).start().await;
-        assert_eq!(StoreSummary::of(&ours.client()).await, expected);
+        assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
         ours.kill();
         ours.restart().await;
-        assert_eq!(StoreSummary::of(&ours.client()).await, expected);
+        assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
     })
     .await;
 }
@@ -80,7 +80,7 @@ async fn three_members_start_from_one_snapshot() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let etcd = filled_etcd().await;
-        let expected = StoreSummary::of(&etcd.client()).await;
+        let expected = StoreSummary::fetch(&etcd.client()).await;
         let file = dir.path("etcd.db");
         save(&etcd, &file);
 
@@ -108,20 +108,20 @@ async fn three_members_start_from_one_snapshot() {
             member.ready().await;
         }
         for member in &members {
-            assert_eq!(StoreSummary::of(&member.client()).await, expected);
+            assert_eq!(StoreSummary::fetch(&member.client()).await, expected);
         }
         let revision = members[0].client().put("after", "restore").await.unwrap();
         assert_eq!(revision, expected.revision + 1);
         members[1].kill();
         members[0].client().put("after", "two members").await.unwrap();
         members[1].restart().await;
-        let after = StoreSummary::of(&members[0].client()).await;
+        let after = StoreSummary::fetch(&members[0].client()).await;
         for member in &members {
             let client = member.client();
             let after = &after;
             eventually("the digests match", Duration::from_secs(30), || async {
-                let digest = StoreSummary::of(&client).await;
-                if digest == *after { Ok(()) } else { Err(format!("{digest:?}")) }
+                let summary = StoreSummary::fetch(&client).await;
+                if summary == *after { Ok(()) } else { Err(format!("{summary:?}")) }
             })
             .await;
         }
@@ -139,13 +139,13 @@ async fn a_killed_etcd_member_restarts_as_metastore() {
             for number in 0..20 {
                 etcd.client().put(format!("late/{number}"), "value").await.unwrap();
             }
-            let expected = StoreSummary::of(&etcd.client()).await;
+            let expected = StoreSummary::fetch(&etcd.client()).await;
             let etcd_header = etcd.client().status().await.unwrap().header.unwrap();
             etcd.kill();
             let builder = etcd.builder().clone();
             let data = etcd.data_dir().to_owned();
             let ours = metastore_on(builder, &data, engine).start().await;
-            assert_eq!(StoreSummary::of(&ours.client()).await, expected, "{engine}");
+            assert_eq!(StoreSummary::fetch(&ours.client()).await, expected, "{engine}");
             let header = ours.client().status().await.unwrap().header.unwrap();
             assert_eq!(header.member_id, etcd_header.member_id);
             assert_eq!(header.cluster_id, etcd_header.cluster_id);
@@ -162,7 +162,7 @@ async fn an_interrupted_import_is_retried() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let etcd = filled_etcd().await;
-        let expected = StoreSummary::of(&etcd.client()).await;
+        let expected = StoreSummary::fetch(&etcd.client()).await;
         let file = dir.path("etcd.db");
         save(&etcd, &file);
         let builder = MemberBuilder::new(Binary::MetaStore);
@@ -174,14 +174,14 @@ async fn an_interrupted_import_is_retried() {
         }
         std::fs::write(data.join("member/store/0/CURRENT"), "half").unwrap();
         let mut ours = metastore_on(builder, &data, "rocksdb").start().await;
-        assert_eq!(StoreSummary::of(&ours.client()).await, expected);
+        assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
         // A crash right after writing identity.json leaves etcd's files in their old place.
         ours.kill();
         std::fs::create_dir(data.join("member/importing")).unwrap();
         std::fs::remove_dir_all(data.join("member/snap")).unwrap();
         std::fs::rename(data.join("member/etcd-snap"), data.join("member/snap")).unwrap();
         ours.restart().await;
-        assert_eq!(StoreSummary::of(&ours.client()).await, expected);
+        assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
         assert!(data.join("member/etcd-snap/db").is_file());
     })
     .await;
@@ -216,7 +216,7 @@ async fn migrate_copies_a_stopped_etcd_member() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let mut etcd = filled_etcd().await;
-        let expected = StoreSummary::of(&etcd.client()).await;
+        let expected = StoreSummary::fetch(&etcd.client()).await;
         etcd.terminate().await;
         let inspected = run(&metastoreutl(), &["inspect", text(etcd.data_dir())]);
         let inspected: serde_json::Value = serde_json::from_str(&inspected).unwrap();
@@ -229,11 +229,11 @@ async fn migrate_copies_a_stopped_etcd_member() {
             &["migrate", "--from-etcd", text(etcd.data_dir()), "--data-dir", text(&data)],
         );
         let ours = metastore_on(etcd.builder().clone(), &data, "rocksdb").start().await;
-        assert_eq!(StoreSummary::of(&ours.client()).await, expected);
+        assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
         drop(ours);
         // The source is unchanged.
         etcd.restart().await;
-        assert_eq!(StoreSummary::of(&etcd.client()).await, expected);
+        assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected);
         let again = try_run(
             &metastoreutl(),
             &["migrate", "--from-etcd", text(etcd.data_dir()), "--data-dir", text(&data)],
@@ -255,7 +255,7 @@ async fn a_killed_etcd_cluster_restarts_as_metastore() {
             let key = format!("late/{number}");
             member.client().put(key, "acknowledged").await.unwrap();
         }
-        let expected = StoreSummary::of(&etcd.members[0].client()).await;
+        let expected = StoreSummary::fetch(&etcd.members[0].client()).await;
         for member in &mut etcd.members {
             member.kill();
         }
@@ -274,11 +274,11 @@ async fn a_killed_etcd_cluster_restarts_as_metastore() {
             let client = member.client();
             let expected = &expected;
             eventually("the member has caught up", Duration::from_secs(30), || async {
-                let digest = StoreSummary::of(&client).await;
-                if digest == *expected {
+                let summary = StoreSummary::fetch(&client).await;
+                if summary == *expected {
                     Ok(())
                 } else {
-                    Err(format!("{digest:?}, expected {expected:?}"))
+                    Err(format!("{summary:?}, expected {expected:?}"))
                 }
             })
             .await;

@@ -139,7 +139,7 @@ async fn importing_an_etcd_snapshot_uses_little_memory() {
                 .await;
             fill(&etcd.client(), bytes).await;
             save(&etcd, &file);
-            StoreSummary::of(&etcd.client()).await
+            StoreSummary::fetch(&etcd.client()).await
         };
         assert!(file.metadata().unwrap().len() > bytes as u64);
 
@@ -151,12 +151,12 @@ async fn importing_an_etcd_snapshot_uses_little_memory() {
         let memory = MemorySampler::start(ours.process_id().expect("the member is running"));
         ours.ready().await;
         let duration = started.elapsed();
-        let digest = StoreSummary::of(&ours.client()).await;
+        let summary = StoreSummary::fetch(&ours.client()).await;
         let peak = memory.finish();
         println!(
             "a member imported {bytes} bytes in {duration:?}, with a peak of {peak} bytes of memory"
         );
-        assert_eq!(digest, expected);
+        assert_eq!(summary, expected);
         assert!(peak < IMPORT_BYTES_MAX, "the member took {peak} bytes of memory");
         drop(ours);
 
@@ -164,7 +164,7 @@ async fn importing_an_etcd_snapshot_uses_little_memory() {
         let data = dir.path("by-metastoreutl");
         let peer = builder.peer_url();
         let started = std::time::Instant::now();
-        let mut restoring = std::process::Command::new(metastoreutl())
+        let mut child = std::process::Command::new(metastoreutl())
             .args(["snapshot", "restore", text(&file)])
             .arg(format!("--data-dir={}", text(&data)))
             .arg("--name=default")
@@ -174,8 +174,8 @@ async fn importing_an_etcd_snapshot_uses_little_memory() {
             .stderr(std::process::Stdio::null())
             .spawn()
             .unwrap();
-        let memory = MemorySampler::start(restoring.id());
-        let status = tokio::task::spawn_blocking(move || restoring.wait()).await.unwrap().unwrap();
+        let memory = MemorySampler::start(child.id());
+        let status = tokio::task::spawn_blocking(move || child.wait()).await.unwrap().unwrap();
         let duration = started.elapsed();
         let peak = memory.finish();
         println!(
@@ -184,7 +184,7 @@ async fn importing_an_etcd_snapshot_uses_little_memory() {
         assert!(status.success());
         assert!(peak < IMPORT_BYTES_MAX, "metastoreutl took {peak} bytes of memory");
         let ours = builder.data_dir(&data).start().await;
-        assert_eq!(StoreSummary::of(&ours.client()).await, expected);
+        assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
     })
     .await;
 }

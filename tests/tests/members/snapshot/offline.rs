@@ -17,7 +17,7 @@ async fn status_and_hash_output_matches_etcdutl() {
         let dir = TestDir::new();
         let ours = start_metastore("rocksdb").await;
         contents::fill(&ours.client()).await;
-        let expected = StoreSummary::of(&ours.client()).await;
+        let expected = StoreSummary::fetch(&ours.client()).await;
         let file = dir.path("ours.db");
         save(&ours, &file);
         for format in ["simple", "json", "table", "fields"] {
@@ -61,7 +61,7 @@ async fn bump_revision_matches_etcdutl() {
         let dir = TestDir::new();
         let ours = start_metastore("rocksdb").await;
         contents::fill(&ours.client()).await;
-        let before = StoreSummary::of(&ours.client()).await;
+        let before = StoreSummary::fetch(&ours.client()).await;
         let file = dir.path("ours.db");
         save(&ours, &file);
         let bump = ["--bump-revision=1000", "--mark-compacted"];
@@ -70,7 +70,7 @@ async fn bump_revision_matches_etcdutl() {
         let data = dir.path("etcd");
         restore(&tool("etcdutl"), &file, &builder, &data, &bump);
         let etcd = builder.data_dir(&data).start().await;
-        let expected = StoreSummary::of(&etcd.client()).await;
+        let expected = StoreSummary::fetch(&etcd.client()).await;
         assert_eq!(expected.revision, before.revision + 1000);
         for engine in ENGINES {
             let builder = MemberBuilder::new(Binary::MetaStore).flag(format!("--engine={engine}"));
@@ -79,10 +79,10 @@ async fn bump_revision_matches_etcdutl() {
             let flags = [bump[0], bump[1], &engine_flag];
             restore(&metastoreutl(), &file, &builder, &data, &flags);
             let mut restored = builder.data_dir(&data).start().await;
-            assert_eq!(StoreSummary::of(&restored.client()).await, expected, "{engine}");
+            assert_eq!(StoreSummary::fetch(&restored.client()).await, expected, "{engine}");
             restored.kill();
             restored.restart().await;
-            assert_eq!(StoreSummary::of(&restored.client()).await, expected, "{engine}");
+            assert_eq!(StoreSummary::fetch(&restored.client()).await, expected, "{engine}");
         }
         let bump_only =
             try_run(&metastoreutl(), &["snapshot", "restore", text(&file), "--bump-revision=1"]);
@@ -99,7 +99,7 @@ async fn etcd_starts_from_a_directory_created_by_metastoreutl() {
         let dir = TestDir::new();
         let ours = start_metastore("memory").await;
         contents::fill(&ours.client()).await;
-        let expected = StoreSummary::of(&ours.client()).await;
+        let expected = StoreSummary::fetch(&ours.client()).await;
         let file = dir.path("ours.db");
         save(&ours, &file);
         let builder = MemberBuilder::new(Binary::Etcd);
@@ -118,12 +118,12 @@ async fn etcd_starts_from_a_directory_created_by_metastoreutl() {
             ],
         );
         let mut etcd = builder.data_dir(&data).start().await;
-        assert_eq!(StoreSummary::of(&etcd.client()).await, expected);
+        assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected);
         etcd.client().put("after", "migration").await.unwrap();
-        let after = StoreSummary::of(&etcd.client()).await;
+        let after = StoreSummary::fetch(&etcd.client()).await;
         etcd.kill();
         etcd.restart().await;
-        assert_eq!(StoreSummary::of(&etcd.client()).await, after);
+        assert_eq!(StoreSummary::fetch(&etcd.client()).await, after);
     })
     .await;
 }
@@ -337,7 +337,7 @@ async fn a_directory_is_defragmented_offline() {
                 physical: true,
             };
             client.kv.clone().compact(compact).await.unwrap();
-            let expected = StoreSummary::of(&client).await;
+            let expected = StoreSummary::fetch(&client).await;
             let data = member.data_dir().to_owned();
             let arguments = ["defrag", "--data-dir", text(&data)];
             assert!(
@@ -355,7 +355,7 @@ async fn a_directory_is_defragmented_offline() {
                 assert!(after < 500_000, "{engine}: {before} bytes, then {after}");
             }
             member.restart().await;
-            assert_eq!(StoreSummary::of(&member.client()).await, expected, "{engine}");
+            assert_eq!(StoreSummary::fetch(&member.client()).await, expected, "{engine}");
         }
         let nowhere = ["defrag", "--data-dir", "/nowhere"];
         assert!(!try_run(&metastoreutl(), &nowhere).success);

@@ -36,7 +36,7 @@ struct ListedMember {
     is_learner: bool,
 }
 
-fn port_of(urls: &[String]) -> u16 {
+fn first_port(urls: &[String]) -> u16 {
     let url = urls.first().expect("a member has a URL");
     let (_, port) = url.rsplit_once(':').expect("the URL has a port");
     port.parse().expect("a numeric port")
@@ -85,7 +85,7 @@ impl Fixture {
 
     /// Starts MetaStore on one member's directory.
     fn spawn(&self, member: &ListedMember) -> Member {
-        let ports = (port_of(&member.client_urls), port_of(&member.peer_urls));
+        let ports = (first_port(&member.client_urls), first_port(&member.peer_urls));
         MemberBuilder::new(Binary::MetaStore)
             .name(&member.name)
             .ports(ports.0, ports.1)

@@ -33,7 +33,7 @@ impl Etcdctl<'_> {
     }
 }
 
-fn make_users(member: &Member) {
+fn set_up_auth(member: &Member) {
     let etcdctl = Etcdctl { member, user: None };
     for command in [
         &["put", "b", "readable"][..],
@@ -89,7 +89,7 @@ async fn users_and_roles_survive_migration_from_and_to_etcd() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let etcd = Member::start(Binary::Etcd).await;
-        make_users(&etcd);
+        set_up_auth(&etcd);
         let expected = describe_auth(&etcd);
         let file = dir.path("etcd.db");
         save(&etcd, &file);
@@ -118,7 +118,7 @@ async fn a_restore_can_disable_auth() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let before = Member::start(Binary::MetaStore).await;
-        make_users(&before);
+        set_up_auth(&before);
         let file = dir.path("backup.db");
         save(&before, &file);
         let builder = MemberBuilder::new(Binary::MetaStore);
@@ -144,7 +144,7 @@ async fn a_restore_can_reset_the_root_password() {
         for has_users in [true, false] {
             let before = Member::start(Binary::MetaStore).await;
             if has_users {
-                make_users(&before);
+                set_up_auth(&before);
             }
             let file = dir.path(&format!("backup-{has_users}.db"));
             save(&before, &file);
@@ -169,7 +169,7 @@ async fn a_restore_can_reset_the_root_password() {
 async fn users_are_imported_from_the_wal_of_a_killed_etcd() {
     with_test_timeout(async {
         let mut etcd = Member::start(Binary::Etcd).await;
-        make_users(&etcd);
+        set_up_auth(&etcd);
         let expected = describe_auth(&etcd);
         etcd.kill();
         let data = etcd.data_dir().to_owned();

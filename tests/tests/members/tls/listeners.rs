@@ -13,7 +13,7 @@ use super::{Certificates, TIMEOUT, assert_ok, combined_output, etcdctl, http_get
 
 #[tokio::test]
 #[ignore = "needs external tools"]
-async fn one_address_serves_tls_and_plain_text() {
+async fn one_address_serves_tls_and_plaintext() {
     let certificates = Certificates::new();
     let builder = certificates.member();
     let address = builder.client_address();

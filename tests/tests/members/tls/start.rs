@@ -7,7 +7,7 @@ use metastore_tests::certificates::{TestCa, request};
 use super::Certificates;
 
 #[tokio::test]
-async fn invalid_tls_files_fail_the_start_with_the_reason() {
+async fn invalid_tls_files_fail_startup_with_a_clear_error() {
     let certificates = Certificates::new();
     let dir = certificates.path();
     let other = TestCa::new("other").issue(dir, "other", request("other"));
@@ -135,7 +135,7 @@ async fn auto_tls_certificates_survive_a_restart() {
 }
 
 #[tokio::test]
-async fn suites_and_versions_can_be_restricted() {
+async fn cipher_suites_and_tls_versions_can_be_restricted() {
     let certificates = Certificates::new();
     let member = certificates
         .member()
