@@ -391,7 +391,7 @@ fn every_channel_of_the_server_is_bounded() {
     );
 }
 
-/// Describes each line of production code that contains a forbidden text.
+/// Describes each line of production code that contains a forbidden string.
 fn find_forbidden(files: &[PathBuf], forbidden: &[&str]) -> Vec<String> {
     let mut problems = Vec::new();
     for path in files {
@@ -478,15 +478,9 @@ fn every_crate_has_documentation() {
 #[test]
 fn no_todo_markers_are_left_in_the_sources() {
     // Assembled from parts, so that this file does not match itself.
-    let forbidden: Vec<String> = ["todo", "unimplemented", "dbg"]
-        .iter()
-        .map(|name| format!("{name}!("))
-        .chain(
-            ["FIX", "XX"]
-                .iter()
-                .map(|half| format!("{half}{}", if *half == "FIX" { "ME" } else { "X" })),
-        )
-        .collect();
+    let forbidden =
+        [["todo", "!("], ["unimplemented", "!("], ["dbg", "!("], ["FIX", "ME"], ["XX", "X"]]
+            .map(|parts| parts.concat());
     let mut problems = Vec::new();
     for path in files_with_extension("", "rs") {
         if path.components().any(|part| part.as_os_str() == "generated") {

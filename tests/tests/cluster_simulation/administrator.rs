@@ -103,7 +103,7 @@ impl Administrator {
                 }
             }
             6..8 => self.remove(target).await,
-            // Make the newest voter the leader, so that it has to send a snapshot that it installed and did not build.
+            // Make the newest voter the leader, so that it has to forward a snapshot that it received.
             8 => self.move_leader(voters.last().copied().unwrap_or(target)).await,
             _ => self.move_leader(target).await,
         }
@@ -131,7 +131,7 @@ impl Administrator {
         }
     }
 
-    /// Picks a member to call. While faults are injected, it may pick a process that never joined the cluster.
+    /// Picks a member to call. During fault injection, this may be a process that never joined the cluster.
     fn endpoint(&mut self) -> Endpoint {
         let is_healed = self.shared.changes.stop.load(Ordering::Relaxed);
         let healthy = self.members.iter().filter(|_| is_healed);
@@ -184,7 +184,7 @@ impl Administrator {
         self.change(Change::Remove(id), &[EtcdError::MemberNotFound]).await;
     }
 
-    /// Sends a membership change to one member. `duplicate_errors` are the errors that only a repeated request may get, so
+    /// Sends a membership change to one member. Only a repeated request may get one of `duplicate_errors`, so
     /// the simulation fails if the first request for a change gets one.
     async fn change(&mut self, change: Change, duplicate_errors: &[EtcdError]) {
         let is_first = !self.requested.contains(&change);

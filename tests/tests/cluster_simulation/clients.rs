@@ -196,7 +196,7 @@ struct Client {
     shared: Arc<Shared>,
     id: u32,
     random: StdRng,
-    /// Observed mod revisions, for compare-and-swap.
+    /// The last observed mod revision of each key, for compare-and-swap.
     mod_revisions: HashMap<String, i64>,
     /// The member that served the last request.
     last_endpoint: Option<Endpoint>,

@@ -15,8 +15,7 @@ use crate::{
     Event, FAULTS, PROGRESS_WRITES, SETTLING_TICKS, SLOW_DISKS, Simulation, SimulationPlan,
 };
 
-/// How often one member may be damaged per run. The server limits how often a member repairs its storage, and further
-/// damage would exceed that limit.
+/// How many times one member may be damaged per run. More would exceed the server's limit on storage repairs.
 const DAMAGES_MAX: usize = 2;
 const BLOCK_BYTES: usize = 512;
 
@@ -70,7 +69,7 @@ fn flip_bit(directory: &Path, name: &str, salt: usize) {
     }
 }
 
-/// The files of a member at an earlier time.
+/// A copy of a member's files, for simulating a restore from a stale backup.
 struct Backup {
     log: Vec<(PathBuf, Vec<u8>)>,
     store: crate::store_disk::Contents,

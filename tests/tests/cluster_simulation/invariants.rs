@@ -22,7 +22,7 @@ pub(crate) struct Invariants {
     pub(crate) new_votes: Mutex<Vec<u64>>,
     /// The leader of each term.
     leaders: Mutex<BTreeMap<u64, u64>>,
-    /// Term and command, by index.
+    /// The term and command applied at each log index.
     applied: Mutex<BTreeMap<u64, (u64, Bytes)>>,
 }
 
@@ -34,10 +34,7 @@ impl Invariants {
         let mut damaged = self.terms_after_damage.lock();
         let before =
             damaged.get_mut(&member).map_or(*highest, |last| std::mem::replace(last, term));
-        assert!(
-            before <= term,
-            "member {member} had written a vote in term {before}, and is in term {term}"
-        );
+        assert!(before <= term, "member {member} went back from term {before} to term {term}");
         if *highest < term {
             *highest = term;
             self.new_votes.lock().push(member);

@@ -50,7 +50,7 @@ impl LeaseExpiries {
         let (now, promised_expiries) = (self.now(), self.promised_expiries.lock());
         let promised = promised_expiries.get(&id).copied().unwrap_or_default();
         (now < promised)
-            .then(|| format!("lease {id} is unknown at {now} but was promised until {promised}"))
+            .then(|| format!("lease {id} not found at {now} but was promised until {promised}"))
     }
 
     /// Checks that no lease expired before its promised time.

@@ -1,8 +1,8 @@
 //! Deterministic simulation of a whole cluster, in one process and in virtual time.
 //!
-//! Each seed picks network and disk conditions: latency, packet loss, bandwidth and sync time. On top of that come
-//! partitions, crashes, power failures, pauses and membership changes. Clients must notice nothing but higher latency: their
-//! histories must be linearizable, their watches complete, and their leases must not expire early.
+//! Each seed picks network and disk conditions: latency, packet loss, bandwidth and sync time. It then injects
+//! partitions, crashes, power failures, pauses and membership changes. Client histories must stay linearizable, watches
+//! must miss no event, and leases must not expire early.
 //!
 //! Members run the server's real code. Disks, network and clocks are simulated, and clients bypass gRPC and call a
 //! member's functions directly. Each member has its own runtime, so that it can be killed or paused at any time.
@@ -138,7 +138,7 @@ pub(crate) struct SimulationPlan {
     pub(crate) final_additions: u64,
     /// Whether logs acknowledge writes without syncing them.
     pub(crate) skips_sync: bool,
-    /// With `None`, the seed picks the conditions.
+    /// Network and disk conditions. If `None`, they are chosen at random.
     pub(crate) conditions: Option<Conditions>,
 }
 
@@ -190,7 +190,7 @@ struct Simulation {
     upgrades: u64,
     /// Members whose storage may be corrupted, listed once per remaining injection.
     corruption_targets: Vec<u64>,
-    /// Faults injected or healed so far.
+    /// Number of fault, recovery and lifecycle events logged so far.
     faults: u64,
 }
 
@@ -285,7 +285,7 @@ impl Simulation {
         }
     }
 
-    /// Starts new members, and stops those that know they were removed.
+    /// Starts new members, and stops those that have been notified of their removal.
     fn apply_membership_changes(&mut self) {
         let pending_starts = std::mem::take(&mut *self.shared.changes.pending_starts.lock());
         for (id, initial_cluster) in pending_starts {
@@ -325,7 +325,7 @@ impl Simulation {
                 self.handle_event(Event::Crash { member: id, kind: Crash::Killed });
             }
             self.upgrades += 1;
-            self.record(format!("{id} stopped at a new command, and is upgraded"));
+            self.record(format!("{id} exited on a command from a newer version, and was upgraded"));
         }
     }
 
@@ -483,7 +483,7 @@ impl Simulation {
             }
             3 => {
                 let other = up[self.random.random_range(0..up.len())];
-                self.record(format!("cut {id} -> {other}"));
+                self.record(format!("partition {id} -> {other}"));
                 self.partition(vec![(id, other)]);
             }
             4 => self.crash_member(id),
@@ -556,7 +556,7 @@ impl Simulation {
         // Power usually fails mid-write, so the process sees I/O errors before it dies.
         let operations = self.random.random_range(1..=6);
         self.members[&id].disk.lose_power_at_operation(operations);
-        self.record(format!("power of {id} fails in {operations} disk operations"));
+        self.record(format!("{id} will lose power after {operations} disk operations"));
         self.schedule(1, 40, Event::Crash { member: id, kind: Crash::PowerLost });
     }
 
@@ -582,8 +582,7 @@ impl Simulation {
         run: fn(Arc<Server>) -> BoxFuture<'static, T>,
     ) -> Result<Vec<T>, String> {
         let replies: Vec<_> = members.iter().map(|id| self.spawn_on(*id, run)).collect();
-        let replies = replies.into_iter();
-        replies.map(|reply| self.wait_for(reply)).collect()
+        replies.into_iter().map(|reply| self.wait_for(reply)).collect()
     }
 
     /// Spawns a closure on a member. A member that is down never responds.
@@ -853,7 +852,7 @@ impl Simulation {
                 MemberChange::ForceSingle(_) => false,
             };
             if !done {
-                return Err(format!("{change:?} is lost: {member_list:?}"));
+                return Err(format!("acknowledged change {change:?} was lost: {member_list:?}"));
             }
         }
         Ok(member_list.removed.clone())
@@ -893,7 +892,7 @@ impl Simulation {
         let revocations = std::mem::take(&mut *self.shared.revocations.lock());
         for (key, revision) in &revocations {
             if let Some(late) = events.iter().find(|e| e.key == *key && e.revision > *revision) {
-                return Err(format!("{late:?} follows the revocation at revision {revision}"));
+                return Err(format!("{late:?} came after the revocation at revision {revision}"));
             }
         }
         let summary = format!(
@@ -1088,7 +1087,7 @@ fn explore() {
     let duration = variable("DURATION").map(|text| {
         let nanoseconds =
             metastore_proto::parse_duration(&text).ok().and_then(|n| n.try_into().ok());
-        Duration::from_nanos(nanoseconds.expect("DURATION is a time such as 90s or 30m"))
+        Duration::from_nanos(nanoseconds.expect("DURATION is a duration such as 90s or 30m"))
     });
     let (count, duration) = match (number("SEED"), number("SEEDS"), duration) {
         (None, None, None) => (u64::MAX, DEFAULT_DURATION),
@@ -1247,7 +1246,7 @@ fn learner(id: u64) -> MemberRecord {
     MemberRecord { id, is_learner: true, peer_urls: vec![peer_url(id)], ..MemberRecord::default() }
 }
 
-/// Proves that the simulation can fail, using a log that does not sync. `make planted-bugs` tries more bugs.
+/// Checks that the simulation detects a Raft log that skips fsync. `make planted-bugs` tries more bugs.
 #[test]
 fn simulation_detects_missing_log_fsync() {
     let first = metastore_tests::seed();

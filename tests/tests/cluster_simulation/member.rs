@@ -63,7 +63,7 @@ const DISK_DELAY_MAX: u64 = 3;
 /// Maximum latency of the watch hub, in milliseconds.
 const HUB_DELAY_MAX: u64 = 3;
 
-/// A runtime in virtual time that is driven from outside.
+/// A runtime with a paused clock, which the simulation advances.
 pub(crate) struct VirtualTimeRuntime {
     pub(crate) runtime: Runtime,
     start: Instant,
@@ -325,7 +325,7 @@ fn config(directory: &Path, engine: &str, snapshot_entries: u64) -> Config {
     ];
     match Config::from_process(arguments.map(OsString::from), []) {
         Ok(Parsed::Start { config, .. }) => *config,
-        other => panic!("a member does not start with {other:?}"),
+        other => panic!("invalid member configuration: {other:?}"),
     }
 }
 

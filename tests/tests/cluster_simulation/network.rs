@@ -127,7 +127,7 @@ impl Network {
         self.state.lock().partitions.insert((from, to));
     }
 
-    /// Heals a partition. With `reset`, the connections between the two are reset.
+    /// Heals a partition. With `reset`, also resets the connections between the two members.
     pub(crate) fn heal(&self, from: u64, to: u64, reset: bool) {
         let mut state = self.state.lock();
         state.partitions.remove(&(from, to));

@@ -1,4 +1,4 @@
-//! A state machine wrapper that records what the checks need.
+//! A state machine wrapper that records applied entries, lease expiries and snapshots for the checks.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -21,7 +21,7 @@ use crate::version::Version;
 const PLACEHOLDER_FILE: &str = "reference";
 const PLACEHOLDER_BYTES: usize = 60_000;
 
-/// Counts of snapshots over all members of a simulation.
+/// Snapshot counts across all members of a simulation.
 #[derive(Default)]
 pub(crate) struct SnapshotCounts {
     pub(crate) installed: AtomicU64,

@@ -24,7 +24,7 @@ use crate::clients::{Shared, invoke, read, root};
 const GUEST: &str = "guest";
 /// The guest's client ID in the history.
 const GUEST_CLIENT: u32 = 100;
-/// Concurrent requests by the guest.
+/// Number of concurrent requests that the guest sends in each permission state.
 const PROBES: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 

@@ -23,7 +23,7 @@ use tracing_subscriber::fmt::format::Writer;
 
 /// The environment variable that passes the seed to the child process.
 const CHILD_SEED: &str = "METASTORE_SIMULATION_SEED";
-/// Real time after which a run counts as stuck in a loop. A run takes seconds.
+/// Wall-clock timeout that detects a hung run. A normal run takes seconds.
 const RUN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// Runs one seed. Returns a summary, or the violation.
@@ -92,7 +92,7 @@ pub(crate) fn run_all(
 fn test_name_or_run_scenario(scenario: Scenario) -> String {
     match env::var(CHILD_SEED) {
         Ok(seed) => run_in_process(seed.parse().unwrap(), scenario),
-        Err(_) => thread::current().name().expect("a test's thread has its name").to_owned(),
+        Err(_) => thread::current().name().expect("test threads are named").to_owned(),
     }
 }
 

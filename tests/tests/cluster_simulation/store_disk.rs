@@ -1,5 +1,5 @@
-//! The disk under a member's engine and snapshots. The files are real, but only synced data is sure to survive a power
-//! failure.
+//! The simulated disk for a member's engine and snapshots. The files are real, but only synced data is sure to survive
+//! a power failure.
 //!
 //! Syncs are tracked by interposing libc's `fsync`, so neither the server nor the engines know about the simulation.
 
@@ -89,7 +89,7 @@ pub(crate) struct StoreDisk {
 }
 
 impl StoreDisk {
-    /// A disk in `parent` with an empty data directory.
+    /// Creates a disk in `parent` with an empty data directory.
     pub(crate) fn new(parent: PathBuf) -> io::Result<Self> {
         let disk = Self { parent, generation: 0 };
         fs::create_dir_all(disk.directory().join("member"))?;
@@ -150,7 +150,7 @@ impl StoreDisk {
     }
 }
 
-/// Recreates a directory tree. Anything never synced is empty.
+/// Recreates a directory tree. Files and directories that were never synced come back empty.
 fn write(contents: &Contents, directory: Inode, path: &Path) -> io::Result<()> {
     fs::create_dir(path)?;
     for entry in contents.directories.get(&directory).into_iter().flatten() {

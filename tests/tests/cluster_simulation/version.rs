@@ -25,7 +25,7 @@ pub(crate) fn new_command() -> Bytes {
 #[derive(Default)]
 pub(crate) struct Version {
     pub(crate) is_newer: AtomicBool,
-    /// The member has stopped with an error that requires an upgrade.
+    /// Set when the member exits with an error that requires an upgrade.
     pub(crate) needs_upgrade: AtomicBool,
 }
 

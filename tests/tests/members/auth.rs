@@ -439,8 +439,8 @@ async fn a_snapshot_transfers_the_users() {
         assert_eq!(first.run(&format!("root: put b{number} v")).await, "ok");
     }
     cluster.members[lagging].restart().await;
-    let mut session = Session::new(&cluster.members[lagging].endpoint());
-    let response = eventually("the member has caught up", TIMEOUT, || {
+    let session = Session::new(&cluster.members[lagging].endpoint());
+    let mut session = eventually("the member has caught up", TIMEOUT, || {
         let mut session = session.clone();
         async move {
             match session.run("none: login carol carolpw").await.as_str() {
@@ -450,7 +450,6 @@ async fn a_snapshot_transfers_the_users() {
         }
     })
     .await;
-    session = response;
     assert_eq!(session.run("carol: get r1").await, "ok [r1=v] 1");
     assert_eq!(
         session.run("none: login alice alicepw").await,

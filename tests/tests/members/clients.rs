@@ -1,4 +1,4 @@
-//! etcd's own clients. etcdctl's output is compared, command by command, with its output against real etcd. A Go
+//! Tests with etcd's own clients. Each etcdctl command must print the same for MetaStore as for etcd. A Go
 //! clientv3 program runs against one and three members.
 //!
 //! `METASTORE_TEST_SUBJECT=etcd` compares etcd with etcd.
@@ -702,7 +702,7 @@ async fn clientv3_works_against_three_members() {
 async fn other_client_libraries_work() {
     let member = Member::start(server_under_test()).await;
     let address = member.endpoint().replace("http://", "");
-    let binaries = [
+    let scripts = [
         ("run-python", "smoke_aetcd.py"),
         ("run-python", "smoke_etcd3.py"),
         ("run-python", "smoke_etcd3gw.py"),
@@ -711,13 +711,13 @@ async fn other_client_libraries_work() {
         ("run-java", "Smoke"),
     ];
     let mut failures = String::new();
-    for (runner, binary) in binaries {
+    for (runner, script) in scripts {
         let mut command = Command::new(client_runner(runner));
-        command.args([binary, &address]);
+        command.args([script, &address]);
         let output =
             tokio::task::spawn_blocking(move || run(command, "", GO_TIMEOUT)).await.unwrap();
         if !output.starts_with("ok\n") {
-            let _ = writeln!(failures, "{runner} {binary}: {output}");
+            let _ = writeln!(failures, "{runner} {script}: {output}");
         }
     }
     assert!(failures.is_empty(), "{failures}");

@@ -1,4 +1,4 @@
-//! Gives invalid settings to MetaStore's option parser and to real etcd, and compares the error text and exit status.
+//! Passes invalid settings to MetaStore's option parser and to real etcd, and compares the error text and exit status.
 //!
 //! Only settings that both reject are compared, so etcd always exits instead of starting.
 
@@ -46,9 +46,9 @@ impl Case<'_> {
             Err(error) => error,
             Ok(Parsed::Start { config, .. }) => match config.initial_cluster() {
                 Err(error) => error,
-                Ok(_) => panic!("{:?} is accepted", self.arguments),
+                Ok(_) => panic!("{:?} was accepted", self.arguments),
             },
-            Ok(Parsed::Print { .. }) => panic!("{:?} only prints", self.arguments),
+            Ok(Parsed::Print { .. }) => panic!("{:?} printed help or a version", self.arguments),
         };
         let text = match &error {
             ConfigError::Usage(text) => text.lines().next().unwrap_or_default().to_owned(),

@@ -6,7 +6,7 @@
 //! * `CASE=text` runs only the test cases whose name contains the text.
 //! * `SEED=n` sets the seed of the first random script.
 //! * `SCRIPT=text` runs this script instead of random ones, which helps to minimize a failure.
-//! * `METASTORE_TEST_SUBJECT=etcd` compares etcd with etcd, which must give no difference.
+//! * `METASTORE_TEST_SUBJECT=etcd` compares etcd with etcd, which must show no differences.
 //! * `METASTORE_TEST_MIRROR=1` also compares a MetaStore that mirrors another etcd.
 
 #![allow(missing_docs, clippy::unwrap_used)]
@@ -31,7 +31,7 @@ mod request_size;
 #[rustfmt::skip]
 mod tables;
 
-/// Steps of one random script.
+/// Number of steps in a random script.
 const RANDOM_STEPS: usize = 60;
 /// Default number of random scripts per run.
 const RANDOM_SCRIPTS: u64 = 20;

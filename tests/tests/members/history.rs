@@ -24,7 +24,7 @@ mod previous;
 mod safety;
 mod undo;
 
-/// Timeout for one step of an archiver. A debug build can need minutes for a snapshot of 200 MB.
+/// Timeout for one archiver operation. A debug build can need minutes for a snapshot of 200 MB.
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Two keys in the format of age-keygen.
 const AGE_KEYS: [&str; 2] = [
@@ -40,7 +40,7 @@ async fn with_test_timeout(test: impl Future<Output = ()>) {
     .await;
 }
 
-/// A process that is killed when the test ends.
+/// A child process that is killed on drop.
 struct KillOnDrop(Child);
 
 impl Drop for KillOnDrop {
@@ -162,7 +162,7 @@ impl ArchiveFixture {
         command
     }
 
-    /// Returns stdout, or stdout and stderr if the command fails.
+    /// Runs `metastore-history`. Returns stdout on success, or stdout and stderr on failure.
     fn try_run(&self, arguments: &[&str]) -> Result<String, String> {
         run_command(&mut self.command(arguments))
     }

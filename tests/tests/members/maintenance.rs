@@ -569,10 +569,9 @@ async fn a_follower_catches_up_with_a_tiny_snapshot_count() {
     with_test_timeout(async {
         let flags = ["--snapshot-count=3", "--snapshot-catchup-entries=1"];
         let mut cluster = Cluster::start_with(server_under_test(), 3, &flags).await;
-        let client = cluster.members[0].client();
         let down = (cluster.leader().await + 1) % 3;
         cluster.members[down].terminate().await;
-        let other = if down == 0 { cluster.members[1].client() } else { client };
+        let other = cluster.members[usize::from(down == 0)].client();
         for number in 0..50 {
             other.put(format!("key-{number}"), "value").await.unwrap();
         }

@@ -237,7 +237,7 @@ async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
     .await;
 }
 
-/// Fails etcd or the mirror's leader at a random point of a cutover. `METASTORE_CUTOVER_ROUNDS` repeats the test.
+/// Injects a fault into etcd or the mirror's leader during a cutover. `METASTORE_CUTOVER_ROUNDS` repeats the test.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_failure_during_cutover_neither_loses_nor_duplicates_writes() {
@@ -307,7 +307,7 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_very_large_revision_is_mirrored() {
-    // The keys are long and few, because etcd takes quadratic time in the number of events to fill a fragment.
+    // The keys are long and few, because etcd fills a watch fragment in time quadratic in its event count.
     const KEYS: usize = 5000;
     with_test_timeout(TEST_TIMEOUT, async {
         let source = MemberBuilder::new(Binary::Etcd).flag("--max-txn-ops=5000");
@@ -671,7 +671,7 @@ async fn a_shared_address_is_bound_only_after_etcd_releases_it_permanently() {
     .await;
 }
 
-/// Prepares an etcd in `dir` from a snapshot of the cluster, without starting it.
+/// Creates an etcd data directory in `dir` from a snapshot of the cluster. Does not start etcd.
 fn etcd_from_snapshot(cluster: &Cluster, dir: &Path) -> MemberBuilder {
     let snapshot = dir.join("snapshot.db").display().to_string();
     let saved = ctl_command()

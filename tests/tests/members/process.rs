@@ -96,11 +96,11 @@ async fn acknowledged_writes_survive_a_single_member_crash() {
             let mut member = builder.start().await;
             let load = Load::start(vec![member.endpoint()], LoadOptions::default());
             for _ in 0..4 {
-                load.wait_for_progress(PROGRESS_WRITES, "the member works").await;
+                load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
                 member.kill();
                 member.restart().await;
             }
-            load.wait_for_progress(PROGRESS_WRITES, "the member works").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
             load.stop_and_check().await;
             member.assert_log_is_clean();
         }
@@ -114,10 +114,10 @@ async fn acknowledged_writes_survive_a_leader_crash() {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         for _ in 0..4 {
-            load.wait_for_progress(PROGRESS_WRITES, "the cluster works").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
             let leader = cluster.leader().await;
             cluster.members[leader].kill();
-            load.wait_for_progress(PROGRESS_WRITES, "two members work").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes resume").await;
             cluster.members[leader].restart().await;
         }
         load.stop_and_check().await;
@@ -132,13 +132,13 @@ async fn acknowledged_writes_survive_a_full_cluster_crash() {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         for _ in 0..3 {
-            load.wait_for_progress(PROGRESS_WRITES, "the cluster works").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
             for member in &mut cluster.members {
                 member.kill();
             }
             cluster.restart_all().await;
         }
-        load.wait_for_progress(PROGRESS_WRITES, "the cluster works").await;
+        load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
         load.stop_and_check().await;
         cluster.assert_equal_hashes().await;
     })
@@ -151,15 +151,15 @@ async fn a_resumed_leader_serves_no_stale_reads() {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         for _ in 0..3 {
-            load.wait_for_progress(PROGRESS_WRITES, "the cluster works").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
             let leader = cluster.leader().await;
             cluster.members[leader].pause();
             let (other, _) = cluster.leader_except(Some(leader)).await;
             assert_ne!(other, leader);
-            load.wait_for_progress(PROGRESS_WRITES, "two members work").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes resume").await;
             cluster.members[leader].resume();
         }
-        load.wait_for_progress(PROGRESS_WRITES, "the cluster works").await;
+        load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
         load.stop_and_check().await;
         cluster.assert_equal_hashes().await;
     })
@@ -172,12 +172,12 @@ async fn a_cluster_stays_available_during_a_rolling_restart() {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         for index in 0..3 {
-            load.wait_for_progress(PROGRESS_WRITES, "the cluster works").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
             let status = cluster.members[index].terminate().await;
             assert_graceful_exit(status);
             cluster.members[index].restart().await;
         }
-        load.wait_for_progress(PROGRESS_WRITES, "the cluster works").await;
+        load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
         load.stop_and_check().await;
         cluster.assert_equal_hashes().await;
     })

@@ -536,7 +536,7 @@ async fn check_datascale_reads_metrics_over_mutual_tls() {
     let certificates = Certificates::new();
     let member = certificates.mtls_member().start().await;
     let client = certificates.client("alice");
-    // Its 10,000 writes may outlast `COMMAND_TIMEOUT` on a busy machine.
+    // The check's 10,000 writes may outlast `COMMAND_TIMEOUT` on a busy machine.
     let output = Command::new("timeout")
         .arg("300")
         .arg(metastore_tests::binaries::metastorectl())

@@ -30,7 +30,7 @@ use crate::history::ArchiveFixture;
 
 /// A browser needs seconds to start on a busy machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time limit for the effect of a click.
+/// How long to wait for the page to update.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs a test with a deadline, at most three at a time. Unlike members, browsers use CPU constantly.
@@ -54,7 +54,7 @@ struct Page {
 #[derive(Clone, Copy, Default)]
 struct Appearance {
     is_light: bool,
-    /// As wide as a phone.
+    /// Emulates a phone-sized viewport.
     is_narrow: bool,
     /// A device pixel ratio of 2, for screenshots.
     is_high_dpi: bool,
@@ -185,7 +185,7 @@ impl Page {
         .await;
     }
 
-    /// Fills in the dialog that is open, and clicks on its main button.
+    /// Fills in the open dialog, and clicks its primary button.
     async fn submit(&self, fields: &[(&str, &str)]) {
         for (name, text) in fields {
             self.fill(&format!("dialog [name={name}]"), text).await;
@@ -193,14 +193,14 @@ impl Page {
         self.click_on(Locator::Css("dialog [value=yes]")).await;
     }
 
-    /// Chooses an option in the dialog that is open.
+    /// Selects an option in the open dialog.
     async fn select(&self, name: &str, option: &str) {
         let css = format!("dialog [name={name}]");
         let field = self.client.find(Locator::Css(&css)).await.unwrap();
         field.select_by_label(option).await.unwrap();
     }
 
-    /// Markup in a stored value must not have become part of the page.
+    /// Asserts that no markup from a stored key or value was injected into the DOM.
     async fn assert_no_injection(&self) {
         let script = "return [document.querySelectorAll('img, iframe, object, body script').length, window.injected ?? null]";
         let found = self.run(script).await;
@@ -220,7 +220,7 @@ impl Page {
         assert_eq!(self.accessibility_violations().await, json!([]), "{}", self.text().await);
     }
 
-    /// Opens each view by its shortcut, the Overview last. The cluster must have keys, no leases, and auth disabled.
+    /// Opens each view by keyboard shortcut, ending with the Overview. Requires some keys, no leases and auth disabled.
     async fn visit_all_views(&self) {
         for (keys, text) in [
             ("gk", "Prefix"),
@@ -723,7 +723,7 @@ async fn put_with_lease(member: &Member, key: &str, value: &str, lease: i64) {
     keys.put(put).await.unwrap();
 }
 
-/// Whether the browser lets the user leave the page without a warning.
+/// A script that returns whether the user can leave the page without a warning.
 const UNLOADS_WITHOUT_WARNING: &str =
     "return window.dispatchEvent(new Event('beforeunload', {cancelable: true}))";
 
@@ -904,7 +904,7 @@ async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
         page.click("Edit").await;
         page.wait_for_text("kubectl edit configmap settings").await;
 
-        // A Secret `packed` with the password hunter2, deflated and framed as by Kubernetes 1.38.
+        // A Secret `packed` with the password hunter2, compressed in the storage format of Kubernetes 1.38.
         let packed = b"\x00\x6b\x38\x73\x01\xa2\x6f\x61\x68\x31\xcb\xb6\x28\x66\xe0\xe2\xe1\x62\x2a\x33\x14\x62\x0b\x4e\x4d\x2e\x4a\x2d\x11\x92\xe5\xe2\xe0\x62\x2b\x48\x4c\xce\x4e\x4d\x11\x12\xe4\x62\x4b\xce\xcf\xc9\x2f\x2d\x12\x62\xcf\x28\xcd\x2b\x49\x2d\x32\x02\x00";
         client.put("/registry/secrets/shop/packed", &packed[..]).await.unwrap();
         page.navigate("#/keys?key=/registry/secrets/shop/packed").await;

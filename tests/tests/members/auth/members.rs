@@ -86,16 +86,16 @@ async fn leadership_transfer_matches_etcd() {
             let request = pb::MemberPromoteRequest { id };
             client.cluster.clone().member_promote(request).await.map(drop)
         };
-        responses.push(describe("promotes a voter", promote(&on_leader, ids[1]).await));
+        responses.push(describe("promote a voter", promote(&on_leader, ids[1]).await));
         responses.push(describe(
-            "promotes a voter at the follower",
+            "promote a voter via the follower",
             promote(&on_follower, ids[0]).await,
         ));
         responses.push(describe(
-            "promotes an unknown member at the follower",
+            "promote an unknown member via the follower",
             promote(&on_follower, 404).await,
         ));
-        responses.push(describe("promotes at the learner", promote(&on_learner, ids[2]).await));
+        responses.push(describe("promote via the learner", promote(&on_learner, ids[2]).await));
         for (label, client) in
             [("leader", &on_leader), ("follower", &on_follower), ("learner", &on_learner)]
         {

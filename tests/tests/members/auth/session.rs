@@ -133,12 +133,12 @@ fn nested(txn: TxnRequest) -> TxnRequest {
 }
 
 impl Session {
-    /// Clients for one member.
+    /// Creates the clients for one member.
     pub fn new(endpoint: &str) -> Self {
         Self::with_client(Client::new(endpoint))
     }
 
-    /// TLS clients for one member.
+    /// Like [`Self::new`], over TLS.
     pub fn tls(address: &str, config: Arc<ClientConfig>) -> Self {
         Self::with_client(Client::tls(address, config))
     }
@@ -381,10 +381,7 @@ impl Session {
                     request.lease = number(words, 1);
                 }
                 let request = self.request(caller, request);
-                match self.client.kv.put(request).await {
-                    Ok(_) => Ok("ok".to_owned()),
-                    Err(status) => Err(status),
-                }
+                self.client.kv.put(request).await.map(|_| "ok".to_owned())
             }
             "delete" | "delete-previous" => {
                 let request = DeleteRangeRequest {
@@ -401,10 +398,7 @@ impl Session {
             "compact" => {
                 let request = CompactionRequest { revision: number(words, 0), physical: false };
                 let request = self.request(caller, request);
-                match self.client.kv.compact(request).await {
-                    Ok(_) => Ok("ok".to_owned()),
-                    Err(status) => Err(status),
-                }
+                self.client.kv.compact(request).await.map(|_| "ok".to_owned())
             }
             "watch" => self.watch(caller, key, second, 0).await,
             "watch-from" => self.watch(caller, key, Bytes::new(), number(words, 1)).await,
@@ -484,10 +478,7 @@ impl Session {
             }
             "lease-revoke" => {
                 let request = self.request(caller, LeaseRevokeRequest { id });
-                match self.client.lease.lease_revoke(request).await {
-                    Ok(_) => Ok("ok".to_owned()),
-                    Err(status) => Err(status),
-                }
+                self.client.lease.lease_revoke(request).await.map(|_| "ok".to_owned())
             }
             "lease-ttl" | "lease-ttl-keys" => {
                 let keys = name == "lease-ttl-keys";
@@ -596,10 +587,8 @@ impl Session {
             _ => return None,
         })
     }
-}
 
-impl Session {
-    /// `lock NAME LEASE`, `unlock KEY`, `campaign NAME LEASE`, `proclaim NAME`, `leader NAME`,
+    /// Runs `lock NAME LEASE`, `unlock KEY`, `campaign NAME LEASE`, `proclaim NAME`, `leader NAME`,
     /// `observe NAME`, `resign NAME`, `health`. A session that has not won the election uses a made-up leader key.
     async fn run_lock(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
         macro_rules! call {

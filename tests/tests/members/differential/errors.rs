@@ -197,7 +197,7 @@ async fn raise_member_errors(client: &Client, own_url: &str, raised: &mut Raised
     raised.expect(E::LearnerNotReady, cluster.member_promote(promote(learner)).await);
     let remove = pb::MemberRemoveRequest { id: learner };
     cluster.member_remove(remove).await.unwrap();
-    // Adding a second voter that never starts loses the quorum, so a third cannot be added.
+    // Adding a second voter that never starts breaks the quorum, so a third cannot be added.
     cluster.member_add(add("http://127.0.0.1:3", false)).await.unwrap();
     raised.expect(
         E::MemberNotEnoughStarted,

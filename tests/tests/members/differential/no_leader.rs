@@ -191,7 +191,7 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
             rpc!(maintenance.downgrade(pb::DowngradeRequest { action: 2, version: String::new() })),
         ),
         ("lock", rpc!(locks.lock(LockRequest { name: "l".into(), lease: 0 }))),
-        ("lock under a lease", rpc!(locks.lock(LockRequest { name: "l".into(), lease: 404 }))),
+        ("lock with a lease", rpc!(locks.lock(LockRequest { name: "l".into(), lease: 404 }))),
         ("unlock", rpc!(locks.unlock(UnlockRequest { key: "l/194".into() }))),
         (
             "campaign",
@@ -202,7 +202,7 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
             })),
         ),
         (
-            "campaign under a lease",
+            "campaign with a lease",
             rpc!(elections.campaign(CampaignRequest {
                 name: "e".into(),
                 lease: 404,

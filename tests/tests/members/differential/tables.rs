@@ -132,7 +132,7 @@ pub const TXN: &[(&str, &str)] = &[
 
 /// Compact and HashKV.
 pub const COMPACTION: &[(&str, &str)] = &[
-    ("reads at, below and above", "put a 1; put a 2; put a 3; compact @2; get a rev=@1; get a rev=@2; get a rev=@3; get a; compact @2; compact @1; compact @4; compact @3 physical; get a rev=@2; get a rev=@3"),
+    ("reads at, below and above the compact revision", "put a 1; put a 2; put a 3; compact @2; get a rev=@1; get a rev=@2; get a rev=@3; get a; compact @2; compact @1; compact @4; compact @3 physical; get a rev=@2; get a rev=@3"),
     ("errors", "put a 1; compact @1; compact @1; compact 0; compact -1; compact 1000000; compact @1 physical; compact 1000000 physical"),
     ("a deleted key is compacted away", "put a 1; del a; put b 1; compact @3; get a; get a rev=@3; put a 2; get a; hashkv 0"),
     ("tombstone at the compact revision", "put a 1; put a 2; del a; put b 1; compact @3; hashkv 0; hashkv @3; hashkv @4; get a rev=@3; watch w a start=@3; settle; watch w2 a start=@4; settle"),
@@ -172,7 +172,7 @@ pub const WATCH: &[(&str, &str)] = &[
     ("cancel then same id", "watch w a id=3; put a 1; settle; cancel w 3; watch w a id=3 start=@1; settle; put a 2"),
     ("cancel an unknown id first", "watch w a; cancel w 7; put a 1; settle"),
     ("compacted start", "put a 1; put a 2; put a 3; compact @3; watch w a start=@1; watch w a start=@2; watch w a start=@3; settle; put a 4"),
-    ("compacted start of an empty range of keys", "put a 1; put a 2; compact @2; watch w z start=@1; settle; watch w z start=@1 id=44; settle; watch w z id=44 start=@2; settle"),
+    ("compacted start revision for a missing key", "put a 1; put a 2; compact @2; watch w z start=@1; settle; watch w z start=@1 id=44; settle; watch w z id=44 start=@2; settle"),
     ("start 1 after compaction", "put a 1; compact @1; watch w a start=1; settle"),
     ("compaction does not cancel a synced watcher", "put a 1; watch w a; watch w a start=@1; settle; put a 2; put a 3; settle; compact @3; put a 4; settle"),
     ("transactions are atomic", "watch w *; watch w a*; watch w c; txn then(put a 1; put b 2; put ab 3; put c 1); txn then(del a; put d 1; del b*); settle; watch w2 a* start=@1 prev; settle"),
@@ -191,9 +191,9 @@ pub const WATCH: &[(&str, &str)] = &[
     ("watch an ignore_value put", "put a 1; watch w a prev; put a '' ignore_value; settle"),
     ("a created key has version one", "watch w a; put a 1; put a 1; del a; put a 1; settle"),
     ("keys with zero bytes", "watch w a; watch w a\\x00; watch w a..a\\x00; put a 1; put a\\x00 1; settle"),
-    ("range to the end", "watch w b..; put a 1; put b 1; put \\xff\\xff 1; settle"),
+    ("open-ended range", "watch w b..; put a 1; put b 1; put \\xff\\xff 1; settle"),
     ("close and open again", "watch w a; put a 1; settle; close w; watch w a start=@1; put a 2; settle"),
-    ("prev_kv over a compaction", "put a 1; put a 2; put b 1; compact @2; put a 3; watch w a start=@2 prev; watch w a start=@4 prev; settle"),
+    ("prev_kv across a compaction", "put a 1; put a 2; put b 1; compact @2; put a 3; watch w a start=@2 prev; watch w a start=@4 prev; settle"),
     ("a delete at the compact revision", "put a 1; del a; put b 1; compact @2; watch w a start=@2; watch w a start=@2 prev; settle"),
     ("nothing matches", "watch w zz; put a 1; del a; txn then(put a 1; put b 1); settle; progress w; settle"),
     ("progress_notify alone sends nothing", "watch w a notify; put a 1; settle"),
@@ -213,7 +213,7 @@ pub const LEASE: &[(&str, &str)] = &[
     ("grant creates no revision", "grant 7 100; put a 1; ttl 7; keepalive 7; leases; get a"),
     ("keys are sorted", "grant 7 100; put c 1 lease=7; put a 1 lease=7; put b 1 lease=7; ttl 7 keys; ttl 7"),
     ("a put in the same transaction", "grant 7 100; txn then(put a 1 lease=7; put b 1); revoke 7; get *"),
-    ("order of the list", "grant 9 1000; grant 7 3000; grant 8 2000; leases; keepalive 7; leases"),
+    ("lease list order", "grant 9 1000; grant 7 3000; grant 8 2000; leases; keepalive 7; leases"),
     ("granted again after revoke", "grant 7 100; put a 1 lease=7; revoke 7; grant 7 200; ttl 7 keys; put b 1 lease=7; revoke 7; get *"),
     ("key re-created after its lease is revoked", "grant 7 100; put a 1 lease=7; put a 2 lease=7; revoke 7; put a 3; get a; watch w a start=@1 prev; settle"),
     ("move a key between leases in a transaction", "grant 7 100; grant 8 100; put a 1 lease=7; txn then(put a 2 lease=8; get a); ttl 7 keys; ttl 8 keys; revoke 7; get a; txn then(put a 3 ignore_lease); ttl 8 keys"),
@@ -234,10 +234,10 @@ pub const MEMBERS: &[(&str, &str)] = &[
 /// Alarms, defragmentation, Downgrade.
 pub const MAINTENANCE: &[(&str, &str)] = &[
     ("raising and disarming alarms", "alarm get; alarm raise nospace self; alarm get; alarm get nospace; alarm get corrupt; alarm raise nospace self; alarm raise corrupt 7; alarm get; status; alarm disarm corrupt; alarm disarm corrupt 7; alarm disarm nospace self; alarm disarm nospace self; alarm get; status"),
-    ("alarms of no type", "alarm raise none self; alarm get; alarm disarm none self; alarm raise; alarm disarm; alarm get none self"),
+    ("alarms of type NONE", "alarm raise none self; alarm get; alarm disarm none self; alarm raise; alarm disarm; alarm get none self"),
     ("an alarm of an unknown type", "alarm raise 7 self; alarm get 7; put a 1; alarm disarm 7 self; alarm get"),
     ("NOSPACE rejects requests that grow the store", "put a 1; grant 7 100; put l 1 lease=7; alarm raise nospace self; put b 1; put a '' ignore_value; put '' 1; grant 8 100; txn then(put b 1); txn else(put b 1); txn if(ver a = 1) then(get a) else(put b 1); txn then(txn then(put b 1)); get *; txn then(get a); txn then(del a); txn then(txn then(del a; get *)); del a prev; ttl 7 keys; keepalive 7; revoke 7; compact @; hashkv 0; defragment; status; alarm disarm nospace self; put b 1; get *"),
-    ("NOSPACE of another member applies", "alarm raise nospace 7; put a 1; alarm disarm nospace 7; put a 1"),
+    ("another member's NOSPACE alarm also blocks writes", "alarm raise nospace 7; put a 1; alarm disarm nospace 7; put a 1"),
     ("CORRUPT rejects all writes", "put a 1; grant 7 100; alarm raise corrupt self; put b 1; del a; txn then(put b 1); txn then(del a); txn then(get a); txn then(txn then(get a)); get *; get * serializable; compact @; grant 8 100; revoke 7; ttl 7; hashkv 0; status; alarm disarm corrupt self; put b 1; del a; revoke 7"),
     ("CORRUPT takes precedence over NOSPACE", "alarm raise corrupt self; alarm raise nospace self; put a 1; del a; status; alarm disarm corrupt self; put a 1; del a; alarm disarm nospace self"),
     ("defragment", "put a v~1000; put a 2; defragment; get a; defragment; get a rev=@1; compact @2; defragment; get a"),
@@ -264,7 +264,7 @@ pub const BAD_INPUT: &[(&str, &str)] = &[
     ("deep nesting", "txn then(txn then(txn then(txn then(txn then(txn then(txn then(txn then(put a 1)))))))); get a"),
     ("invalid UTF-8", "raw /etcdserverpb.Cluster/MemberAdd 0a02fffe; members"),
     ("extreme numbers", "get * limit=9223372036854775807; get * rev=9223372036854775807; get * limit=-9223372036854775808; get * rev=-9223372036854775808; compact 9223372036854775807; hashkv 9223372036854775807; hashkv -9223372036854775808; grant 9223372036854775807 60; put a 1 lease=9223372036854775807; get a; watch w a start=9223372036854775807; settle"),
-    ("a message beyond the limit", "put a v~2200000; get a; txn then(put a v~2200000)"),
+    ("a message above the gRPC size limit", "put a v~2200000; get a; txn then(put a v~2200000)"),
 ];
 
 /// With `--max-txn-ops=3 --max-request-bytes=1000`.
@@ -275,6 +275,6 @@ pub const LIMITS: &[(&str, &str)] = &[
     ("the error of the outer transaction comes first", "txn then(txn then(get a; get a; get a); put '' 1); txn then(put '' 1; txn then(get a; get a; get a)); txn if(ver '' = 1) then(txn then(get a; get a; get a))"),
     ("request size", "put a v~900; put a v~950; put a v~1000; put a v~1010; put a v~1100; get a; txn then(put a v~400; put b v~400); txn then(put a v~500; put b v~500); txn then(get v~1200)"),
     ("size of a key", "get v~5000; del v~900; del v~1000; put v~900 1; put v~1000 1"),
-    ("a message beyond the limit", "put a v~400000; put a v~530000; get a"),
+    ("a message above the gRPC size limit", "put a v~400000; put a v~530000; get a"),
     ("fragments", "watch w * fragment; put a v~900; txn then(put a v~300; put b v~300; put c v~300); settle"),
 ];

@@ -510,7 +510,8 @@ async fn a_disabled_gateway_has_no_routes() {
     .await;
 }
 
-/// The requests of Patroni's `etcd3` module as leader: a lease, the leader key, a renewal, a status key, and reads.
+/// The requests that Patroni's `etcd3` module sends as leader: a lease, the leader key, a renewal, a status key, and
+/// reads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn patroni_requests_match_etcd() {

@@ -332,7 +332,7 @@ async fn changes_are_spooled_while_the_bucket_is_unreachable() {
         setup.reconnect_bucket();
         let archiver = setup.start_archiver("archiver", &[]);
         setup.assert_all_archived().await;
-        eventually("the lag is gone", TIMEOUT, || async {
+        eventually("the archiver catches up", TIMEOUT, || async {
             let status = archiver.status();
             (status["lagSeconds"].as_f64() < Some(2.0) && status["error"] == "")
                 .then_some(())
@@ -360,7 +360,7 @@ async fn a_full_spool_loses_no_changes() {
         assert_eq!(
             fs::read_dir(setup.path("archiver")).unwrap().count(),
             2,
-            "one file and the lock"
+            "one spooled file and the lock file"
         );
         writer.abort();
         setup.put("last", "").await;
@@ -417,7 +417,7 @@ async fn a_restore_point_during_archiver_downtime_is_rejected() {
         let setup = ArchiveFixture::new().await;
         setup.start_synced_archiver(&[]).await.stop();
         let revision = setup.put("a", "").await;
-        // Keep the archiver down so long that it cannot date this write precisely enough for a restore by time.
+        // Keep the archiver down so long that it cannot timestamp this write precisely enough for a restore by time.
         sleep(Duration::from_secs(3)).await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         let rejection = eventually("the archive covers the timestamp", TIMEOUT, || async {
@@ -495,7 +495,7 @@ async fn another_clusters_archiver_waits_until_the_first_has_stopped() {
         let setup = ArchiveFixture::new().await;
         let first = setup.start_synced_archiver(&[]).await;
         let other = Member::start(server_under_test()).await;
-        // A longer interval, so that the second archiver does not become active if the first is merely slow.
+        // Use a longer interval, so that the second archiver does not become active if the first is merely slow.
         let second =
             setup.start_archiver("other", &["--endpoints", &other.endpoint(), "--interval=500ms"]);
         second.wait_for_log("give each cluster its own --to").await;

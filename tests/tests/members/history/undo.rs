@@ -111,7 +111,7 @@ async fn a_key_written_after_the_plan_is_not_overwritten() {
             .collect();
         assert_eq!(values, ["a/1=old", "a/2=new", "a/4=old"]);
 
-        // Plans and writes in separate runs, as the operator does.
+        // Plan and apply in separate runs, as the operator does.
         let at_flag = format!("--at={}", setup.put("b/1", "old").await);
         setup.put("b/1", "wrong").await;
         let undo = ["undo", "prefix=b/", "--exact", &at_flag];

@@ -290,7 +290,7 @@ const HASH_TIME: Duration = Duration::from_secs(4);
 const COMPACTION_TIME: Duration = Duration::from_secs(10);
 
 /// Starts a proxy to `source` that acts like an etcd member with a large database, and returns its URL. It sends
-/// nothing while hashing, and shuts down after a UserAdd. `delayed_frames` counts KV and watch frames that a hash blocked.
+/// nothing while hashing, and shuts down after a UserAdd. `delayed_frames` counts the KV and watch frames held up.
 async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> String {
     let delayed_frames = Arc::clone(delayed_frames);
     let (shutdown_sender, mut shutdown) = watch::channel(false);
@@ -481,7 +481,7 @@ async fn cutover_from_three_members_to_one_is_rejected() {
             cluster.add_member(false).await;
         }
         // The last member is promoted once it has caught up.
-        eventually("all members vote", MIRROR_TIMEOUT, || async {
+        eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
             let output = metastorectl(&cluster, &["cutover"]);
             if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
         })

@@ -492,7 +492,7 @@ fn sort_initial_cluster(line: &str) -> String {
     format!("ETCD_INITIAL_CLUSTER=\"{}\"\n", members.join(","))
 }
 
-/// Collapses each number and each run of blanks to one character, because IDs, timings and sizes differ.
+/// Collapses each number and each run of spaces to one character, because IDs, timings and sizes differ.
 fn mask_numbers(text: &str) -> String {
     let mut masked = String::new();
     for character in text.chars() {
@@ -526,8 +526,8 @@ fn wait(mut child: std::process::Child) -> std::process::Output {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn metastorectl_output_matches_etcdctl() {
-    // Commands where etcdctl panics or prints Go's parser errors are left out. In these two, metastorectl adds a line
-    // about itself.
+    // Commands where etcdctl panics or prints Go's parser errors are not tested. For the two commands below,
+    // metastorectl prints an extra line that starts with its name.
     let known_differences =
         BTreeMap::from([("version", "a third line"), ("unknown-command", "a hint")]);
     let members = [Member::start(Binary::Etcd).await, Member::start(Binary::Etcd).await];

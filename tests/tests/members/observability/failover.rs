@@ -133,9 +133,9 @@ async fn running_commands_fail_over() {
     .await;
     // Outlast the lock's TTL, to show that its lease is renewed through another member.
     tokio::time::sleep(Duration::from_secs(8)).await;
-    assert!(lock.is_running(), "the lock is lost");
+    assert!(lock.is_running(), "the lock was lost");
     let (key, _) = cluster.members[leader].client().get(lock_key).await.unwrap();
-    assert!(key.is_some(), "the key of the lock is gone");
+    assert!(key.is_some(), "the lock key was deleted");
     assert!(watch.is_running() && make_mirror.is_running());
 }
 

@@ -1,4 +1,4 @@
-//! `/metrics`.
+//! The `/metrics` endpoint, compared with etcd's.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -52,7 +52,6 @@ fn client_preface() -> Vec<u8> {
 fn attack(member: &Member, chunks: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let mut stream = connect(member);
     stream.set_write_timeout(Some(Duration::from_secs(5))).unwrap();
-    stream.set_nonblocking(false).unwrap();
     let mut reader = stream.try_clone().unwrap();
     let responses = std::thread::spawn(move || {
         let mut response = Vec::new();
@@ -310,7 +309,7 @@ async fn idle_connections_do_not_exhaust_file_descriptors() {
         eventually("the connection limit is reached", TIMEOUT, || async {
             let open = open_files(&member);
             let is_full = open + 5 > FILES_MAX as usize / 2;
-            is_full.then_some(()).ok_or(format!("{open} are open"))
+            is_full.then_some(()).ok_or(format!("{open} open files"))
         })
         .await;
         // Defragmentation and the health check need new file descriptors.

@@ -15,7 +15,7 @@ use super::with_test_timeout;
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Timeout for a response on a raw connection.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The idle connections of a large Kubernetes cluster, with headroom.
+/// The number of idle connections in a large Kubernetes cluster, with headroom.
 const IDLE_CONNECTIONS: u64 = 10_000;
 /// File descriptors that the test and the server need besides the connections.
 const OTHER_FILES: u64 = 500;
@@ -112,7 +112,7 @@ async fn malformed_http2_does_not_affect_other_clients() {
             PREFACE.to_vec(),
             // An oversized frame whose payload never arrives.
             with_preface(&[vec![0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]]),
-            // DATA on a stream that is not open; HEADERS on stream 0; an odd SETTINGS length.
+            // DATA on a stream that is not open; HEADERS on stream 0; an invalid SETTINGS length.
             with_preface(&[frame(0, 0, 1, b"x")]),
             with_preface(&[frame(1, 4, 0, &[])]),
             with_preface(&[frame(4, 0, 0, &[1, 2, 3])]),
@@ -148,7 +148,7 @@ async fn malformed_http2_does_not_affect_other_clients() {
 
 /// Encodes a header as an uncompressed HPACK literal.
 pub fn header(name: &str, value: &str) -> Vec<u8> {
-    let length = |text: &str| u8::try_from(text.len()).expect("short");
+    let length = |text: &str| u8::try_from(text.len()).expect("the length fits in one byte");
     [&[0, length(name)], name.as_bytes(), &[length(value)], value.as_bytes()].concat()
 }
 
@@ -160,7 +160,7 @@ fn connect_http2(member: &Member) -> TcpStream {
     stream
 }
 
-/// Sends one Range with this encoded `:authority` header, and returns the response.
+/// Sends one Range request with this encoded `:authority` header, and returns the response.
 fn range_with_authority(
     stream: &mut TcpStream,
     stream_id: u32,

@@ -149,7 +149,7 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
             assert!(!status.success(), "{status}");
             let log = member.log();
             assert!(!log.contains("panicked at"), "the member panicked:\n{log}");
-            assert!(log.contains("member/log"), "the corrupt log is not named:\n{log}");
+            assert!(log.contains("member/log"), "the error omits the log path:\n{log}");
             return;
         }
         if let Ok((_, revision)) = client.get("k0").await {
@@ -296,7 +296,6 @@ async fn acknowledged_writes_survive_a_full_disk() {
         eprintln!("full after {acknowledged} writes of {VALUE_BYTES} bytes: {failure}");
         if let Some(status) = member.try_exit() {
             let log = member.log();
-            assert!(!status.success());
             assert_start_failed(status, &log, &["no space left"]);
         }
         member.kill();

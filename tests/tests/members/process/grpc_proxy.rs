@@ -368,7 +368,7 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
                 .collect();
             assert_eq!(observed, expected, "from {start_revision}");
         }
-        eventually("one watch is left in the member", TIMEOUT, || async {
+        eventually("the member has one watcher", TIMEOUT, || async {
             let watchers =
                 metric(&member.address(), "/metrics", "etcd_debugging_mvcc_watcher_total");
             if watchers == 1.0 { Ok(()) } else { Err(format!("{watchers} watchers")) }
@@ -382,7 +382,7 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
                 > 0.0
         );
         drop(watches);
-        eventually("no watch is left in the member", TIMEOUT, || async {
+        eventually("the member has no watchers", TIMEOUT, || async {
             let watchers =
                 metric(&member.address(), "/metrics", "etcd_debugging_mvcc_watcher_total");
             if watchers == 0.0 { Ok(()) } else { Err(format!("{watchers} watchers")) }

@@ -40,7 +40,7 @@ impl WatchStream {
             pb::WatchCreateRequest { key: "a".into(), start_revision, ..Default::default() };
         let response = self.request(RequestUnion::CreateRequest(create)).await;
         assert!(response.created);
-        if !response.canceled { Ok(response.watch_id) } else { Err(response.cancel_reason) }
+        if response.canceled { Err(response.cancel_reason) } else { Ok(response.watch_id) }
     }
 
     async fn cancel(&mut self, watch_id: i64) {

@@ -41,7 +41,7 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
     with_test_timeout(async {
         let mut cluster = Cluster::start(server_under_test(), 1).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
-        load.wait_for_progress(PROGRESS_WRITES, "one member works").await;
+        load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
         let mut added = Vec::new();
         for learner in [true, false] {
             let (index, id) = cluster.add_member(learner).await;
@@ -50,7 +50,7 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
                 assert!(status.is_learner);
                 promote(&cluster, id).await;
             }
-            load.wait_for_progress(PROGRESS_WRITES, "the larger cluster works").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes succeed after scaling up").await;
             added.push((index, id));
         }
 
@@ -64,7 +64,7 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
                 .wait_for_exit("it was removed from the cluster", CHANGE_TIMEOUT)
                 .await;
             eprintln!("the removed member exited with {status}");
-            load.wait_for_progress(PROGRESS_WRITES, "the smaller cluster works").await;
+            load.wait_for_progress(PROGRESS_WRITES, "writes succeed after scaling down").await;
             let remaining = ids(&cluster.members[0].client().members().await.unwrap());
             assert!(!remaining.contains(&id));
         }
@@ -92,7 +92,7 @@ async fn a_removed_member_cannot_rejoin() {
                 match tokio::time::timeout(Duration::from_secs(1), client.put("a", "2")).await {
                     Ok(Ok(revision)) => panic!("a removed member wrote revision {revision}"),
                     Ok(Err(error)) => Ok(error.to_string()),
-                    Err(_) => Err("hangs".to_owned()),
+                    Err(_) => Err("timed out".to_owned()),
                 }
             })
             .await;
@@ -457,7 +457,7 @@ async fn membership_changes_are_allowed_after_five_healthy_seconds() {
                 let client = cluster.members[through].client();
                 let added = add(&client, "http://127.0.0.1:1".to_owned()).await;
                 let added = added.unwrap_or_else(|status| {
-                    panic!("{binary:?}: added through {through}: {status}")
+                    panic!("{binary:?}: MemberAdd via {through} failed: {status}")
                 });
                 // The added member never started, so it can be removed at any time.
                 let remove = |id| {
@@ -469,7 +469,7 @@ async fn membership_changes_are_allowed_after_five_healthy_seconds() {
                 let other = other.status().await.unwrap().header.unwrap().member_id;
                 let removed = remove(other).await;
                 removed.unwrap_or_else(|status| {
-                    panic!("{binary:?}: removed through {through}: {status}")
+                    panic!("{binary:?}: MemberRemove via {through} failed: {status}")
                 });
             });
             join_all(changes).await;

@@ -53,7 +53,7 @@ async fn wait_for_snapshot(member: &Member) {
 }
 
 async fn wait_for_log(member: &Member, text: &str) {
-    eventually(&format!("it logs `{text}`"), TIMEOUT, || async {
+    eventually(&format!("the member logs `{text}`"), TIMEOUT, || async {
         member.log().contains(text).then_some(()).ok_or_else(String::new)
     })
     .await;
@@ -316,7 +316,7 @@ async fn a_snapshot_replaces_undetected_corruption_on_a_lagging_member() {
         let member = &mut cluster.members[0];
         member.respawn();
         wait_for_log(member, "applied snapshot").await;
-        assert_heals(member, "by a snapshot").await;
+        assert_heals(member, "snapshot installed").await;
         assert_eq!(member.metric("metastore_storage_repairs_total"), 0.0);
         assert!(scrub(member).status.success());
     })
@@ -530,7 +530,7 @@ async fn a_member_with_an_empty_data_directory_exits_or_catches_up() {
         for other in [leader, third] {
             cluster.members[other].resume();
         }
-        assert_heals(&cluster.members[victim], "no member responded at its start").await;
+        assert_heals(&cluster.members[victim], "no peer responded at startup").await;
         cluster.assert_equal_hashes().await;
     })
     .await;
@@ -577,7 +577,7 @@ async fn a_member_whose_hash_differs_is_rebuilt() {
     .await;
 }
 
-/// A single member that has found a flipped bit in its store.
+/// Starts a single member, and makes it detect a flipped bit in its store.
 pub(crate) async fn corrupt_member() -> Member {
     let mut member = single_member(EARLY_PURGE_FLAGS).await;
     wait_for_snapshot(&member).await;
@@ -643,7 +643,7 @@ async fn a_single_member_rebuilds_its_store_but_exits_on_log_corruption() {
         member.terminate().await;
         remove(&database_file(&directory, "MANIFEST"));
         member.restart().await;
-        assert_heals(&member, "from its log").await;
+        assert_heals(&member, "store rebuilt from the log").await;
 
         member.terminate().await;
         corrupt_cold_value(&directory.join("log"));

@@ -1,4 +1,4 @@
-//! Head-of-line blocking: small responses next to large ones on one connection.
+//! Head-of-line blocking: small and large responses that share one connection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +16,7 @@ use tokio::sync::Barrier;
 use super::with_test_timeout;
 
 const READERS: usize = 20;
-/// One list is 8 MB.
+/// Makes each list response 8 MB.
 const LISTED_KEYS: usize = 80;
 const VALUE_BYTES: usize = 100_000;
 /// The client's connection-level flow control window.

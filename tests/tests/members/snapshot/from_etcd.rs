@@ -119,7 +119,7 @@ async fn three_members_start_from_one_snapshot() {
         for member in &members {
             let client = member.client();
             let after = &after;
-            eventually("the digests match", Duration::from_secs(30), || async {
+            eventually("the stores match", Duration::from_secs(30), || async {
                 let summary = StoreSummary::fetch(&client).await;
                 if summary == *after { Ok(()) } else { Err(format!("{summary:?}")) }
             })

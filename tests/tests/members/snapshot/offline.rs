@@ -363,7 +363,7 @@ async fn a_directory_is_defragmented_offline() {
     .await;
 }
 
-/// As with `metastoreutl completion bash | head -n 1`.
+/// Simulates `metastoreutl completion bash | head -n 1`.
 #[test]
 fn a_closed_stdout_pipe_is_not_an_error() {
     let mut process = Command::new(metastoreutl())

@@ -77,8 +77,7 @@ async fn add_users(member: &Member, certificates: &Certificates, root: &CertPair
 
 async fn start_both(certificates: &Certificates) -> [Member; 2] {
     let builder = certificates.mtls_member().flag("--bcrypt-cost=4");
-    let etcd =
-        certificates.mtls_member().flag("--bcrypt-cost=4").binary(metastore_tests::Binary::Etcd);
+    let etcd = certificates.mtls_member().flag("--bcrypt-cost=4").binary(Binary::Etcd);
     [etcd.start().await, builder.start().await]
 }
 
@@ -105,7 +104,7 @@ async fn etcdctl_certificate_auth_matches_etcd() {
         "member list",
         "lease list",
         "endpoint health",
-        "watch secret --max-events=0",
+        "watch secret",
         "--user=root:rootpw get secret",
         "--user=bob:bobpw get r",
         "--user=bob:wrong get r",
@@ -118,7 +117,6 @@ async fn etcdctl_certificate_auth_matches_etcd() {
             if line.starts_with("watch") && *name == "root" {
                 continue;
             }
-            let line = line.trim_end_matches(" --max-events=0");
             let outputs: Vec<String> = members
                 .iter()
                 .map(|member| {
@@ -210,7 +208,7 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
 #[tokio::test]
 #[ignore = "needs external tools"]
 async fn the_http_api_authenticates_by_certificate() {
-    if server_under_test() == metastore_tests::Binary::Etcd {
+    if server_under_test() == Binary::Etcd {
         return;
     }
     let certificates = Certificates::new();

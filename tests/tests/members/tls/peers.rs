@@ -56,7 +56,7 @@ pub async fn assert_replicates(members: &[Member], value: &str) {
 async fn three_members_use_peer_tls_and_reload_certificates() {
     let certificates = Certificates::new();
     let flag = |name: &str, path: &std::path::Path| format!("--peer-{name}={}", path.display());
-    let members = start_three(|builder, _| {
+    let mut members = start_three(|builder, _| {
         builder
             .flag(flag("cert-file", &certificates.server.cert))
             .flag(flag("key-file", &certificates.server.key))
@@ -84,23 +84,18 @@ async fn three_members_use_peer_tls_and_reload_certificates() {
         (&untrusted, "certificate signed by unknown authority"),
         (&wrong_name, "client certificate authentication failed"),
     ] {
-        let config =
-            metastore_tests::certificates::client_config(&[certificates.issuer.pem()], Some(pair));
+        let config = client_config(&[certificates.issuer.pem()], Some(pair));
         let response = http_get(&address, "/version", Some(config)).await;
         assert!(!response.contains("etcdserver"), "{response}");
         wait_for_log(&members[0], &[rejected, reason]).await;
     }
     // A valid peer certificate is accepted.
-    let config = metastore_tests::certificates::client_config(
-        &[certificates.issuer.pem()],
-        Some(&certificates.server),
-    );
+    let config = client_config(&[certificates.issuer.pem()], Some(&certificates.server));
     let response = http_get(&address, "/version", Some(config)).await;
     assert!(response.contains("etcdserver"), "{response}");
 
     // Only new connections use the new certificate, so restart each member.
     certificates.issuer.issue(dir, "server", request("second"));
-    let mut members = members;
     for member in &mut members {
         member.kill();
         member.respawn();
@@ -139,7 +134,7 @@ async fn handshakes_run_on_their_own_threads() {
         .start()
         .await;
     let trusted = [certificates.issuer.pem()];
-    let config = metastore_tests::certificates::client_config(&trusted, None);
+    let config = client_config(&trusted, None);
     let name = "localhost".try_into().unwrap();
     let mut hello = Vec::new();
     let mut client = rustls::ClientConnection::new(config, name).unwrap();
@@ -199,10 +194,7 @@ async fn a_peer_certificate_for_another_address_is_rejected() {
         "elsewhere",
         request("elsewhere").hosts(&["192.0.2.7"]),
     );
-    let config = metastore_tests::certificates::client_config(
-        &[certificates.issuer.pem()],
-        Some(&elsewhere),
-    );
+    let config = client_config(&[certificates.issuer.pem()], Some(&elsewhere));
     let address = member.builder().peer_address();
     let response = http_get(&address, "/version", Some(config)).await;
     assert!(!response.contains("etcdserver"), "{response}");
