@@ -81,20 +81,20 @@ impl Version {
     }
 
     /// This binary's cluster version: `major.minor.0` of [`ETCD_VERSION`].
-    pub fn of_this_binary() -> Self {
+    pub fn local() -> Self {
         let version: Self = ETCD_VERSION.parse().expect("ETCD_VERSION is valid");
         version.to_cluster_version()
     }
 
     /// The version that this one can be downgraded to.
     #[must_use]
-    pub const fn one_minor_lower(self) -> Self {
+    pub const fn previous_minor(self) -> Self {
         Self::new(self.major, self.minor - 1)
     }
 
     /// The version from which a cluster can be downgraded to this one.
     #[must_use]
-    pub const fn one_minor_higher(self) -> Self {
+    pub const fn next_minor(self) -> Self {
         Self::new(self.major, self.minor + 1)
     }
 

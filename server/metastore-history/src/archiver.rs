@@ -49,7 +49,7 @@ pub struct Flags {
     to: String,
     /// How far back a restore can go. Older files are deleted. The retention is stored with the archive [default: the stored
     /// retention, or 30d]
-    #[arg(long, value_parser = text::duration, value_name = "DURATION")]
+    #[arg(long, value_parser = text::parse_duration, value_name = "DURATION")]
     retention: Option<Duration>,
     /// Allow a --retention that is shorter than the stored retention. Older files are deleted at once
     #[arg(long, requires = "retention")]
@@ -84,7 +84,7 @@ pub struct Flags {
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(100)..=Duration::from_secs(24 * 3600);
-    Some(text::duration(text)?)
+    Some(text::parse_duration(text)?)
         .filter(|duration| allowed.contains(duration))
         .ok_or("must be between 100ms and 24h".to_owned())
 }
@@ -209,10 +209,10 @@ async fn record_and_upload(archiver: &Archiver, stop: &CancellationToken) {
 }
 
 fn router(archiver: Arc<Archiver>) -> Router {
-    let for_status = archiver.clone();
+    let status_archiver = archiver.clone();
     Router::new()
         .route("/healthz", get(async || "ok\n"))
-        .route("/status", get(move || std::future::ready(Json(for_status.status()))))
+        .route("/status", get(move || std::future::ready(Json(status_archiver.status()))))
         .route(
             "/metrics",
             get(move || std::future::ready(metrics(&archiver).map_err(|error| error.to_string()))),

@@ -29,16 +29,18 @@ impl AuditLog {
     }
 
     /// Finds the write request for this object (or its collection) closest to `time_ms`, and returns its user.
-    pub fn user(&self, name: ObjectKey, deletes: bool, time_ms: i64) -> Option<&str> {
+    pub fn user(&self, name: ObjectKey, wants_deletion: bool, time_ms: i64) -> Option<&str> {
         let requests = |object: &str| {
             self.0.get(
                 &[name.plural(), name.namespace.unwrap_or_default(), object].map(str::to_owned),
             )
         };
-        let requests =
-            [requests(name.name), requests("").filter(|_| deletes)].into_iter().flatten().flatten();
+        let requests = [requests(name.name), requests("").filter(|_| wants_deletion)]
+            .into_iter()
+            .flatten()
+            .flatten();
         let nearest = requests
-            .filter(|(is_deletion, ..)| *is_deletion == deletes)
+            .filter(|(is_deletion, ..)| *is_deletion == wants_deletion)
             .min_by_key(|(_, at_ms, _)| (at_ms - time_ms).abs());
         nearest
             .filter(|(_, at_ms, _)| (at_ms - time_ms).abs() <= AUDIT_TOLERANCE_MS)

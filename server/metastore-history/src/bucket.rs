@@ -18,7 +18,7 @@ use crate::text::SECOND_MS;
 
 /// The time format in a snapshot's name.
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
-const RETENTION: &str = "retention.json";
+const RETENTION_FILE: &str = "retention.json";
 
 /// The content of `timeline.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -192,12 +192,12 @@ impl Bucket {
             serde_json::from_slice(&content)
                 .map_or(i64::MAX, |retention: Retention| retention.milliseconds)
         };
-        Ok(self.fetch(RETENTION).await?.map(parse))
+        Ok(self.fetch(RETENTION_FILE).await?.map(parse))
     }
 
     pub async fn write_retention(&self, milliseconds: i64) -> anyhow::Result<()> {
         let content = serde_json::to_vec(&Retention { milliseconds })?;
-        self.store.put(&RETENTION.into(), content.into()).await?;
+        self.store.put(&RETENTION_FILE.into(), content.into()).await?;
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use crate::format::Event;
 use crate::kubernetes::Registry;
-use crate::text::{MINUTE_MS, now_ms, time};
+use crate::text::{MINUTE_MS, format_time, now_ms};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RevisionTime {
@@ -14,7 +14,7 @@ pub struct RevisionTime {
 impl RevisionTime {
     /// Returns the time, with a tilde if it is an estimate.
     pub fn time(&self) -> Option<String> {
-        Some(format!("{}{}", if self.is_estimate { "~" } else { "" }, time(self.time_ms?)))
+        Some(format!("{}{}", if self.is_estimate { "~" } else { "" }, format_time(self.time_ms?)))
     }
 }
 

@@ -37,8 +37,8 @@ const EMPTY_REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between a watch's progress requests.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 /// Page sizes of scans without and with values. They are large, because each page makes the member count the range.
-const KEYS_PAGE: i64 = 20_000;
-const VALUES_PAGE: i64 = 1000;
+const KEYS_PAGE_SIZE: i64 = 20_000;
+const VALUES_PAGE_SIZE: i64 = 1000;
 /// Above this many keys, a range scan replaces point reads.
 const POINT_READS_MAX: usize = 2000;
 /// Maximum attempts to update the node port allocation bitmap.
@@ -176,14 +176,14 @@ impl Cluster {
             range_end: range_end(range),
             revision,
             keys_only,
-            limit: if keys_only { KEYS_PAGE } else { VALUES_PAGE },
+            limit: if keys_only { KEYS_PAGE_SIZE } else { VALUES_PAGE_SIZE },
             ..RangeRequest::default()
         };
-        self.pages(request, visit).await
+        self.paginate(request, visit).await
     }
 
     /// Paginates a Range request until `visit` returns false.
-    pub async fn pages(
+    pub async fn paginate(
         &self,
         mut request: RangeRequest,
         mut visit: impl FnMut(KeyValue) -> bool,

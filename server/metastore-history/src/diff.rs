@@ -22,7 +22,7 @@ fn object(registry: &Registry, pair: &KeyValue) -> Option<Value> {
 }
 
 fn is_secret(registry: &Registry, pair: &KeyValue) -> bool {
-    registry.name(&pair.key).is_some_and(|name| name.resource == "secrets")
+    registry.parse_key(&pair.key).is_some_and(|name| name.resource == "secrets")
 }
 
 /// Prints Kubernetes objects as JSON, and other values verbatim (after their key, if there are several pairs).

@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 
 use crate::bucket::Bucket;
 use crate::format::{History, Lease};
-use crate::progress::ProgressLines;
+use crate::progress::ProgressReporter;
 use crate::snapshot::{COMPACT_KEYS, Row, RowVisitor, Snapshot, scratch_file};
 use crate::text::RestorePoint;
 use crate::timeline::{Timeline, locate};
@@ -57,7 +57,7 @@ pub struct Flags {
 }
 
 #[derive(Serialize)]
-pub struct Exported {
+pub struct ExportSummary {
     revision: i64,
     timeline: u32,
     bytes: u64,
@@ -65,7 +65,11 @@ pub struct Exported {
     pub text: String,
 }
 
-pub async fn run(flags: Flags, bucket: &Bucket, scratch_dir: &Path) -> anyhow::Result<Exported> {
+pub async fn run(
+    flags: Flags,
+    bucket: &Bucket,
+    scratch_dir: &Path,
+) -> anyhow::Result<ExportSummary> {
     // The file is replaced by a rename, which would destroy a link or a device.
     ensure!(
         flags.file.symlink_metadata().map_or(true, |metadata| metadata.is_file()),
@@ -77,7 +81,7 @@ pub async fn run(flags: Flags, bucket: &Bucket, scratch_dir: &Path) -> anyhow::R
     let mut output = output.with_context(|| format!("cannot write {}", flags.file.display()))?;
     let step = Arc::new(Mutex::new("Listing the archive".to_owned()));
     let set_step = |text: String| *step.lock() = text;
-    let _progress = ProgressLines::start({
+    let _progress = ProgressReporter::start({
         let step = step.clone();
         move || step.lock().clone()
     });
@@ -149,15 +153,15 @@ pub async fn run(flags: Flags, bucket: &Bucket, scratch_dir: &Path) -> anyhow::R
         file.get_ref().sync_all()?;
         anyhow::Ok(file.stream_position()?)
     });
-    let shown = flags.file.display();
-    let bytes = bytes.with_context(|| format!("cannot write {shown}"))?;
-    output.persist(&flags.file).with_context(|| format!("cannot write {shown}"))?;
+    let path = flags.file.display();
+    let bytes = bytes.with_context(|| format!("cannot write {path}"))?;
+    output.persist(&flags.file).with_context(|| format!("cannot write {path}"))?;
     let text = format!(
-        "{shown}: revision {revision} of timeline {}, {}",
+        "{path}: revision {revision} of timeline {}, {}",
         timeline.number,
         human_bytes(bytes)
     );
-    Ok(Exported { revision, timeline: timeline.number, bytes, text })
+    Ok(ExportSummary { revision, timeline: timeline.number, bytes, text })
 }
 
 /// Appends the events of a file as rows: the row's key and the pair, both length-prefixed.

@@ -88,7 +88,7 @@ impl Event {
     }
 
     /// Whether the key had a previous value that a compaction or [`PrevKvBudget`] has removed.
-    pub fn lacks_previous(&self) -> bool {
+    pub fn is_missing_previous(&self) -> bool {
         self.previous.is_none() && (self.is_deletion || self.pair.version > 1)
     }
 }
@@ -144,7 +144,7 @@ impl History {
     }
 
     /// Removes the changes up to this revision, if the file has it.
-    pub fn drop_until(&mut self, revision: i64) {
+    pub fn truncate_through(&mut self, revision: i64) {
         let Some(position) = self.position(revision) else { return };
         self.base = position;
         self.changes.retain_mut(|changes| {

@@ -94,7 +94,7 @@ impl Incident {
         let verb = if self.is_edit { "changed" } else { "deleted" };
         let (mut kinds, mut namespaces, mut keys) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
         for (key, change) in self.non_routine_changes().filter(|(key, _)| is_counted(key)) {
-            match registry.name(key).filter(|_| !change.kind.is_empty()) {
+            match registry.parse_key(key).filter(|_| !change.kind.is_empty()) {
                 Some(name) => {
                     // If the value is unavailable, `kind` is the resource name. `min` prefers the capitalised kind.
                     let (_, number, kind) = kinds.entry(name.resource).or_insert((
@@ -193,7 +193,7 @@ fn is_within(earlier: RevisionTime, later: RevisionTime, gap_ms: i64) -> bool {
 }
 
 /// Whether two changes are close enough for one incident.
-pub fn are_adjacent(earlier: RevisionTime, later: RevisionTime) -> bool {
+pub fn are_close_in_time(earlier: RevisionTime, later: RevisionTime) -> bool {
     is_within(earlier, later, SERIES_GAP_MS)
 }
 
@@ -270,7 +270,7 @@ impl Detector {
         // added last, because they cannot start an incident.
         for routine in [false, true] {
             for event in events {
-                let name = self.registry.name(&event.pair.key);
+                let name = self.registry.parse_key(&event.pair.key);
                 let is_routine =
                     event.previous.as_ref().map_or(event.pair.lease, |pair| pair.lease) != 0
                         || name.is_some_and(|name| {
@@ -312,8 +312,9 @@ impl Detector {
         }
         let is_edit = !event.is_deletion && !is_terminating(&after);
         let object = before.as_ref().or(after.as_ref());
-        let name =
-            registry.name(&event.pair.key).filter(|_| object.is_some() || event.lacks_previous());
+        let name = registry
+            .parse_key(&event.pair.key)
+            .filter(|_| object.is_some() || event.is_missing_previous());
         // Times are estimated from timestamps in Kubernetes objects, so the estimate may be stale for other keys.
         if name.is_none() && when.is_estimate {
             when.time_ms = None;
@@ -400,9 +401,10 @@ impl Detector {
             // `managedFields` can miss field removals and writes in the same second. Fall back to the latest manager.
             let managers =
                 object.managers().iter().filter(|manager| manager.subresource.is_empty());
-            let likely =
+            let likely_writer =
                 writer.or(managers.max_by_key(|manager| (manager.time, manager.is_controller())));
-            if !object.owners().is_empty() || likely.is_some_and(|manager| manager.is_controller())
+            if !object.owners().is_empty()
+                || likely_writer.is_some_and(|manager| manager.is_controller())
             {
                 return false;
             }
@@ -431,7 +433,7 @@ impl Detector {
         let incident = self
             .deleted
             .get(key)
-            .and_then(|index| self.incidents[self.resolve(*index)].as_ref().ok());
+            .and_then(|index| self.incidents[self.find_root(*index)].as_ref().ok());
         incident
             .and_then(|incident| incident.changes.get(key))
             .map_or(0, |change| change.deleted_value_hash)
@@ -476,19 +478,19 @@ impl Detector {
                 break;
             }
         }
-        if let Some(nearby) =
+        if let Some(namespace_link) =
             name.namespace.map(|namespace| Link::AffectedNamespace(namespace.to_owned()))
         {
             // The owners of an encrypted object are unknown, so any recent deletion in its namespace may be the cause.
             if !object.is_some_and(Object::is_readable)
                 && candidate.change.cause.is_none()
-                && let Some(earlier) = self.anchor(false, &nearby, when, SERIES_GAP_MS)
+                && let Some(earlier) = self.anchor(false, &namespace_link, when, SERIES_GAP_MS)
             {
                 candidate.change.cause = Some(earlier.key.clone());
-                candidate.link(nearby, SERIES_GAP_MS);
+                candidate.link(namespace_link, SERIES_GAP_MS);
                 return false;
             }
-            candidate.published_links.extend((!name.is_generated()).then_some(nearby));
+            candidate.published_links.extend((!name.is_generated()).then_some(namespace_link));
         }
         if candidate.change.cause.is_some() {
             return true;
@@ -505,7 +507,7 @@ impl Detector {
     /// Records that a deleted key exists again. If it has its old value, the deletion was undone.
     fn record_creation(&mut self, pair: &KeyValue) {
         self.anchors.remove(&(false, Link::NamespaceOrCrd(pair.key.clone())));
-        let Some(index) = self.deleted.get(&pair.key).map(|index| self.resolve(*index)) else {
+        let Some(index) = self.deleted.get(&pair.key).map(|index| self.find_root(*index)) else {
             return;
         };
         if let Ok(incident) = &mut self.incidents[index]
@@ -517,7 +519,7 @@ impl Detector {
         }
     }
 
-    fn resolve(&self, mut index: usize) -> usize {
+    fn find_root(&self, mut index: usize) -> usize {
         while let Err(next) = self.incidents[index] {
             index = next;
         }
@@ -532,7 +534,7 @@ impl Detector {
         gap_ms: i64,
     ) -> Option<&Anchor> {
         let earlier = self.anchors.get(&(is_edit, link.clone()))?;
-        let incident = self.incidents[self.resolve(earlier.incident)].as_ref().ok()?;
+        let incident = self.incidents[self.find_root(earlier.incident)].as_ref().ok()?;
         (!incident.is_closed && is_within(earlier.when, when, gap_ms)).then_some(earlier)
     }
 
@@ -544,7 +546,7 @@ impl Detector {
             .iter()
             .filter_map(|(link, gap_ms)| self.anchor(is_edit, link, when, *gap_ms));
         let mut linked: BTreeSet<_> =
-            anchors.map(|earlier| self.resolve(earlier.incident)).collect();
+            anchors.map(|earlier| self.find_root(earlier.incident)).collect();
         // An incident can delete an object twice, because controllers recreate objects during a deletion. In all other
         // cases, a second change to the same key starts a new incident.
         linked.retain(|index| {

@@ -6,8 +6,8 @@ use serde::Serialize;
 
 use crate::audit::AuditLog;
 use crate::incident::{Detector, Incident};
-use crate::past::{MARGIN_REVISIONS, search_range};
-use crate::progress::ProgressLines;
+use crate::past::{LOOKBACK_REVISIONS, search_range};
+use crate::progress::ProgressReporter;
 use crate::reader::Reader;
 use crate::selection::Selection;
 use crate::source::{self, Source};
@@ -47,7 +47,7 @@ pub async fn run(
     selection: &Selection,
     json_output: bool,
 ) -> anyhow::Result<()> {
-    let progress = ProgressLines::with_message("Searching the history");
+    let progress = ProgressReporter::with_message("Searching the history");
     let audit = AuditLog::read(flags.audit_log.as_deref())?;
     let is_archive = matches!(reader.source, Source::Archive(_));
     let since = flags.since.or(is_archive.then(|| RestorePoint::TimeMs(now_ms() - DAY_MS)));
@@ -57,7 +57,7 @@ pub async fn run(
         None => 1,
     };
     let mut detector = Detector::new(selection.registry.clone());
-    let (range, first) = (search_range(selection), (start - MARGIN_REVISIONS).max(1));
+    let (range, first) = (search_range(selection), (start - LOOKBACK_REVISIONS).max(1));
     let coverage =
         reader.revisions(&range, first, |events, when| detector.add(events, when)).await?;
     drop(progress);
@@ -78,14 +78,14 @@ pub async fn run(
             .non_routine_changes()
             .find(|(_, change)| change.when.revision == first.revision);
         let user = start.and_then(|(key, _)| {
-            audit.user(selection.registry.name(key)?, !incident.is_edit, first.time_ms?)
+            audit.user(selection.registry.parse_key(key)?, !incident.is_edit, first.time_ms?)
         });
         let by: Vec<_> = incident.by.iter().cloned().collect();
         let is_recreated = incident.non_routine_changes().all(|(_, change)| change.is_recreated);
         Line {
             id: incident.id(),
             last_revision: last.revision,
-            time: first.time_ms.map(|time_ms| text::time(time_ms - time_ms % SECOND_MS)),
+            time: first.time_ms.map(|time_ms| text::format_time(time_ms - time_ms % SECOND_MS)),
             is_time_estimated: first.is_estimate,
             seconds: first
                 .time_ms

@@ -107,7 +107,7 @@ impl Registry {
     }
 
     /// Parses a key. `None` if it is not the key of an object.
-    pub fn name<'a>(&self, key: &'a [u8]) -> Option<ObjectKey<'a>> {
+    pub fn parse_key<'a>(&self, key: &'a [u8]) -> Option<ObjectKey<'a>> {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(&self.0)?;
         let (first, rest) = path.split_once('/')?;
         let rest =
@@ -119,7 +119,7 @@ impl Registry {
 
     /// Returns the keys of an object's Namespace and CRD, if it has them. Deleting either cascades to the object.
     pub fn namespace_and_crd(&self, key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
-        let name = self.name(key);
+        let name = self.parse_key(key);
         let namespace = name.and_then(|name| Some(self.key(NAMESPACES, name.namespace?)));
         let definition = name.and_then(|name| Some(self.key(CRDS, &name.crd_name()?)));
         namespace.into_iter().chain(definition)
@@ -127,7 +127,7 @@ impl Registry {
 
     /// Decodes a Kubernetes object. `None` if the pair is not one.
     pub fn object<'a>(&self, pair: &'a KeyValue) -> Option<Object<'a>> {
-        let name = self.name(&pair.key)?;
+        let name = self.parse_key(&pair.key)?;
         let plain = inflate(&pair.value)?;
         let (api_version, kind, metadata) = if let Some(envelope) = plain.strip_prefix(PROTOBUF) {
             let type_meta = field(envelope, 1)?;
@@ -163,7 +163,7 @@ impl Registry {
     }
 
     /// Returns the key of the PV that a PVC is bound to, or of a VolumeSnapshot's VolumeSnapshotContent.
-    pub fn volume_of(&self, claim: &Object) -> Option<Bytes> {
+    pub fn bound_volume_key(&self, claim: &Object) -> Option<Bytes> {
         let (resource, path) = match claim.name.resource {
             CLAIMS => (VOLUMES, "/spec/volumeName"),
             SNAPSHOT_CLAIMS => (SNAPSHOT_VOLUMES, "/status/boundVolumeSnapshotContentName"),

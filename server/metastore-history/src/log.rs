@@ -13,7 +13,7 @@ use crate::kubernetes::{Object, Time};
 use crate::past::search_range;
 use crate::selection::Selection;
 use crate::source::{self, Source};
-use crate::text::{self, MINUTE_MS, RestorePoint, printable, time};
+use crate::text::{self, MINUTE_MS, RestorePoint, format_time, printable};
 use crate::timeline::{MissingRevisions, Timeline};
 
 /// The flags of `log`.
@@ -109,7 +109,7 @@ impl Printer<'_> {
             if position > 0 {
                 eprintln!(
                     "gap until {}, where timeline {} begins: {}",
-                    time(timeline.start.time_ms),
+                    format_time(timeline.start.time_ms),
                     timeline.number,
                     timeline.start.reason
                 );
@@ -141,7 +141,7 @@ impl Printer<'_> {
                 "timeline {} ends with revision {}; later changes were made after {}",
                 timeline.number,
                 end.position.revision,
-                time(end.complete_ms)
+                format_time(end.complete_ms)
             );
             if let Some(damage) = damage {
                 eprintln!("{damage}");
@@ -162,14 +162,14 @@ impl Printer<'_> {
     fn print_event(&mut self, event: &Event, mut when: RevisionTime, is_batch: bool) {
         let Event { pair, previous, .. } = event;
         let registry = &self.selection.registry;
-        let deletes = self.selection.begins_deletion(event);
+        let begins_deletion = self.selection.begins_deletion(event);
         let object = registry.object(pair);
         let before = previous.as_ref().and_then(|previous| registry.object(previous));
         let manager = object.as_ref().and_then(|object| object.writer(before.as_ref()));
-        let manager = manager.filter(|_| !deletes && !event.lacks_previous());
+        let manager = manager.filter(|_| !begins_deletion && !event.is_missing_previous());
         let managed_ms = manager.and_then(|manager| manager.time).map(Time::milliseconds);
         let terminating =
-            object.as_ref().filter(|object| deletes && object.name.resource != "pods");
+            object.as_ref().filter(|object| begins_deletion && object.name.resource != "pods");
         if let Some(deletion_ms) =
             terminating.and_then(Object::deletion_ms).filter(|_| when.is_estimate)
         {
@@ -190,18 +190,19 @@ impl Printer<'_> {
         });
         let is_direct_write =
             (object.is_some() || before.is_some()) && (is_batch || was_deleted || is_stale);
-        self.deleted
-            .extend(before.as_ref().filter(|_| deletes).and_then(Object::uid).map(str::to_owned));
+        self.deleted.extend(
+            before.as_ref().filter(|_| begins_deletion).and_then(Object::uid).map(str::to_owned),
+        );
         if when.time_ms.is_some_and(|time_ms| time_ms < self.since_ms) {
             return;
         }
         let request_ms = if when.is_estimate { managed_ms.or(when.time_ms) } else { when.time_ms };
-        let user = registry.name(&pair.key).zip(request_ms);
-        let user = user.and_then(|(name, time_ms)| self.audit.user(name, deletes, time_ms));
+        let user = registry.parse_key(&pair.key).zip(request_ms);
+        let user = user.and_then(|(name, time_ms)| self.audit.user(name, begins_deletion, time_ms));
         let line = Line {
             revision: event.revision(),
             time: when.time(),
-            change: match (event.is_deletion, deletes, pair.version) {
+            change: match (event.is_deletion, begins_deletion, pair.version) {
                 (true, ..) => "delete",
                 (_, true, _) => "mark",
                 (.., 1) => "create",

@@ -48,7 +48,7 @@ use metastore_object_stores::Location;
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::kubernetes::Registry;
-use crate::progress::ProgressLines;
+use crate::progress::ProgressReporter;
 use crate::reader::Reader;
 use crate::selection::{Selection, Subject};
 use crate::text::RestorePoint;
@@ -328,7 +328,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
                 planned_at: None,
                 key: key.as_deref(),
             };
-            let progress = ProgressLines::with_message("Searching the history");
+            let progress = ProgressReporter::with_message("Searching the history");
             let past = search.past_state(at).await?;
             drop(progress);
             let pairs: Vec<_> =
@@ -351,7 +351,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         Command::Archive(flags) => archiver::run(flags, endpoints, options?, key).await,
         Command::Status { from, verify } => {
             let directory = verify.then_some(scratch_dir.as_path());
-            let progress = ProgressLines::with_message("Reading the archive");
+            let progress = ProgressReporter::with_message("Reading the archive");
             let status = status::Status::read(&bucket(&from)?, directory).await?;
             drop(progress);
             let mut lines = status.lines();

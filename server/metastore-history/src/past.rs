@@ -11,7 +11,7 @@ use metastore_revision_model::KeyRange;
 use crate::clock::RevisionTime;
 use crate::cluster::MAX_CONCURRENT_CALLS;
 use crate::format::Event;
-use crate::incident::{Detector, Incident, are_adjacent};
+use crate::incident::{Detector, Incident, are_close_in_time};
 use crate::kubernetes::{API_SERVER_LEASES, SNAPSHOT_VOLUMES, VOLUMES};
 use crate::reader::{Coverage, FROM_FLAG_HINT, Reader};
 use crate::saved;
@@ -20,7 +20,7 @@ use crate::source::Source;
 use crate::text::{HOUR_MS, RestorePoint, SECOND_MS, now_ms, printable};
 
 /// A search begins this many revisions before an incident, to include the incident's first change.
-pub const MARGIN_REVISIONS: i64 = 10_000;
+pub const LOOKBACK_REVISIONS: i64 = 10_000;
 /// Incidents this close to the latest one make it ambiguous which one to undo.
 const AMBIGUITY_WINDOW_MS: i64 = HOUR_MS;
 /// An incident whose last change is within this window may still be in progress.
@@ -155,8 +155,9 @@ impl RestorePointSearch<'_> {
         let view = self.reader.state_at(&extended, point).await?;
         let mut past = PastState::new(selection, view.revision, view.state);
         let selected = past.state.values().filter(|pair| past.selection.contains(&pair.key));
-        let volumes: Vec<_> =
-            selected.filter_map(|pair| registry.volume_of(&registry.object(pair)?)).collect();
+        let volumes: Vec<_> = selected
+            .filter_map(|pair| registry.bound_volume_key(&registry.object(pair)?))
+            .collect();
         past.selection.keys.extend(volumes.into_iter().filter(|key| past.state.contains_key(key)));
         past.api_servers = past.state.clone();
         past.api_servers.retain(|key, _| key.starts_with(&leases));
@@ -214,7 +215,7 @@ impl RestorePointSearch<'_> {
     }
 
     async fn before_incident_id(&self, id: i64) -> anyhow::Result<PastState> {
-        let (incidents, coverage) = self.detect((id - MARGIN_REVISIONS).max(1)).await?;
+        let (incidents, coverage) = self.detect((id - LOOKBACK_REVISIONS).max(1)).await?;
         let oldest = coverage.oldest;
         ensure!(
             id >= oldest,
@@ -258,7 +259,7 @@ impl RestorePointSearch<'_> {
     /// Finds a key's last deletion (or any write, with `reverts_edits`). The state holds only its previous value.
     pub async fn last_change_of_key(&self) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
-        let mut revisions = MARGIN_REVISIONS;
+        let mut revisions = LOOKBACK_REVISIONS;
         loop {
             let (start, mut last) = (reader.lookback_start(revisions), None);
             let collect = |events: &[Event], when: RevisionTime| {
@@ -337,7 +338,7 @@ impl RestorePointSearch<'_> {
                 .map(|(_, change)| change.is_recreated)
                 .collect::<Vec<_>>()
         };
-        let mut revisions = 2 * MARGIN_REVISIONS;
+        let mut revisions = 2 * LOOKBACK_REVISIONS;
         let (mut candidates, coverage) = loop {
             let start = reader.lookback_start(revisions);
             let (mut incidents, coverage) = self.detect(start).await?;
@@ -348,7 +349,7 @@ impl RestorePointSearch<'_> {
             let (candidates, edits): (Vec<_>, Vec<_>) =
                 incidents.into_iter().partition(is_candidate);
             match candidates.last() {
-                Some((last, _)) if start == 1 || last.id() - start >= MARGIN_REVISIONS => {
+                Some((last, _)) if start == 1 || last.id() - start >= LOOKBACK_REVISIONS => {
                     break (candidates, coverage);
                 }
                 None if start == 1 && is_one_object && edits.is_empty() => {
@@ -405,8 +406,10 @@ impl RestorePointSearch<'_> {
     /// Describes an incident's changes to the selected keys.
     fn summary(&self, incident: &Incident) -> String {
         let Self { selection, .. } = *self;
-        let is_hit = incident.non_routine_changes().any(|(key, _)| selection.contains(key));
-        let what = incident.describe(&selection.registry, |key| !is_hit || selection.contains(key));
+        let affects_selection =
+            incident.non_routine_changes().any(|(key, _)| selection.contains(key));
+        let what = incident
+            .describe(&selection.registry, |key| !affects_selection || selection.contains(key));
         format!("incident/{} {what}, at {}", incident.id(), format_when(incident.first))
     }
 
@@ -433,7 +436,7 @@ impl RestorePointSearch<'_> {
         let is_namespace_or_crd = |key: &&Bytes| {
             !is_range
                 && !incident.is_edit
-                && registry.name(key).is_some_and(|name| name.is_namespace_or_crd())
+                && registry.parse_key(key).is_some_and(|name| name.is_namespace_or_crd())
         };
         chosen.roots.extend(chosen.keys.iter().filter(is_namespace_or_crd).cloned());
 
@@ -486,7 +489,7 @@ impl RestorePointSearch<'_> {
             ));
         }
         if coverage.oldest > 2
-            && are_adjacent(
+            && are_close_in_time(
                 RevisionTime { revision: coverage.oldest, ..coverage.first },
                 incident.first,
             )
@@ -523,7 +526,7 @@ impl RestorePointSearch<'_> {
                 ensure!(
                     available == revisions
                         && !reader.may_be_other_cluster()
-                        && !events.iter().any(Event::lacks_previous),
+                        && !events.iter().any(Event::is_missing_previous),
                     "these revisions are compacted, or their previous values are not available"
                 );
                 (first - 1, events)
@@ -557,7 +560,7 @@ impl RestorePointSearch<'_> {
     async fn find_reclaimed_volumes(&self, past: &mut PastState) -> anyhow::Result<()> {
         let (cluster, registry) = (self.reader.cluster, &self.selection.registry);
         // Check every PV, because its reclaim policy may have been changed to `Delete` after the restore point.
-        let is_volume = |key: &&Bytes| registry.name(key).is_some_and(|name| name.is_volume());
+        let is_volume = |key: &&Bytes| registry.parse_key(key).is_some_and(|name| name.is_volume());
         let keys: Vec<_> = past.state.keys().filter(is_volume).cloned().collect();
         let reads = stream::iter(keys).map(|key| cluster.get(key, 0));
         let current: Vec<_> = reads.buffer_unordered(MAX_CONCURRENT_CALLS).try_collect().await?;
@@ -570,33 +573,33 @@ impl RestorePointSearch<'_> {
             return Ok(());
         }
         let (range, first) = (prefix_range(registry.0.as_bytes()), past.revision + 1);
-        let collect =
-            |events: &[Event]| {
-                for event in events.iter().filter(|event| {
-                    registry.name(&event.pair.key).is_some_and(|name| name.is_volume())
-                }) {
-                    let Some(object) = event
-                        .previous
-                        .as_ref()
-                        .filter(|_| event.is_deletion)
-                        .or(Some(&event.pair))
-                        .and_then(|pair| registry.object(pair))
-                    else {
-                        continue;
-                    };
-                    past.observed_deletions
-                        .extend(object.uid().filter(|_| event.is_deletion).map(str::to_owned));
-                    // A bound volume that is marked for deletion keeps its data until it is released.
-                    let is_gone = event.is_deletion && object.deletion_ms().is_some();
-                    if registry.volume(&object).is_some_and(|volume| {
-                        volume.deletes_data && (volume.is_released || is_gone)
-                    }) {
-                        past.reclaimed.extend(object.uid().map(str::to_owned));
-                    } else if !event.is_deletion {
-                        past.reclaimed.remove(object.uid().unwrap_or_default());
-                    }
+        let collect = |events: &[Event]| {
+            for event in events.iter().filter(|event| {
+                registry.parse_key(&event.pair.key).is_some_and(|name| name.is_volume())
+            }) {
+                let Some(object) = event
+                    .previous
+                    .as_ref()
+                    .filter(|_| event.is_deletion)
+                    .or(Some(&event.pair))
+                    .and_then(|pair| registry.object(pair))
+                else {
+                    continue;
+                };
+                past.observed_deletions
+                    .extend(object.uid().filter(|_| event.is_deletion).map(str::to_owned));
+                // A bound volume that is marked for deletion keeps its data until it is released.
+                let is_gone = event.is_deletion && object.deletion_ms().is_some();
+                if registry
+                    .volume(&object)
+                    .is_some_and(|volume| volume.deletes_data && (volume.is_released || is_gone))
+                {
+                    past.reclaimed.extend(object.uid().map(str::to_owned));
+                } else if !event.is_deletion {
+                    past.reclaimed.remove(object.uid().unwrap_or_default());
                 }
-            };
+            }
+        };
         past.has_volume_history = self.replay_since(&range, first, collect).await?;
         Ok(())
     }

@@ -335,9 +335,9 @@ impl Planner<'_> {
 
     fn check_root(&self) -> anyhow::Result<()> {
         let selection = &self.past.selection;
-        let is_selected_whole =
+        let is_fully_selected =
             |root: &&Bytes| selection.roots.contains(*root) && !self.options.exact;
-        let Some(root) = selection.root().filter(is_selected_whole) else { return Ok(()) };
+        let Some(root) = selection.root().filter(is_fully_selected) else { return Ok(()) };
         let what = &selection.text;
         let Some(past) = self.past.state.get(root).and_then(|pair| self.registry.object(pair))
         else {
@@ -567,7 +567,7 @@ impl Planner<'_> {
                     "it is restored without its owner reference, which the StatefulSet controller adds again",
                 );
             }
-            let Some(key) = registry.volume_of(&object) else { continue };
+            let Some(key) = registry.bound_volume_key(&object) else { continue };
             let pair = self.read_after_plan(&key, writes).await?;
             match pair.as_ref().and_then(|pair| registry.object(pair)) {
                 None => warn("its volume is not restored, so the claim has no data"),

@@ -10,9 +10,9 @@ const INITIAL_DELAY: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Prints a line periodically until it is dropped. A fast step prints nothing.
-pub struct ProgressLines(JoinHandle<()>);
+pub struct ProgressReporter(JoinHandle<()>);
 
-impl ProgressLines {
+impl ProgressReporter {
     /// `describe` returns the current state of the step, such as "Writing a.db: 12 MB".
     pub fn start(describe: impl Fn() -> String + Send + 'static) -> Self {
         let started = Instant::now();
@@ -31,7 +31,7 @@ impl ProgressLines {
     }
 }
 
-impl Drop for ProgressLines {
+impl Drop for ProgressReporter {
     fn drop(&mut self) {
         self.0.abort();
     }

@@ -17,12 +17,12 @@ use crate::kubernetes::Registry;
 use crate::selection::{Selection, State, apply, deep_copy};
 use crate::snapshot::Snapshot;
 use crate::source::Source;
-use crate::text::{RestorePoint, SECOND_MS, time};
+use crate::text::{RestorePoint, SECOND_MS, format_time};
 use crate::timeline::{MissingRevisions, Timeline, TimelineEnd, locate};
 
 pub const FROM_FLAG_HINT: &str = "use --from with an archive or a snapshot file";
 /// If a change may have taken longer than this to reach the archiver, its time counts as unknown.
-const DELAY_MAX_MS: i64 = 10 * SECOND_MS;
+const ARCHIVE_DELAY_MAX_MS: i64 = 10 * SECOND_MS;
 /// How many of the cluster's first keys are compared with a snapshot file.
 const COMPARED_KEYS: usize = 1000;
 
@@ -226,10 +226,11 @@ impl<'a> Reader<'a> {
                 }
                 let mut archived = |history: History| {
                     for mut changes in history.changes {
-                        let is_timely = changes.until_ms - changes.after_ms <= DELAY_MAX_MS;
+                        let has_reliable_time =
+                            changes.until_ms - changes.after_ms <= ARCHIVE_DELAY_MAX_MS;
                         changes.events.retain(|event| range.contains(&event.pair.key));
                         for events in changes.events.chunk_by(|a, b| a.revision() == b.revision()) {
-                            visit(events, is_timely.then_some(changes.until_ms));
+                            visit(events, has_reliable_time.then_some(changes.until_ms));
                         }
                     }
                     Ok(())
@@ -248,7 +249,7 @@ impl<'a> Reader<'a> {
                 {
                     gaps.push(format!(
                         "the archive ends at {}, revision {last}, which is behind this cluster; later deletions are not archived; if the archiver is running, wait for its next upload",
-                        time(end.complete_ms)
+                        format_time(end.complete_ms)
                     ));
                 }
                 oldest
@@ -300,7 +301,10 @@ impl<'a> Reader<'a> {
         match (last_revision, oldest_ms) {
             (Some(revision), _) => Ok(revision),
             (None, Some(oldest_ms)) => {
-                bail!("the revisions before ~{} are compacted; {FROM_FLAG_HINT}", time(oldest_ms))
+                bail!(
+                    "the revisions before ~{} are compacted; {FROM_FLAG_HINT}",
+                    format_time(oldest_ms)
+                )
             }
             (None, None) => bail!(
                 "without Kubernetes objects, only an archive has timestamps; use --from, or a revision that `incidents` or `log` shows"
@@ -383,7 +387,7 @@ impl<'a> Reader<'a> {
         let collect = |history: History| {
             for event in history.events().filter(|event| selection.contains(&event.pair.key)) {
                 before.entry(event.pair.key.to_vec()).or_insert_with(|| {
-                    is_complete &= !event.lacks_previous();
+                    is_complete &= !event.is_missing_previous();
                     event.previous.as_ref().map(deep_copy)
                 });
             }

@@ -147,10 +147,12 @@ impl Selection {
     fn matches_subject(&self, key: &[u8]) -> bool {
         match &self.subject {
             Subject::Range(range) => range.contains(key),
-            Subject::Objects { resource, name } => self.registry.name(key).is_some_and(|parsed| {
-                name.as_ref().is_none_or(|name| name == parsed.name)
-                    && parsed.matches_resource(resource)
-            }),
+            Subject::Objects { resource, name } => {
+                self.registry.parse_key(key).is_some_and(|parsed| {
+                    name.as_ref().is_none_or(|name| name == parsed.name)
+                        && parsed.matches_resource(resource)
+                })
+            }
             Subject::Incident(_) | Subject::Revert(_) => true,
             Subject::NamespaceOrCrd(_) => false,
         }
@@ -159,7 +161,7 @@ impl Selection {
     /// Whether a key passes `--namespace`. As in kubectl, objects are looked up in `default`, unless they are cluster-scoped.
     fn is_in_namespace(&self, key: &[u8]) -> bool {
         let requested = self.namespace.as_deref();
-        let name = || self.registry.name(key);
+        let name = || self.registry.parse_key(key);
         match self.subject {
             Subject::Objects { .. } => name()
                 .and_then(|name| name.namespace)

@@ -6,7 +6,7 @@ use metastore_object_stores::Location;
 use metastore_object_stores::artifact::{COMPRESSED_SUFFIX, ENCRYPTED_SUFFIX};
 
 use crate::bucket::Bucket;
-use crate::progress::ProgressLines;
+use crate::progress::ProgressReporter;
 use crate::snapshot::Snapshot;
 use crate::timeline::Timeline;
 
@@ -33,7 +33,7 @@ pub enum Source {
 impl Flags {
     pub async fn open(&self, key: Option<String>, scratch_dir: &Path) -> anyhow::Result<Source> {
         let Some(from) = &self.from else { return Ok(Source::Cluster) };
-        let _progress = ProgressLines::with_message("Reading --from");
+        let _progress = ProgressReporter::with_message("Reading --from");
         let is_artifact = from.ends_with(COMPRESSED_SUFFIX) || from.ends_with(ENCRYPTED_SUFFIX);
         let is_remote = from.contains("://");
         let is_file = if is_remote {

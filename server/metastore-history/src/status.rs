@@ -5,7 +5,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use crate::bucket::Bucket;
-use crate::text::{now_ms, time};
+use crate::text::{format_time, now_ms};
 use crate::timeline::{MissingRevisions, Timeline, TimelineEnd};
 
 /// The state of an archive.
@@ -48,9 +48,9 @@ impl Status {
             let snapshots = timeline.snapshots.iter().map(|file| file.bytes);
             TimelineStatus {
                 number: timeline.number,
-                began: time(timeline.start.time_ms),
+                began: format_time(timeline.start.time_ms),
                 reason: timeline.start.reason.clone(),
-                from: first.map(|file| time(file.time_ms)),
+                from: first.map(|file| format_time(file.time_ms)),
                 from_revision: first.map(|file| file.revision),
                 until: None,
                 revision: None,
@@ -71,7 +71,7 @@ impl Status {
 
     /// Sets the end of the newest timeline.
     pub fn set_end(&mut self, end: TimelineEnd) {
-        (self.until, self.revision) = (Some(time(end.complete_ms)), end.position.revision);
+        (self.until, self.revision) = (Some(format_time(end.complete_ms)), end.position.revision);
         self.lag_seconds = seconds_since(end.complete_ms);
     }
 

@@ -16,7 +16,7 @@ pub fn now_ms() -> i64 {
 }
 
 /// Returns the later of two times. Ignores a time far in the future, which comes from a wrong clock.
-pub fn latest_plausible(first_ms: i64, second_ms: i64) -> i64 {
+pub fn max_plausible_time(first_ms: i64, second_ms: i64) -> i64 {
     let now = now_ms();
     [first_ms, second_ms]
         .into_iter()
@@ -30,7 +30,7 @@ pub fn milliseconds(duration: Duration) -> i64 {
 }
 
 /// Formats a Unix time as RFC 3339, the format that `--at` accepts.
-pub fn time(ms: i64) -> String {
+pub fn format_time(ms: i64) -> String {
     match Timestamp::from_millisecond(ms) {
         Ok(time) if ms % SECOND_MS == 0 => time.to_string(),
         Ok(time) => format!("{time:.3}"),
@@ -38,7 +38,7 @@ pub fn time(ms: i64) -> String {
     }
 }
 
-/// Formats a duration in the largest unit that divides it evenly. [`duration`] parses this format.
+/// Formats a duration in the largest unit that divides it evenly. [`parse_duration`] parses this format.
 pub fn format_duration(ms: i64) -> String {
     let units = [(DAY_MS, "d"), (HOUR_MS, "h"), (MINUTE_MS, "m"), (SECOND_MS, "s")];
     match units.into_iter().find(|(unit, _)| ms % unit == 0) {
@@ -75,7 +75,7 @@ pub fn count(number: usize, noun: &str) -> String {
 }
 
 /// Parses a duration such as `90s`, `30d` or `1d12h`.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let span = text.parse::<Span>().ok();
     let duration = span.and_then(|span| {
         span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
@@ -96,7 +96,7 @@ impl FromStr for RestorePoint {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let revision = text.parse().ok().filter(|revision| *revision > 0).map(Self::Revision);
         let time = || Some(Self::TimeMs(text.parse::<Timestamp>().ok()?.as_millisecond()));
-        let ago = || Some(Self::TimeMs(now_ms() - milliseconds(duration(text).ok()?)));
+        let ago = || Some(Self::TimeMs(now_ms() - milliseconds(parse_duration(text).ok()?)));
         revision.or_else(time).or_else(ago).ok_or(
             "use a revision, a time with its zone such as 2026-12-20T12:00:00Z, or an age such as 2h",
         )

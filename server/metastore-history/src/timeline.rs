@@ -11,7 +11,7 @@ use crate::bucket::{Bucket, ChangeFile, Heartbeat, SnapshotFile, TimelineStart, 
 use crate::cluster::Cluster;
 use crate::format::{Changes, Event, History, Position};
 use crate::snapshot::Snapshot;
-use crate::text::{RestorePoint, SECOND_MS, latest_plausible, time};
+use crate::text::{RestorePoint, SECOND_MS, format_time, max_plausible_time};
 
 const MAX_CONCURRENT_FETCHES: usize = 8;
 /// How many extra unmerged files to read before the start revision: the files of two archivers can overlap.
@@ -97,7 +97,7 @@ impl Timeline {
     }
 
     /// Lists all timelines, oldest first.
-    pub async fn all(bucket: &Bucket) -> anyhow::Result<Vec<Self>> {
+    pub async fn open_all(bucket: &Bucket) -> anyhow::Result<Vec<Self>> {
         let mut timelines = Vec::new();
         for number in bucket.timeline_numbers().await? {
             timelines.extend(Self::open(bucket, number).await?);
@@ -107,7 +107,7 @@ impl Timeline {
 
     /// Returns timeline `number`, or all timelines if it is `None`. Fails if the result would be empty.
     pub async fn open_selected(bucket: &Bucket, number: Option<u32>) -> anyhow::Result<Vec<Self>> {
-        let mut timelines = Self::all(bucket).await?;
+        let mut timelines = Self::open_all(bucket).await?;
         ensure!(!timelines.is_empty(), "--from is not an archive; use the --to of `archive`");
         timelines.retain(|timeline| number.is_none_or(|number| timeline.number == number));
         ensure!(!timelines.is_empty(), "there is no such timeline; `status` lists the timelines");
@@ -125,20 +125,20 @@ impl Timeline {
 
     /// Returns the last readable position of the timeline, and any damage beyond that position.
     pub async fn end(&self) -> anyhow::Result<(TimelineEnd, Option<Damage>)> {
-        let mut result = self.end_as_listed().await?;
+        let mut result = self.end_from_listing().await?;
         // An archiver may have merged the last files during or after the listing.
         for _ in 1..LIST_ATTEMPTS_MAX {
             if !matches!(result, None | Some((_, Some(Damage::Missing { .. })))) {
                 break;
             }
             let (changes, _) = self.bucket.files(self.number).await?;
-            result = Self { changes, ..self.clone() }.end_as_listed().await?;
+            result = Self { changes, ..self.clone() }.end_from_listing().await?;
         }
         result.context("the last file of the archive has disappeared; try again")
     }
 
     /// Finds the end among the listed files. `None` if one of them was deleted.
-    async fn end_as_listed(&self) -> anyhow::Result<Option<(TimelineEnd, Option<Damage>)>> {
+    async fn end_from_listing(&self) -> anyhow::Result<Option<(TimelineEnd, Option<Damage>)>> {
         let mut end =
             TimelineEnd { position: self.start.position, complete_ms: self.start.time_ms };
         let mut damage = None;
@@ -168,7 +168,7 @@ impl Timeline {
         };
         match self.heartbeat {
             Some(heartbeat) if heartbeat.revision <= revision => {
-                end.complete_ms = latest_plausible(end.complete_ms, heartbeat.time_ms)
+                end.complete_ms = max_plausible_time(end.complete_ms, heartbeat.time_ms)
             }
             Some(heartbeat) => {
                 damage = damage.or(Some(Damage::Missing { revision, until: heartbeat.revision }))
@@ -179,7 +179,7 @@ impl Timeline {
     }
 
     /// Returns the file that contains a revision, or begins right after it.
-    pub async fn file_with(&self, revision: i64) -> anyhow::Result<Option<History>> {
+    pub async fn file_containing(&self, revision: i64) -> anyhow::Result<Option<History>> {
         for file in self.files_between(revision - 1, revision + 1).iter().rev() {
             match self.bucket.read(&file.name).await {
                 Ok(Some(history)) if history.position(revision).is_some() => {
@@ -270,7 +270,7 @@ impl Timeline {
                     missing_until = history.base.revision;
                     break;
                 }
-                history.drop_until(after);
+                history.truncate_through(after);
                 ensure!(
                     position.is_none_or(|position| position == history.base),
                     "{} belongs to a different history than the file before it; choose a restore point up to revision {after}",
@@ -351,8 +351,8 @@ impl Timeline {
             after_ms >= time_ms || until_ms - after_ms <= UNCERTAINTY_MAX_MS,
             "the archiver received the changes from {} to {} late, so their times are not known; they begin with revision {}; \
              choose a revision with `log`, and pass it as --at",
-            time(after_ms),
-            time(until_ms),
+            format_time(after_ms),
+            format_time(until_ms),
             revision + 1
         );
         let is_pruned =
@@ -451,7 +451,7 @@ pub async fn locate(
         let end_text = format!(
             "timeline {} ends at {}, revision {last}",
             timeline.number,
-            time(end.complete_ms)
+            format_time(end.complete_ms)
         );
         match next {
             None => bail!(
@@ -459,7 +459,7 @@ pub async fn locate(
             ),
             Some(Timeline { start, .. }) => bail!(
                 "the restore point is in a gap: {end_text}, and the next one begins at {}, revision {}, because {}",
-                time(start.time_ms),
+                format_time(start.time_ms),
                 start.position.revision,
                 start.reason
             ),

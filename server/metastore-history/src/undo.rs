@@ -26,7 +26,7 @@ use crate::plan::reason::{
     DIFFERS, FILTERED_OUT, MAYBE_RECLAIMED, RECLAIMED, RECREATED, REPLACED, Reason, TRANSIENT,
 };
 use crate::plan::{self, Action, Item, Options, Plan, Write};
-use crate::progress::ProgressLines;
+use crate::progress::ProgressReporter;
 use crate::reader::Reader;
 use crate::selection::{Selection, State, prefix_range};
 use crate::snapshot::state_directory;
@@ -87,7 +87,7 @@ pub struct Flags {
     #[arg(long, short)]
     verbose: bool,
     /// Check again after this time, and restore objects that a Kubernetes controller has deleted meanwhile. 0s: do not check
-    #[arg(long, default_value = "30s", value_parser = text::duration, value_name = "DURATION")]
+    #[arg(long, default_value = "30s", value_parser = text::parse_duration, value_name = "DURATION")]
     recheck_after: Duration,
     /// The revision of a dry run that the user has confirmed. Keys that clients have written since are not changed or deleted
     #[arg(long, hide = true)]
@@ -195,7 +195,7 @@ pub async fn run(
     let reverts_edits = flags.options.exact || flags.options.overwrite;
     let search =
         RestorePointSearch { reader, selection, reverts_edits, planned_at: flags.planned_at, key };
-    let progress = ProgressLines::with_message("Searching the history");
+    let progress = ProgressReporter::with_message("Searching the history");
     let past = search.past_state(flags.at).await?;
     drop(progress);
     let mut undo = Undo::new(reader.cluster, &past, flags, key, print);
@@ -242,7 +242,7 @@ impl<'a> Undo<'a> {
         let header = cluster.header(&past.selection.probe_key()).await?;
         self.saved.base =
             Position { cluster_id: header.cluster_id, revision: header.revision, digest: 0 };
-        let progress = ProgressLines::with_message("Planning");
+        let progress = ProgressReporter::with_message("Planning");
         let (mut plan, current) = self.plan(&flags.options).await?;
         drop(progress);
         let terminating = self.terminating_roots(&plan, &current);
@@ -301,11 +301,11 @@ impl<'a> Undo<'a> {
     }
 
     fn is_claim(&self, write: &Write) -> bool {
-        self.past.selection.registry.name(&write.key).is_some_and(|name| name.is_claim())
+        self.past.selection.registry.parse_key(&write.key).is_some_and(|name| name.is_claim())
     }
 
     fn is_volume(&self, write: &Write) -> bool {
-        self.past.selection.registry.name(&write.key).is_some_and(|name| name.is_volume())
+        self.past.selection.registry.parse_key(&write.key).is_some_and(|name| name.is_volume())
     }
 
     /// Whether the key has changed since the confirmed dry run, ignoring controller updates such as the status.
@@ -327,7 +327,7 @@ impl<'a> Undo<'a> {
         let is_terminating = |write: &&Write| {
             write.action == Action::Create
                 && current.contains_key(&write.key)
-                && registry.name(&write.key).is_some_and(|name| name.is_namespace_or_crd())
+                && registry.parse_key(&write.key).is_some_and(|name| name.is_namespace_or_crd())
         };
         plan.writes.iter().filter(is_terminating).map(|write| write.key.clone()).collect()
     }
@@ -628,7 +628,7 @@ impl<'a> Undo<'a> {
     /// `deletionTimestamp` keeps other controllers from recreating the deleted objects.
     async fn wait_for_deletion_passes(&self, terminating: &BTreeSet<Bytes>) -> anyhow::Result<()> {
         let (cluster, past, selection) = (self.cluster, self.past, &self.past.selection);
-        let _progress = ProgressLines::with_message("Waiting for the controller to pause");
+        let _progress = ProgressReporter::with_message("Waiting for the controller to pause");
         let range = prefix_range(selection.registry.0.as_bytes());
         let newest = cluster.header(&range).await?.revision;
         let mut first = newest;
@@ -644,7 +644,7 @@ impl<'a> Undo<'a> {
                 let key = &event.pair.key;
                 pass_deadlines.remove(key);
                 let is_persistent =
-                    selection.registry.name(key).is_some_and(|name| !name.is_transient());
+                    selection.registry.parse_key(key).is_some_and(|name| !name.is_transient());
                 if is_persistent && past.state.contains_key(key) && selection.begins_deletion(event)
                 {
                     let enclosing = selection
@@ -746,7 +746,7 @@ impl<'a> Undo<'a> {
                 |key: &Bytes| current.get(key).is_none_or(|pair| registry.is_terminating(pair));
             // Deleting a PVC can reclaim its volume immediately, which invalidates the earlier safety checks.
             let needs_manual_undo = |key: &Bytes| {
-                registry.name(key).is_some_and(|name| {
+                registry.parse_key(key).is_some_and(|name| {
                     name.is_namespace_or_crd() || name.is_claim() || name.is_volume()
                 })
             };
@@ -794,7 +794,7 @@ impl<'a> Undo<'a> {
                 "controllers have recreated them with new UIDs",
             );
             let is_lost = |key: &Bytes| {
-                is_gone(key) && registry.name(key).is_some_and(|name| !name.is_transient())
+                is_gone(key) && registry.parse_key(key).is_some_and(|name| !name.is_transient())
             };
             let mut lost: Vec<_> = created
                 .iter()
@@ -852,7 +852,7 @@ impl<'a> Undo<'a> {
         if !ports.is_empty() {
             self.cluster.reserve_node_ports(registry, &ports).await?;
         }
-        let _progress = ProgressLines::with_message("Writing");
+        let _progress = ProgressReporter::with_message("Writing");
         let mut failed: BTreeMap<Bytes, (String, Item)> = BTreeMap::new();
         for (position, wave) in writes.chunk_by(|a, b| a.wave == b.wave).enumerate() {
             if position > 0 && wave[0].wave > 0 {
@@ -957,7 +957,7 @@ impl<'a> Undo<'a> {
         batch: &[Write],
         has_failed: impl Fn(&Bytes) -> bool,
     ) -> anyhow::Result<Vec<Write>> {
-        let unit_of: HashMap<_, _> = atomic_units(batch)
+        let unit_by_key: HashMap<_, _> = atomic_units(batch)
             .flat_map(|unit| unit.iter().map(move |write| (&write.key, unit)))
             .collect();
         let mut guarded = batch.to_vec();
@@ -968,7 +968,8 @@ impl<'a> Undo<'a> {
             while let Some(key) = pending.pop() {
                 if has_failed(&key) {
                     write.guards.push((key, NO_REVISION));
-                } else if let Some(unit) = unit_of.get(&key).filter(|_| visited.insert(key.clone()))
+                } else if let Some(unit) =
+                    unit_by_key.get(&key).filter(|_| visited.insert(key.clone()))
                 {
                     write.guards.extend(unit.iter().flat_map(Write::conditions));
                     pending.extend(unit.iter().flat_map(|other| other.prerequisites.clone()));
@@ -981,7 +982,9 @@ impl<'a> Undo<'a> {
             let registry = &self.past.selection.registry;
             let enclosing = registry.namespace_and_crd(&write.key).map(|key| (key, None));
             let owner = write.owner.clone().map(|(key, uid)| (key, Some(uid)));
-            for (key, uid) in enclosing.chain(owner).filter(|(key, _)| !unit_of.contains_key(key)) {
+            for (key, uid) in
+                enclosing.chain(owner).filter(|(key, _)| !unit_by_key.contains_key(key))
+            {
                 let pair = self.cluster.get(key.clone(), 0).await?;
                 let object = pair.as_ref().and_then(|pair| registry.object(pair));
                 let is_safe = object.as_ref().is_none_or(|object| object.deletion_ms().is_none())

@@ -365,9 +365,9 @@ async fn check_versions(
 /// The cluster versions that this binary may join: normally from the oldest supported version up to its own. During a
 /// downgrade, the cluster must be exactly one minor version ahead of this binary.
 fn joinable_versions(is_downgrading: bool) -> RangeInclusive<Version> {
-    let binary_version = Version::of_this_binary();
+    let binary_version = Version::local();
     if is_downgrading {
-        binary_version.one_minor_higher()..=binary_version.one_minor_higher()
+        binary_version.next_minor()..=binary_version.next_minor()
     } else {
         Version::OLDEST..=binary_version
     }

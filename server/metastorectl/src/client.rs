@@ -45,7 +45,7 @@ impl ClientOptions {
     pub fn from_flags(arguments: &Arguments) -> Result<Self, Failure> {
         for name in ["cert", "key", "cacert"] {
             if arguments.is_set(name) && arguments.bytes(name).is_empty() {
-                return Err(Failure::arguments(format!(
+                return Err(Failure::bad_args(format!(
                     "empty string is passed to --{name} option"
                 )));
             }
@@ -130,7 +130,7 @@ impl ClientOptions {
     /// A [`Failure`] if the TLS files or all endpoints are invalid.
     pub fn cluster(&self) -> Result<Cluster, Failure> {
         let tls = self.tls.as_ref().map(ClientTls::open).transpose();
-        let tls = tls.map_err(Failure::arguments)?;
+        let tls = tls.map_err(Failure::bad_args)?;
         let dial = DialOptions {
             tls: tls.map(|tls| tls.with_server_name(self.server_name.clone())),
             ..self.dial.clone()
@@ -142,7 +142,7 @@ impl ClientOptions {
         if endpoints.is_empty() {
             endpoints.clone_from(&self.endpoints);
         }
-        open(&endpoints).map_err(Failure::arguments)
+        open(&endpoints).map_err(Failure::bad_args)
     }
 }
 
@@ -165,10 +165,10 @@ fn tls(
         skips_verification,
         ..TlsSettings::default()
     };
-    let is_plain = tls == TlsSettings::default()
+    let is_plaintext = tls == TlsSettings::default()
         && !has_server_name
         && arguments.boolean(&format!("{prefix}insecure-transport"));
-    (!is_plain).then_some(tls)
+    (!is_plaintext).then_some(tls)
 }
 
 /// Returns the token, or the user and password from the flags with this prefix.
@@ -210,7 +210,7 @@ impl Client {
     /// A [`Failure`] if no endpoint responds within the command timeout, or authentication fails.
     pub async fn connect(options: &ClientOptions) -> Result<Self, Failure> {
         if options.endpoints.is_empty() {
-            return Err(Failure::arguments("no endpoint is given"));
+            return Err(Failure::bad_args("no endpoint is given"));
         }
         let endpoints = options.cluster()?;
         // Like etcdctl, wait for a member that is still starting.

@@ -16,9 +16,9 @@ pub enum ExitCode {
     /// A watch or a snapshot was interrupted.
     Interrupted = 5,
     /// Reading or writing files failed.
-    InputOutput = 6,
+    Io = 6,
     /// The arguments are invalid.
-    BadArguments = 128,
+    BadArgs = 128,
 }
 
 /// The error of a command. Callers propagate it to `main`, which prints it and exits with its code.
@@ -82,8 +82,8 @@ impl Failure {
     }
 
     /// Creates a failure for invalid arguments.
-    pub fn arguments(message: impl ToString) -> Self {
-        Self::new(ExitCode::BadArguments, message)
+    pub fn bad_args(message: impl ToString) -> Self {
+        Self::new(ExitCode::BadArgs, message)
     }
 
     /// Creates a failure whose details have already been printed.
@@ -114,6 +114,6 @@ impl From<tonic::Status> for Failure {
 
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
-        Self::new(ExitCode::InputOutput, error.to_string())
+        Self::new(ExitCode::Io, error.to_string())
     }
 }

@@ -42,16 +42,16 @@ pub fn prompt_password(prompt: &str) -> Result<String, Failure> {
 pub fn prompt_new_password(user: &str) -> Result<String, Failure> {
     let read_password = |prompt: String| {
         prompt_password(&prompt).map_err(|failure| {
-            Failure::arguments(format!("failed to ask password: {}", failure.message))
+            Failure::bad_args(format!("failed to ask password: {}", failure.message))
         })
     };
     let password = read_password(format!("Password of {user}: "))?;
     if password.is_empty() {
-        return Err(Failure::arguments("empty password"));
+        return Err(Failure::bad_args("empty password"));
     }
     let confirmation = read_password(format!("Type password of {user} again for confirmation: "))?;
     if password != confirmation {
-        return Err(Failure::arguments("given passwords are different"));
+        return Err(Failure::bad_args("given passwords are different"));
     }
     Ok(password)
 }
@@ -75,7 +75,7 @@ pub fn argument_or_stdin(arguments: &[OsString], position: usize) -> Result<Vec<
     let mut input = Vec::new();
     match std::io::stdin().lock().read_to_end(&mut input) {
         Ok(length) if length > 0 => Ok(input),
-        _ => Err(Failure::arguments("no available argument and stdin")),
+        _ => Err(Failure::bad_args("no available argument and stdin")),
     }
 }
 

@@ -116,14 +116,14 @@ impl OpenDirectory {
     }
 
     /// Returns the number of log entries that the store has not applied.
-    pub fn unapplied(&self) -> u64 {
+    pub fn unapplied_entries(&self) -> u64 {
         let next = self.applied.position.map_or(0, |position| position.index + 1);
         let end = self.log.state().last.map_or(0, |last| last.index + 1);
         end.saturating_sub(next)
     }
 
     pub fn warn_about_unapplied(&self) {
-        let entries = self.unapplied();
+        let entries = self.unapplied_entries();
         if entries > 0 {
             tracing::warn!(
                 entries,

@@ -14,7 +14,7 @@ use super::records::{BUCKET, compact_revision, scan};
 use super::{EXIT_ERROR, Failure, progress};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct HashedHistory {
+pub(super) struct KvHash {
     pub hash: u32,
     pub revision: i64,
     pub compact_revision: i64,
@@ -22,7 +22,7 @@ pub(super) struct HashedHistory {
 
 /// Prints the hash of a file or a data directory.
 pub(super) fn run(path: &Path, revision: i64, format: Format) -> Result<(), Failure> {
-    let hashed = progress::spin("Hashing", || {
+    let kv_hash = progress::spin("Hashing", || {
         if path.is_dir() {
             from_directory(path, revision)
         } else {
@@ -36,33 +36,33 @@ pub(super) fn run(path: &Path, revision: i64, format: Format) -> Result<(), Fail
                 heading: "hash",
                 field: "Hash",
                 json: "hash",
-                text: hashed.hash.to_string(),
-                value: hashed.hash.into(),
+                text: kv_hash.hash.to_string(),
+                value: kv_hash.hash.into(),
             },
             Column {
                 heading: "hash revision",
                 field: "Hash revision",
                 json: "hashRevision",
-                text: hashed.revision.to_string(),
-                value: hashed.revision.into(),
+                text: kv_hash.revision.to_string(),
+                value: kv_hash.revision.into(),
             },
             Column {
                 heading: "compact revision",
                 field: "Compact revision",
                 json: "compactRevision",
-                text: hashed.compact_revision.to_string(),
-                value: hashed.compact_revision.into(),
+                text: kv_hash.compact_revision.to_string(),
+                value: kv_hash.compact_revision.into(),
             },
         ],
     );
     Ok(())
 }
 
-fn from_directory(path: &Path, revision: i64) -> Result<HashedHistory, Failure> {
+fn from_directory(path: &Path, revision: i64) -> Result<KvHash, Failure> {
     let directory = OpenDirectory::open_for_reading(path, None)?;
     directory.warn_about_unapplied();
     let hash = directory.reader.hash_kv(revision)?;
-    Ok(HashedHistory {
+    Ok(KvHash {
         hash: hash.hash,
         revision: hash.hash_revision,
         compact_revision: hash.compact_revision,
@@ -77,7 +77,7 @@ struct LatestRecords {
 }
 
 /// Computes the same hash as a member (`server/crates/store/src/hash.rs`). Holds all keys in memory.
-pub(super) fn from_file(file: &BoltFile, requested: i64) -> Result<HashedHistory, Failure> {
+pub(super) fn from_file(file: &BoltFile, requested: i64) -> Result<KvHash, Failure> {
     let failure = |text: &str| Failure { text: text.to_owned(), status: EXIT_ERROR };
     let compact_revision = compact_revision(file)?;
     let mut latest: HashMap<Vec<u8>, LatestRecords> = HashMap::new();
@@ -125,5 +125,5 @@ pub(super) fn from_file(file: &BoltFile, requested: i64) -> Result<HashedHistory
         hash = crc32c::crc32c_append(hash, value);
         Ok(())
     })?;
-    Ok(HashedHistory { hash, revision, compact_revision })
+    Ok(KvHash { hash, revision, compact_revision })
 }

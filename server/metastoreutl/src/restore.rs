@@ -57,8 +57,8 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
     let mut new_member = restored.new_member(&database, member)?;
     new_member.auth = match root_password_file {
         Some(file) => with_root_password(file)?,
-        None if *disable_auth => RestoredAuth::Off,
-        None => RestoredAuth::Kept,
+        None if *disable_auth => RestoredAuth::Disabled,
+        None => RestoredAuth::Unchanged,
     };
     create_directory(&member_directory)?;
     let imported = import(&database, &new_member, &target, &mut |bytes| progress.inc(bytes))?;
@@ -83,7 +83,7 @@ fn with_root_password(file: &Path) -> Result<RestoredAuth, Failure> {
         metastore_options::read_password(file).map_err(|error| failure(error.to_string()))?;
     let hash = password::hash(&password, BcryptCost::default(), rand::random())
         .map_err(|error| failure(error.to_string()))?;
-    Ok(RestoredAuth::On { root_password_hash: hash })
+    Ok(RestoredAuth::Enabled { root_password_hash: hash })
 }
 
 /// Verifies the checksum of a snapshot, and opens it.
@@ -230,7 +230,7 @@ impl RestoredCluster {
             entries: Vec::new(),
             committed: position,
             revision_bump: self.revision_bump,
-            auth: RestoredAuth::Kept,
+            auth: RestoredAuth::Unchanged,
             mirror_state: None,
         })
     }

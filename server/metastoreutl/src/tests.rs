@@ -146,7 +146,7 @@ fn new_member() -> NewMember {
         entries: Vec::new(),
         committed: position,
         revision_bump: 0,
-        auth: RestoredAuth::Kept,
+        auth: RestoredAuth::Unchanged,
         mirror_state: None,
     }
 }
@@ -181,7 +181,7 @@ fn import_member(
     let database = BoltFile::open(file).expect("an intact file");
     let target = ImportTarget { member_directory: &member_directory, wal_directory: None, engine };
     import(&database, member, &target, &mut |_| {}).expect("an intact file");
-    verify::problems_of(directory).expect("an intact directory")
+    verify::find_problems(directory).expect("an intact directory")
 }
 
 /// Exports an engine as an etcd database.
@@ -219,7 +219,7 @@ fn an_undecodable_user_is_not_imported() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let database =
             BoltFile::open(&export_to_file(engine, directory.path())).expect("an intact file");
-        let rows = auth_rows(&database, &RestoredAuth::Kept);
+        let rows = auth_rows(&database, &RestoredAuth::Unchanged);
         assert_eq!(rows.is_ok(), is_readable, "{rows:?}");
     }
 }

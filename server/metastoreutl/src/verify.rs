@@ -70,7 +70,7 @@ pub(super) fn run(path: &Path, wal_directory: Option<&Path>) -> Result<(), Failu
 }
 
 #[cfg(test)]
-pub(super) fn problems_of(path: &Path) -> Result<Vec<String>, Failure> {
+pub(super) fn find_problems(path: &Path) -> Result<Vec<String>, Failure> {
     let mut findings = Findings::default();
     let directory = OpenDirectory::open(path, None)?;
     check_log(&directory, &mut findings)?;
@@ -94,12 +94,12 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
         .push(format!("pages: {} bytes, consistent; hash {:x}", status.total_bytes, status.hash));
     let file = BoltFile::open(path)?;
     let mut records = 0u64;
-    records::scan(&file, &mut |at, tombstone, value| {
+    records::scan(&file, &mut |rev, tombstone, value| {
         records += 1;
         let pair = KeyValue::decode(value)?;
-        if !tombstone && !value.is_empty() && pair.mod_revision != at.main {
+        if !tombstone && !value.is_empty() && pair.mod_revision != rev.main {
             findings.problem(format!(
-                "the record of revision {at} has mod revision {}",
+                "the record of revision {rev} has mod revision {}",
                 pair.mod_revision
             ));
         }
@@ -168,7 +168,7 @@ fn check_log(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), F
     }
     findings.checked.push(format!(
         "log: entries {first} to {end}, {} of them not yet in the store",
-        directory.unapplied()
+        directory.unapplied_entries()
     ));
     Ok(())
 }
@@ -200,26 +200,26 @@ fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(
     let check_predecessors = |pending: &mut Vec<(Revision, Revision)>, findings: &mut Findings| {
         let predecessors: Vec<Revision> = pending.iter().map(|(_, previous)| *previous).collect();
         let found = engine.multi_get_revisions(&predecessors)?;
-        for ((at, previous), found) in pending.drain(..).zip(found) {
+        for ((rev, previous), found) in pending.drain(..).zip(found) {
             if found.is_none() && previous.main > compacted {
                 findings.problem(format!(
-                    "the record of revision {at} refers to the missing predecessor {previous}"
+                    "the record of revision {rev} refers to the missing predecessor {previous}"
                 ));
             }
         }
         Ok::<(), metastore_store::EngineError>(())
     };
-    engine.scan_revisions(Revision::NONE, end, &mut |at, tombstone, record| {
+    engine.scan_revisions(Revision::NONE, end, &mut |rev, tombstone, record| {
         records += 1;
-        check_record(at, tombstone, &record, findings);
+        check_record(rev, tombstone, &record, findings);
         if !record.previous.is_none() {
-            if record.previous >= at {
+            if record.previous >= rev {
                 findings.problem(format!(
-                    "the record of revision {at} has the later revision {} as its predecessor",
+                    "the record of revision {rev} has the later revision {} as its predecessor",
                     record.previous
                 ));
             }
-            pending.push((at, record.previous));
+            pending.push((rev, record.previous));
         }
         if pending.len() == LOOKUP_BATCH_SIZE {
             outcome = check_predecessors(&mut pending, findings);
@@ -238,14 +238,14 @@ fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(
     Ok(())
 }
 
-fn check_record(at: Revision, tombstone: bool, record: &RevisionRecord, findings: &mut Findings) {
+fn check_record(rev: Revision, tombstone: bool, record: &RevisionRecord, findings: &mut Findings) {
     match KeyValue::decode(&record.key_value.0[..]) {
         Err(error) => {
-            findings.problem(format!("the record of revision {at} is damaged ({error})"));
+            findings.problem(format!("the record of revision {rev} is damaged ({error})"));
         }
-        Ok(pair) if !tombstone && !pair.key.is_empty() && pair.mod_revision != at.main => {
+        Ok(pair) if !tombstone && !pair.key.is_empty() && pair.mod_revision != rev.main => {
             findings.problem(format!(
-                "the record of revision {at} has mod revision {}",
+                "the record of revision {rev} has mod revision {}",
                 pair.mod_revision
             ));
         }

@@ -116,7 +116,7 @@ impl MemberList {
 
     /// Returns an error message if this binary is older than the cluster version.
     pub fn check_binary_version(&self) -> Option<String> {
-        let binary = Version::of_this_binary();
+        let binary = Version::local();
         let cluster = self.version()?;
         (binary < cluster).then(|| {
             format!(

@@ -42,7 +42,7 @@ impl EtcdDirectory {
         let log_directory = match wal_directory {
             // An interrupted import may already have moved etcd's log aside.
             Some(directory) => {
-                if holds_etcd_log(directory) {
+                if contains_etcd_log(directory) {
                     directory.to_owned()
                 } else {
                     directory.join(BACKUP_LOG_DIR)
@@ -111,7 +111,7 @@ impl EtcdDirectory {
         if consistent_index(&BoltFile::open(&self.database())?)? > 0 {
             return Ok(false);
         }
-        if !holds_etcd_log(&self.log_directory) {
+        if !contains_etcd_log(&self.log_directory) {
             return Ok(true);
         }
         let log = EtcdLog::read(&self.log_directory, 0, |_| false)?;
@@ -256,7 +256,7 @@ fn new_member(
         entries,
         committed,
         revision_bump: 0,
-        auth: RestoredAuth::Kept,
+        auth: RestoredAuth::Unchanged,
         mirror_state: None,
     })
 }
@@ -306,7 +306,7 @@ pub fn import_at_start(
     }
     let path = source.database();
     if !path.is_file() {
-        if holds_etcd_log(&source.log_directory) {
+        if contains_etcd_log(&source.log_directory) {
             return Err(ImportError::Rejected(format!(
                 "{} has an etcd log, but its database {} is missing: restore a snapshot into an empty directory",
                 source.log_directory.display(),
@@ -341,6 +341,6 @@ pub fn import_at_start(
     Ok(())
 }
 
-fn holds_etcd_log(directory: &Path) -> bool {
+fn contains_etcd_log(directory: &Path) -> bool {
     !etcd_log_files(directory).is_empty()
 }

@@ -32,7 +32,7 @@ const UPDATE: i32 = 2;
 const ADD_LEARNER: i32 = 3;
 
 /// Converts the member list to a Raft membership.
-pub fn membership_of(member_list: &MemberList) -> peer::Membership {
+pub fn raft_membership(member_list: &MemberList) -> peer::Membership {
     peer::Membership {
         configurations: vec![peer::VoterSet {
             voters: member_list.voters().map(|member| member.id).collect(),
@@ -45,11 +45,13 @@ pub fn membership_of(member_list: &MemberList) -> peer::Membership {
 pub fn is_cluster_request(entry: &EtcdEntry) -> bool {
     match &entry.data {
         _ if entry.kind.unwrap_or_default() != NORMAL => true,
-        Some(data) if !data.is_empty() => EtcdRequest::read(data.clone()).is_ok_and(|request| {
-            request.v2.is_some()
-                || request.cluster_version_set.is_some()
-                || request.member_attributes_set.is_some()
-        }),
+        Some(data) if !data.is_empty() => {
+            EtcdRequest::from_entry_data(data.clone()).is_ok_and(|request| {
+                request.v2.is_some()
+                    || request.cluster_version_set.is_some()
+                    || request.member_attributes_set.is_some()
+            })
+        }
         _ => false,
     }
 }
@@ -114,7 +116,7 @@ fn unsupported_entry(index: u64, what: &str) -> ImportError {
 }
 
 fn translate_request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Command, ImportError> {
-    let request = EtcdRequest::read(data)
+    let request = EtcdRequest::from_entry_data(data)
         .map_err(|error| unsupported_entry(index, &format!("damaged ({error})")))?;
     let has_no_effect = request.has_no_effect();
     let auth_change = translate_auth_request(&request, index)?;
@@ -300,6 +302,6 @@ fn translate_conf_change(
         MembershipCommand { origin_member: 0, request_id: 0, change: Some(change) };
     Ok(peer::EntryPayload {
         command: Some(membership_command.encode_to_vec().into()),
-        membership: Some(membership_of(member_list)),
+        membership: Some(raft_membership(member_list)),
     })
 }

@@ -225,7 +225,7 @@ impl EtcdRequest {
     ///
     /// # Errors
     /// [`DecodeError`] if the data is neither kind of request. Treat the entry as corrupt.
-    pub fn read(data: Bytes) -> Result<Self, DecodeError> {
+    pub fn from_entry_data(data: Bytes) -> Result<Self, DecodeError> {
         Self::decode(data.clone()).or_else(|error| match EtcdV2Request::decode(data) {
             Ok(request) if request.path.starts_with('/') || request.method == "SYNC" => {
                 Ok(Self { v2: Some(request), ..Self::default() })

@@ -69,7 +69,7 @@ impl EtcdRestore {
             fs::OpenOptions::new().write(true).create_new(true).open(path).map_err(io_error)?;
         let mut out = BufWriter::new(file);
         let sink = |pages: &[u8]| out.write_all(pages);
-        let builder = BoltBuilder::write(layout, sink).map_err(build_failed)?;
+        let builder = BoltBuilder::write(layout, sink).map_err(build_error)?;
         self.fill_buckets(builder, database, bumped)?;
         out.flush().map_err(io_error)?;
         out.get_ref().sync_all().map_err(io_error)
@@ -83,7 +83,7 @@ impl EtcdRestore {
     ) -> Result<Layout, ImportError> {
         for (name, bucket) in database.buckets() {
             let name = String::from_utf8_lossy(name);
-            builder.bucket(&name).map_err(build_failed)?;
+            builder.bucket(&name).map_err(build_error)?;
             match &name[..] {
                 "members" => self.fill_members(&mut builder)?,
                 // As in etcdutl: the restored cluster has no removed members.
@@ -92,23 +92,23 @@ impl EtcdRestore {
                 "cluster" => {}
                 "meta" => self.fill_meta(&mut builder, database, bumped)?,
                 _ => {
-                    let mut outcome = Ok(());
+                    let mut result = Ok(());
                     database.scan(bucket, &mut |key, value| {
-                        outcome = builder.row(key, value);
-                        Ok(match outcome {
+                        result = builder.row(key, value);
+                        Ok(match result {
                             Ok(()) => ControlFlow::Continue(()),
                             Err(_) => ControlFlow::Break(()),
                         })
                     })?;
-                    outcome.map_err(build_failed)?;
+                    result.map_err(build_error)?;
                 }
             }
             if let ("key", Some(revision)) = (&name[..], bumped) {
                 let row = builder.row(&revision.to_key(false), &[]);
-                row.map_err(build_failed)?;
+                row.map_err(build_error)?;
             }
         }
-        builder.finish().map_err(build_failed)
+        builder.finish().map_err(build_error)
     }
 
     fn fill_members<S: PageSink>(&self, builder: &mut BoltBuilder<S>) -> Result<(), ImportError> {
@@ -116,7 +116,7 @@ impl EtcdRestore {
             self.members.iter().map(|member| (member_key(member.id), to_json(member))).collect();
         rows.sort();
         for (key, value) in rows {
-            builder.row(key.as_bytes(), &value).map_err(build_failed)?;
+            builder.row(key.as_bytes(), &value).map_err(build_error)?;
         }
         Ok(())
     }
@@ -143,7 +143,7 @@ impl EtcdRestore {
             rows.insert(b"scheduledCompactRev".to_vec(), key);
         }
         for (key, value) in rows {
-            builder.row(&key, &value).map_err(build_failed)?;
+            builder.row(&key, &value).map_err(build_error)?;
         }
         Ok(())
     }
@@ -198,7 +198,7 @@ fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("serialization cannot fail")
 }
 
-fn build_failed(error: BuildError) -> ImportError {
+fn build_error(error: BuildError) -> ImportError {
     ImportError::Rejected(format!("cannot build the database: {error}"))
 }
 

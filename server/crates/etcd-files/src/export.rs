@@ -74,12 +74,12 @@ pub trait FileReceiver {
 /// # Errors
 /// [`ExportError::Engine`] if a read fails, or [`ExportError::Build`] if the receiver returns an error.
 pub fn export(engine: &SharedEngine, receiver: &mut dyn FileReceiver) -> Result<(), ExportError> {
-    let mut outcome = Ok(());
+    let mut result = Ok(());
     engine.with_view(&mut |view| {
-        outcome = export_view(view, receiver);
+        result = export_view(view, receiver);
         Ok(())
     })?;
-    outcome
+    result
 }
 
 fn export_view(view: &dyn ReadView, receiver: &mut dyn FileReceiver) -> Result<(), ExportError> {
@@ -231,18 +231,18 @@ fn write_leases<S: PageSink>(
     view: &dyn ReadView,
 ) -> Result<(), ExportError> {
     builder.bucket("lease")?;
-    let mut outcome = Ok(());
+    let mut result = Ok(());
     scan_leases(view, &mut |lease| {
         let stored = StoredLease {
             id: lease.id,
             ttl: lease.granted_ttl,
             remaining_ttl: lease.remaining_ttl,
         };
-        if outcome.is_ok() {
-            outcome = builder.row(&lease.id.to_be_bytes(), &stored.encode_to_vec());
+        if result.is_ok() {
+            result = builder.row(&lease.id.to_be_bytes(), &stored.encode_to_vec());
         }
     })?;
-    Ok(outcome?)
+    Ok(result?)
 }
 
 fn write_history<S: PageSink>(
@@ -250,15 +250,15 @@ fn write_history<S: PageSink>(
     view: &dyn ReadView,
 ) -> Result<(), ExportError> {
     builder.bucket("key")?;
-    let mut outcome = Ok(());
+    let mut result = Ok(());
     scan_history(view, &mut |revision, tombstone, record| {
-        outcome = builder.row(&revision.to_key(tombstone), &record.key_value.0);
-        match outcome {
+        result = builder.row(&revision.to_key(tombstone), &record.key_value.0);
+        match result {
             Ok(()) => ControlFlow::Continue(()),
             Err(_) => ControlFlow::Break(()),
         }
     })?;
-    Ok(outcome?)
+    Ok(result?)
 }
 
 fn read_table(view: &dyn ReadView, table: Table) -> Result<Vec<(Bytes, Bytes)>, EngineError> {

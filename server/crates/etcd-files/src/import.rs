@@ -32,7 +32,7 @@ use metastore_store::{Importer, LeaseRecord};
 use prost::Message;
 
 use super::error::{ImportError, io_error};
-use super::etcd_entries::membership_of;
+use super::etcd_entries::raft_membership;
 use super::etcd_messages::{StoredDowngrade, StoredLease};
 use super::export::{
     AUTH_ENABLED_ROW, AUTH_REVISION_ROW, AUTH_ROLE_PREFIX, AUTH_USER_PREFIX, DOWNGRADE_ROW,
@@ -76,11 +76,11 @@ pub struct NewMember {
 pub enum RestoredAuth {
     /// Leave it as it is in the database.
     #[default]
-    Kept,
+    Unchanged,
     /// Disable it.
-    Off,
+    Disabled,
     /// Enable it, with this password for root.
-    On {
+    Enabled {
         /// A hash from `metastore_auth::password::hash`.
         root_password_hash: Bytes,
     },
@@ -289,7 +289,7 @@ fn applied_state(member: &NewMember) -> AppliedState {
     let LogPosition { term, index } = member.position;
     let stored = peer::StoredMembership {
         position: Some(peer::LogPosition { term, index }),
-        membership: Some(membership_of(&member.member_list)),
+        membership: Some(raft_membership(&member.member_list)),
     };
     AppliedState { position: Some(member.position), membership: stored.encode_to_vec().into() }
 }
@@ -329,13 +329,13 @@ fn invalid_database(database: &BoltFile, what: &str) -> ImportError {
 pub(super) fn last_revision(database: &BoltFile) -> Result<i64, ImportError> {
     let mut last = 1;
     for_each_row(database, "key", |key, _| {
-        last = revision_of(database, key)?.0.main;
+        last = parse_revision_key(database, key)?.0.main;
         Ok(())
     })?;
     Ok(last)
 }
 
-fn revision_of(database: &BoltFile, key: &[u8]) -> Result<(Revision, bool), ImportError> {
+fn parse_revision_key(database: &BoltFile, key: &[u8]) -> Result<(Revision, bool), ImportError> {
     Revision::from_key(key)
         .ok_or_else(|| invalid_database(database, "a key of the bucket `key` is not a revision"))
 }
@@ -349,15 +349,15 @@ fn for_each_row(
     let Some(bucket) = database.bucket(bucket) else {
         return Ok(());
     };
-    let mut outcome = Ok(());
+    let mut result = Ok(());
     database.scan(bucket, &mut |key, value| {
-        outcome = visit(key, value);
-        Ok(match outcome {
+        result = visit(key, value);
+        Ok(match result {
             Ok(()) => ControlFlow::Continue(()),
             Err(_) => ControlFlow::Break(()),
         })
     })?;
-    outcome
+    result
 }
 
 fn copy_leases(
@@ -387,7 +387,7 @@ fn copy_small_buckets(
     member: &NewMember,
     importer: &mut Importer,
 ) -> Result<(), ImportError> {
-    let copied = Bytes::copy_from_slice;
+    let to_bytes = Bytes::copy_from_slice;
     if member.mirror_state.is_none() {
         for (key, _) in database.rows("alarm")? {
             importer.row(Table::Alarms, key.into(), Bytes::new());
@@ -401,7 +401,7 @@ fn copy_small_buckets(
             .map_err(|error| invalid_database(database, &format!("downgrade: {error}")))?;
         if downgrade.enabled {
             let target = downgrade.target_version.into();
-            importer.row(Table::Members, copied(DOWNGRADE_ROW), target);
+            importer.row(Table::Members, to_bytes(DOWNGRADE_ROW), target);
         }
     }
     Ok(())
@@ -415,13 +415,13 @@ pub fn auth_rows(
     database: &BoltFile,
     auth: &RestoredAuth,
 ) -> Result<Vec<(Bytes, Bytes)>, ImportError> {
-    let copied = Bytes::copy_from_slice;
+    let to_bytes = Bytes::copy_from_slice;
     let mut rows = Vec::new();
     let mut add = |key: Vec<u8>, value: Bytes| rows.push((key.into(), value));
     let enabled = match auth {
-        RestoredAuth::Kept => database.row("auth", b"authEnabled")?.map(Bytes::from),
-        RestoredAuth::Off => None,
-        RestoredAuth::On { .. } => Some(Bytes::from_static(&[1])),
+        RestoredAuth::Unchanged => database.row("auth", b"authEnabled")?.map(Bytes::from),
+        RestoredAuth::Disabled => None,
+        RestoredAuth::Enabled { .. } => Some(Bytes::from_static(&[1])),
     };
     let revision = database.row("auth", b"authRevision")?.map(Bytes::from);
     for (key, value) in [(AUTH_ENABLED_ROW, enabled), (AUTH_REVISION_ROW, revision)] {
@@ -430,18 +430,18 @@ pub fn auth_rows(
         }
     }
     for_each_row(database, "authRoles", |name, value| {
-        add([AUTH_ROLE_PREFIX, name].concat(), copied(value));
+        add([AUTH_ROLE_PREFIX, name].concat(), to_bytes(value));
         Ok(())
     })?;
     let mut root = None;
     for_each_row(database, "authUsers", |name, value| {
         match auth {
-            RestoredAuth::On { .. } if name == ROOT.as_bytes() => root = Some(copied(value)),
-            _ => add([AUTH_USER_PREFIX, name].concat(), copied(value)),
+            RestoredAuth::Enabled { .. } if name == ROOT.as_bytes() => root = Some(to_bytes(value)),
+            _ => add([AUTH_USER_PREFIX, name].concat(), to_bytes(value)),
         }
         Ok(())
     })?;
-    if let RestoredAuth::On { root_password_hash } = auth {
+    if let RestoredAuth::Enabled { root_password_hash } = auth {
         let mut user = authpb::User::decode(root.unwrap_or_default())
             .map_err(|error| invalid_database(database, &format!("the user root ({error})")))?;
         user.name = ROOT.into();
@@ -469,7 +469,7 @@ fn copy_history(
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), ImportError> {
     for_each_row(database, "key", |key, value| {
-        let (revision, tombstone) = revision_of(database, key)?;
+        let (revision, tombstone) = parse_revision_key(database, key)?;
         importer.record(revision, tombstone, Bytes::copy_from_slice(value))?;
         progress((key.len() + value.len()) as u64);
         Ok(())
@@ -493,12 +493,12 @@ fn create_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
         },
         committed: false,
     };
-    let (done, outcomes) = mpsc::sync_channel(3);
+    let (done, results) = mpsc::sync_channel(3);
     let completion = || -> metastore_raft_log::Completion {
         let done = done.clone();
-        Box::new(move |outcome| {
+        Box::new(move |result| {
             // The channel has room for the result of each request below.
-            let _ = done.send(outcome);
+            let _ = done.send(result);
         })
     };
     log.purge(member.position, completion());
@@ -506,8 +506,8 @@ fn create_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
     log.save_vote(vote.encode_to_vec().into(), completion());
     log.save_committed(member.committed);
     drop(done);
-    for outcome in outcomes {
-        outcome.map_err(io_error("write the log in", directory))?;
+    for result in results {
+        result.map_err(io_error("write the log in", directory))?;
     }
     log.close();
     Ok(())

@@ -28,17 +28,17 @@ const LOG_PLACEHOLDER: &str = ".this-directory-belongs-to-metastore.wal";
 pub fn create(member_directory: &Path, wal_directory: Option<&Path>) -> Result<(), ImportError> {
     // etcd deletes a WAL directory that contains no `*.wal` file.
     for directory in [&*member_directory.join(LOG_DIR)].into_iter().chain(wal_directory) {
-        create_missing(directory, LOG_PLACEHOLDER, |path| File::create(path).map(drop))?;
+        create_if_missing(directory, LOG_PLACEHOLDER, |path| File::create(path).map(drop))?;
     }
     // A socket satisfies checks that the file exists and is not a directory, but not even root can open it.
-    create_missing(&member_directory.join(SNAPSHOT_DIR), DATABASE, |path| {
+    create_if_missing(&member_directory.join(SNAPSHOT_DIR), DATABASE, |path| {
         mknodat(CWD, path, FileType::Socket, Mode::RUSR | Mode::WUSR, 0)
             // Some file systems have no sockets.
             .or_else(|_| fs::create_dir(path))
     })
 }
 
-fn create_missing(
+fn create_if_missing(
     directory: &Path,
     name: &str,
     create: impl FnOnce(&Path) -> io::Result<()>,
@@ -75,11 +75,11 @@ pub(crate) fn move_etcd_files_aside(
     }
     let log = member_directory.join(LOG_DIR);
     if !etcd_log_files(&log).is_empty() {
-        rename_to_unused(&log, BACKUP_LOG_DIR)?;
+        rename_to_unique_name(&log, BACKUP_LOG_DIR)?;
     }
     let snapshots = member_directory.join(SNAPSHOT_DIR);
     if snapshots.join(DATABASE).is_file() {
-        let backup = rename_to_unused(&snapshots, BACKUP_SNAPSHOT_DIR)?;
+        let backup = rename_to_unique_name(&snapshots, BACKUP_SNAPSHOT_DIR)?;
         tracing::info!(
             path = %backup.display(),
             "moved etcd's files aside; delete them once the member is healthy"
@@ -100,7 +100,7 @@ pub(crate) fn move_etcd_log_aside(directory: &Path) -> Result<(), ImportError> {
 }
 
 /// Renames a directory, adding a number if an earlier import has used the name.
-fn rename_to_unused(directory: &Path, name: &str) -> Result<PathBuf, ImportError> {
+fn rename_to_unique_name(directory: &Path, name: &str) -> Result<PathBuf, ImportError> {
     let mut target = directory.with_file_name(name);
     let mut number = 1;
     while target.exists() {

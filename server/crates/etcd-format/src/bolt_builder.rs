@@ -62,7 +62,7 @@ impl Layout {
 /// Receives a file's pages in order. Each call passes one page and its overflow pages, if any.
 pub trait PageSink {
     /// Whether the sink needs the bytes. The measuring sink does not.
-    const WANTS_BYTES: bool;
+    const NEEDS_BYTES: bool;
 
     /// Writes the next pages.
     ///
@@ -76,7 +76,7 @@ pub trait PageSink {
 pub struct NullSink;
 
 impl PageSink for NullSink {
-    const WANTS_BYTES: bool = false;
+    const NEEDS_BYTES: bool = false;
 
     fn write(&mut self, _: &[u8]) -> io::Result<()> {
         Ok(())
@@ -84,7 +84,7 @@ impl PageSink for NullSink {
 }
 
 impl<F: FnMut(&[u8]) -> io::Result<()>> PageSink for F {
-    const WANTS_BYTES: bool = true;
+    const NEEDS_BYTES: bool = true;
 
     fn write(&mut self, pages: &[u8]) -> io::Result<()> {
         self(pages)
@@ -236,7 +236,7 @@ impl<S: PageSink> Pages<S> {
         let id = self.next;
         let count = page.bytes.div_ceil(PAGE_BYTES) as u64;
         self.next += count;
-        if S::WANTS_BYTES {
+        if S::NEEDS_BYTES {
             self.buffer.clear();
             page.encode(id, kind, (count - 1) as u32, &mut self.buffer);
             self.flush_buffer()?;
@@ -351,7 +351,7 @@ impl TreePage {
 struct Level {
     /// A full branch page, not yet written because the next page may need one of its children to reach the minimum of
     /// two.
-    held: Option<TreePage>,
+    pending: Option<TreePage>,
     open: TreePage,
 }
 
@@ -395,7 +395,7 @@ impl Tree {
         let full = std::mem::take(&mut self.levels[level].open);
         let ready = match level {
             0 => Some(full),
-            _ => self.levels[level].held.replace(full),
+            _ => self.levels[level].pending.replace(full),
         };
         match ready {
             Some(page) => self.write_page(pages, level, &page),
@@ -434,9 +434,9 @@ impl Tree {
         let mut level = 0;
         loop {
             let is_root_level = level + 1 == self.levels.len();
-            let Level { held, open } = std::mem::take(&mut self.levels[level]);
-            let (first, last) = match held {
-                Some(held) => rebalance_last_pages(held, open),
+            let Level { pending, open } = std::mem::take(&mut self.levels[level]);
+            let (first, last) = match pending {
+                Some(pending) => rebalance_last_pages(pending, open),
                 None => (None, open),
             };
             if let Some(first) = first {

@@ -12,7 +12,7 @@ use crate::bolt_page::{
 use crate::error::FileError;
 
 /// Page sizes to try when looking for the second meta page, if the first is invalid.
-const PAGE_BYTES_GUESSES: [u64; 8] = [4096, 16384, 65536, 8192, 32768, 2048, 1024, 512];
+const PAGE_SIZE_CANDIDATES: [u64; 8] = [4096, 16384, 65536, 8192, 32768, 2048, 1024, 512];
 /// Maximum page size including overflow. A larger page would hold a row that no etcd accepts.
 const PAGE_BYTES_MAX: u64 = 1 << 30;
 /// Maximum tree depth, far beyond that of any real database.
@@ -66,13 +66,13 @@ pub struct IntegrityReport {
 }
 
 /// The pages visited so far, to detect pages that are reachable twice.
-struct VisitedPages {
+struct WalkState {
     visited: Vec<u64>,
     last_key: Vec<u8>,
     has_last_key: bool,
 }
 
-impl VisitedPages {
+impl WalkState {
     fn new(pages: u64) -> Self {
         Self {
             visited: vec![0; usize::try_from(pages.div_ceil(64)).unwrap_or(0)],
@@ -163,7 +163,7 @@ impl BoltFile {
     /// # Errors
     /// [`FileError::Damaged`] or [`FileError::Io`] for an unreadable page, or the visitor's error.
     pub fn scan(&self, bucket: &Bucket, visit: &mut Visitor<'_>) -> Result<(), FileError> {
-        let mut walk = VisitedPages::new(self.meta.pages);
+        let mut walk = WalkState::new(self.meta.pages);
         self.scan_bucket(bucket, &mut walk, visit)
     }
 
@@ -213,7 +213,7 @@ impl BoltFile {
                 integrity.problems.push(problem);
             }
         };
-        let mut walk = VisitedPages::new(self.meta.pages);
+        let mut walk = WalkState::new(self.meta.pages);
         walk.mark(0);
         walk.mark(1);
         let mut keep_going = |_: &[u8], _: &[u8]| Ok(ControlFlow::Continue(()));
@@ -252,7 +252,7 @@ impl BoltFile {
 
     fn read_buckets(&self) -> Result<Vec<(Vec<u8>, Bucket)>, FileError> {
         let mut buckets = Vec::new();
-        let mut walk = VisitedPages::new(self.meta.pages);
+        let mut walk = WalkState::new(self.meta.pages);
         let root = self.meta.root;
         let _ = self.scan_tree(root, 0, &mut walk, &mut |page, element| {
             if element.flags & FLAG_BUCKET == 0 {
@@ -284,7 +284,7 @@ impl BoltFile {
     fn scan_bucket(
         &self,
         bucket: &Bucket,
-        walk: &mut VisitedPages,
+        walk: &mut WalkState,
         visit: &mut Visitor<'_>,
     ) -> Result<(), FileError> {
         walk.has_last_key = false;
@@ -299,7 +299,7 @@ impl BoltFile {
         &self,
         page: u64,
         depth: usize,
-        walk: &mut VisitedPages,
+        walk: &mut WalkState,
         visit: &mut ElementVisitor<'_>,
     ) -> Result<ControlFlow<()>, FileError> {
         if depth == DEPTH_MAX {
@@ -336,7 +336,7 @@ impl BoltFile {
         &self,
         page: u64,
         bytes: &[u8],
-        walk: &mut VisitedPages,
+        walk: &mut WalkState,
         visit: &mut ElementVisitor<'_>,
     ) -> Result<ControlFlow<()>, FileError> {
         let header = Header::decode(bytes);
@@ -367,7 +367,7 @@ impl BoltFile {
     fn read_page(
         &self,
         page: u64,
-        walk: Option<&mut VisitedPages>,
+        walk: Option<&mut WalkState>,
     ) -> Result<(Header, Vec<u8>), FileError> {
         if page < 2 || page >= self.meta.pages {
             return Err(self.damaged_page(
@@ -403,7 +403,7 @@ impl BoltFile {
         Ok((header, first))
     }
 
-    fn read_free_list(&self, walk: &mut VisitedPages) -> Result<Vec<u64>, FileError> {
+    fn read_free_list(&self, walk: &mut WalkState) -> Result<Vec<u64>, FileError> {
         let page = self.meta.free_list;
         let (header, bytes) = self.read_page(page, Some(walk))?;
         if header.kind != KIND_FREE_LIST {
@@ -464,7 +464,7 @@ fn read_meta(path: &Path, file: &File, file_bytes: u64) -> Result<Meta, FileErro
     let first = read(0);
     let second = match first {
         Some(Ok(meta)) => read(u64::from(meta.page_bytes)).and_then(Result::ok),
-        _ => PAGE_BYTES_GUESSES.into_iter().find_map(|page_bytes| {
+        _ => PAGE_SIZE_CANDIDATES.into_iter().find_map(|page_bytes| {
             let meta = read(page_bytes)?.ok()?;
             (u64::from(meta.page_bytes) == page_bytes).then_some(meta)
         }),

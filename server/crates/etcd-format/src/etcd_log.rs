@@ -340,7 +340,7 @@ fn log_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     for entry in fs::read_dir(directory).map_err(io)? {
         let entry = entry.map_err(io)?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if let Some(sequence) = sequence_of(&name) {
+        if let Some(sequence) = parse_sequence(&name) {
             files.push((sequence, entry.path()));
         }
     }
@@ -365,7 +365,7 @@ fn log_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     Ok(files.into_iter().map(|(_, path)| path).collect())
 }
 
-fn sequence_of(name: &str) -> Option<u64> {
+fn parse_sequence(name: &str) -> Option<u64> {
     let (sequence, index) = name.strip_suffix(".wal")?.split_once('-')?;
     u64::from_str_radix(index, 16).ok()?;
     u64::from_str_radix(sequence, 16).ok()
@@ -477,14 +477,14 @@ impl LogFile {
 /// Whether a sector of the record is all zeros, meaning that it was not written before the crash.
 fn has_zeroed_sector(bytes: &[u8], offset: u64) -> bool {
     let mut rest = bytes;
-    let mut room = SECTOR_BYTES - (offset % SECTOR_BYTES as u64) as usize;
+    let mut sector_remaining = SECTOR_BYTES - (offset % SECTOR_BYTES as u64) as usize;
     while !rest.is_empty() {
-        let (sector, tail) = rest.split_at(room.min(rest.len()));
+        let (sector, tail) = rest.split_at(sector_remaining.min(rest.len()));
         if sector.iter().all(|byte| *byte == 0) {
             return true;
         }
         rest = tail;
-        room = SECTOR_BYTES;
+        sector_remaining = SECTOR_BYTES;
     }
     false
 }

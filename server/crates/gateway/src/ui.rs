@@ -14,7 +14,7 @@ use metastore_grpc::http_response::{HttpResponse, method_not_allowed, not_found,
 const PREFIX: &str = "/ui/";
 
 /// A file under `/ui/`.
-struct File {
+struct Asset {
     name: &'static str,
     content: &'static [u8],
     /// The gzipped content, computed on first use.
@@ -23,7 +23,7 @@ struct File {
 
 macro_rules! files {
     ($($name:literal)*) => {
-        vec![$(File {
+        vec![$(Asset {
             name: $name,
             content: include_bytes!(concat!("../ui/", $name)),
             compressed: OnceLock::new(),
@@ -31,7 +31,7 @@ macro_rules! files {
     };
 }
 
-static FILES: LazyLock<Vec<File>> = LazyLock::new(|| {
+static ASSETS: LazyLock<Vec<Asset>> = LazyLock::new(|| {
     files! {
         "index.html" "style.css" "main.js" "elements.js" "api.js" "bytes.js" "recent.js" "overview.js" "plot.js"
         "keys.js" "key.js" "store.js" "value.js" "kubernetes.js" "kubernetes.txt" "watch.js" "leases.js" "users.js"
@@ -39,7 +39,7 @@ static FILES: LazyLock<Vec<File>> = LazyLock::new(|| {
     }
 });
 
-impl File {
+impl Asset {
     fn content_type(&self) -> &'static str {
         match self.name.rsplit('.').next() {
             Some("html") => "text/html; charset=utf-8",
@@ -83,7 +83,7 @@ fn compress(content: &[u8]) -> Bytes {
 
 /// The content security policy allows only these files and this origin. Markup in a key or a value is therefore
 /// harmless, even if the UI failed to escape it.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       img-src data:; form-action 'none'; base-uri 'none'; frame-ancestors 'none'";
 
 /// The web UI of a member.
@@ -106,7 +106,7 @@ impl Ui {
             return Some(method_not_allowed("GET, HEAD"));
         }
         let name = if file.is_empty() { "index.html" } else { file };
-        let asset = FILES.iter().find(|file| file.name == name);
+        let asset = ASSETS.iter().find(|file| file.name == name);
         let mut response = match asset {
             Some(file) => file.serve(request),
             None if file == "settings.json" => {
@@ -116,7 +116,7 @@ impl Ui {
             None => not_found(),
         };
         for (name, value) in [
-            (header::CONTENT_SECURITY_POLICY, POLICY),
+            (header::CONTENT_SECURITY_POLICY, CSP),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (header::REFERRER_POLICY, "no-referrer"),
             // The files change with an upgrade.
@@ -157,11 +157,11 @@ mod tests {
 
     #[test]
     fn all_imported_files_are_served() {
-        for File { name, content, .. } in FILES.iter() {
+        for Asset { name, content, .. } in ASSETS.iter() {
             let content = std::str::from_utf8(content).expect("text");
             for part in content.split("\"./").skip(1) {
                 let import = part.split('"').next().unwrap_or_default();
-                let is_served = FILES.iter().any(|file| file.name == import);
+                let is_served = ASSETS.iter().any(|file| file.name == import);
                 assert!(is_served, "{name} loads {import}");
             }
         }

@@ -1,11 +1,11 @@
 // Reads compacted versions of a key from the archive of `metastore-history`.
 
 import { read } from "./api.js";
-import { parse, toPercent } from "./bytes.js";
+import { parse, percentEncode } from "./bytes.js";
 import { openDialog, h } from "./elements.js";
 import * as store from "./store.js";
 
-const lookUp = (key, before, signal) => read(`history.json?key=${toPercent(parse(key))}&before=${before}`, signal);
+const lookUp = (key, before, signal) => read(`history.json?key=${percentEncode(parse(key))}&before=${before}`, signal);
 const toVersion = (version) => ({ ...store.toVersion(version), time: version.time_ms });
 
 // Returns the versions older than `revision`, newest first.

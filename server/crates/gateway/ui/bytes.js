@@ -49,7 +49,7 @@ export function parse(text) {
   return Uint8Array.from(bytes);
 }
 
-export const isSame = (a, b) => a?.length === b?.length && a.every((byte, offset) => byte === b[offset]);
+export const bytesEqual = (a, b) => a?.length === b?.length && a.every((byte, offset) => byte === b[offset]);
 
 export const encode = (text) => encoder.encode(text);
 
@@ -80,5 +80,5 @@ export function inputKey({ value, defaultValue }) {
 }
 
 // Keys in URLs are percent-encoded.
-export const toPercent = (bytes) => Array.from(bytes, (byte) => `%${byte.toString(16).padStart(2, "0")}`).join("");
-export const fromPercent = (text) => parse(text.replaceAll("%", "\\x"));
+export const percentEncode = (bytes) => Array.from(bytes, (byte) => `%${byte.toString(16).padStart(2, "0")}`).join("");
+export const percentDecode = (text) => parse(text.replaceAll("%", "\\x"));

@@ -55,7 +55,7 @@ export const link = (parameters) =>
     .map(([name, value]) => `${name}=${encodeURIComponent(value).replaceAll("%2F", "/")}`)
     .join("&")}`;
 
-export const FORBIDDEN = "You cannot read all of these keys. Enter a prefix that you have access to.";
+export const FORBIDDEN_MESSAGE = "You cannot read all of these keys. Enter a prefix that you have access to.";
 
 const ICONS = {
   well: "M5 12.5l4.5 4.5L19 7.5",
@@ -98,7 +98,7 @@ export const steps = (items) =>
   );
 
 // Returns the getting-started hints, shown while the store has no keys.
-export const firstSteps = (isReadOnly) => [
+export const gettingStarted = (isReadOnly) => [
   h("h1", "MetaStore is running. Write your first key."),
   h("p", "Type this in a terminal. The key appears here as soon as it is written."),
   steps(["metastorectl put greeting hello", "metastorectl get greeting", "metastorectl watch greeting"]),

@@ -1,14 +1,14 @@
 // The detail view of a key: its value, its history, and an editor that saves with compare-and-swap.
 
-import { asText, encode, isSame, inputKey } from "./bytes.js";
+import { asText, encode, bytesEqual, inputKey } from "./bytes.js";
 import { openDialog, submitForm, copy, count, date, facts, prefixOf, h, link, number, size, time } from "./elements.js";
-import { timeOf } from "./recent.js";
+import { revisionTimestamp } from "./recent.js";
 import * as store from "./store.js";
-import { compare, formatsOf, isKubernetesObject, parse, prepare, summary } from "./value.js";
+import { diffLines, availableFormats, isKubernetesObject, parse, prepare, summary } from "./value.js";
 
 const VERSIONS_PER_PAGE = 12;
 // The number of context lines in a diff.
-const CONTEXT = 3;
+const CONTEXT_LINES = 3;
 const LINES_MAX = 5000;
 const DIFF_CLASSES = { "+": ".added", "-": ".removed", " ": "" };
 
@@ -20,7 +20,7 @@ const refresh = () => document.dispatchEvent(new Event("refresh"));
 const revisionTime = (revision, timestamp) =>
   timestamp
     ? `${date(timestamp)} ${time(timestamp, false)}`
-    : timeOf(Number(revision)) && time(timeOf(Number(revision)), false);
+    : revisionTimestamp(Number(revision)) && time(revisionTimestamp(Number(revision)), false);
 // Calls a function of archive.js, if an archiver is connected. If the call fails, the cluster's own data is still
 // shown.
 const fromArchive = ({ status, signal, reportError }, name, ...rest) =>
@@ -103,7 +103,7 @@ async function draw(view, key, before) {
   signal.throwIfAborted();
   const object = parse(entry.bytes);
   const activeTab = isReadOnly && parameters.get("show") === "edit" ? "value" : (parameters.get("show") ?? "value");
-  const available = formatsOf(entry.bytes);
+  const available = availableFormats(entry.bytes);
   const [format, toText] = available.find(([name]) => name === parameters.get("as")) ?? available[0];
   const text = toText();
   const tab = (name, title) =>
@@ -120,7 +120,7 @@ async function draw(view, key, before) {
       h("button.danger", { onclick: () => remove(key, entry, object).catch(reportError) }, "Delete"),
     ],
   ];
-  const lines = before === undefined ? unchanged(text) : compare(before, text).filter(([mark]) => mark !== "-");
+  const lines = before === undefined ? unchanged(text) : diffLines(before, text).filter(([mark]) => mark !== "-");
   const content =
     activeTab === "history"
       ? await history(view, key, entry, before !== undefined)
@@ -163,28 +163,28 @@ async function draw(view, key, before) {
 
 // Renders a diff of two versions, using the first display format in which they differ.
 function renderDiff(before, after) {
-  const next = new Map(formatsOf(after.bytes));
-  const isHidden = parse(after.bytes)?.kind === "Secret";
-  const texts = formatsOf(before.bytes)
-    .slice(0, isHidden ? 1 : undefined)
+  const next = new Map(availableFormats(after.bytes));
+  const isRedacted = parse(after.bytes)?.kind === "Secret";
+  const texts = availableFormats(before.bytes)
+    .slice(0, isRedacted ? 1 : undefined)
     .map(([name, toText]) => [toText(), next.get(name)?.()])
     .find(([old, text]) => text !== undefined && old !== text);
   if (!texts)
     return h(
       "p.soft",
-      isHidden
+      isRedacted
         ? "Only hidden data differs. Full YAML shows it."
-        : isSame(before.bytes, after.bytes)
+        : bytesEqual(before.bytes, after.bytes)
           ? "The same value was written again."
           : "They differ in a part that the web UI does not show.",
     );
-  const lines = compare(...texts);
-  const isNear = (index) =>
-    lines.slice(Math.max(0, index - CONTEXT), index + CONTEXT + 1).some(([mark]) => mark !== " ");
+  const lines = diffLines(...texts);
+  const isNearChange = (index) =>
+    lines.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1).some(([mark]) => mark !== " ");
   const parts = [];
   for (let index = 0; index < lines.length && parts.length < LINES_MAX; index += 1) {
-    if (isNear(index)) parts.push(renderLine(lines[index], `${lines[index][0]} `));
-    else if (isNear(index + 1)) parts.push(h("span.soft", "⋯"));
+    if (isNearChange(index)) parts.push(renderLine(lines[index], `${lines[index][0]} `));
+    else if (isNearChange(index + 1)) parts.push(h("span.soft", "⋯"));
   }
   return h("pre", parts);
 }
@@ -260,7 +260,9 @@ async function history(view, key, latest, isRedraw) {
         if (!details.open || content.childElementCount) return;
         const isDeleted = version === latest && latest.deleted;
         content.append(
-          before && !isDeleted ? renderDiff(before, version) : renderValue(unchanged(formatsOf(version.bytes)[0][1]())),
+          before && !isDeleted
+            ? renderDiff(before, version)
+            : renderValue(unchanged(availableFormats(version.bytes)[0][1]())),
         );
         if ((index > 0 || isDeleted) && !isReadOnly)
           content.append(h("button", { onclick: () => restore(version).catch(reportError) }, "Restore this version"));

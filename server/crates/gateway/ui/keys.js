@@ -2,11 +2,11 @@
 
 import { inputKey } from "./bytes.js";
 import {
-  FORBIDDEN,
+  FORBIDDEN_MESSAGE,
   enableArrowKeys,
   count,
   updateList,
-  firstSteps,
+  gettingStarted,
   prefixOf,
   h,
   icon,
@@ -18,7 +18,7 @@ import { create, showKey } from "./key.js";
 import * as store from "./store.js";
 import { show as watch } from "./watch.js";
 
-const PAGE = 100;
+const PAGE_SIZE = 100;
 // Maximum number of prefixes that a member returns.
 const PREFIXES_MAX = 1000;
 // After reading a list, wait this many times as long as the read took, to limit the load on the member.
@@ -155,7 +155,7 @@ export async function show({ main, parameters: initialParameters, signal, status
   });
 
   // Shows the `known` names, and loads further pages until it has `minimum` names or reaches the end.
-  async function drawNames(known = [], minimum = PAGE) {
+  async function drawNames(known = [], minimum = PAGE_SIZE) {
     searching.abort();
     searching = new AbortController();
     const { signal: superseded } = searching;
@@ -181,7 +181,7 @@ export async function show({ main, parameters: initialParameters, signal, status
           return next();
         });
         matching.push(...page.items);
-      } while (page.items.length === PAGE && matching.length < minimum);
+      } while (page.items.length === PAGE_SIZE && matching.length < minimum);
     } catch (error) {
       if (error.status !== 403) throw error;
       // The user may have permission for just this key.
@@ -216,16 +216,18 @@ export async function show({ main, parameters: initialParameters, signal, status
       ),
     );
     if (names.length < page?.count)
-      items.push(h("li", h("button.quiet", { onclick: () => drawMore().catch(reportError) }, `Show ${PAGE} more`)));
+      items.push(
+        h("li", h("button.quiet", { onclick: () => drawMore().catch(reportError) }, `Show ${PAGE_SIZE} more`)),
+      );
     updateList(list, items, current);
-    const summary = page ? count(page.count, "key") : FORBIDDEN;
+    const summary = page ? count(page.count, "key") : FORBIDDEN_MESSAGE;
     // Update only on change, because screen readers announce every update.
     if (total.textContent !== summary) total.textContent = summary;
     if (names.length) onFirstKey?.();
   }
   async function drawMore() {
     const { length } = names;
-    await drawNames(names, length + PAGE);
+    await drawNames(names, length + PAGE_SIZE);
     list.querySelectorAll("a")[length]?.focus();
   }
   let pendingSearch = null;
@@ -297,7 +299,7 @@ export async function show({ main, parameters: initialParameters, signal, status
         ? []
         : prefix
           ? [h("h1", "There are no keys here."), h("p.key", prefix)]
-          : firstSteps(isReadOnly).filter(Boolean)),
+          : gettingStarted(isReadOnly).filter(Boolean)),
     );
     if (names.length) watch({ ...view, parameters: new URLSearchParams({ prefix }) }).catch(reportError);
     else store.waitForChange(prefix, view).then(refresh).catch(reportError);

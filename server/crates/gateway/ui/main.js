@@ -14,7 +14,7 @@ const VIEWS = {
   users: ["Users", () => import("./users.js")],
   maintenance: ["Maintenance", () => import("./maintenance.js")],
 };
-const LOGIN = "[aria-label='Log in']";
+const LOGIN_SELECTOR = "[aria-label='Log in']";
 const ALARMS = { NOSPACE: "store full", CORRUPT: "data differs" };
 // Polling intervals. The Overview shows within two seconds that a member is down; other views show only a short status.
 const INTERVALS_MILLISECONDS = { overview: 1000, others: 5000, hidden: 30000 };
@@ -47,7 +47,7 @@ async function promptLogin(reason = "") {
   logOut();
   session.textContent = "Log in";
   session.hidden = false;
-  if (document.querySelector(LOGIN)) return;
+  if (document.querySelector(LOGIN_SELECTOR)) return;
   if (latest?.isAvailable === false)
     reason = "Logging in needs a quorum, which this member cannot reach. The Overview works without a login.";
   const field = (label, name, type) =>
@@ -148,7 +148,7 @@ async function open() {
   });
 }
 
-function openSafely() {
+function openAndReportErrors() {
   isLoginDismissed = false;
   reportError();
   return open().catch(reportError);
@@ -247,11 +247,11 @@ async function poll() {
     else latest &&= { ...latest, isUnresponsive: true };
   }
   if (latest && !previous) {
-    await openSafely();
+    await openAndReportErrors();
     performance.mark("first view");
   } else if (latest && current.needsRetry && !latest.isUnresponsive && !unavailableReason(current.name)) {
     current.name = null;
-    openSafely();
+    openAndReportErrors();
   } else if (latest && current.name) {
     render();
     document.dispatchEvent(new CustomEvent("status", { detail: latest }));
@@ -272,7 +272,7 @@ const SHORTCUTS = {
   Space: "Pause the watch",
   Esc: "Leave a field",
 };
-const LETTERS = { o: "overview", k: "keys", w: "watch", l: "leases", u: "users", m: "maintenance" };
+const VIEW_SHORTCUTS = { o: "overview", k: "keys", w: "watch", l: "leases", u: "users", m: "maintenance" };
 const ACTIONS = {
   "/": () => {
     const field = document.querySelector(".names input");
@@ -291,7 +291,7 @@ const ACTIONS = {
       ),
     ),
   ...Object.fromEntries(
-    Object.entries(LETTERS).map(([key, name]) => [
+    Object.entries(VIEW_SHORTCUTS).map(([key, name]) => [
       `g${key}`,
       () => {
         location.hash = `#/${name}`;
@@ -331,10 +331,10 @@ document
   .append(...Object.entries(VIEWS).map(([name, [title]]) => h("a", { href: `#/${name}` }, title)));
 window.addEventListener("hashchange", () => {
   // Closes the previous view's dialogs, except the login and those with a text being edited.
-  for (const dialog of document.querySelectorAll(`dialog:not(${LOGIN}):not(:has(textarea))`)) dialog.close();
+  for (const dialog of document.querySelectorAll(`dialog:not(${LOGIN_SELECTOR}):not(:has(textarea))`)) dialog.close();
   const wasLoginDismissed = isLoginDismissed;
   isLoginDismissed = false;
-  if (latest) openSafely();
+  if (latest) openAndReportErrors();
   // The Overview must not wait for the previous view's longer polling interval.
   if (wasLoginDismissed || (latest && location.hash === "#/overview")) poll();
 });

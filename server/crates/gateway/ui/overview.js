@@ -7,7 +7,7 @@ import {
   date,
   duration,
   facts,
-  firstSteps,
+  gettingStarted,
   h,
   icon,
   number,
@@ -112,7 +112,7 @@ const RULES = [
   ({ isReady }) =>
     !isReady && ["warn", "This member is catching up.", "It serves clients once it has applied all committed entries."],
   ({ alarms }) =>
-    alarms.some(({ type, isOfMember }) => type === "CORRUPT" && !isOfMember) && [
+    alarms.some(({ type, namesMember }) => type === "CORRUPT" && !namesMember) && [
       "bad",
       "A CORRUPT alarm names no current member.",
       "Writes are rejected. Reads may return outdated or incorrect data.",
@@ -126,9 +126,9 @@ const RULES = [
       ],
     ],
   ({ alarms }) =>
-    alarms.some(isOfCorruptMember) && [
+    alarms.some(isCorruptMemberAlarm) && [
       "bad",
-      `The data of ${names(alarms.filter(isOfCorruptMember))} differs from the other members.`,
+      `The data of ${names(alarms.filter(isCorruptMemberAlarm))} differs from the other members.`,
       "Writes are rejected. Reads from that member may return incorrect data.",
       [
         ["Replace the member. The new one gets a copy of the data.", taskLink("remove", "Remove it")],
@@ -229,16 +229,16 @@ const RULES = [
       "Check its network and its disk.",
     ],
   ].map(
-    ([isOver, title, effect, step]) =>
+    ([exceedsThreshold, title, effect, step]) =>
       ({ up }) =>
-        up.some(isOver) && ["warn", `${title}: ${names(up.filter(isOver))}.`, effect, [[step]]],
+        up.some(exceedsThreshold) && ["warn", `${title}: ${names(up.filter(exceedsThreshold))}.`, effect, [[step]]],
   ),
 ];
 
-const isOfCorruptMember = ({ type, isOfMember }) => type === "CORRUPT" && isOfMember;
+const isCorruptMemberAlarm = ({ type, namesMember }) => type === "CORRUPT" && namesMember;
 const isNearQuota = ({ size: used, quota }) => quota && used > quota * 0.9;
 // Whether a disk has room: over a tenth is free, or more than the store's quota.
-const hasRoom = ({ free, disk, quota }) => free === null || free > disk * 0.1 || (quota && free > quota);
+const hasFreeSpace = ({ free, disk, quota }) => free === null || free > disk * 0.1 || (quota && free > quota);
 
 // Returns how many more voters may fail before writes stop.
 function toleratedFailures(members) {
@@ -254,7 +254,7 @@ export function problems(status) {
   const local = up.find(({ id }) => id === status.member);
   const { size: used, quota } = local;
   const isOutOfSpace = status.alarms.some(({ type }) => type === "NOSPACE");
-  const fullDisks = up.filter((member) => !hasRoom(member));
+  const fullDisks = up.filter((member) => !hasFreeSpace(member));
   return RULES.map((rule) =>
     rule({
       ...status,
@@ -277,7 +277,7 @@ export function problems(status) {
 function healthSummary(status, isReadOnly) {
   const { members, mirroring, revisionsBehind } = status;
   const active = problems(status);
-  if (!active.length && status.keys === 0 && !status.is_anonymous) return [icon("well"), firstSteps(isReadOnly)];
+  if (!active.length && status.keys === 0 && !status.is_anonymous) return [icon("well"), gettingStarted(isReadOnly)];
   const [level, headline, effect, items] = active[0] ?? [
     "well",
     "All is well.",
@@ -353,7 +353,7 @@ const HALF_A_DAY_MILLISECONDS = 43200000;
 const eventTime = (at) => (Date.now() - at < HALF_A_DAY_MILLISECONDS ? time(at, false) : date(at));
 
 export async function show({ main, signal, status, isReadOnly }) {
-  let at = null;
+  let cursor = null;
   // The highlighted member: the hovered one, or the leader by default.
   let selectedId = null;
   const plots = PLOTS.map(plot);
@@ -389,14 +389,15 @@ export async function show({ main, signal, status, isReadOnly }) {
       status.members.findIndex(({ id }) => id === selectedId),
       selectedId ? 0 : leader,
     );
-    title.textContent = at !== null ? `At ${time(times[at])}` : minutes > 1 ? `Last ${minutes} minutes` : "Last minute";
+    title.textContent =
+      cursor !== null ? `At ${time(times[cursor])}` : minutes > 1 ? `Last ${minutes} minutes` : "Last minute";
     for (const [index, chart] of plots.entries())
       chart.draw({
         ...status,
         width,
         first,
         focus,
-        at,
+        at: cursor,
         limit: PLOTS[index].base && status.members.find(({ quota }) => quota)?.quota,
       });
     const next = table(
@@ -411,7 +412,7 @@ export async function show({ main, signal, status, isReadOnly }) {
   }
   const last = () => status.times.length - 1 - firstSampleIndex(status);
   const moveCursor = (index) => {
-    at = index === null ? null : Math.max(0, Math.min(last(), Math.round(index)));
+    cursor = index === null ? null : Math.max(0, Math.min(last(), Math.round(index)));
     draw();
   };
   grid.addEventListener("pointermove", ({ target, clientX }) => {
@@ -421,7 +422,7 @@ export async function show({ main, signal, status, isReadOnly }) {
   for (const name of ["pointerleave", "blur"]) grid.addEventListener(name, () => moveCursor(null));
   grid.addEventListener("keydown", (event) => {
     const { key } = event;
-    if (/^Arrow(Left|Right)$/.test(key)) moveCursor((at ?? last()) + (key === "ArrowLeft" ? -1 : 1));
+    if (/^Arrow(Left|Right)$/.test(key)) moveCursor((cursor ?? last()) + (key === "ArrowLeft" ? -1 : 1));
     const member = status.members[focus + { ArrowUp: -1, ArrowDown: 1 }[key]];
     if (!member) return;
     event.preventDefault();

@@ -7,7 +7,7 @@ const WINDOW_SECONDS = 900;
 const STEP_SECONDS = 5;
 const POINTS = WINDOW_SECONDS / STEP_SECONDS + 1;
 // Equal events within this time are shown once, because several members report the same event.
-const SAME_EVENT_SECONDS = 30;
+const EVENT_DEDUP_SECONDS = 30;
 // Number of recent measurements that must all be high for a problem to count as sustained.
 const SUSTAINED_POINTS = 6;
 const LEVELS = { info: "info", warn: "warn", error: "bad" };
@@ -52,7 +52,7 @@ function series(id, measurements, now) {
 }
 
 // Returns when the store reached this revision, to within five seconds, or undefined if that predates all samples.
-export function timeOf(revision) {
+export function revisionTimestamp(revision) {
   let predatesSamples = false;
   for (const measurements of samples.values()) {
     const all = [...measurements.values()].sort(([a], [b]) => a - b);
@@ -94,7 +94,9 @@ function mergeEvents(members, clockOffsets) {
   }
   const all = [...events.values()].sort((a, b) => b.time - a.time);
   const isFirst = (event, at) =>
-    !all.slice(at + 1).some((earlier) => earlier.text === event.text && event.time - earlier.time < SAME_EVENT_SECONDS);
+    !all
+      .slice(at + 1)
+      .some((earlier) => earlier.text === event.text && event.time - earlier.time < EVENT_DEDUP_SECONDS);
   return all
     .filter(isFirst)
     .map(({ time, level, text }) => ({
@@ -147,7 +149,7 @@ export async function update() {
       type: alarm,
       member,
       name: members.find(({ id }) => id === member)?.name || member,
-      isOfMember: members.some(({ id }) => id === member),
+      namesMember: members.some(({ id }) => id === member),
     })),
     members: members.map(
       (

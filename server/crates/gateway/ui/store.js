@@ -1,7 +1,7 @@
 // Reads, writes and watches keys. Keys are passed as strings, escaped by `show` in bytes.js.
 
 import { CallError, call, read as get, stream } from "./api.js";
-import { prefixEnd, fromBase64, fromPercent, isSame, parse, show, toBase64, toPercent } from "./bytes.js";
+import { prefixEnd, fromBase64, percentDecode, bytesEqual, parse, show, toBase64, percentEncode } from "./bytes.js";
 import { isAvailable } from "./recent.js";
 
 const RETRY_MILLISECONDS = 1000;
@@ -11,14 +11,14 @@ const READ_TIMEOUT_MILLISECONDS = 3000;
 const WRITE_TIMEOUT_MILLISECONDS = 15000;
 // The state of a key that does not exist.
 export const MISSING = { bytes: new Uint8Array(), revision: 0n, version: 0, lease: "0" };
-const encoded = (key) => toBase64(parse(key));
-const decoded = (key) => show(fromPercent(key));
+const encodeKey = (key) => toBase64(parse(key));
+const decodeKey = (key) => show(percentDecode(key));
 
 // Returns the prefixes directly below a prefix, with the number and the size of their keys.
 export async function prefixes(prefix, signal) {
-  const { prefixes: children } = await get(`prefixes.json?prefix=${toPercent(parse(prefix))}`, signal);
+  const { prefixes: children } = await get(`prefixes.json?prefix=${percentEncode(parse(prefix))}`, signal);
   return children.map(({ prefix: id, keys, bytes, is_estimate: isEstimate, has_children: hasChildren }) => ({
-    id: decoded(id),
+    id: decodeKey(id),
     keys,
     bytes,
     isEstimate,
@@ -28,9 +28,9 @@ export async function prefixes(prefix, signal) {
 
 // Returns up to 100 keys with this prefix that contain all words, and the number of matches.
 export async function names(prefix, words, after, signal) {
-  const [start, query, last] = [prefix, words, after].map((text) => toPercent(parse(text)));
+  const [start, query, last] = [prefix, words, after].map((text) => percentEncode(parse(text)));
   const { count, items } = await get(`names.json?prefix=${start}&words=${query}&after=${last}`, signal);
-  return { count, items: items.map(({ key, bytes }) => ({ key: decoded(key), bytes })) };
+  return { count, items: items.map(({ key, bytes }) => ({ key: decodeKey(key), bytes })) };
 }
 
 export const toVersion = (kv) =>
@@ -44,7 +44,7 @@ export const toVersion = (kv) =>
 // Reads a key at a revision (0 for the latest). Returns null if it does not exist. `isStale` is set if the latest value
 // came from a serializable read. Past revisions are immutable, so they always use a serializable read.
 export async function read(key, revision, signal) {
-  const request = { key: encoded(key), revision: String(revision) };
+  const request = { key: encodeKey(key), revision: String(revision) };
   const linearizable =
     !revision &&
     isAvailable &&
@@ -61,7 +61,7 @@ export async function read(key, revision, signal) {
 
 // Returns a deleted key's last version and its deletion revision (`deleted`), or null if no deletion is in the history.
 export async function readDeleted(key, signal) {
-  const { revision: deleted } = await get(`deletion.json?key=${toPercent(parse(key))}`, signal);
+  const { revision: deleted } = await get(`deletion.json?key=${percentEncode(parse(key))}`, signal);
   return deleted && { ...(await read(key, deleted - 1, signal)), deleted };
 }
 
@@ -92,7 +92,7 @@ async function readAfterBarrier(name, signal) {
 // Puts a key (keeping its lease), or deletes it if `bytes` is null, if its mod revision is still `expected.revision`.
 // Throws otherwise. If the outcome is unknown, notifies the user through `report` and waits until it is known.
 export async function compareAndSwap(key, expected, bytes, report, signal) {
-  const name = encoded(key);
+  const name = encodeKey(key);
   const compare = [{ key: name, target: "MOD", result: "EQUAL", mod_revision: String(expected.revision) }];
   const operation = bytes
     ? { request_put: { key: name, value: toBase64(bytes), lease: expected.lease } }
@@ -114,7 +114,7 @@ export async function compareAndSwap(key, expected, bytes, report, signal) {
   );
   const { revision, bytes: newest } = await readAfterBarrier(name, signal);
   if (revision === expected.revision) throw new CallError(503, "Nothing was written. Try again.");
-  if (bytes ? revision && isSame(newest, bytes) : !revision) return;
+  if (bytes ? revision && bytesEqual(newest, bytes) : !revision) return;
   throw new CallError(412, `${conflict} Check the key's history to see whether your change was applied first.`);
 }
 
@@ -153,7 +153,7 @@ export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, r
       if (document.hidden) hidden.abort();
     };
     document.addEventListener("visibilitychange", onVisibilityChange);
-    let repeats = yielded;
+    let duplicates = yielded;
     try {
       const request = { create_request: { ...range, start_revision: String(next), prev_kv: true, fragment: true } };
       if (!document.hidden) {
@@ -175,14 +175,14 @@ export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, r
           if (hasFailed) reportError();
           hasFailed = false;
           if (next === 0n) next = BigInt(header.revision) + 1n;
-          const fresh = events.slice(repeats);
-          repeats -= events.length - fresh.length;
-          yielded += fresh.length;
+          const newEvents = events.slice(duplicates);
+          duplicates -= events.length - newEvents.length;
+          yielded += newEvents.length;
           if (events.length && !isFragment) {
             next = BigInt(events.at(-1).kv.mod_revision) + 1n;
-            yielded = repeats;
+            yielded = duplicates;
           }
-          yield fresh.map(toChange);
+          yield newEvents.map(toChange);
         }
       }
     } catch (error) {

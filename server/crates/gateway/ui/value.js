@@ -1,6 +1,6 @@
 // Formats values, and computes diffs between their versions.
 
-import { asText, isSame } from "./bytes.js";
+import { asText, bytesEqual } from "./bytes.js";
 import { size } from "./elements.js";
 import { content, inflate, isKubernetes, loadFields, toObject } from "./kubernetes.js";
 
@@ -153,7 +153,7 @@ function hex(bytes) {
 }
 
 // Returns the formats in which a value can be shown, the clearest first: each is a name and a function that returns the text.
-export function formatsOf(bytes) {
+export function availableFormats(bytes) {
   const object = parse(bytes);
   const plain = asText(bytes);
   const formats = [];
@@ -199,7 +199,7 @@ export function changes(before, after) {
   const [old, next] = [before, after].map(parse);
   if (!old || !next) return null;
   const [from, to] = [old, next].map((object) => new Map(leaves(object)));
-  const isHidden = (path) => next.kind === "Secret" && /^\.data|last-applied/.test(path);
+  const isRedacted = (path) => next.kind === "Secret" && /^\.data|last-applied/.test(path);
   // An object or list that was filled or emptied comes last, because the changes to its fields are more informative.
   const isEmpty = (path) => [from, to].some((fields) => /^(\[\]|\{\})$/.test(fields.get(path)));
   return [...new Set([...from.keys(), ...to.keys()])]
@@ -207,7 +207,7 @@ export function changes(before, after) {
     .sort((a, b) => isEmpty(a) - isEmpty(b))
     .map((path) => [
       path,
-      ...[from, to].map((fields) => (isHidden(path) && fields.has(path) ? "••••" : fields.get(path))),
+      ...[from, to].map((fields) => (isRedacted(path) && fields.has(path) ? "••••" : fields.get(path))),
     ]);
 }
 
@@ -224,13 +224,13 @@ export function summary(before, after) {
           (isKubernetesObject(object) ? "" : (asText(after) ?? `${after.length} bytes`))
         ).slice(0, SUMMARY_LENGTH_MAX);
   }
-  if (!diff.length) return isSame(before, after) ? "value unchanged" : "no visible field changed";
+  if (!diff.length) return bytesEqual(before, after) ? "value unchanged" : "no visible field changed";
   const [path, old = "nothing", next = "nothing"] = diff.find((change) => !isBookkeeping(change)) ?? diff[0];
   return `${path.split(".").slice(-2).filter(Boolean).join(".")}: ${old.slice(0, 40)} → ${next.slice(0, 40)}${diff.length > 1 ? `, and ${diff.length - 1} more` : ""}`;
 }
 
 // Returns a line diff: " " marks unchanged, "-" removed and "+" added lines.
-export function compare(before, after) {
+export function diffLines(before, after) {
   const [old, next] = [before.split("\n"), after.split("\n")];
   let start = 0;
   while (start < Math.min(old.length, next.length) && old[start] === next[start]) start += 1;

@@ -1,9 +1,9 @@
 // The Watch view: live changes, their rate, and filters.
 
 import { call } from "./api.js";
-import { isSame, inputKey } from "./bytes.js";
-import { FORBIDDEN, every, prefixOf, h, link, number, steps, table, time } from "./elements.js";
-import { timeOf } from "./recent.js";
+import { bytesEqual, inputKey } from "./bytes.js";
+import { FORBIDDEN_MESSAGE, every, prefixOf, h, link, number, steps, table, time } from "./elements.js";
+import { revisionTimestamp } from "./recent.js";
 import * as store from "./store.js";
 import { changes, isBookkeeping, prepare, summary } from "./value.js";
 
@@ -21,7 +21,7 @@ const MARKS = { created: "+", changed: "~", deleted: "−", lost: "!" };
 
 function isHeartbeat({ before, after }) {
   const diff = changes(before?.bytes, after.bytes);
-  return diff?.length ? diff.every(isBookkeeping) : diff && isSame(before.bytes, after.bytes);
+  return diff?.length ? diff.every(isBookkeeping) : diff && bytesEqual(before.bytes, after.bytes);
 }
 
 const gapRow = (at, text) =>
@@ -45,7 +45,7 @@ function busiest(rows) {
 export async function show({ main, parameters: initial, signal, reportError }) {
   let watching = new AbortController();
   let isPaused = false;
-  let heldUntil = 0;
+  let pausedUntil = 0;
   let pending = [];
   let dropped = 0;
   let state = "Connecting.";
@@ -143,18 +143,18 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     return rows;
   }
   function render() {
-    const isHeld = isPaused || Date.now() < heldUntil;
-    if (!isHeld) body.prepend(...takePending());
+    const isFrozen = isPaused || Date.now() < pausedUntil;
+    if (!isFrozen) body.prepend(...takePending());
     const all = [...body.children];
     for (const element of all) element.hidden = !matches(element);
     for (const isHidden of [false, true])
       for (const element of all.filter(({ hidden }) => hidden === isHidden).slice(ROWS_MAX)) element.remove();
     const rows = [...body.children];
-    if (rows.length || prefix.defaultValue || state === FORBIDDEN) hint.remove();
+    if (rows.length || prefix.defaultValue || state === FORBIDDEN_MESSAGE) hint.remove();
     else list.after(hint);
     pause.textContent = isPaused ? "Resume" : "Pause";
     const hidden = rows.filter((element) => element.hidden).length;
-    const text = isHeld
+    const text = isFrozen
       ? `Paused. Changes pending: ${number(pending.length + dropped)}.`
       : rows.length
         ? `${busiest(rows)}${hidden ? ` ${hidden} of ${rows.length} are hidden.` : ""}`
@@ -163,7 +163,7 @@ export async function show({ main, parameters: initial, signal, reportError }) {
   }
   function toggle() {
     isPaused = !isPaused;
-    heldUntil = 0;
+    pausedUntil = 0;
     render();
   }
   function updateRate() {
@@ -196,7 +196,7 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     signal,
   );
   list.addEventListener("pointermove", () => {
-    heldUntil = Date.now() + HOVER_PAUSE_MILLISECONDS;
+    pausedUntil = Date.now() + HOVER_PAUSE_MILLISECONDS;
   });
 
   async function streamChanges(watchSignal) {
@@ -204,7 +204,7 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     const headRevision = BigInt((await call("maintenance/status", {}, watchSignal)).header.revision);
     const next = BigInt(Math.max(1, Number(headRevision) - EARLIER_REVISIONS));
     const onError = (error) => {
-      if (error?.message.includes("permission denied")) state = FORBIDDEN;
+      if (error?.message.includes("permission denied")) state = FORBIDDEN_MESSAGE;
       reportError(error);
       render();
     };
@@ -213,12 +213,14 @@ export async function show({ main, parameters: initial, signal, reportError }) {
       const isCompacted = !Array.isArray(update);
       if (isCompacted && update <= headRevision) continue;
       // A tab that becomes visible again receives its backlog in one burst, which must not inflate the rate.
-      const at = isCompacted ? Date.now() : update.length && timeOf(Number(update.at(-1).after.revision));
+      const at = isCompacted ? Date.now() : update.length && revisionTimestamp(Number(update.at(-1).after.revision));
       if (!isCompacted && update.at(-1)?.after.revision > headRevision && Date.now() - at < RECENT_MILLISECONDS)
         counts[CHART_SECONDS - 1] += update.length;
       const events = isCompacted
         ? [{ type: "lost", at }]
-        : update.slice(-PENDING_MAX).map((event) => ({ ...event, at: timeOf(Number(event.after.revision)) }));
+        : update
+            .slice(-PENDING_MAX)
+            .map((event) => ({ ...event, at: revisionTimestamp(Number(event.after.revision)) }));
       await prepare(...events.flatMap(({ before, after }) => [before?.bytes, after?.bytes]));
       pending.push(...events);
       dropped +=

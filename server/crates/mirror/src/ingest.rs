@@ -537,7 +537,7 @@ impl Mirror {
                 return Err(copy_error(&"snapshot checksum mismatch"));
             }
             let database = BoltFile::open(path).map_err(|error| copy_error(&error))?;
-            auth_rows(&database, &RestoredAuth::Kept).map_err(|error| copy_error(&error))
+            auth_rows(&database, &RestoredAuth::Unchanged).map_err(|error| copy_error(&error))
         });
         let rows = rows.await.map_err(|error| copy_error(&error))??;
         let rows = rows.into_iter().map(|(key, value): (Bytes, Bytes)| Row { key, value });

@@ -126,7 +126,7 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
         entries: Vec::new(),
         committed: position,
         revision_bump: 0,
-        auth: RestoredAuth::Kept,
+        auth: RestoredAuth::Unchanged,
         mirror_state: Some(initial_row(header.raft_term)),
     };
     let target = ImportTarget {

@@ -1,6 +1,6 @@
 //! Environment variables: `ETCD_…` for etcd's options, `METASTORE_…` for MetaStore-specific ones.
 
-use super::options::{FLAGS_THAT_BECAME_GATES, OPTIONS};
+use super::options::{GATE_FLAG_ALIASES, OPTIONS};
 use super::settings::{SettingKey, Settings};
 use super::{ConfigError, Notice};
 
@@ -8,7 +8,7 @@ use super::{ConfigError, Notice};
 pub const CONFIG_FILE_VARIABLE: &str = "ETCD_CONFIG_FILE";
 
 /// `ETCD_` variables that are not options.
-const NOT_OPTIONS: &[&str] = &["ETCD_UNSUPPORTED_ARCH", CONFIG_FILE_VARIABLE];
+const NON_OPTION_VARIABLES: &[&str] = &["ETCD_UNSUPPORTED_ARCH", CONFIG_FILE_VARIABLE];
 
 /// Merges the environment into the settings from the command line.
 ///
@@ -23,19 +23,19 @@ pub fn apply(
 ) -> Result<(), ConfigError> {
     let from_flags = settings.clone();
     for (variable, value) in environment {
-        let target = setting_key(variable);
+        let key = setting_key(variable);
         if value.is_empty() {
             continue;
         }
-        match target {
+        match key {
             Some(SettingKey::Option(option)) if from_flags.is_set(option.name) => {
                 return Err(ConfigError::conflict(variable));
             }
-            Some(target) => {
-                settings.set_text(target, value).map_err(|error| {
+            Some(key) => {
+                settings.set_text(key, value).map_err(|error| {
                     ConfigError::invalid(format!("invalid value {value:?} for {variable}: {error}"))
                 })?;
-                let is_secret = matches!(target, SettingKey::Option(option) if option.is_secret());
+                let is_secret = matches!(key, SettingKey::Option(option) if option.is_secret());
                 notices.push(
                     Notice::info("recognized and used environment variable")
                         .with("variable-name", variable)
@@ -49,7 +49,9 @@ pub fn apply(
             ),
             // Unknown METASTORE_ variables are fine: Kubernetes injects METASTORE_PORT and the like if a Service is
             // named metastore.
-            None if variable.starts_with("ETCD_") && !NOT_OPTIONS.contains(&variable.as_str()) => {
+            None if variable.starts_with("ETCD_")
+                && !NON_OPTION_VARIABLES.contains(&variable.as_str()) =>
+            {
                 notices.push(
                     Notice::warn("unrecognized environment variable")
                         .with("environment-variable", variable),
@@ -71,6 +73,6 @@ fn setting_key(variable: &str) -> Option<SettingKey> {
     }
     let name = variable.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-");
     let is_deprecated_name = name.starts_with("experimental-")
-        || FLAGS_THAT_BECAME_GATES.iter().any(|(flag, _)| *flag == name);
+        || GATE_FLAG_ALIASES.iter().any(|(flag, _)| *flag == name);
     if is_deprecated_name { SettingKey::find(&name) } else { None }
 }

@@ -27,7 +27,7 @@ pub struct FeatureGate {
     /// Its value when it is not set.
     pub default: bool,
     /// What setting it does. Starts with "no effect" if it does nothing.
-    pub meaning: &'static str,
+    pub help: &'static str,
     /// Whether setting it changes anything.
     pub has_effect: bool,
 }
@@ -42,9 +42,9 @@ const fn gate(
     name: &'static str,
     is_alpha: bool,
     default: bool,
-    meaning: &'static str,
+    help: &'static str,
 ) -> FeatureGate {
-    FeatureGate { name, is_alpha, default, meaning, has_effect: true }
+    FeatureGate { name, is_alpha, default, help, has_effect: true }
 }
 
 /// The gates of etcd 3.7, sorted by name.

@@ -5,7 +5,7 @@ use serde_json::{Map, Value as Json};
 
 use super::feature_gates::FeatureGates;
 use super::options::{
-    FEATURE_GATES_OPTION, FLAGS_THAT_BECAME_GATES, OPTIONS, OptionSpec, find, is_legacy,
+    FEATURE_GATES_OPTION, GATE_FLAG_ALIASES, OPTIONS, OptionSpec, find, is_legacy,
 };
 use super::settings::{SettingKey, Settings};
 use super::value::{Kind, Value};
@@ -81,7 +81,7 @@ fn apply_section(
 
 fn is_section(path: &str) -> bool {
     let prefix = format!("{}.", path.to_ascii_lowercase());
-    OPTIONS.iter().any(|option| option.file_path().starts_with(&prefix))
+    OPTIONS.iter().any(|option| option.file_key_path().starts_with(&prefix))
 }
 
 /// Keys for v2 discovery. They are skipped in the file, as in etcd, whereas the equivalent flags are rejected.
@@ -126,10 +126,10 @@ fn setting_key(path: &str) -> Option<SettingKey> {
     if V2_ONLY_KEYS.contains(&path.as_str()) {
         return None;
     }
-    if let Some(option) = OPTIONS.iter().find(|option| option.file_path() == path) {
+    if let Some(option) = OPTIONS.iter().find(|option| option.file_key_path() == path) {
         return Some(SettingKey::Option(option));
     }
-    if FLAGS_THAT_BECAME_GATES.iter().any(|(flag, _)| *flag == path) {
+    if GATE_FLAG_ALIASES.iter().any(|(flag, _)| *flag == path) {
         return SettingKey::find(&path);
     }
     path.starts_with("experimental-")
@@ -141,7 +141,7 @@ fn setting_key(path: &str) -> Option<SettingKey> {
 
 /// Converts JSON to a value. Returns `None` if an empty value keeps the default.
 fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError> {
-    let type_error = || type_mismatch(option.file_path(), option.kind, json);
+    let type_error = || type_mismatch(option.file_key_path(), option.kind, json);
     let value = match option.kind {
         Kind::Boolean => Value::Boolean(json.as_bool().ok_or_else(type_error)?),
         Kind::Unsigned => Value::Unsigned(unsigned(json).ok_or_else(type_error)?),
@@ -152,9 +152,9 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError>
         ),
         Kind::Signed => Value::Signed(signed(json).ok_or_else(type_error)?),
         Kind::Duration => Value::Duration(signed(json).ok_or_else(type_error)?),
-        Kind::Text => Value::Text(text_of(json).ok_or_else(type_error)?),
+        Kind::Text => Value::Text(as_string(json).ok_or_else(type_error)?),
         Kind::Choice(words) => {
-            let word = text_of(json).ok_or_else(type_error)?;
+            let word = as_string(json).ok_or_else(type_error)?;
             if word.is_empty() {
                 return Ok(None);
             }
@@ -167,7 +167,7 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError>
             Value::Text(word)
         }
         Kind::Urls => {
-            let text = text_of(json).ok_or_else(type_error)?;
+            let text = as_string(json).ok_or_else(type_error)?;
             if text.is_empty() {
                 return Ok(None);
             }
@@ -179,7 +179,7 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError>
             })?)
         }
         Kind::UrlsOrWildcard => {
-            let text = text_of(json).ok_or_else(type_error)?;
+            let text = as_string(json).ok_or_else(type_error)?;
             if text.is_empty() {
                 return Ok(None);
             }
@@ -192,7 +192,7 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError>
         }
         // etcd expects a comma-separated string here, not a list.
         Kind::Set if option.name == "host-whitelist" => {
-            let text = text_of(json).ok_or_else(type_error)?;
+            let text = as_string(json).ok_or_else(type_error)?;
             if text.is_empty() {
                 return Ok(None);
             }
@@ -201,7 +201,7 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError>
         Kind::List | Kind::Set => Value::List(list(json).ok_or_else(type_error)?),
         Kind::FeatureGates => {
             debug_assert_eq!(option.name, FEATURE_GATES_OPTION);
-            let gates = FeatureGates::parse(&text_of(json).ok_or_else(type_error)?);
+            let gates = FeatureGates::parse(&as_string(json).ok_or_else(type_error)?);
             Value::Gates(gates.map_err(ConfigError::invalid)?)
         }
         Kind::Legacy => return Ok(None),
@@ -226,13 +226,13 @@ fn unsigned(json: &Json) -> Option<u64> {
 
 /// YAML reads `name: off` as a boolean and `name: 010` as a number. Converting such a value back to a string would
 /// change its spelling, so only strings are accepted, as in etcd.
-fn text_of(json: &Json) -> Option<String> {
+fn as_string(json: &Json) -> Option<String> {
     json.as_str().map(str::to_owned)
 }
 
 fn list(json: &Json) -> Option<Vec<String>> {
     match json {
-        Json::Array(words) => words.iter().map(text_of).collect(),
+        Json::Array(words) => words.iter().map(as_string).collect(),
         _ => None,
     }
 }
@@ -322,7 +322,7 @@ mod tests {
         let (settings, _) =
             read("data-dir:\ncors:\nlisten-peer-urls: ''\ninitial-cluster: null\nclient-transport-security:\n  cert-file:\n")
                 .expect("valid");
-        assert!(settings.changed().next().is_none());
+        assert!(settings.explicitly_set().next().is_none());
         assert!(read("").is_ok());
         assert!(read("# nothing\n").is_ok());
     }
@@ -373,7 +373,7 @@ mod tests {
     fn unknown_keys_are_skipped_with_a_notice() {
         // As in etcd, `cert-file` is not a valid top-level key.
         let (settings, notices) = read("nmae: a\ncert-file: x\n").expect("valid");
-        assert!(settings.changed().next().is_none());
+        assert!(settings.explicitly_set().next().is_none());
         assert_eq!(notices.len(), 2);
     }
 

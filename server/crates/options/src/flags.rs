@@ -94,7 +94,7 @@ impl Flag {
 
     fn is_bool_flag(&self) -> bool {
         match self {
-            Self::Setting(target) => target.kind().is_bool_flag(),
+            Self::Setting(key) => key.kind().is_bool_flag(),
             Self::ConfigFile => false,
             Self::Version => true,
         }
@@ -113,10 +113,10 @@ impl Flag {
                 line.version = parse_boolean(&text)
                     .map_err(|error| bad_value(name, &text, true, &error.to_string()))?;
             }
-            Self::Setting(target) => {
-                let is_boolean = matches!(target.kind(), super::value::Kind::Boolean);
-                line.settings.set_text(target, &text).map_err(|error| {
-                    let error = error.to_string() + &hints::for_invalid_value(target.kind());
+            Self::Setting(key) => {
+                let is_boolean = matches!(key.kind(), super::value::Kind::Boolean);
+                line.settings.set_text(key, &text).map_err(|error| {
+                    let error = error.to_string() + &hints::for_invalid_value(key.kind());
                     bad_value(name, &text, is_boolean, &error)
                 })?;
             }

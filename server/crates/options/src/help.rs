@@ -39,7 +39,7 @@ pub fn help_text() -> String {
     for group in Group::ALL {
         write_line(&mut text, format_args!("\n{}:", group.title()));
         for option in options_in(*group) {
-            let default = shown_default(option);
+            let default = displayed_default(option);
             write_line(&mut text, format_args!("  --{} '{default}'", option.name));
             write_line(&mut text, format_args!("    {}", description(option)));
             if option.name == super::options::FEATURE_GATES_OPTION {
@@ -96,7 +96,7 @@ other than the default prevents startup, because silently running without the fe
     for gate in FEATURE_GATES {
         write_line(
             &mut page,
-            format_args!("| `{}` | {} | {} |", gate.name, gate.default, gate.meaning),
+            format_args!("| `{}` | {} | {} |", gate.name, gate.default, gate.help),
         );
     }
     page
@@ -106,7 +106,7 @@ fn options_in(group: Group) -> impl Iterator<Item = &'static OptionSpec> {
     OPTIONS.iter().filter(move |option| option.group == group && !is_legacy(option))
 }
 
-fn shown_default(option: &OptionSpec) -> &'static str {
+fn displayed_default(option: &OptionSpec) -> &'static str {
     match option.name {
         "data-dir" => "${name}.metastore",
         _ => option.default,
@@ -119,7 +119,7 @@ fn description(option: &OptionSpec) -> String {
     if !option.unit.is_empty() {
         write!(text, " Unit: {}.", option.unit).expect("writing to a string never fails");
     }
-    text.push_str(&meaning_of_empty(option));
+    text.push_str(&empty_value_help(option));
     match option.status {
         Status::Supported => {}
         Status::Ignored(_) => text.push_str(" Accepted without effect."),
@@ -129,8 +129,8 @@ fn description(option: &OptionSpec) -> String {
 }
 
 /// The meaning of 0 or the empty value as a sentence with a leading space, or an empty string if there is none.
-fn meaning_of_empty(option: &OptionSpec) -> String {
-    match option.empty {
+fn empty_value_help(option: &OptionSpec) -> String {
+    match option.when_empty {
         "" => String::new(),
         // The description already includes the value, as in `0 = never`.
         meaning if meaning.contains(" = ") => format!(" {meaning}."),
@@ -147,7 +147,7 @@ fn table_row(option: &OptionSpec) -> String {
     if !option.unit.is_empty() {
         write!(value_type, ", {}", option.unit).expect("writing to a string never fails");
     }
-    let default = match shown_default(option) {
+    let default = match displayed_default(option) {
         "" => "(empty)".to_owned(),
         default => format!("`{default}`"),
     };
@@ -156,8 +156,11 @@ fn table_row(option: &OptionSpec) -> String {
         Status::Ignored(reason) => ("none", format!(" *Ignored: {reason}.*")),
         Status::Unsupported(missing) => ("rejected", format!(" *Missing: {missing}.*")),
     };
-    let empty = meaning_of_empty(option);
-    format!("| {name} | {value_type} | {default} | {effect} | {}{empty}{reason} |", option.help)
+    let when_empty = empty_value_help(option);
+    format!(
+        "| {name} | {value_type} | {default} | {effect} | {}{when_empty}{reason} |",
+        option.help
+    )
 }
 
 fn write_line(text: &mut String, line: std::fmt::Arguments<'_>) {

@@ -100,7 +100,7 @@ pub struct OptionSpec {
     /// Its section in `--help`.
     pub group: Group,
     /// The meaning of 0 or the empty value, where it is not obvious.
-    pub empty: &'static str,
+    pub when_empty: &'static str,
     /// Whether it is supported.
     pub status: Status,
     /// The key path in the configuration file if it is not the name, for example
@@ -125,7 +125,7 @@ impl OptionSpec {
             unit: "",
             help,
             group,
-            empty: "",
+            when_empty: "",
             status: Status::Supported,
             file_key: "",
             field: "",
@@ -137,8 +137,8 @@ impl OptionSpec {
         self
     }
 
-    const fn empty(mut self, meaning: &'static str) -> Self {
-        self.empty = meaning;
+    const fn when_empty(mut self, meaning: &'static str) -> Self {
+        self.when_empty = meaning;
         self
     }
 
@@ -191,7 +191,7 @@ impl OptionSpec {
 
     /// The path of the key in the configuration file.
     #[must_use]
-    pub const fn file_path(&self) -> &'static str {
+    pub const fn file_key_path(&self) -> &'static str {
         if self.file_key.is_empty() { self.name } else { self.file_key }
     }
 }
@@ -208,7 +208,7 @@ pub fn find(name: &str) -> Option<&'static OptionSpec> {
 /// Flags of etcd 3.5 and 3.6 that became feature gates, and the gate of each.
 ///
 /// etcd 3.7 rejects them, but older manifests still have them, so they are accepted here.
-pub const FLAGS_THAT_BECAME_GATES: &[(&str, &str)] = &[
+pub const GATE_FLAG_ALIASES: &[(&str, &str)] = &[
     ("experimental-initial-corrupt-check", "InitialCorruptCheck"),
     ("experimental-compact-hash-check-enabled", "CompactHashCheck"),
     ("experimental-enable-lease-checkpoint", "LeaseCheckpoint"),
@@ -279,13 +279,13 @@ macro_rules! typed {
     ($value:expr) => {
         $value.into()
     };
-    ($value:expr, $rule:expr) => {
-        $rule($value.into())
+    ($value:expr, $convert:expr) => {
+        $convert($value.into())
     };
 }
 
 macro_rules! options {
-    ($($(_)? $($field:ident: $type:ty $([$rule:expr])?)? = $option:expr;)*) => {
+    ($($(_)? $($field:ident: $type:ty $([$convert:expr])?)? = $option:expr;)*) => {
         /// All options, in `--help` order.
         pub static OPTIONS: &[OptionSpec] = &[$($option$(.with_field(stringify!($field)))?),*];
 
@@ -300,7 +300,7 @@ macro_rules! options {
             /// Takes each value from `value_of`.
             pub(super) fn new(value_of: impl Fn(&OptionSpec) -> Value) -> Self {
                 Self {
-                    $($($field: typed!(value_of(&$option) $(, $rule)?),)?)*
+                    $($($field: typed!(value_of(&$option) $(, $convert)?),)?)*
                 }
             }
         }
@@ -313,12 +313,12 @@ options! {
     // Member
     name: String = O::new(G::Member, "name", K::Text, "default", "Human-readable name of this member, as in --initial-cluster.");
     data_dir: PathBuf = O::new(G::Member, "data-dir", K::Text, "", "Directory that holds everything the member stores.")
-        .empty("`<name>.metastore`, or `<name>.etcd` if the binary is invoked as `etcd`");
+        .when_empty("`<name>.metastore`, or `<name>.etcd` if the binary is invoked as `etcd`");
     wal_dir: Option<PathBuf> = O::new(G::Member, "wal-dir", K::Text, "", "Directory for the Raft log, to put it on a dedicated disk.")
-        .empty("inside the data directory");
+        .when_empty("inside the data directory");
     snapshot_count: Option<u64> [positive] = O::new(G::Member, "snapshot-count", K::Unsigned, "10000", "Applied entries between snapshots, after which the log can be truncated.")
         .unit("entries")
-        .empty("0 = the default");
+        .when_empty("0 = the default");
     heartbeat_interval: Duration [Duration::from_millis] = O::new(G::Member, "heartbeat-interval", K::Unsigned, "100", "Interval between leader heartbeats.")
         .unit("ms");
     election_timeout: Duration [Duration::from_millis] = O::new(G::Member, "election-timeout", K::Unsigned, "1000", "Time without a heartbeat after which a follower starts an election; at least five heartbeats, at most 50000.")
@@ -328,7 +328,7 @@ options! {
     listen_peer_urls: Vec<ListenUrl> = O::new(G::Member, "listen-peer-urls", K::Urls, "http://localhost:2380", "URLs to listen on for the other members. Listing one address with both http and https accepts plaintext and TLS on it, which allows switching without downtime.");
     listen_client_urls: Vec<ListenUrl> = O::new(G::Member, "listen-client-urls", K::Urls, "http://localhost:2379", "URLs to listen on for clients: gRPC, and HTTP unless --listen-client-http-urls is given.");
     listen_client_http_urls: Vec<ListenUrl> = O::new(G::Member, "listen-client-http-urls", K::Urls, "", "URLs to listen on for HTTP only; --listen-client-urls then serves only gRPC.")
-        .empty("HTTP is served on --listen-client-urls");
+        .when_empty("HTTP is served on --listen-client-urls");
     _ = O::new(G::Member, "max-snapshots", K::Unsigned, "5", "Snapshot files to keep.")
         .ignored("old snapshot files are not retained");
     _ = O::new(G::Member, "max-wals", K::Unsigned, "5", "WAL files to keep.")
@@ -336,7 +336,7 @@ options! {
     memory_mlock: bool = O::new(G::Member, "memory-mlock", K::Boolean, "false", "Keep the process's memory from being swapped out; needs `ulimit -l unlimited` or CAP_IPC_LOCK.");
     quota_backend_bytes: Option<u64> [quota] = O::new(G::Member, "quota-backend-bytes", K::Signed, "0", "Store size above which writes are rejected until space is freed.")
         .unit("bytes")
-        .empty("0 = 2 GiB; negative = no limit");
+        .when_empty("0 = 2 GiB; negative = no limit");
     _ = O::new(G::Member, "backend-bbolt-freelist-type", K::Text, "", "Freelist type.").ignored(NO_BBOLT);
     _ = O::new(G::Member, "backend-batch-interval", K::Duration, "0s", "Maximum time before a commit.").ignored(NO_BBOLT);
     _ = O::new(G::Member, "backend-batch-limit", K::Signed, "0", "Maximum operations before a commit.").ignored(NO_BBOLT);
@@ -344,13 +344,13 @@ options! {
     max_request_bytes: usize = O::new(G::Member, "max-request-bytes", K::Unsigned, "1572864", "Maximum size of a client request; at most 255 MiB.").unit("bytes");
     max_concurrent_streams: u32 [|streams: u32| if streams == 0 { u32::MAX } else { streams }] = O::new(G::Member, "max-concurrent-streams", K::Unsigned32, "4294967295", "Maximum open streams per connection. The JSON gateway counts as one connection; excess requests wait.")
         .unit("streams")
-        .empty("0 = no limit");
+        .when_empty("0 = no limit");
     grpc_keepalive_min_time: Duration = O::new(G::Member, "grpc-keepalive-min-time", K::Duration, "5s", "Minimum interval between client pings; faster clients are disconnected.")
-        .empty("0 = 5 min");
+        .when_empty("0 = 5 min");
     grpc_keepalive_interval: Option<Duration> [keepalive_interval] = O::new(G::Member, "grpc-keepalive-interval", K::Duration, "2h0m0s", "Interval at which the server pings idle clients. Less than 1s counts as 1s.")
-        .empty("0 = never");
+        .when_empty("0 = never");
     grpc_keepalive_timeout: Option<Duration> = O::new(G::Member, "grpc-keepalive-timeout", K::Duration, "20s", "Timeout for a keepalive ping, after which the connection is closed.")
-        .empty("0 = never");
+        .when_empty("0 = never");
     socket_reuse_port: bool = O::new(G::Member, "socket-reuse-port", K::Boolean, "false", "Set SO_REUSEPORT on listeners.")
         .file_key("socket-options.reuse-port");
     _ = O::new(G::Member, "socket-reuse-address", K::Boolean, "false", "Set SO_REUSEADDR on listeners.")
@@ -368,7 +368,7 @@ options! {
     initial_cluster_state: ClusterState = O::new(G::Clustering, "initial-cluster-state", K::Choice(&["new", "existing"]), "new", "'new' to form a cluster, 'existing' to join one; ignored once the data directory exists.");
     initial_cluster_token: String = O::new(G::Clustering, "initial-cluster-token", K::Text, "etcd-cluster", "Token that distinguishes clusters with the same URLs; member and cluster ids are derived from it.");
     advertise_client_urls: Vec<ListenUrl> = O::new(G::Clustering, "advertise-client-urls", K::Urls, "http://localhost:2379", "URLs at which clients reach this member.")
-        .empty("required when --listen-client-urls is given");
+        .when_empty("required when --listen-client-urls is given");
     _ = O::new(G::Clustering, "discovery", K::Text, "", "URL of a v2 discovery service.").unsupported("v2 discovery");
     discovery_token: String = O::new(G::Clustering, "discovery-token", K::Text, "", "Token of the cluster in the discovery service.")
         .file_key("discovery-config.token");
@@ -404,7 +404,7 @@ options! {
     strict_reconfig_check: bool = O::new(G::Clustering, "strict-reconfig-check", K::Boolean, "true", "Reject membership changes that would cause a loss of quorum.");
     pre_vote: bool = O::new(G::Clustering, "pre-vote", K::Boolean, "true", "Use Raft pre-vote, so that a partitioned member does not disrupt the leader when it rejoins.");
     auto_compaction_retention: String = O::new(G::Clustering, "auto-compaction-retention", K::Text, "0", "History that automatic compaction retains: a duration, or a number of revisions in 'revision' mode.")
-        .unit("hours if no unit is given").empty("0 = no automatic compaction");
+        .unit("hours if no unit is given").when_empty("0 = no automatic compaction");
     auto_compaction_mode: String = O::new(G::Clustering, "auto-compaction-mode", K::Text, "periodic", "'periodic' or 'revision': how to interpret --auto-compaction-retention.");
     _ = O::new(G::Clustering, "v2-deprecation", K::Text, "write-only", "Deprecation stage of the v2 store.")
         .ignored("there is no v2 store");
@@ -433,20 +433,20 @@ options! {
     peer_skip_client_san_verification: bool = O::new(G::Security, "peer-skip-client-san-verification", K::Boolean, "false", "Do not verify the SANs of peer client certificates.").file_key("peer-transport-security.skip-client-san-verification");
     cipher_suites: Vec<String> = O::new(G::Security, "cipher-suites", K::List, "", "TLS cipher suites.");
     tls_min_version: String = O::new(G::Security, "tls-min-version", K::Text, "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3.");
-    tls_max_version: String = O::new(G::Security, "tls-max-version", K::Text, "", "Maximum TLS version: TLS1.2 or TLS1.3.").empty("the newest");
+    tls_max_version: String = O::new(G::Security, "tls-max-version", K::Text, "", "Maximum TLS version: TLS1.2 or TLS1.3.").when_empty("the newest");
     cors: Vec<String> = O::new(G::Security, "cors", K::UrlsOrWildcard, "*", "Allowed origins for CORS.")
-        .empty("every origin");
+        .when_empty("every origin");
     host_whitelist: Vec<String> = O::new(G::Security, "host-whitelist", K::Set, "*", "Allowed Host headers in HTTP requests without TLS.")
-        .empty("every host");
+        .when_empty("every host");
     // Auth
     auth_token: String = O::new(G::Auth, "auth-token", K::Text, "simple", "Token type: 'simple', or 'jwt,sign-method=…,pub-key=…,priv-key=…,ttl=…'.");
     bcrypt_cost: u64 = O::new(G::Auth, "bcrypt-cost", K::Unsigned, "10", "The bcrypt cost for passwords, 4 to 31; each increment doubles the hashing time.");
-    auth_token_ttl: Duration [Duration::from_secs] = O::new(G::Auth, "auth-token-ttl", K::Unsigned, "300", "TTL of a simple token after its last use.").unit("s").empty("0 = 300");
+    auth_token_ttl: Duration [Duration::from_secs] = O::new(G::Auth, "auth-token-ttl", K::Unsigned, "300", "TTL of a simple token after its last use.").unit("s").when_empty("0 = 300");
     // Monitoring
     enable_pprof: bool = O::new(G::Monitoring, "enable-pprof", K::Boolean, "false", "Serve CPU and heap profiles under /debug/pprof/.");
     extensive_metrics: bool [|metrics: String| metrics == "extensive"] = O::new(G::Monitoring, "metrics", K::Text, "basic", "'basic', or 'extensive' for histograms of gRPC calls.");
     listen_metrics_urls: Vec<ListenUrl> = O::new(G::Monitoring, "listen-metrics-urls", K::Urls, "", "Additional URLs to listen on for health and metrics only.")
-        .empty("no dedicated listener");
+        .when_empty("no dedicated listener");
     // Logging
     logger: String = O::new(G::Logging, "logger", K::Text, "zap", "Only 'zap' (structured logging) is supported.");
     log_outputs: Vec<String> = O::new(G::Logging, "log-outputs", K::Set, "default", "Where to log: 'default', 'stderr', 'stdout' or paths of files.");
@@ -454,62 +454,62 @@ options! {
     log_format: String = O::new(G::Logging, "log-format", K::Text, "json", "json or console.");
     enable_log_rotation: bool = O::new(G::Logging, "enable-log-rotation", K::Boolean, "false", "Rotate the log file: --log-outputs must name exactly one file.");
     log_rotation_config_json: String = O::new(G::Logging, "log-rotation-config-json", K::Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", "Rotation settings: file size in megabytes, days and number of old files to keep, and whether to compress them.")
-        .empty("100 megabytes per file, and old files are never deleted");
+        .when_empty("100 megabytes per file, and old files are never deleted");
     warning_unary_request_duration: Duration [|time: Option<Duration>| time.unwrap_or(DEFAULT_SLOW_REQUEST_THRESHOLD)] = O::new(G::Logging, "warning-unary-request-duration", K::Duration, "300ms", "Unary requests that take longer are logged.");
     // Tracing
     enable_distributed_tracing: bool = O::new(G::Tracing, "enable-distributed-tracing", K::Boolean, "false", "Send traces of requests to an OpenTelemetry collector.");
     distributed_tracing_address: String = O::new(G::Tracing, "distributed-tracing-address", K::Text, "localhost:4317", "Address of the collector.");
     distributed_tracing_service_name: String = O::new(G::Tracing, "distributed-tracing-service-name", K::Text, "etcd", "Service name in traces.");
     distributed_tracing_instance_id: String = O::new(G::Tracing, "distributed-tracing-instance-id", K::Text, "", "Id of this member in traces.")
-        .empty("none");
+        .when_empty("none");
     distributed_tracing_sampling_rate: i64 = O::new(G::Tracing, "distributed-tracing-sampling-rate", K::Signed, "0", "Samples per million requests, unless the caller has made a sampling decision.")
-        .empty("0 = only requests that the caller samples");
+        .when_empty("0 = only requests that the caller samples");
     // Features
     corrupt_check_time: Option<Duration> = O::new(G::Features, "corrupt-check-time", K::Duration, "0s", "Interval between corruption checks, which compare the members' hashes.")
-        .empty("0 = never");
+        .when_empty("0 = never");
     compact_hash_check_time: Duration = O::new(G::Features, "compact-hash-check-time", K::Duration, "1m0s", "Interval between comparisons of the members' hashes at the last compaction; requires the CompactHashCheck feature gate.");
     compaction_batch_limit: usize [compaction_batch_limit] = O::new(G::Features, "compaction-batch-limit", K::Signed, "0", "Revisions deleted per compaction batch.")
-        .unit("revisions").empty("0 = 1000");
+        .unit("revisions").when_empty("0 = 1000");
     compaction_sleep_interval: Duration [|delay: Option<Duration>| delay.unwrap_or(DEFAULT_COMPACTION_SLEEP)] = O::new(G::Features, "compaction-sleep-interval", K::Duration, "0s", "Delay between compaction batches.")
-        .empty("0 = 10 ms");
+        .when_empty("0 = 10 ms");
     watch_progress_notify_interval: Duration [progress_interval] = O::new(G::Features, "watch-progress-notify-interval", K::Duration, "0s", "Interval of progress notifications for watchers that request them; at least 100 ms.")
-        .empty("0 = 10 min");
+        .when_empty("0 = 10 min");
     warning_apply_duration: Duration = O::new(G::Features, "warning-apply-duration", K::Duration, "100ms", "Requests that take longer to apply are logged.");
     bootstrap_defrag_threshold_megabytes: u64 = O::new(G::Features, "bootstrap-defrag-threshold-megabytes", K::Unsigned, "0", "Defragment at startup if that frees at least this many megabytes.")
-        .unit("MB").empty("0 = never");
+        .unit("MB").when_empty("0 = never");
     max_learners: usize [|learners: i64| usize::try_from(learners).unwrap_or(0)] = O::new(G::Features, "max-learners", K::Signed, "1", "Maximum learners in the cluster.").unit("members");
-    downgrade_check_time: Option<Duration> = O::new(G::Features, "downgrade-check-time", K::Duration, "5s", "How often to check whether a downgrade is complete.").empty("0 = never");
-    snapshot_catchup_entries: Option<u64> [positive] = O::new(G::Features, "snapshot-catchup-entries", K::Unsigned, "5000", "Log entries to retain when a snapshot is taken, so that slow followers can catch up.").unit("entries").empty("0 = the default");
+    downgrade_check_time: Option<Duration> = O::new(G::Features, "downgrade-check-time", K::Duration, "5s", "How often to check whether a downgrade is complete.").when_empty("0 = never");
+    snapshot_catchup_entries: Option<u64> [positive] = O::new(G::Features, "snapshot-catchup-entries", K::Unsigned, "5000", "Log entries to retain when a snapshot is taken, so that slow followers can catch up.").unit("entries").when_empty("0 = the default");
     // MetaStore
     engine: Engine = O::new(G::MetaStore, "engine", K::Choice(&["rocksdb", "memory"]), "rocksdb", "Storage engine: on disk in RocksDB, or in memory with the log and a snapshot file on disk.");
     enable_http_api: bool = O::new(G::MetaStore, "enable-http-api", K::Boolean, "true", "Serve the plain HTTP API under /kv/.");
     enable_ui: bool = O::new(G::MetaStore, "enable-ui", K::Boolean, "true", "Serve the web UI under /ui/. It needs the JSON gateway, --enable-grpc-gateway.");
     ui_read_only: bool = O::new(G::MetaStore, "ui-read-only", K::Boolean, "false", "Remove all write actions from the web UI under /ui/. Does not restrict the API.");
     enable_early_watch_progress: bool = O::new(G::MetaStore, "enable-early-watch-progress", K::Boolean, "true", "Send the current revision to a client's watches right after it has read a prefix of the watched keys, or its transaction on a watched key has failed. This makes consistent reads and conflicting updates of a kube-apiserver up to 100 ms faster.");
-    client_threads: usize [client_threads] = O::new(G::MetaStore, "client-threads", K::Unsigned, "0", "Threads that serve clients.").unit("threads").empty("0 = one per two CPUs");
+    client_threads: usize [client_threads] = O::new(G::MetaStore, "client-threads", K::Unsigned, "0", "Threads that serve clients.").unit("threads").when_empty("0 = one per two CPUs");
     client_max_watches: u64 = O::new(G::MetaStore, "client-max-watches", K::Unsigned, "0", "Maximum watches per client. A client is a user, or an address if there is no user.")
-        .unit("watches").empty("0 = no limit");
+        .unit("watches").when_empty("0 = no limit");
     client_max_streams: u64 = O::new(G::MetaStore, "client-max-streams", K::Unsigned, "0", "Maximum open streams per client: watches, keep-alives, snapshots, election observers.")
-        .unit("streams").empty("0 = no limit");
+        .unit("streams").when_empty("0 = no limit");
     client_max_inflight_bytes: u64 = O::new(G::MetaStore, "client-max-inflight-bytes", K::Unsigned, "0", "Maximum bytes of in-flight requests and unread responses per client; a single request is always admitted.")
-        .unit("bytes").empty("0 = no limit");
+        .unit("bytes").when_empty("0 = no limit");
     max_list_bytes: u64 = O::new(G::MetaStore, "max-list-bytes", K::Unsigned, "0", "Total memory for large range responses (lists); should be several times --client-max-inflight-bytes. Additional lists wait for free memory until their request times out.")
-        .unit("bytes").empty("0 = no limit");
+        .unit("bytes").when_empty("0 = no limit");
     memory_budget_bytes: u64 = O::new(G::MetaStore, "memory-budget-bytes", K::Unsigned, "0", "Memory budget of the member. Caches and watch buffers use up to about half of it. The budget does not limit large requests or the `memory` engine's data.")
-        .unit("bytes").empty("0 = the limit of the cgroup, or 512 MiB without one");
+        .unit("bytes").when_empty("0 = the limit of the cgroup, or 512 MiB without one");
     scrub_interval: Option<Duration> = O::new(G::MetaStore, "scrub-interval", K::Duration, "24h0m0s", "Interval between scrubs, which read the store, the snapshot and the log to find corruption.")
-        .empty("0 = only with `metastorectl scrub`");
+        .when_empty("0 = only with `metastorectl scrub`");
     scrub_bytes_per_second: u64 = O::new(G::MetaStore, "scrub-bytes-per-second", K::Unsigned, "8388608", "Rate limit of a scrub. It does not apply while another member is waiting for the scrub.")
-        .unit("bytes").empty("0 = no limit");
+        .unit("bytes").when_empty("0 = no limit");
     mirror_endpoints: Vec<String> = O::new(G::MetaStore, "mirror-endpoints", K::Set, "", "URLs of a running etcd (the source) to mirror for a live migration. All members need the same URLs. After the cutover, only `metastorectl rollback` uses them.")
-        .empty("no mirroring");
-    mirror_cacert: Option<PathBuf> = O::new(G::MetaStore, "mirror-cacert", K::Text, "", "CA bundle for verifying the source.").empty("the system's");
-    mirror_cert: Option<PathBuf> = O::new(G::MetaStore, "mirror-cert", K::Text, "", "Client certificate for the source.").empty("none");
-    mirror_key: Option<PathBuf> = O::new(G::MetaStore, "mirror-key", K::Text, "", "Private key of --mirror-cert.").empty("none");
-    mirror_user: String = O::new(G::MetaStore, "mirror-user", K::Text, "", "User with the root role on the source, if it has authentication enabled.").empty("no user");
-    mirror_password_file: PathBuf = O::new(G::MetaStore, "mirror-password-file", K::Text, "", "File with the password of --mirror-user.").empty("none");
+        .when_empty("no mirroring");
+    mirror_cacert: Option<PathBuf> = O::new(G::MetaStore, "mirror-cacert", K::Text, "", "CA bundle for verifying the source.").when_empty("the system's");
+    mirror_cert: Option<PathBuf> = O::new(G::MetaStore, "mirror-cert", K::Text, "", "Client certificate for the source.").when_empty("none");
+    mirror_key: Option<PathBuf> = O::new(G::MetaStore, "mirror-key", K::Text, "", "Private key of --mirror-cert.").when_empty("none");
+    mirror_user: String = O::new(G::MetaStore, "mirror-user", K::Text, "", "User with the root role on the source, if it has authentication enabled.").when_empty("no user");
+    mirror_password_file: PathBuf = O::new(G::MetaStore, "mirror-password-file", K::Text, "", "File with the password of --mirror-user.").when_empty("none");
     root_password_file: Option<PathBuf> = O::new(G::MetaStore, "root-password-file", K::Text, "", "File with a new password for root, if the old one is lost. The member sets it for the whole cluster at startup, if authentication is enabled. Remove the option afterwards.")
-        .empty("the password is unchanged");
+        .when_empty("the password is unchanged");
     // Unsafe
     force_new_cluster: bool = O::new(G::Unsafe, "force-new-cluster", K::Boolean, "false", "Start a single-member cluster from the data of a member whose cluster lost its quorum. Unsafe while another member may still be running.");
     _ = O::new(G::Unsafe, "unsafe-no-fsync", K::Boolean, "false", "Disable fsync: a power failure loses acknowledged data.")
@@ -570,7 +570,7 @@ mod tests {
     fn names_and_file_keys_are_unique() {
         let names: BTreeSet<_> = OPTIONS.iter().map(|option| option.name).collect();
         assert_eq!(names.len(), OPTIONS.len());
-        let paths: BTreeSet<_> = OPTIONS.iter().map(OptionSpec::file_path).collect();
+        let paths: BTreeSet<_> = OPTIONS.iter().map(OptionSpec::file_key_path).collect();
         assert_eq!(paths.len(), OPTIONS.len());
     }
 

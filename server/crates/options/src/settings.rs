@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use metastore_proto::parse_boolean;
 
 use super::feature_gates::FeatureGates;
-use super::options::{
-    FEATURE_GATES_OPTION, FLAGS_THAT_BECAME_GATES, OPTIONS, OptionSpec, Options, find,
-};
+use super::options::{FEATURE_GATES_OPTION, GATE_FLAG_ALIASES, OPTIONS, OptionSpec, Options, find};
 use super::value::{Kind, Value, ValueError};
 
 /// The values of `--v2-deprecation`.
@@ -32,7 +30,7 @@ impl SettingKey {
     /// Resolves a name, including deprecated names.
     #[must_use]
     pub fn find(name: &str) -> Option<Self> {
-        FLAGS_THAT_BECAME_GATES
+        GATE_FLAG_ALIASES
             .iter()
             .find(|(flag, _)| *flag == name)
             .map(|(_, gate)| Self::Gate(gate))
@@ -54,8 +52,8 @@ impl Settings {
     ///
     /// # Errors
     /// A [`ValueError`] if the value is invalid for the option. Report it as a usage error.
-    pub fn set_text(&mut self, target: SettingKey, text: &str) -> Result<(), ValueError> {
-        match target {
+    pub fn set_text(&mut self, key: SettingKey, text: &str) -> Result<(), ValueError> {
+        match key {
             SettingKey::Option(option) => {
                 let keeps_default =
                     text.is_empty() && matches!(option.kind, Kind::Urls | Kind::UrlsOrWildcard);
@@ -101,7 +99,7 @@ impl Settings {
     }
 
     /// The options that were set, in the order of the table.
-    pub fn changed(&self) -> impl Iterator<Item = (&'static OptionSpec, &Value)> {
+    pub fn explicitly_set(&self) -> impl Iterator<Item = (&'static OptionSpec, &Value)> {
         OPTIONS.iter().filter_map(|option| Some((option, self.set.get(option.name)?)))
     }
 

@@ -160,7 +160,7 @@ fn resolve_advertised_urls(
         ),
         (&options.listen_client_urls, &mut options.advertise_client_urls, "advertise-client-urls"),
     ] {
-        let is_default = metastore_network::join(advertised) == default_of(name);
+        let is_default = metastore_network::join(advertised) == option_default(name);
         if !is_default || listen.first().is_none_or(|url| url.host != "0.0.0.0") {
             continue;
         }
@@ -175,7 +175,7 @@ fn resolve_advertised_urls(
 
 /// Derives `--initial-cluster` from the name and peer URLs if it was not given.
 fn resolve_initial_cluster(options: &mut Options, replaced_peer_host: bool) {
-    let is_default = options.initial_cluster_text == default_of("initial-cluster");
+    let is_default = options.initial_cluster_text == option_default("initial-cluster");
     if !is_default || (options.name == DEFAULT_NAME && !replaced_peer_host) {
         return;
     }
@@ -188,7 +188,7 @@ fn resolve_initial_cluster(options: &mut Options, replaced_peer_host: bool) {
     options.initial_cluster_text = members.join(",");
 }
 
-fn default_of(name: &str) -> &'static str {
+fn option_default(name: &str) -> &'static str {
     find(name).expect("the option is in OPTIONS").default
 }
 
@@ -392,7 +392,7 @@ fn check_supported(
     settings: &Settings,
     notices: &mut Vec<Notice>,
 ) -> Result<(), ConfigError> {
-    for (option, value) in settings.changed() {
+    for (option, value) in settings.explicitly_set() {
         if *value == option.default_value() {
             continue;
         }

@@ -204,7 +204,7 @@ pub enum Engine {
 
 /// Converts values to field types. An option's kind and type are declared in the same row of `options!`, so a mismatch
 /// is a bug that panics on every startup.
-macro_rules! read_values {
+macro_rules! impl_from_value {
     ($($type:ty: $pattern:pat => $result:expr;)*) => {
         $(impl From<Value> for $type {
             fn from(value: Value) -> Self {
@@ -217,7 +217,7 @@ macro_rules! read_values {
     };
 }
 
-read_values! {
+impl_from_value! {
     bool: Value::Boolean(value) => value;
     String: Value::Text(text) => text;
     Option<String>: Value::Text(text) => Some(text).filter(|text| !text.is_empty());

@@ -33,7 +33,7 @@ const MEGABYTE: u64 = 1024 * 1024;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const GZIP_SUFFIX: &str = ".gz";
 /// Length of the timestamp in a backup's name: `2006-01-02T15-04-05.000`.
-const TIME_LENGTH: usize = 23;
+const TIMESTAMP_LENGTH: usize = 23;
 
 /// `--log-rotation-config-json`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -112,7 +112,7 @@ impl RotatingFile {
                 cleanup_lock: Mutex::new(()),
             }),
         };
-        rotating.files.start_clean_up();
+        rotating.files.spawn_cleanup();
         Ok(rotating)
     }
 
@@ -125,11 +125,13 @@ impl RotatingFile {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
-            let before = std::mem::replace(&mut *current, ActiveFile::open(path)?);
+            let previous = std::mem::replace(&mut *current, ActiveFile::open(path)?);
             // Preserve the file mode (best effort), since the umask is tightened after the log is first opened.
-            let _ =
-                before.file.metadata().and_then(|old| fs::set_permissions(path, old.permissions()));
-            self.files.start_clean_up();
+            let _ = previous
+                .file
+                .metadata()
+                .and_then(|old| fs::set_permissions(path, old.permissions()));
+            self.files.spawn_cleanup();
         }
         current.bytes += line.len() as u64;
         current.file.write_all(line)
@@ -155,7 +157,7 @@ impl LogFiles {
 
     fn backup_path(&self, now: SystemTime) -> PathBuf {
         let (stem, extension) = self.name_parts();
-        let time = timestamp(now)[..TIME_LENGTH].replace(':', "-");
+        let time = timestamp(now)[..TIMESTAMP_LENGTH].replace(':', "-");
         self.path.with_file_name(format!("{stem}-{time}{extension}"))
     }
 
@@ -176,7 +178,7 @@ impl LogFiles {
                 plain
                     .strip_prefix(&format!("{stem}-"))
                     .and_then(|rest| rest.strip_suffix(&extension))
-                    .is_some_and(|time| time.len() == TIME_LENGTH)
+                    .is_some_and(|time| time.len() == TIMESTAMP_LENGTH)
             })
             .map(|entry| entry.path())
             .collect();
@@ -185,7 +187,7 @@ impl LogFiles {
     }
 
     /// Cleans up on its own thread, because compression is slow and logging must not block.
-    fn start_clean_up(self: &Arc<Self>) {
+    fn spawn_cleanup(self: &Arc<Self>) {
         let Self { options, .. } = &**self;
         if options.max_backups == 0 && options.max_age_days == 0 && !options.compress {
             return;

@@ -28,21 +28,21 @@ const MERGES_PER_SNAPSHOT: u32 = 24;
 /// A standby archiver takes a snapshot only once it is overdue by this many upload intervals: ten minutes by default.
 const STANDBY_SNAPSHOT_DELAY_INTERVALS: u32 = 120;
 const DEFAULT_RETENTION_MS: i64 = 30 * DAY_MS;
-const TICK: Duration = Duration::from_millis(500);
+const TICK_INTERVAL: Duration = Duration::from_millis(500);
 
-const SNAPSHOT: &str = "take a snapshot";
-const RETENTION: &str = "apply the retention";
-const CLEAN_UP: &str = "merge and delete files";
+const SNAPSHOT_TASK: &str = "take a snapshot";
+const RETENTION_TASK: &str = "apply the retention";
+const CLEANUP_TASK: &str = "merge and delete files";
 
 /// Runs the maintenance loop. Never returns.
 pub async fn run(archiver: &Archiver) {
     let intervals_ms = |count: u32| milliseconds(archiver.interval * count);
-    let mut listed: Option<(Timeline, u64)> = None;
+    let mut listing: Option<(Timeline, u64)> = None;
     let (mut next_check_ms, mut next_cleanup_ms, mut failures, mut last_timeline) =
         (0, 0, 0, (0, 0));
     let (mut due_since_ms, mut logged_retention_ms) = (None, None);
     loop {
-        sleep(TICK).await;
+        sleep(TICK_INTERVAL).await;
         let (archived, is_standby, timelines_started) = {
             let progress = archiver.progress.lock();
             (progress.archived, progress.is_standby, progress.timelines_started)
@@ -53,7 +53,7 @@ pub async fn run(archiver: &Archiver) {
         if now_ms() < next_check_ms && !is_new_timeline {
             continue;
         }
-        listed.take_if(|_| is_new_timeline);
+        listing.take_if(|_| is_new_timeline);
 
         let snapshot = async {
             let access_version = format!(
@@ -72,10 +72,10 @@ pub async fn run(archiver: &Archiver) {
                 )
             };
             // The other archiver may have taken the snapshot already, so refresh the listing.
-            if listed.as_ref().is_none_or(is_due) {
-                listed = Some(list(archiver, number).await?);
+            if listing.as_ref().is_none_or(is_due) {
+                listing = Some(list(archiver, number).await?);
             }
-            if !listed.as_ref().is_some_and(is_due) {
+            if !listing.as_ref().is_some_and(is_due) {
                 due_since_ms = None;
             } else if !is_standby
                 || now_ms() - *due_since_ms.get_or_insert(now_ms())
@@ -84,16 +84,16 @@ pub async fn run(archiver: &Archiver) {
                 take_snapshot(
                     archiver,
                     number,
-                    listed.as_ref().map_or(0, |(timeline, _)| timeline.oldest_revision()),
+                    listing.as_ref().map_or(0, |(timeline, _)| timeline.oldest_revision()),
                     &access_version,
                 )
                 .await?;
-                listed = Some(list(archiver, number).await?);
+                listing = Some(list(archiver, number).await?);
             }
             anyhow::Ok(())
         };
         let error = snapshot.await.err();
-        archiver.report(SNAPSHOT, error.as_ref());
+        archiver.report(SNAPSHOT_TASK, error.as_ref());
         // Exponential backoff: a failed snapshot can cost the cluster as much as a successful one.
         failures = if error.is_some() { failures + 1 } else { 0 };
         let intervals = if failures > 0 { 1 << failures.min(7) } else { HEARTBEAT_INTERVALS };
@@ -115,15 +115,15 @@ pub async fn run(archiver: &Archiver) {
                 list(archiver, number).await
             };
             let cleaned = clean_up.await;
-            archiver.report(CLEAN_UP, cleaned.as_ref().err());
-            listed = cleaned.ok();
+            archiver.report(CLEANUP_TASK, cleaned.as_ref().err());
+            listing = cleaned.ok();
         }
     }
 }
 
 /// Lists the bucket. Returns timeline `number` and the total bytes that this archiver has uploaded so far.
 async fn list(archiver: &Archiver, number: u32) -> anyhow::Result<(Timeline, u64)> {
-    let timelines = Timeline::all(&archiver.bucket).await?;
+    let timelines = Timeline::open_all(&archiver.bucket).await?;
     let mut progress = archiver.progress.lock();
     progress.listed_status = Status::from_timelines(&timelines);
     let timeline = timelines.into_iter().find(|timeline| timeline.number == number);
@@ -197,7 +197,7 @@ async fn retention_ms(archiver: &Archiver) -> anyhow::Result<i64> {
             format_duration(stored)
         )
     });
-    archiver.report(RETENTION, rejection.as_ref());
+    archiver.report(RETENTION_TASK, rejection.as_ref());
     if longer_stored_ms.is_none() && stored != Some(requested_ms) {
         archiver.bucket.write_retention(requested_ms).await?;
     }
@@ -206,7 +206,7 @@ async fn retention_ms(archiver: &Archiver) -> anyhow::Result<i64> {
 
 /// Merges the small files of all timelines, and deletes the files that have expired.
 async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> {
-    let timelines = Timeline::all(&archiver.bucket).await?;
+    let timelines = Timeline::open_all(&archiver.bucket).await?;
     // The newest small files are not merged yet, because a standby archiver fetches them by name.
     let before_ms = now_ms()
         - milliseconds((archiver.interval * 2 * EXPIRY_INTERVALS).min(archiver.merge_interval));
@@ -216,12 +216,12 @@ async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> 
     }
     // A wall clock that jumps ahead must not expire the archive.
     let now = now_ms().min(archiver.started_ms + milliseconds(archiver.started.elapsed()));
-    let timelines = Timeline::all(&archiver.bucket).await?;
+    let timelines = Timeline::open_all(&archiver.bucket).await?;
     let times = timelines.iter().flat_map(|timeline| &timeline.snapshots).map(|file| file.time_ms);
     let gap_max_ms = milliseconds(archiver.merge_interval * (MERGES_PER_SNAPSHOT + 1));
     let cutoff_ms = cutoff_ms(times.collect(), now, retention_ms, gap_max_ms);
     // The times of snapshots are rounded up to seconds.
-    for names in expired(&timelines, cutoff_ms, now + SECOND_MS) {
+    for names in expired_files(&timelines, cutoff_ms, now + SECOND_MS) {
         delete(&archiver.bucket, names, |file| {
             tracing::info!(
                 file,
@@ -267,7 +267,7 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
             if history.base.revision > end {
                 start = history.base.revision;
             }
-            history.drop_until(end);
+            history.truncate_through(end);
             if merged
                 .as_ref()
                 .is_some_and(|merged| merged.end() != history.base || bytes >= MERGED_BYTES_MAX)
@@ -340,7 +340,7 @@ fn cutoff_ms(mut snapshots_ms: Vec<i64>, now_ms: i64, retention_ms: i64, gap_max
 }
 
 /// Returns batches of files that no restore point after `cutoff_ms` needs. Deleting them in order keeps the archive valid.
-fn expired(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec<String>> {
+fn expired_files(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec<String>> {
     let mut batches = Vec::new();
     for (position, timeline) in timelines.iter().enumerate() {
         let Timeline { number, changes, snapshots, .. } = timeline;

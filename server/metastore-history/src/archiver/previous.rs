@@ -26,7 +26,7 @@ const PAIR_OVERHEAD_BYTES: usize = 256;
 /// Derives the scan's page size from the cache limit, so that a page of 1.5 MiB values is about a third of the limit.
 const CACHE_BYTES_PER_PAGE_KEY: usize = 4 << 20;
 /// Page size of the keys-only scan. It is small, because etcd loads the values even for a keys-only request.
-const KEYS_PAGE: usize = 1000;
+const KEYS_PAGE_SIZE: usize = 1000;
 
 /// The latest key-value pair of each key.
 struct PrevKvCache {
@@ -80,7 +80,7 @@ impl PrevKvCache {
         // As in etcd, the previous value comes from the preceding revision, even if a revision changes a key twice.
         for revision in events.chunk_by_mut(|a, b| a.revision() == b.revision()) {
             let mut budget = PrevKvBudget::default();
-            for event in revision.iter_mut().filter(|event| event.lacks_previous()) {
+            for event in revision.iter_mut().filter(|event| event.is_missing_previous()) {
                 event.previous = self.pairs.get(&event.pair.key).cloned();
                 budget.apply(event);
             }
@@ -134,7 +134,7 @@ async fn scan(
         ..RangeRequest::default()
     };
     cluster
-        .pages(RangeRequest { keys_only: true, ..request(&nul, &nul, KEYS_PAGE) }, collect)
+        .paginate(RangeRequest { keys_only: true, ..request(&nul, &nul, KEYS_PAGE_SIZE) }, collect)
         .await?;
     let mut fits = bytes <= bytes_max;
     boundaries.push(nul);
@@ -148,7 +148,7 @@ async fn scan(
             fits = cache.bytes <= bytes_max;
             fits
         };
-        cluster.pages(request(&range[0], &range[1], page_keys), add).await?;
+        cluster.paginate(request(&range[0], &range[1], page_keys), add).await?;
     }
     cache.lock().deleted = None;
     let revision = cluster.header(&KeyRange::all()).await?.revision;
@@ -175,10 +175,10 @@ pub struct PrevKvWatch<'a> {
 
 impl<'a> PrevKvWatch<'a> {
     /// Watches the changes after a revision. The cache begins empty, because the cluster may have been restored.
-    pub async fn after(archiver: &'a Archiver, revision: i64) -> anyhow::Result<Self> {
+    pub async fn start_after(archiver: &'a Archiver, revision: i64) -> anyhow::Result<Self> {
         let Archiver { cluster, cache_bytes, progress, .. } = archiver;
         let watch = cluster.watch(&KeyRange::all(), revision + 1).await?;
-        let may_fit = *cache_bytes > 0 && !progress.lock().has_outgrown_cache;
+        let may_fit = *cache_bytes > 0 && !progress.lock().has_cache_overflowed;
         let cache = may_fit.then(|| Arc::new(Mutex::new(PrevKvCache::new())));
         let task = cache
             .clone()
@@ -206,7 +206,7 @@ impl<'a> PrevKvWatch<'a> {
             events.drain(..repeated);
             let Some(last) = events.last().map(Event::revision) else { continue };
             ensure_contiguous(self.revision, &events)?;
-            self.pass_through_cache(&mut events)?;
+            self.apply_to_cache(&mut events)?;
             self.revision = last;
             return Ok(events);
         }
@@ -257,7 +257,7 @@ impl<'a> PrevKvWatch<'a> {
         Ok(Vec::new())
     }
 
-    fn pass_through_cache(&mut self, events: &mut [Event]) -> anyhow::Result<()> {
+    fn apply_to_cache(&mut self, events: &mut [Event]) -> anyhow::Result<()> {
         let Some(mut cache) = self.cache.as_ref().map(|cache| cache.lock()) else { return Ok(()) };
         if self.watch.has_prev_kv {
             events.iter().for_each(|event| cache.apply(event))
@@ -274,7 +274,7 @@ impl<'a> PrevKvWatch<'a> {
 
     /// Stops using the cache. If the current watch lacks `prev_kv`, the cache is kept until a new watch replaces it.
     fn disable_cache(&mut self) {
-        if std::mem::replace(&mut self.archiver.progress.lock().has_outgrown_cache, true) {
+        if std::mem::replace(&mut self.archiver.progress.lock().has_cache_overflowed, true) {
             return;
         }
         tracing::info!("the keys do not fit into --cache-bytes; falling back to prev_kv");

@@ -16,11 +16,11 @@ use super::previous::PrevKvWatch;
 use super::state::{Archiver, HEARTBEAT_INTERVALS};
 use crate::cluster::MAX_CONCURRENT_CALLS;
 use crate::format::{Changes, History, Lease};
-use crate::text::{latest_plausible, milliseconds, now_ms};
+use crate::text::{max_plausible_time, milliseconds, now_ms};
 use crate::timeline::TimelineEnd;
 
 /// A change file that reaches this size is spooled without waiting for the end of the upload interval.
-const FILE_BYTES: usize = 16 << 20;
+const FLUSH_THRESHOLD_BYTES: usize = 16 << 20;
 /// How often the archiver polls the newest revision, and how many results it holds while its watch lags.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLLS_MAX: usize = 3600;
@@ -31,8 +31,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const LEASES_TIMEOUT: Duration = Duration::from_secs(2);
 const LEASES_MAX: usize = 100_000;
 
-const WATCH: &str = "watch the cluster";
-const SPOOL: &str = "write to the spool";
+const WATCH_TASK: &str = "watch the cluster";
+const SPOOL_TASK: &str = "write to the spool";
 
 /// Records the changes after `start` (default: now) until `stop` is cancelled, and flushes before returning.
 pub async fn run(archiver: &Archiver, start: Option<TimelineEnd>, stop: &CancellationToken) {
@@ -46,7 +46,7 @@ pub async fn run(archiver: &Archiver, start: Option<TimelineEnd>, stop: &Cancell
     let record = async move {
         while let Some(Err(error)) = stop.run_until_cancelled(recorder.watch()).await {
             recorder.flush_if_not_empty().await;
-            archiver.report(WATCH, Some(&error));
+            archiver.report(WATCH_TASK, Some(&error));
             sleep(RETRY_DELAY).await;
         }
         recorder.flush_if_not_empty().await;
@@ -95,7 +95,7 @@ impl Recorder<'_> {
             self.file = Some(History { base, complete_ms, is_restart: true, ..History::default() });
         }
         let start = self.file.get_or_insert_default().base;
-        let mut watch = PrevKvWatch::after(self.archiver, start.revision).await?;
+        let mut watch = PrevKvWatch::start_after(self.archiver, start.revision).await?;
         self.archiver.progress.lock().unchecked_start = Some(start);
         self.flush_file().await;
 
@@ -116,7 +116,7 @@ impl Recorder<'_> {
                 events = watch.next() => {
                     let events = events?;
                     self.bytes += events.iter().map(Message::encoded_len).sum::<usize>();
-                    until_ms = latest_plausible(now_ms(), latest_plausible(until_ms, file.complete_ms));
+                    until_ms = max_plausible_time(now_ms(), max_plausible_time(until_ms, file.complete_ms));
                     match file.changes.last_mut().filter(|last| last.until_ms == until_ms) {
                         Some(last) => last.events.extend(events),
                         None => file.changes.push(Changes { after_ms: file.complete_ms, until_ms, events }),
@@ -138,7 +138,7 @@ impl Recorder<'_> {
                         self.idle_timeout *= 2;
                         anyhow::bail!("the member has not sent revision {}", file.last_revision() + 1);
                     }
-                    self.archiver.report(WATCH, None);
+                    self.archiver.report(WATCH_TASK, None);
                 }
                 _ = ticks.tick() => {
                     // An empty file records that the archive is complete up to a later time. The first one is written
@@ -151,12 +151,12 @@ impl Recorder<'_> {
                 && revision <= file.last_revision()
             {
                 unconfirmed.pop_front();
-                file.complete_ms = latest_plausible(file.complete_ms, requested_ms);
+                file.complete_ms = max_plausible_time(file.complete_ms, requested_ms);
                 if revision <= file.base.revision {
                     self.archiver.confirm_unchanged(file.base, requested_ms);
                 }
             }
-            if is_due || self.bytes >= FILE_BYTES {
+            if is_due || self.bytes >= FLUSH_THRESHOLD_BYTES {
                 self.flush_file().await;
             }
         }
@@ -173,10 +173,10 @@ async fn write_files(archiver: &Archiver, mut queue: mpsc::Receiver<History>) {
             Err(error) => Err(anyhow::anyhow!("{error:#}")),
         };
         while let Err(error) = push() {
-            archiver.report(SPOOL, Some(&error));
+            archiver.report(SPOOL_TASK, Some(&error));
             sleep(RETRY_DELAY).await;
         }
-        archiver.report(SPOOL, None);
+        archiver.report(SPOOL_TASK, None);
     }
 }
 

@@ -98,7 +98,7 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
     let send = async |report: ReportRequest| {
         member.call::<ReportResponse>(&rpc::ARCHIVER_REPORT, &report).await
     };
-    let report_state = async || {
+    let report_status = async || {
         let status = archiver.status();
         send(ReportRequest {
             lag_seconds: status.lag_seconds,
@@ -113,11 +113,11 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
         member.has_position(end.position).await?,
         "the member's history does not include the last archived revision"
     );
-    report_state().await?;
+    report_status().await?;
     let reports = async {
         loop {
             sleep(REPORT_INTERVAL.min(archiver.interval * 10)).await;
-            report_state().await?;
+            report_status().await?;
         }
     };
     let results = async {

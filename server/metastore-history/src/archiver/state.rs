@@ -49,7 +49,7 @@ pub struct Progress {
     /// Lets maintenance detect a new timeline even if its number is reused, which happens after the bucket is emptied.
     pub timelines_started: u32,
     /// Whether the cache of previous values exceeded its limit. If so, later watches do not try to fill it.
-    pub has_outgrown_cache: bool,
+    pub has_cache_overflowed: bool,
     /// The status from the last listing of the bucket.
     pub listed_status: Status,
     /// The current error of each task.
@@ -62,7 +62,7 @@ impl Archiver {
         if let Some((_, end)) = &mut self.progress.lock().archived
             && end.position == position
         {
-            end.complete_ms = crate::text::latest_plausible(end.complete_ms, time_ms);
+            end.complete_ms = crate::text::max_plausible_time(end.complete_ms, time_ms);
         }
     }
 
@@ -91,7 +91,7 @@ impl Archiver {
         };
         if let Some((_, end)) = progress.archived {
             status.set_end(end);
-            status.until = Some(crate::text::time(progress.uploaded_ms));
+            status.until = Some(crate::text::format_time(progress.uploaded_ms));
         }
         status
     }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::state::{Archiver, EXPIRY_INTERVALS, HEARTBEAT_INTERVALS, Progress};
 use crate::bucket::{Heartbeat, TimelineStart, UnreadableFile};
 use crate::format::{History, Position};
-use crate::text::{latest_plausible, milliseconds, now_ms};
+use crate::text::{max_plausible_time, milliseconds, now_ms};
 use crate::timeline::{Damage, Timeline, TimelineEnd};
 
 /// A standby archiver uploads a file only after the file has been in the spool for this many upload intervals.
@@ -21,7 +21,7 @@ const STANDBY_DELAY_INTERVALS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-const UPLOAD: &str = "write to the bucket";
+const UPLOAD_TASK: &str = "write to the bucket";
 
 #[derive(Clone, Debug)]
 struct NewestTimeline {
@@ -114,7 +114,7 @@ impl<'a> Uploader<'a> {
                 }
                 Err(error) => Err(error),
             };
-            self.archiver.report(UPLOAD, outcome.as_ref().err());
+            self.archiver.report(UPLOAD_TASK, outcome.as_ref().err());
             match outcome {
                 Ok(Some(end)) => return end,
                 Ok(None) => {
@@ -174,10 +174,10 @@ impl<'a> Uploader<'a> {
                 let continues = file.position(revision) == Some(end.position);
                 let is_already_archived = !file.is_restart
                     && file.last_revision() < revision
-                    && self.bucket_has(number, file.end()).await?;
+                    && self.timeline_contains(number, file.end()).await?;
                 if continues && file.last_revision() > revision {
                     if file.base.revision < revision {
-                        file.drop_until(revision);
+                        file.truncate_through(revision);
                         encoded = None;
                     }
                     let encoded = encoded.take().map_or_else(|| bucket.encode(&file), Ok)?;
@@ -189,7 +189,7 @@ impl<'a> Uploader<'a> {
                 }
                 if continues || is_already_archived {
                     let end = TimelineEnd {
-                        complete_ms: latest_plausible(end.complete_ms, file.complete_ms),
+                        complete_ms: max_plausible_time(end.complete_ms, file.complete_ms),
                         ..end
                     };
                     self.record_archived(number, end, file.changes.is_empty()).await?;
@@ -254,12 +254,16 @@ impl<'a> Uploader<'a> {
     }
 
     /// Whether a timeline contains `position`. Compares digests, since two clusters can share an id and revisions.
-    async fn bucket_has(&mut self, timeline: u32, position: Position) -> anyhow::Result<bool> {
+    async fn timeline_contains(
+        &mut self,
+        timeline: u32,
+        position: Position,
+    ) -> anyhow::Result<bool> {
         let archived = |file: &Option<History>| file.as_ref()?.position(position.revision);
         if archived(&self.cached_file).is_none()
             && let Some(timeline) = Timeline::open(&self.archiver.bucket, timeline).await?
         {
-            self.cached_file = timeline.file_with(position.revision).await?;
+            self.cached_file = timeline.file_containing(position.revision).await?;
         }
         Ok(archived(&self.cached_file) == Some(position))
     }
@@ -322,7 +326,7 @@ impl<'a> Uploader<'a> {
             );
             // An archiver that uploads old files must not move the heartbeat's revision and time backwards.
             let is_newer = |heartbeat: &Heartbeat| {
-                latest_plausible(heartbeat.time_ms, end.complete_ms) != end.complete_ms
+                max_plausible_time(heartbeat.time_ms, end.complete_ms) != end.complete_ms
             };
             let newer = bucket.heartbeat(timeline).await?.filter(is_newer);
             let (revision, time_ms) = newer
@@ -340,11 +344,11 @@ impl<'a> Uploader<'a> {
         }
         self.newest = Some(NewestTimeline { number: timeline, end: Ok(end) });
         let Progress { archived, uploaded_ms, .. } = &mut *self.archiver.progress.lock();
-        *uploaded_ms = latest_plausible(*uploaded_ms, end.complete_ms);
+        *uploaded_ms = max_plausible_time(*uploaded_ms, end.complete_ms);
         let confirmed_ms = archived.map_or(0, |(_, before)| before.complete_ms);
         *archived = Some((
             timeline,
-            TimelineEnd { complete_ms: latest_plausible(end.complete_ms, confirmed_ms), ..end },
+            TimelineEnd { complete_ms: max_plausible_time(end.complete_ms, confirmed_ms), ..end },
         ));
         Ok(())
     }

@@ -76,7 +76,7 @@ impl Planner<'_> {
     }
 
     /// Returns all objects of a resource after the plan.
-    async fn resource_after(&mut self, resource: &str, writes: &Writes) -> anyhow::Result<State> {
+    async fn list_after_plan(&mut self, resource: &str, writes: &Writes) -> anyhow::Result<State> {
         let prefix = self.registry.key(resource, "");
         if !self.resources.contains_key(resource) {
             let mut state = State::new();
@@ -106,7 +106,8 @@ impl Planner<'_> {
     ) -> CheckResult {
         let (registry, name) = (self.registry, object.name);
         for key in registry.namespace_and_crd(&write.key) {
-            let is_namespace = registry.name(&key).is_some_and(|name| name.resource == NAMESPACES);
+            let is_namespace =
+                registry.parse_key(&key).is_some_and(|name| name.resource == NAMESPACES);
             let pair = self.read_after_plan(&key, writes).await?;
             let reason = match pair.as_ref().filter(|pair| !registry.is_terminating(pair)) {
                 None => Some(if is_namespace { NO_NAMESPACE } else { NO_CRD }),
@@ -214,10 +215,14 @@ impl Planner<'_> {
         {
             return Ok(Some(RECLAIMED));
         }
-        let is_traced = self.past.has_volume_history
+        let has_known_history = self.past.has_volume_history
             || self.past.is_revert()
             || object.uid().is_some_and(|uid| self.past.observed_deletions.contains(uid));
-        if volume.deletes_data && current.is_none() && !is_traced && !self.options.with_unchecked {
+        if volume.deletes_data
+            && current.is_none()
+            && !has_known_history
+            && !self.options.with_unchecked
+        {
             return Ok(Some(MAYBE_RECLAIMED));
         }
         let size = |object: &Object| object.json()["spec"]["capacity"].take();
@@ -236,7 +241,7 @@ impl Planner<'_> {
             Some(claim)
                 if claim.uid() == Some(&uid[..])
                     && claim.deletion_ms().is_none()
-                    && registry.volume_of(&claim).is_none_or(|named| named == write.key) =>
+                    && registry.bound_volume_key(&claim).is_none_or(|named| named == write.key) =>
             {
                 // Even an existing PVC will disappear if its namespace is being deleted.
                 let mut survives = true;
@@ -263,7 +268,7 @@ impl Planner<'_> {
         if current.is_some_and(|current| spec(current) != spec(claim)) {
             return Ok(Some(STORAGE_CHANGE));
         }
-        let Some(key) = registry.volume_of(claim) else { return Ok(None) };
+        let Some(key) = registry.bound_volume_key(claim) else { return Ok(None) };
         let pair = self.read_after_plan(&key, writes).await?;
         let holder = pair.as_ref().and_then(|pair| registry.volume(&registry.object(pair)?)?.claim);
         Ok(holder.filter(|(_, uid)| Some(&uid[..]) != claim.uid()).map(|_| VOLUME_TAKEN))
@@ -277,9 +282,9 @@ impl Planner<'_> {
         }
         let start = spec["ordinals"]["start"].as_u64().unwrap_or(0);
         let ordinals = start..start.saturating_add(spec["replicas"].as_u64().unwrap_or(1));
-        let claims = self.resource_after(CLAIMS, writes).await?;
+        let claims = self.list_after_plan(CLAIMS, writes).await?;
         let mut templates = spec["volumeClaimTemplates"].as_array().into_iter().flatten();
-        let has_surplus = templates.any(|template| {
+        let has_surplus_claims = templates.any(|template| {
             let template = template["metadata"]["name"].as_str().unwrap_or_default();
             let name =
                 format!("{}/{template}-{}-", set.name.namespace.unwrap_or_default(), set.name.name);
@@ -288,7 +293,7 @@ impl Planner<'_> {
                 |key: &Bytes| str::from_utf8(key.strip_prefix(&prefix[..])?).ok()?.parse().ok();
             claims.keys().filter_map(ordinal).any(|ordinal: u64| !ordinals.contains(&ordinal))
         });
-        Ok(has_surplus.then_some(WOULD_SCALE_DOWN))
+        Ok(has_surplus_claims.then_some(WOULD_SCALE_DOWN))
     }
 
     fn unique_values(&self, object: &Object) -> Vec<String> {
@@ -310,7 +315,7 @@ impl Planner<'_> {
         writes: &Writes,
     ) -> anyhow::Result<Allocations> {
         let mut allocations = Allocations::default();
-        for pair in self.resource_after(resource, writes).await?.values() {
+        for pair in self.list_after_plan(resource, writes).await?.values() {
             let Some(object) = self.registry.object(pair) else { continue };
             allocations.is_partial |= !object.is_readable();
             for name in self.unique_values(&object) {
@@ -355,7 +360,7 @@ impl Planner<'_> {
             // Scan the PVs, because binding sets the PV's `claimRef` before the PVC's `volumeName`.
             let resource =
                 if name.resource == CLAIMS { VOLUMES } else { crate::kubernetes::SNAPSHOT_VOLUMES };
-            for pair in self.resource_after(resource, writes).await?.values() {
+            for pair in self.list_after_plan(resource, writes).await?.values() {
                 let Some(volume) =
                     registry.object(pair).and_then(|object| registry.volume(&object))
                 else {
@@ -377,7 +382,7 @@ impl Planner<'_> {
             return Ok(Some(STILL_CLAIMED));
         }
 
-        let checks_unreadable = name.crd_name().is_some() && !self.options.with_unchecked;
+        let should_check_unreadable = name.crd_name().is_some() && !self.options.with_unchecked;
         let ownership_index = self.ownership_index().await?;
         let mut owners = Vec::from_iter(object.uid());
         let mut visited = std::collections::HashSet::new();
@@ -388,7 +393,7 @@ impl Planner<'_> {
                 .filter(|(key, _)| writes.get(key).is_none_or(|write| write.pair.is_none()))
             {
                 if !writes.contains_key(key)
-                    && !registry.name(key).is_some_and(|name| name.is_generated())
+                    && !registry.parse_key(key).is_some_and(|name| name.is_generated())
                 {
                     return Ok(Some(HAS_DEPENDENTS));
                 }
@@ -398,12 +403,12 @@ impl Planner<'_> {
         // Custom resources often own encrypted Secrets. Any written since the owner's creation may be dependents.
         let created = write.current.as_ref().map_or(0, |pair| pair.create_revision);
         let may_depend = |(key, revision): &(Bytes, i64)| {
-            let namespace = registry.name(key).and_then(|name| name.namespace);
+            let namespace = registry.parse_key(key).and_then(|name| name.namespace);
             *revision >= created
                 && !writes.contains_key(key)
                 && (name.namespace.is_none() || name.namespace == namespace)
         };
-        if checks_unreadable && ownership_index.unreadable.iter().any(may_depend) {
+        if should_check_unreadable && ownership_index.unreadable.iter().any(may_depend) {
             return Ok(Some(MAY_HAVE_DEPENDENTS));
         }
         let survives = |(key, is_regenerated): &(Bytes, bool)| {

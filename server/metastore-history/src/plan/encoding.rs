@@ -45,7 +45,7 @@ impl Planner<'_> {
         pair: &KeyValue,
         object: Option<&Object<'_>>,
     ) -> anyhow::Result<Option<Reason>> {
-        let Some(name) = self.registry.name(&pair.key) else { return Ok(None) };
+        let Some(name) = self.registry.parse_key(&pair.key) else { return Ok(None) };
         let Some(object) = object else {
             // Another application may have its own keys under the prefix.
             let usage =

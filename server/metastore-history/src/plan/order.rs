@@ -25,7 +25,7 @@ impl Planner<'_> {
         if self.by_name.is_none() {
             let mut by_name: HashMap<String, Vec<Bytes>> = HashMap::new();
             let collect = |pair: KeyValue| {
-                if let Some(name) = registry.name(&pair.key) {
+                if let Some(name) = registry.parse_key(&pair.key) {
                     by_name.entry(name.name.to_owned()).or_default().push(pair.key.clone());
                 }
                 true
@@ -36,7 +36,7 @@ impl Planner<'_> {
         let keys = self.by_name.as_ref().and_then(|by_name| by_name.get(&owner.name)).cloned();
         for key in keys.unwrap_or_default() {
             if registry
-                .name(&key)
+                .parse_key(&key)
                 .is_some_and(|name| name.namespace.is_none() || name.namespace == namespace)
                 && let Some(pair) = self.read_after_plan(&key, writes).await?
                 && let Some(object) = registry.object(&pair)
@@ -177,7 +177,9 @@ impl Planner<'_> {
             match top.pair.as_ref().and_then(|pair| registry.object(pair)) {
                 _ if write.pair.is_none() => {
                     5 + u8::from(
-                        registry.name(&write.key).is_some_and(|name| name.is_namespace_or_crd()),
+                        registry
+                            .parse_key(&write.key)
+                            .is_some_and(|name| name.is_namespace_or_crd()),
                     )
                 }
                 Some(object) if object.name.is_namespace_or_crd() => 0,

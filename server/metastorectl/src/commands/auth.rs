@@ -124,7 +124,7 @@ fn exact_args<'a, const N: usize>(
 ) -> Result<[&'a str; N], Failure> {
     let arguments = context.arguments.positional.iter();
     let texts: Vec<_> = arguments.map(|argument| text(argument)).collect::<Result<_, _>>()?;
-    texts.try_into().map_err(|_| Failure::arguments(usage_error))
+    texts.try_into().map_err(|_| Failure::bad_args(usage_error))
 }
 
 async fn enable(context: Context) -> Result<(), Failure> {
@@ -187,7 +187,7 @@ async fn user_add(context: Context) -> Result<(), Failure> {
     } else {
         match argument.split_once(':') {
             Some(("", _)) => {
-                return Err(Failure::arguments("empty user name is not allowed"));
+                return Err(Failure::bad_args("empty user name is not allowed"));
             }
             Some((name, password)) => (name, password.to_owned()),
             None => (argument, new_password(argument, interactive).await?),
@@ -308,7 +308,7 @@ async fn role_grant_permission(context: Context) -> Result<(), Failure> {
         "WRITE" => 1,
         "READWRITE" => 2,
         _ => {
-            return Err(Failure::arguments(format!("invalid permission type: {kind}")));
+            return Err(Failure::bad_args(format!("invalid permission type: {kind}")));
         }
     };
     let (key, range_end) = permission_range(&context, range)?;
@@ -322,7 +322,7 @@ async fn role_grant_permission(context: Context) -> Result<(), Failure> {
 }
 
 fn role_grant_usage() -> Failure {
-    Failure::arguments(
+    Failure::bad_args(
         "usage: role grant-permission [options] <role name> <permission type> <key> [endkey]",
     )
 }
@@ -355,7 +355,7 @@ async fn role_revoke_permission(context: Context) -> Result<(), Failure> {
 }
 
 fn role_revoke_usage() -> Failure {
-    Failure::arguments("usage: role revoke-permission <role name> <key> [endkey]")
+    Failure::bad_args("usage: role revoke-permission <role name> <key> [endkey]")
 }
 
 /// Returns the key and range end of a permission.
@@ -364,7 +364,7 @@ fn permission_range(context: &Context, arguments: &[OsString]) -> Result<(Bytes,
     let from_key = context.arguments.boolean("from-key");
     let key = arguments[0].as_bytes();
     if prefix && from_key && arguments.len() == 1 {
-        return Err(Failure::arguments("--prefix and --from-key are mutually exclusive"));
+        return Err(Failure::bad_args("--prefix and --from-key are mutually exclusive"));
     }
     if key.is_empty() {
         // An empty key becomes "\0", the smallest key. A range end of "\0" means no upper bound.
@@ -376,10 +376,10 @@ fn permission_range(context: &Context, arguments: &[OsString]) -> Result<(Bytes,
         (None, _, true) => Bytes::from_static(b"\0"),
         (None, ..) => Bytes::new(),
         (Some(_), true, _) => {
-            return Err(Failure::arguments("--prefix takes one key and no range end"));
+            return Err(Failure::bad_args("--prefix takes one key and no range end"));
         }
         (Some(_), _, true) => {
-            return Err(Failure::arguments("--from-key takes one key and no range end"));
+            return Err(Failure::bad_args("--from-key takes one key and no range end"));
         }
         (Some(end), ..) => Bytes::copy_from_slice(end.as_bytes()),
     };

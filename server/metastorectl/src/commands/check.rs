@@ -19,7 +19,7 @@ use crate::quote::quote;
 use crate::terminal::print_line;
 
 /// The duration of `check perf`.
-const PERF_TIME: Duration = Duration::from_secs(60);
+const PERF_DURATION: Duration = Duration::from_secs(60);
 /// To pass, `check perf` must stay within these three thresholds.
 const THROUGHPUT_RATIO_MIN: f64 = 0.9;
 const LATENCY_SECONDS_MAX: f64 = 0.5;
@@ -99,7 +99,7 @@ impl Report {
     }
 
     /// Prints the errors, and returns whether there are any.
-    fn show_errors(&self) -> bool {
+    fn print_errors(&self) -> bool {
         if self.errors.is_empty() {
             return false;
         }
@@ -225,7 +225,7 @@ async fn perf(context: Context) -> Result<(), Failure> {
         let prefix = prefix.clone();
         async move {
             let mut ticks = tokio::time::interval(Duration::from_secs(1) / limit);
-            let end = tokio::time::Instant::now() + PERF_TIME;
+            let end = tokio::time::Instant::now() + PERF_DURATION;
             while tokio::time::Instant::now() < end {
                 ticks.tick().await;
                 if keys.send(random_key(&prefix, 256)).await.is_err() {
@@ -249,7 +249,7 @@ async fn perf(context: Context) -> Result<(), Failure> {
 }
 
 fn evaluate(report: &Report, rate: f64, limit: f64) -> Result<(), Failure> {
-    let mut passed = !report.show_errors();
+    let mut passed = !report.print_errors();
     let mut check = |is_ok: bool, pass: String, fail: String| {
         print_line(if is_ok { pass } else { fail });
         passed &= is_ok;
@@ -342,7 +342,7 @@ async fn datascale(context: Context) -> Result<(), Failure> {
     let after = resident_bytes(&context.options, "after").await;
     clean_up(&context, &clients[0], &prefix).await?;
     let after = after?;
-    if report.show_errors() {
+    if report.print_errors() {
         return Err(Failure::silent(1));
     }
     print_line(format!(

@@ -132,7 +132,7 @@ fn compare_create_revision(key: &Bytes, revision: i64) -> pb::Compare {
 }
 
 /// The prefix of the keys of all clients that wait for a lock or an election.
-fn prefix_of(name: &OsStr) -> Bytes {
+fn queue_prefix(name: &OsStr) -> Bytes {
     [name.as_bytes(), b"/"].concat().into()
 }
 
@@ -171,7 +171,11 @@ async fn enqueue(
 }
 
 /// Waits until all keys under the prefix that are older than `revision` are gone.
-async fn wait_for_older(client: &Client, prefix: &Bytes, revision: i64) -> Result<(), Failure> {
+async fn wait_for_predecessors(
+    client: &Client,
+    prefix: &Bytes,
+    revision: i64,
+) -> Result<(), Failure> {
     loop {
         let request = pb::RangeRequest {
             key: prefix.clone(),
@@ -220,7 +224,7 @@ async fn delete(client: &Client, key: &Bytes) -> Result<(), Failure> {
 }
 
 /// Waits for SIGINT or SIGTERM.
-async fn interrupted() -> Result<(), Failure> {
+async fn wait_for_interrupt() -> Result<(), Failure> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
@@ -237,13 +241,13 @@ async fn acquire(
     value: &OsStr,
     lease: i64,
 ) -> Result<pb::RangeResponse, Failure> {
-    let prefix = prefix_of(name);
+    let prefix = queue_prefix(name);
     let candidate = enqueue(client, &prefix, value.as_bytes(), lease).await?;
-    let waited = tokio::select! {
-        waited = wait_for_older(client, &prefix, candidate.create_revision) => waited,
-        interrupt = interrupted() => interrupt.and(Err(Failure::error("context canceled"))),
+    let result = tokio::select! {
+        result = wait_for_predecessors(client, &prefix, candidate.create_revision) => result,
+        interrupt = wait_for_interrupt() => interrupt.and(Err(Failure::error("context canceled"))),
     };
-    if let Err(failure) = waited {
+    if let Err(failure) = result {
         // If this fails, the key expires with the session's lease.
         let _ = delete(client, &candidate.key).await;
         return Err(failure);
@@ -267,19 +271,19 @@ async fn hold(
 ) -> Result<(), Failure> {
     let held = session.run_while_alive(acquire(client, name, value, session.lease)).await?;
     context.printer.range(&held)?;
-    session.run_while_alive(interrupted()).await?;
-    session.run_while_alive(delete(client, &own_key(&held))).await
+    session.run_while_alive(wait_for_interrupt()).await?;
+    session.run_while_alive(delete(client, &acquired_key(&held))).await
 }
 
 /// The key that [`acquire`] returned.
-fn own_key(held: &pb::RangeResponse) -> Bytes {
+fn acquired_key(held: &pb::RangeResponse) -> Bytes {
     let pair = held.kvs.first().map(crate::output::decode_pair);
     pair.unwrap_or_default().key
 }
 
 async fn lock(context: Context) -> Result<(), Failure> {
     let [name, exec @ ..] = context.arguments.positional.as_slice() else {
-        return Err(Failure::arguments("usage: lock <lockname> [exec-command arg1 arg2 ...]"));
+        return Err(Failure::bad_args("usage: lock <lockname> [exec-command arg1 arg2 ...]"));
     };
     let client = context.client().await?;
     let ttl = context.arguments.number("ttl");
@@ -290,7 +294,7 @@ async fn lock(context: Context) -> Result<(), Failure> {
     let acquisition = acquire(&client, name, OsStr::new(""), session.lease);
     let held = session.run_while_alive(acquisition).await?;
     let outcome = run_locked(program, arguments, &held, &mut session).await;
-    let unlocked = session.run_while_alive(delete(&client, &own_key(&held))).await;
+    let unlocked = session.run_while_alive(delete(&client, &acquired_key(&held))).await;
     outcome.and(unlocked)
 }
 
@@ -305,7 +309,7 @@ async fn run_locked(
     let revision = held.header.as_ref().map_or(0, |header| header.revision);
     let mut child = tokio::process::Command::new(program)
         .args(arguments)
-        .env("ETCD_LOCK_KEY", OsStr::from_bytes(&own_key(held)))
+        .env("ETCD_LOCK_KEY", OsStr::from_bytes(&acquired_key(held)))
         .env("ETCD_LOCK_REV", revision.to_string())
         .stdin(Stdio::null())
         .spawn()
@@ -333,16 +337,16 @@ async fn run_locked(
 }
 
 async fn elect(context: Context) -> Result<(), Failure> {
-    let listens = context.arguments.boolean("listen");
+    let should_listen = context.arguments.boolean("listen");
     match context.arguments.positional.as_slice() {
-        [_] if !listens => Err(Failure::arguments("elect needs a proposal, or --listen")),
+        [_] if !should_listen => Err(Failure::bad_args("elect needs a proposal, or --listen")),
         [name] => tokio::select! {
             outcome = observe(&context, name) => outcome,
-            interrupt = interrupted() => interrupt,
+            interrupt = wait_for_interrupt() => interrupt,
         },
-        [_, _] if listens => Err(Failure::arguments("--listen takes no proposal")),
+        [_, _] if should_listen => Err(Failure::bad_args("--listen takes no proposal")),
         [name, proposal] => campaign(&context, name, proposal).await,
-        _ => Err(Failure::arguments(
+        _ => Err(Failure::bad_args(
             "usage: elect <election-name> <proposal>, or elect --listen <election-name>",
         )),
     }
@@ -357,7 +361,7 @@ async fn campaign(context: &Context, name: &OsStr, proposal: &OsStr) -> Result<(
 /// Prints the leader, and each new one.
 async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
     let client = context.client().await?;
-    let prefix = prefix_of(name);
+    let prefix = queue_prefix(name);
     loop {
         let response = client.kv().range(oldest_key_request(&prefix)).await?.into_inner();
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
@@ -374,10 +378,10 @@ async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
         };
         context.printer.range(&response)?;
         let mut changes = watch_key(&client, leader.key.clone(), Bytes::new(), revision + 1);
-        'leads: while let Some(response) = changes.next().await? {
+        'same_leader: while let Some(response) = changes.next().await? {
             for event in &response.events {
                 if event.r#type == 1 {
-                    break 'leads;
+                    break 'same_leader;
                 }
                 let update = pb::RangeResponse {
                     header: response.header,

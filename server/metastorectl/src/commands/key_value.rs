@@ -117,25 +117,25 @@ pub(super) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
     }
 }
 
-const BOTH_PREFIX_AND_FROM_KEY: &str = "--prefix and --from-key are mutually exclusive";
-const TOO_MANY_FOR_PREFIX: &str = "--prefix and --from-key take one key and no range end";
+const PREFIX_WITH_FROM_KEY_ERROR: &str = "--prefix and --from-key are mutually exclusive";
+const UNEXPECTED_RANGE_END_ERROR: &str = "--prefix and --from-key take one key and no range end";
 
 /// Builds the request for `get`. Also used by `txn`.
 pub(super) fn get_request(arguments: &Arguments) -> Result<pb::RangeRequest, Failure> {
     let (prefix, from_key) = (arguments.boolean("prefix"), arguments.boolean("from-key"));
     let Some(key) = arguments.positional.first() else {
-        return Err(Failure::arguments("usage: get [options] <key> [range_end]"));
+        return Err(Failure::bad_args("usage: get [options] <key> [range_end]"));
     };
     if prefix && from_key {
-        return Err(Failure::arguments(BOTH_PREFIX_AND_FROM_KEY));
+        return Err(Failure::bad_args(PREFIX_WITH_FROM_KEY_ERROR));
     }
     if arguments.boolean("keys-only") && arguments.boolean("count-only") {
-        return Err(Failure::arguments("--keys-only and --count-only are mutually exclusive"));
+        return Err(Failure::bad_args("--keys-only and --count-only are mutually exclusive"));
     }
     let serializable = is_serializable(arguments.text("consistency"))?;
     let end = arguments.positional.get(1);
     if end.is_some() && (prefix || from_key) {
-        return Err(Failure::arguments(TOO_MANY_FOR_PREFIX));
+        return Err(Failure::bad_args(UNEXPECTED_RANGE_END_ERROR));
     }
     let (key, range_end) =
         keys::range(key.as_bytes(), end.map(|end| end.as_bytes()), prefix, from_key);
@@ -202,11 +202,11 @@ async fn get(mut context: Context) -> Result<(), Failure> {
         client.with_timeout(client.kv().range(request)).await?
     };
     if context.arguments.boolean("count-only") && context.printer.format != Format::Fields {
-        return Err(Failure::arguments("--count-only needs --write-out=fields"));
+        return Err(Failure::bad_args("--count-only needs --write-out=fields"));
     }
     if context.arguments.boolean("print-value-only") {
         if context.printer.format != Format::Simple {
-            return Err(Failure::arguments("--print-value-only needs --write-out=simple"));
+            return Err(Failure::bad_args("--print-value-only needs --write-out=simple"));
         }
         context.printer.value_only = true;
     }
@@ -239,19 +239,19 @@ async fn get_streamed(
 pub(super) fn put_request(arguments: &Arguments) -> Result<pb::PutRequest, Failure> {
     const USAGE_ERROR: &str = "put needs a key and a value; the value can come from standard input";
     let Some(key) = arguments.positional.first() else {
-        return Err(Failure::arguments(USAGE_ERROR));
+        return Err(Failure::bad_args(USAGE_ERROR));
     };
     let ignore_value = arguments.boolean("ignore-value");
     if ignore_value && arguments.positional.len() > 1 {
-        return Err(Failure::arguments("--ignore-value takes a key without a value"));
+        return Err(Failure::bad_args("--ignore-value takes a key without a value"));
     }
     let value = if ignore_value {
         Vec::new()
     } else {
-        argument_or_stdin(&arguments.positional, 1).map_err(|_| Failure::arguments(USAGE_ERROR))?
+        argument_or_stdin(&arguments.positional, 1).map_err(|_| Failure::bad_args(USAGE_ERROR))?
     };
     let lease = i64::from_str_radix(arguments.text("lease"), 16).map_err(|error| {
-        Failure::arguments(format!("bad lease ID ({error}), expecting ID in Hex"))
+        Failure::bad_args(format!("bad lease ID ({error}), expecting ID in Hex"))
     })?;
     Ok(pb::PutRequest {
         key: Bytes::copy_from_slice(key.as_bytes()),
@@ -277,14 +277,14 @@ pub(super) fn del_request(arguments: &Arguments) -> Result<pb::DeleteRangeReques
         [key] => (key, None),
         [key, end] => (key, Some(end)),
         _ => {
-            return Err(Failure::arguments("usage: del [options] <key> [range_end]"));
+            return Err(Failure::bad_args("usage: del [options] <key> [range_end]"));
         }
     };
     if prefix && from_key {
-        return Err(Failure::arguments(BOTH_PREFIX_AND_FROM_KEY));
+        return Err(Failure::bad_args(PREFIX_WITH_FROM_KEY_ERROR));
     }
     if end.is_some() && (prefix || from_key) {
-        return Err(Failure::arguments(TOO_MANY_FOR_PREFIX));
+        return Err(Failure::bad_args(UNEXPECTED_RANGE_END_ERROR));
     }
     let (key, range_end) =
         keys::range(key.as_bytes(), end.map(|end| end.as_bytes()), prefix, from_key);
@@ -310,7 +310,7 @@ async fn del(context: Context) -> Result<(), Failure> {
 
 async fn compaction(context: Context) -> Result<(), Failure> {
     let [revision] = context.arguments.positional.as_slice() else {
-        return Err(Failure::arguments("compaction needs one argument: the revision"));
+        return Err(Failure::bad_args("compaction needs one argument: the revision"));
     };
     let revision = revision.to_string_lossy();
     let revision: i64 =

@@ -51,15 +51,15 @@ pub(super) const COMMANDS: &[Command] = &[
 
 fn parse_id(text: &str) -> Result<i64, Failure> {
     i64::from_str_radix(text, 16).map_err(|error| {
-        Failure::arguments(format!("bad lease ID arg ({error}), expecting ID in Hex"))
+        Failure::bad_args(format!("bad lease ID arg ({error}), expecting ID in Hex"))
     })
 }
 
 /// Returns the only argument. It must be a number, so a lossy conversion to UTF-8 does no harm.
-fn only_argument<'a>(context: &'a Context, usage_error: &str) -> Result<Cow<'a, str>, Failure> {
+fn single_argument<'a>(context: &'a Context, usage_error: &str) -> Result<Cow<'a, str>, Failure> {
     match context.arguments.positional.as_slice() {
         [argument] => Ok(argument.to_string_lossy()),
-        _ => Err(Failure::arguments(usage_error)),
+        _ => Err(Failure::bad_args(usage_error)),
     }
 }
 
@@ -68,9 +68,9 @@ fn bad_connection(status: tonic::Status) -> Failure {
 }
 
 async fn grant(context: Context) -> Result<(), Failure> {
-    let ttl = only_argument(&context, "lease grant needs one argument: the TTL in seconds")?
+    let ttl = single_argument(&context, "lease grant needs one argument: the TTL in seconds")?
         .parse()
-        .map_err(|error| Failure::arguments(format!("bad TTL ({error})")))?;
+        .map_err(|error| Failure::bad_args(format!("bad TTL ({error})")))?;
     let client = context.client().await?;
     let request = pb::LeaseGrantRequest { ttl, id: 0 };
     let response =
@@ -81,7 +81,8 @@ async fn grant(context: Context) -> Result<(), Failure> {
 }
 
 async fn revoke(context: Context) -> Result<(), Failure> {
-    let id = parse_id(&only_argument(&context, "lease revoke needs one argument: the lease ID")?)?;
+    let id =
+        parse_id(&single_argument(&context, "lease revoke needs one argument: the lease ID")?)?;
     let client = context.client().await?;
     let request = pb::LeaseRevokeRequest { id };
     let response =
@@ -93,7 +94,7 @@ async fn revoke(context: Context) -> Result<(), Failure> {
 
 async fn time_to_live(context: Context) -> Result<(), Failure> {
     let id =
-        parse_id(&only_argument(&context, "lease timetolive needs one argument: the lease ID")?)?;
+        parse_id(&single_argument(&context, "lease timetolive needs one argument: the lease ID")?)?;
     let keys = context.arguments.boolean("keys");
     let client = context.client().await?;
     let request = pb::LeaseTimeToLiveRequest { id, keys };
@@ -115,7 +116,7 @@ async fn list(context: Context) -> Result<(), Failure> {
 
 async fn keep_alive(context: Context) -> Result<(), Failure> {
     let id =
-        parse_id(&only_argument(&context, "lease keep-alive needs one argument: the lease ID")?)?;
+        parse_id(&single_argument(&context, "lease keep-alive needs one argument: the lease ID")?)?;
     let client = context.client().await?;
     if context.arguments.boolean("once") {
         let response = client.endpoints.renew_lease(LeaseId(id), client.command_timeout);

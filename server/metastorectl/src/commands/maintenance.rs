@@ -92,7 +92,7 @@ async fn alarms(context: Context, action: pb::alarm_request::AlarmAction) -> Res
         _ => "disarm",
     };
     if context.argument_count() != 0 {
-        return Err(Failure::arguments(format!("alarm {name} takes no arguments")));
+        return Err(Failure::bad_args(format!("alarm {name} takes no arguments")));
     }
     let client = context.client().await?;
     let call = async |action: pb::alarm_request::AlarmAction, member_id, alarm| {
@@ -167,10 +167,10 @@ async fn scrub(context: Context) -> Result<(), Failure> {
 
 async fn move_leader(context: Context) -> Result<(), Failure> {
     let [target] = context.arguments.positional.as_slice() else {
-        return Err(Failure::arguments("move-leader needs one argument: the ID of the new leader"));
+        return Err(Failure::bad_args("move-leader needs one argument: the ID of the new leader"));
     };
     let target_id = u64::from_str_radix(&target.to_string_lossy(), 16)
-        .map_err(|error| Failure::arguments(format!("{target:?}: {error}")))?;
+        .map_err(|error| Failure::bad_args(format!("{target:?}: {error}")))?;
     for endpoint in &context.options.endpoints {
         let client = Client::connect(&context.options.with_endpoint(endpoint)).await?;
         let status =
@@ -185,19 +185,19 @@ async fn move_leader(context: Context) -> Result<(), Failure> {
         let summary = format!("Leadership transferred from {member:x} to {target_id:x}");
         return context.printer.plain(&summary, &response, json);
     }
-    Err(Failure::arguments(format!(
+    Err(Failure::bad_args(format!(
         "no leader endpoint given at [{}]",
         context.options.endpoints.join(" ")
     )))
 }
 
 /// A temporary file that is removed on drop, unless `is_persisted` is set.
-struct PartFile {
+struct PartialFile {
     path: PathBuf,
     is_persisted: bool,
 }
 
-impl Drop for PartFile {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         if !self.is_persisted {
             // The file may not exist yet.
@@ -208,7 +208,7 @@ impl Drop for PartFile {
 
 async fn save_snapshot(context: Context) -> Result<(), Failure> {
     let [path] = context.arguments.positional.as_slice() else {
-        return Err(Failure::arguments("snapshot save needs one argument: the file"));
+        return Err(Failure::bad_args("snapshot save needs one argument: the file"));
     };
     if context.options.endpoints.len() != 1 {
         return Err(Failure::new(
@@ -241,12 +241,9 @@ async fn save_snapshot(context: Context) -> Result<(), Failure> {
 async fn save_stream(client: &Client, path: &Path) -> Result<String, Failure> {
     let mut part_path = path.as_os_str().to_owned();
     part_path.push(".part");
-    let mut part = PartFile { path: part_path.into(), is_persisted: false };
+    let mut part = PartialFile { path: part_path.into(), is_persisted: false };
     let describe = |error: std::io::Error| {
-        Failure::new(
-            ExitCode::InputOutput,
-            format!("could not open {} ({error})", part.path.display()),
-        )
+        Failure::new(ExitCode::Io, format!("could not open {} ({error})", part.path.display()))
     };
     let mut file = open_private(&part.path).map_err(describe)?;
     let mut blobs = client.maintenance().snapshot(pb::SnapshotRequest {}).await?.into_inner();
@@ -283,12 +280,12 @@ async fn downgrade(
     use pb::downgrade_request::DowngradeAction;
     let version = match (action, context.arguments.positional.as_slice()) {
         (DowngradeAction::Cancel, _) => String::new(),
-        (_, []) => return Err(Failure::arguments("TARGET_VERSION not provided")),
+        (_, []) => return Err(Failure::bad_args("TARGET_VERSION not provided")),
         (_, [version]) if version.is_empty() => {
-            return Err(Failure::arguments("target version not provided"));
+            return Err(Failure::bad_args("target version not provided"));
         }
         (_, [version]) => text(version)?.to_owned(),
-        _ => return Err(Failure::arguments("too many arguments")),
+        _ => return Err(Failure::bad_args("too many arguments")),
     };
     let client = context.client().await?;
     let request = pb::DowngradeRequest { action: action as i32, version };

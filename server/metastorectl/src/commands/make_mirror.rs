@@ -90,7 +90,7 @@ struct Mirror {
 
 async fn make_mirror(context: Context) -> Result<(), Failure> {
     let [destination] = context.arguments.positional.as_slice() else {
-        return Err(Failure::arguments(
+        return Err(Failure::bad_args(
             "make-mirror needs one argument: an endpoint of the destination",
         ));
     };
@@ -98,9 +98,7 @@ async fn make_mirror(context: Context) -> Result<(), Failure> {
     let destination_prefix = context.arguments.key("dest-prefix");
     let no_prefix = context.arguments.boolean("no-dest-prefix");
     if no_prefix && !destination_prefix.is_empty() {
-        return Err(Failure::arguments(
-            "--dest-prefix and --no-dest-prefix are mutually exclusive",
-        ));
+        return Err(Failure::bad_args("--dest-prefix and --no-dest-prefix are mutually exclusive"));
     }
     let options = context.options.destination(destination, &context.arguments)?;
     let source = context.client().await?;

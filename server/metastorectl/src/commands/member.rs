@@ -59,16 +59,16 @@ pub(super) const COMMANDS: &[Command] = &[
 
 fn member_id(context: &Context) -> Result<u64, Failure> {
     let [text] = context.arguments.positional.as_slice() else {
-        return Err(Failure::arguments("the member ID is missing"));
+        return Err(Failure::bad_args("the member ID is missing"));
     };
     u64::from_str_radix(&text.to_string_lossy(), 16).map_err(|error| {
-        Failure::arguments(format!("bad member ID arg ({error}), expecting ID in Hex"))
+        Failure::bad_args(format!("bad member ID arg ({error}), expecting ID in Hex"))
     })
 }
 
 fn peer_urls(context: &Context) -> Result<Vec<String>, Failure> {
     match context.arguments.text("peer-urls") {
-        "" => Err(Failure::arguments("member peer urls not provided")),
+        "" => Err(Failure::bad_args("member peer urls not provided")),
         urls => Ok(urls.split(',').map(str::to_owned).collect()),
     }
 }
@@ -79,7 +79,7 @@ fn cluster_id(header: Option<&pb::ResponseHeader>) -> u64 {
 
 async fn add(context: Context) -> Result<(), Failure> {
     let name = match context.arguments.positional.as_slice() {
-        [] => return Err(Failure::arguments("member name not provided")),
+        [] => return Err(Failure::bad_args("member name not provided")),
         [name] => text(name)?,
         several => {
             let hints: String = several
@@ -88,7 +88,7 @@ async fn add(context: Context) -> Result<(), Failure> {
                 .filter(|argument| argument.to_lowercase().starts_with("http"))
                 .map(|url| format!(", did you mean --peer-urls={url}"))
                 .collect();
-            return Err(Failure::arguments(format!("too many arguments{hints}")));
+            return Err(Failure::bad_args(format!("too many arguments{hints}")));
         }
     };
     let peer_ur_ls = peer_urls(&context)?;

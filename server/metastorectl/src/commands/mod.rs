@@ -32,7 +32,7 @@ const ETCDCTL_VERSION: &str = "3.7.5";
 /// The version of the API, as etcdctl prints it.
 const API_VERSION: &str = "3.7";
 
-type Run = fn(Context) -> BoxFuture<'static, Result<(), Failure>>;
+type Handler = fn(Context) -> BoxFuture<'static, Result<(), Failure>>;
 
 /// One command.
 pub struct Command {
@@ -45,7 +45,7 @@ pub struct Command {
     /// The command-specific flags.
     pub flags: &'static [FlagSpec],
     /// The handler.
-    pub run: Run,
+    pub run: Handler,
 }
 
 impl Command {
@@ -60,7 +60,7 @@ const fn command(
     usage: &'static str,
     help: &'static str,
     flags: &'static [FlagSpec],
-    run: Run,
+    run: Handler,
 ) -> Command {
     Command { path, usage, help, flags, run }
 }
@@ -458,7 +458,7 @@ fn help(path: &[&str]) -> String {
 mod tests {
     use super::*;
 
-    fn words(line: &str) -> Option<Vec<&'static str>> {
+    fn command_path(line: &str) -> Option<Vec<&'static str>> {
         let arguments: Vec<_> = line.split(' ').map(OsString::from).collect();
         match find(&arguments) {
             Ok(ParsedCommand::Command(command, _)) => Some(command.path.to_vec()),
@@ -468,15 +468,15 @@ mod tests {
 
     #[test]
     fn commands_are_found_among_flags_and_by_unique_prefixes() {
-        assert_eq!(words("get a"), Some(vec!["get"]));
+        assert_eq!(command_path("get a"), Some(vec!["get"]));
         assert_eq!(
-            words("--endpoints a:1 -w json endpoint --cluster status"),
+            command_path("--endpoints a:1 -w json endpoint --cluster status"),
             Some(vec!["endpoint", "status"])
         );
-        assert_eq!(words("comp 5"), None, "compaction or completion");
-        assert_eq!(words("compa 5"), Some(vec!["compaction"]));
-        assert_eq!(words("le gr 5"), Some(vec!["lease", "grant"]));
-        assert_eq!(words("nonsense"), None);
+        assert_eq!(command_path("comp 5"), None, "compaction or completion");
+        assert_eq!(command_path("compa 5"), Some(vec!["compaction"]));
+        assert_eq!(command_path("le gr 5"), Some(vec!["lease", "grant"]));
+        assert_eq!(command_path("nonsense"), None);
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub(super) const COMMANDS: &[Command] = &[command(
 
 async fn txn(context: Context) -> Result<(), Failure> {
     if context.argument_count() != 0 {
-        return Err(Failure::arguments("txn takes no arguments: it reads standard input"));
+        return Err(Failure::bad_args("txn takes no arguments: it reads standard input"));
     }
     let interactive = context.arguments.boolean("interactive");
     let client = context.client().await?;

@@ -165,7 +165,7 @@ async fn usage(context: Context) -> Result<(), Failure> {
     let prefix = match arguments.positional.as_slice() {
         [] => &[],
         [prefix] => prefix.as_bytes(),
-        _ => return Err(Failure::arguments("usage takes at most one argument: a prefix")),
+        _ => return Err(Failure::bad_args("usage takes at most one argument: a prefix")),
     };
     let format = context.printer.format;
     if matches!(format, Format::Fields | Format::Protobuf) {

@@ -59,7 +59,7 @@ struct WatchArguments {
 fn key_range_from_environment() -> Result<Vec<OsString>, Failure> {
     let read = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     match (read("ETCDCTL_WATCH_KEY"), read("ETCDCTL_WATCH_RANGE_END")) {
-        (None, Some(end)) => Err(Failure::arguments(format!(
+        (None, Some(end)) => Err(Failure::bad_args(format!(
             "ETCDCTL_WATCH_RANGE_END={end:?} needs ETCDCTL_WATCH_KEY"
         ))),
         (key, end) => Ok(key.into_iter().chain(end).collect()),
@@ -72,25 +72,25 @@ fn parse(arguments: &Arguments, environment: &[OsString]) -> Result<WatchArgumen
         None => (arguments.positional.as_slice(), [].as_slice()),
     };
     if arguments.separator.is_some() && exec.is_empty() {
-        return Err(Failure::arguments("a command is missing after --"));
+        return Err(Failure::bad_args("a command is missing after --"));
     }
     let watched = match (watched, environment) {
         (watched, []) => watched,
         ([], environment) => environment,
         _ => {
-            return Err(Failure::arguments(
+            return Err(Failure::bad_args(
                 "the key is given twice: as an argument and in ETCDCTL_WATCH_KEY",
             ));
         }
     };
     let (key, end) = match watched {
-        [] => return Err(Failure::arguments(BAD_ARGUMENT_COUNT)),
+        [] => return Err(Failure::bad_args(BAD_ARGUMENT_COUNT)),
         [key, end] => (key, Some(end)),
         [key, ..] => (key, None),
     };
     let prefix = arguments.boolean("prefix");
     if prefix && end.is_some() {
-        return Err(Failure::arguments("--prefix takes one key and no range end"));
+        return Err(Failure::bad_args("--prefix takes one key and no range end"));
     }
     let (key, range_end) =
         keys::range(key.as_bytes(), end.map(|end| end.as_bytes()), prefix, false);
@@ -158,7 +158,7 @@ async fn watch(context: Context) -> Result<(), Failure> {
     let mut watch = Watch::new(&client, spec.create);
     while let Some(response) = watch.next().await? {
         let is_canceled = response.canceled;
-        show(&context.printer, &response, &exec_by_watch_id).await?;
+        handle_response(&context.printer, &response, &exec_by_watch_id).await?;
         if is_canceled {
             break;
         }
@@ -173,13 +173,13 @@ async fn run_interactive(
     environment: &[OsString],
 ) -> Result<(), Failure> {
     let mut exec_by_watch_id = Vec::new();
-    let mut unsent = None;
+    let mut pending_request = None;
     let mut lines = tokio::io::BufReader::new(tokio::io::stdin()).split(b'\n');
     loop {
         let line = tokio::select! {
             response = stream.responses.recv() => {
                 match response {
-                    Some(response) => show(&context.printer, &response?, &exec_by_watch_id).await?,
+                    Some(response) => handle_response(&context.printer, &response?, &exec_by_watch_id).await?,
                     None => {
                         return Err(Failure::new(
                             ExitCode::Interrupted,
@@ -189,14 +189,14 @@ async fn run_interactive(
                 }
                 continue;
             }
-            permit = stream.requests.reserve(), if unsent.is_some() => {
+            permit = stream.requests.reserve(), if pending_request.is_some() => {
                 // A closed stream is reported by the branch above.
-                if let (Ok(permit), Some(request)) = (permit, unsent.take()) {
+                if let (Ok(permit), Some(request)) = (permit, pending_request.take()) {
                     permit.send(request);
                 }
                 continue;
             }
-            line = lines.next_segment(), if unsent.is_none() => line,
+            line = lines.next_segment(), if pending_request.is_none() => line,
         };
         let Ok(Some(line)) = line else {
             return Err(Failure::new(
@@ -208,11 +208,11 @@ async fn run_interactive(
             WatchInput::Watch(spec) => {
                 let create = request(RequestUnion::CreateRequest(spec.create));
                 exec_by_watch_id.push(spec.exec);
-                unsent = Some(create);
+                pending_request = Some(create);
             }
             WatchInput::Progress => {
                 let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-                unsent = Some(request(progress));
+                pending_request = Some(request(progress));
             }
             WatchInput::Invalid(error) => eprintln!("{error}"),
         }
@@ -236,7 +236,7 @@ fn parse_input(line: &[u8], environment: &[OsString]) -> Result<WatchInput, Fail
         Some(b"watch") => {
             let flags: Vec<_> = FLAGS.iter().collect();
             let arguments = Arguments::parse(&words[1..], &flags)
-                .map_err(|failure| Failure::arguments(failure.message))?;
+                .map_err(|failure| Failure::bad_args(failure.message))?;
             Ok(WatchInput::Watch(parse(&arguments, environment)?))
         }
         _ => Ok(WatchInput::Invalid(format!("{quoted} is neither watch nor progress"))),
@@ -244,7 +244,7 @@ fn parse_input(line: &[u8], environment: &[OsString]) -> Result<WatchInput, Fail
 }
 
 /// Prints a response, and runs the watch's command for each event.
-async fn show(
+async fn handle_response(
     printer: &Printer,
     response: &pb::WatchResponse,
     exec_by_watch_id: &[Vec<OsString>],

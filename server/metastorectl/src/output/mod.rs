@@ -126,7 +126,7 @@ impl Printer {
     }
 
     /// Prints a message in the selected format.
-    fn show(
+    fn print(
         &self,
         message: &impl Message,
         simple: impl FnOnce() -> Vec<u8>,
@@ -148,7 +148,7 @@ impl Printer {
     /// # Errors
     /// `BadFeature` if the format does not support this response. The same holds for the other methods.
     pub fn range(&self, response: &pb::RangeResponse) -> PrintResult {
-        self.show(
+        self.print(
             response,
             || simple::range(self, response),
             || fields::range(self, response),
@@ -158,7 +158,7 @@ impl Printer {
 
     /// Prints the result of `put`.
     pub fn put(&self, response: &pb::PutResponse) -> PrintResult {
-        self.show(
+        self.print(
             response,
             || simple::put(self, response),
             || fields::put(self, response),
@@ -168,7 +168,7 @@ impl Printer {
 
     /// Prints the result of `del`.
     pub fn delete_range(&self, response: &pb::DeleteRangeResponse) -> PrintResult {
-        self.show(
+        self.print(
             response,
             || simple::delete_range(self, response),
             || fields::delete_range(self, response),
@@ -178,7 +178,7 @@ impl Printer {
 
     /// Prints the result of `txn`.
     pub fn txn(&self, response: &pb::TxnResponse) -> PrintResult {
-        self.show(
+        self.print(
             response,
             || simple::txn(self, response),
             || fields::txn(self, response),
@@ -195,7 +195,7 @@ impl Printer {
             fragment: false,
             ..response.clone()
         };
-        self.show(
+        self.print(
             &stripped,
             || simple::watch(self, response),
             || fields::watch(self, response),
@@ -208,7 +208,7 @@ impl Printer {
         if self.format == Format::Protobuf {
             return Self::print_protobuf_header(response.header.as_ref());
         }
-        self.show(
+        self.print(
             response,
             || {
                 format!("lease {:016x} granted with TTL({}s)\n", response.id, response.ttl)
@@ -248,7 +248,7 @@ impl Printer {
         if self.format == Format::Protobuf {
             return Self::print_protobuf_header(response.header.as_ref());
         }
-        self.show(
+        self.print(
             response,
             || {
                 format!("lease {:016x} keepalived with TTL({})\n", response.id, response.ttl)
@@ -279,7 +279,7 @@ impl Printer {
             [] => "null".to_owned(),
             _ => array(&items),
         };
-        self.show(
+        self.print(
             response,
             || simple::lease_time_to_live(response, keys),
             || fields::lease_time_to_live(self, response),
@@ -304,7 +304,7 @@ impl Printer {
             .iter()
             .map(|lease| Object::new().raw("id", &lease.id.to_string()).end())
             .collect();
-        self.show(
+        self.print(
             response,
             || {
                 let mut text = format!("found {} leases\n", response.leases.len());
@@ -477,7 +477,7 @@ impl Printer {
 
     /// Prints the result of `alarm list` or `alarm disarm`.
     pub fn alarms(&self, response: &pb::AlarmResponse) -> PrintResult {
-        self.show(
+        self.print(
             response,
             || simple::alarms(response),
             || fields::alarms(self, response),
@@ -487,7 +487,7 @@ impl Printer {
 
     /// Prints `summary` if the format is `simple`, and otherwise the response header.
     pub fn summary(&self, summary: impl AsRef<[u8]>, response: &impl HeaderOnly) -> PrintResult {
-        self.show(
+        self.print(
             response,
             || [summary.as_ref(), b"\n"].concat(),
             || fields::header(self, response.header()),
@@ -508,7 +508,7 @@ impl Printer {
 
     /// Prints the result of `role get`.
     pub fn role(&self, name: &str, response: &pb::AuthRoleGetResponse) -> PrintResult {
-        self.show(
+        self.print(
             response,
             || simple::role(name, response),
             || fields::role(self, response),
@@ -529,7 +529,7 @@ impl Printer {
             return self.unsupported();
         }
         let texts: Vec<_> = names.iter().map(|name| string(name)).collect();
-        self.show(
+        self.print(
             response,
             || simple::lines(names),
             || fields::roles(self, header, names),
@@ -543,7 +543,7 @@ impl Printer {
             return self.unsupported();
         }
         let texts: Vec<_> = response.roles.iter().map(|role| string(role)).collect();
-        self.show(
+        self.print(
             response,
             || {
                 let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();

@@ -48,7 +48,7 @@ const JSON_OVERHEAD_FACTOR: usize = 2;
 /// Allowance for the field names and punctuation of a small message.
 const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
 /// The longest line that is sent as one chunk: the buffer size of Go's HTTP server.
-const ONE_CHUNK_BYTES_MAX: usize = 2048;
+const SINGLE_CHUNK_BYTES_MAX: usize = 2048;
 
 /// The gateway of a member.
 ///
@@ -105,13 +105,13 @@ impl<S: LocalService> Gateway<S> {
             }
         };
         let deadline_exceeded = || Status::deadline_exceeded("context deadline exceeded");
-        let deadline = parse_timeout(&parts.headers)?;
-        if deadline.is_some_and(|limit| limit < TIMEOUT_MIN) {
+        let timeout = parse_timeout(&parts.headers)?;
+        if timeout.is_some_and(|limit| limit < TIMEOUT_MIN) {
             body.drain_if_small().await;
             return Err(deadline_exceeded());
         }
         let call = self.run(route, &parts, body);
-        match deadline {
+        match timeout {
             None => call.await,
             Some(limit) => {
                 tokio::time::timeout(limit, call).await.unwrap_or_else(|_| Err(deadline_exceeded()))
@@ -130,21 +130,21 @@ impl<S: LocalService> Gateway<S> {
         if let Some(address) = parts.extensions.get::<ClientAddress>() {
             extensions.insert(*address);
         }
-        let caller = InProcessClient::new(
+        let client = InProcessClient::new(
             self.services.clone(),
             extract_metadata(&parts.headers),
             extensions,
         );
         if route.rpc.call_type() == CallType::BidiStream {
             let permit = self.acquire_permit().await;
-            let (requests, decode_error) = self.messages(route, body);
-            let responses = caller.call(route.rpc.path(), streamed(requests)).await;
+            let (requests, decode_error) = self.request_stream(route, body);
+            let responses = client.call(route.rpc.path(), streamed(requests)).await;
             return Ok(stream_lines(route, responses, Some(decode_error), permit).await);
         }
         let message = self.read_message(route, parts, body).await?;
         let permit = self.acquire_permit().await;
         let body = tonic::body::Body::new(Full::new(framed(PLAIN, &message)));
-        let mut responses = caller.call(route.rpc.path(), body).await;
+        let mut responses = client.call(route.rpc.path(), body).await;
         if route.rpc.call_type() == CallType::ServerStream {
             return Ok(stream_lines(route, responses, None, permit).await);
         }
@@ -192,7 +192,7 @@ impl<S: LocalService> Gateway<S> {
             let message = buffer.next_message(&route.input);
             message.map_err(|error| Status::invalid_argument(error.to_string()))
         };
-        let is_open_ended = parts.extensions.get::<websocket::StreamingBodyMarker>().is_some();
+        let is_streaming_body = parts.extensions.get::<websocket::StreamingBodyMarker>().is_some();
         let mut buffer = JsonReader::default();
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;
@@ -201,7 +201,7 @@ impl<S: LocalService> Gateway<S> {
                 let length = buffer.len() + body.drain().await;
                 return Err(self.too_large(length));
             }
-            if is_open_ended && let Some(message) = next(&mut buffer)? {
+            if is_streaming_body && let Some(message) = next(&mut buffer)? {
                 return Ok(message);
             }
         }
@@ -214,7 +214,7 @@ impl<S: LocalService> Gateway<S> {
     }
 
     /// Returns the request messages of a streaming call, and a receiver for a decoding error.
-    fn messages(
+    fn request_stream(
         &self,
         route: &'static Route,
         mut body: RequestBody,
@@ -230,7 +230,7 @@ impl<S: LocalService> Gateway<S> {
                         continue;
                     }
                     Ok(None) => {}
-                    Err(error) => break undecodable(&error),
+                    Err(error) => break decode_error_status(&error),
                 }
                 match body.frame().await {
                     Some(Ok(frame)) => {
@@ -241,7 +241,7 @@ impl<S: LocalService> Gateway<S> {
                     None => match buffer.check_end() {
                         // Dropping the sender means that there was no failure.
                         Ok(()) => return,
-                        Err(error) => break undecodable(&error),
+                        Err(error) => break decode_error_status(&error),
                     },
                 }
                 if buffer.len() > gateway.json_bytes_max() {
@@ -255,7 +255,7 @@ impl<S: LocalService> Gateway<S> {
     }
 }
 
-fn undecodable(error: &transcode::JsonError) -> Status {
+fn decode_error_status(error: &transcode::JsonError) -> Status {
     Status::invalid_argument(format!("Failed to decode request: {error}"))
 }
 
@@ -399,7 +399,7 @@ fn result_line(route: &Route, message: Bytes) -> Result<Bytes, Status> {
 ///
 /// This makes nginx flush: it buffers the tail of a large chunk until more data arrives.
 fn chunks(mut line: Bytes) -> impl Iterator<Item = Bytes> {
-    let end = (line.len() > ONE_CHUNK_BYTES_MAX).then(|| line.split_off(line.len() - 1));
+    let end = (line.len() > SINGLE_CHUNK_BYTES_MAX).then(|| line.split_off(line.len() - 1));
     std::iter::once(line).chain(end)
 }
 

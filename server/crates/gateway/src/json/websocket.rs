@@ -31,7 +31,7 @@ const TOKEN_COOKIE: &str = "token";
 #[derive(Clone, Copy, Debug)]
 pub struct StreamingBodyMarker;
 
-fn header_has(headers: &HeaderMap, name: header::HeaderName, expected: &str) -> bool {
+fn header_contains_token(headers: &HeaderMap, name: header::HeaderName, expected: &str) -> bool {
     headers
         .get_all(name)
         .iter()
@@ -42,11 +42,11 @@ fn header_has(headers: &HeaderMap, name: header::HeaderName, expected: &str) -> 
 
 /// Whether the client requests a websocket upgrade.
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
-    header_has(headers, header::CONNECTION, "upgrade")
-        && header_has(headers, header::UPGRADE, "websocket")
+    header_contains_token(headers, header::CONNECTION, "upgrade")
+        && header_contains_token(headers, header::UPGRADE, "websocket")
 }
 
-fn rejected(status: StatusCode, text: &'static str) -> Response<ResponseBody> {
+fn handshake_error(status: StatusCode, text: &'static str) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::plain(text));
     *response.status_mut() = status;
     let headers = response.headers_mut();
@@ -62,17 +62,17 @@ pub fn upgrade<S: LocalService>(
     mut request: Request<RequestBody>,
 ) -> Response<ResponseBody> {
     if request.method() != Method::GET {
-        return rejected(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+        return handshake_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     }
-    if !header_has(request.headers(), header::SEC_WEBSOCKET_VERSION, "13") {
-        return rejected(StatusCode::BAD_REQUEST, "Bad Request\n");
+    if !header_contains_token(request.headers(), header::SEC_WEBSOCKET_VERSION, "13") {
+        return handshake_error(StatusCode::BAD_REQUEST, "Bad Request\n");
     }
     let key = request
         .headers()
         .get(header::SEC_WEBSOCKET_KEY)
         .filter(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == 16));
     let Some(key) = key else {
-        return rejected(StatusCode::BAD_REQUEST, "Bad Request\n");
+        return handshake_error(StatusCode::BAD_REQUEST, "Bad Request\n");
     };
     let accept = Sha1::new().chain_update(key.as_bytes()).chain_update(WEBSOCKET_GUID).finalize();
     let accept = STANDARD.encode(accept);

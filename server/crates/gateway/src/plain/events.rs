@@ -61,7 +61,7 @@ fn cancel_status(reason: String) -> Status {
 
 impl<S: LocalService> RequestContext<S> {
     pub(super) async fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Watch {
-        Watch { responses: self.caller.watch(key, range_end, start_revision).await }
+        Watch { responses: self.client.watch(key, range_end, start_revision).await }
     }
 
     /// The last revision that the client has seen.
@@ -79,7 +79,7 @@ impl<S: LocalService> RequestContext<S> {
         }
     }
 
-    pub(super) async fn events(
+    pub(super) async fn stream_events(
         &self,
         key: Bytes,
         range_end: Bytes,
@@ -145,7 +145,7 @@ impl<S: LocalService> RequestContext<S> {
             ..Default::default()
         };
         let read: Result<metastore_proto::etcdserverpb::RangeResponse, _> =
-            self.caller.unary(rpc::RANGE.path(), &request).await;
+            self.client.unary(rpc::RANGE.path(), &request).await;
         match read {
             Err(status) if !EtcdError::FutureRev.matches(&status) => Err(status.into()),
             _ => Ok(()),

@@ -18,7 +18,9 @@ use tonic::Code;
 use super::conditions::{Conditions, compare_mod, entity_tag};
 use super::problem::Problem;
 use super::query::Query;
-use super::{HandlerResult, RequestContext, decode_pair, empty, set_number, set_revision};
+use super::{
+    HandlerResult, RequestContext, decode_pair, empty_response, set_integer_header, set_revision,
+};
 
 /// Maximum duration of a long poll. Proxies close idle connections soon after this.
 const WAIT_SECONDS_MAX: i64 = 300;
@@ -45,14 +47,14 @@ struct PutLease {
 }
 
 impl<S: LocalService> RequestContext<S> {
-    pub(super) async fn key(&self, key: Bytes, body: RequestBody) -> HandlerResult {
+    pub(super) async fn handle_key(&self, key: Bytes, body: RequestBody) -> HandlerResult {
         self.check_method(&[Method::GET, Method::HEAD, Method::PUT, Method::DELETE])?;
         match self.parts.method {
             Method::PUT => self.put(key, body).await,
             Method::DELETE => self.delete(key).await,
             _ if self.accepts_event_stream() => {
                 let query = Query::parse(&self.parts.uri, &["since"])?;
-                self.events(key, Bytes::new(), &query).await
+                self.stream_events(key, Bytes::new(), &query).await
             }
             _ => self.get(key).await,
         }
@@ -79,7 +81,7 @@ impl<S: LocalService> RequestContext<S> {
             return Err(precondition_failed(state.revision()));
         }
         let mut response = if conditions.is_not_modified(state.revision()) {
-            empty(StatusCode::NOT_MODIFIED)
+            empty_response(StatusCode::NOT_MODIFIED)
         } else {
             match &state.pair {
                 Some(pair) => value_response(pair),
@@ -176,7 +178,7 @@ impl<S: LocalService> RequestContext<S> {
             }
         };
         let mut response = if created {
-            let mut response = empty(StatusCode::CREATED);
+            let mut response = empty_response(StatusCode::CREATED);
             if let Ok(location) =
                 format!("{}{}", super::KEY_PREFIX, key_encoding::encode(&key)).parse()
             {
@@ -184,7 +186,7 @@ impl<S: LocalService> RequestContext<S> {
             }
             response
         } else {
-            empty(StatusCode::NO_CONTENT)
+            empty_response(StatusCode::NO_CONTENT)
         };
         let headers = response.headers_mut();
         headers.insert(header::ETAG, entity_tag(revision));
@@ -207,7 +209,7 @@ impl<S: LocalService> RequestContext<S> {
         };
         let request = LeaseGrantRequest { ttl, id: 0 };
         let granted: LeaseGrantResponse =
-            self.caller.unary(rpc::LEASE_GRANT.path(), &request).await?;
+            self.client.unary(rpc::LEASE_GRANT.path(), &request).await?;
         Ok(PutLease { lease: granted.id, granted_ttl_seconds: Some(granted.ttl) })
     }
 
@@ -216,7 +218,7 @@ impl<S: LocalService> RequestContext<S> {
             let request = LeaseRevokeRequest { id: put_lease.lease };
             // If this fails too, the lease expires.
             let _: Result<LeaseRevokeResponse, _> =
-                self.caller.unary(rpc::LEASE_REVOKE.path(), &request).await;
+                self.client.unary(rpc::LEASE_REVOKE.path(), &request).await;
         }
     }
 
@@ -224,12 +226,12 @@ impl<S: LocalService> RequestContext<S> {
     async fn put_unconditionally(&self, put: &PutRequest) -> Result<(bool, i64), Problem> {
         let with_prev_kv = PutRequest { prev_kv: true, ..put.clone() };
         let written: Result<PutResponse, _> =
-            self.caller.unary(rpc::PUT.path(), &with_prev_kv).await;
+            self.client.unary(rpc::PUT.path(), &with_prev_kv).await;
         let (created, written) = match written {
             Ok(written) => (written.prev_kv.is_none(), written),
             // A client that may write but not read must not be able to see whether the key existed.
             Err(status) if status.code() == Code::PermissionDenied => {
-                (false, self.caller.unary(rpc::PUT.path(), put).await?)
+                (false, self.client.unary(rpc::PUT.path(), put).await?)
             }
             Err(status) => return Err(status.into()),
         };
@@ -244,7 +246,7 @@ impl<S: LocalService> RequestContext<S> {
     ) -> Result<(bool, i64), Problem> {
         let write = operation(request_op::Request::RequestPut(put.clone()));
         let (written, prev_revision) = self.write_if(&put.key, write, conditions).await?;
-        Ok((prev_revision == Some(0), revision_of(&written)))
+        Ok((prev_revision == Some(0), txn_revision(&written)))
     }
 
     /// Applies a change if the conditions hold. Returns the response, and the key's previous revision if it is known.
@@ -270,7 +272,7 @@ impl<S: LocalService> RequestContext<S> {
             success: vec![change],
             failure: vec![operation(request_op::Request::RequestRange(read_request))],
         };
-        let response: TxnResponse = self.caller.unary(rpc::TXN.path(), &request).await?;
+        let response: TxnResponse = self.client.unary(rpc::TXN.path(), &request).await?;
         if response.succeeded {
             return Ok((response, is_new.then_some(0)));
         }
@@ -289,7 +291,7 @@ impl<S: LocalService> RequestContext<S> {
         let request = DeleteRangeRequest { key: key.clone(), ..Default::default() };
         let (deleted, revision) = if conditions.is_empty() {
             let deleted: DeleteRangeResponse =
-                self.caller.unary(rpc::DELETE_RANGE.path(), &request).await?;
+                self.client.unary(rpc::DELETE_RANGE.path(), &request).await?;
             let revision = deleted.header.map_or(0, |header| header.revision);
             (deleted.deleted, revision)
         } else {
@@ -299,13 +301,13 @@ impl<S: LocalService> RequestContext<S> {
                 Some(Some(response_op::Response::ResponseDeleteRange(range))) => range.deleted,
                 _ => 0,
             };
-            (deleted, revision_of(&txn))
+            (deleted, txn_revision(&txn))
         };
         if deleted == 0 {
             return Err(Problem::new(StatusCode::NOT_FOUND, "the key does not exist")
                 .with_header(header::ETAG, entity_tag(0)));
         }
-        let mut response = empty(StatusCode::NO_CONTENT);
+        let mut response = empty_response(StatusCode::NO_CONTENT);
         set_revision(response.headers_mut(), revision);
         Ok(response)
     }
@@ -315,7 +317,7 @@ fn operation(request: request_op::Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-fn revision_of(response: &TxnResponse) -> i64 {
+fn txn_revision(response: &TxnResponse) -> i64 {
     response.header.as_ref().map_or(0, |header| header.revision)
 }
 
@@ -329,10 +331,10 @@ fn precondition_failed(revision: i64) -> Problem {
 
 fn set_lease_headers(headers: &mut HeaderMap, lease: i64, granted_ttl_seconds: Option<i64>) {
     if lease != 0 {
-        set_number(headers, "metastore-lease", lease);
+        set_integer_header(headers, "metastore-lease", lease);
     }
     if let Some(seconds) = granted_ttl_seconds {
-        set_number(headers, "metastore-lease-ttl", seconds);
+        set_integer_header(headers, "metastore-lease-ttl", seconds);
     }
 }
 
@@ -342,9 +344,9 @@ fn value_response(pair: &KeyValue) -> Response<ResponseBody> {
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     // Prevents XSS: a browser must not render a stored value as HTML.
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    set_number(headers, "metastore-create-revision", pair.create_revision);
-    set_number(headers, "metastore-mod-revision", pair.mod_revision);
-    set_number(headers, "metastore-version", pair.version);
+    set_integer_header(headers, "metastore-create-revision", pair.create_revision);
+    set_integer_header(headers, "metastore-mod-revision", pair.mod_revision);
+    set_integer_header(headers, "metastore-version", pair.version);
     set_lease_headers(headers, pair.lease, None);
     response
 }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::problem::Problem;
 use super::query::Query;
-use super::{HandlerResult, RequestContext, empty};
+use super::{HandlerResult, RequestContext, empty_response};
 
 fn lease_not_found() -> Problem {
     Problem::new(StatusCode::NOT_FOUND, "the lease does not exist")
@@ -24,7 +24,7 @@ fn ok(body: &Value) -> HandlerResult {
 }
 
 impl<S: LocalService> RequestContext<S> {
-    pub(super) async fn leases(&self, path: &str) -> HandlerResult {
+    pub(super) async fn handle_leases(&self, path: &str) -> HandlerResult {
         let Some(rest) = path.strip_prefix(super::LEASE_PREFIX) else {
             self.check_method(&[Method::POST])?;
             return self.grant().await;
@@ -59,7 +59,7 @@ impl<S: LocalService> RequestContext<S> {
         })?;
         let request = LeaseGrantRequest { ttl, id: 0 };
         let granted: LeaseGrantResponse =
-            self.caller.unary(rpc::LEASE_GRANT.path(), &request).await?;
+            self.client.unary(rpc::LEASE_GRANT.path(), &request).await?;
         let body = json!({ "id": granted.id.to_string(), "ttl": granted.ttl });
         let mut response = super::json(StatusCode::CREATED, body.to_string().into());
         if let Ok(location) = format!("{}{}", super::LEASE_PREFIX, granted.id).parse() {
@@ -71,7 +71,7 @@ impl<S: LocalService> RequestContext<S> {
     async fn time_to_live(&self, id: i64) -> HandlerResult {
         let request = LeaseTimeToLiveRequest { id, keys: true };
         let lease: LeaseTimeToLiveResponse =
-            self.caller.unary(rpc::LEASE_TIME_TO_LIVE.path(), &request).await?;
+            self.client.unary(rpc::LEASE_TIME_TO_LIVE.path(), &request).await?;
         if lease.ttl < 0 {
             return Err(lease_not_found());
         }
@@ -86,7 +86,7 @@ impl<S: LocalService> RequestContext<S> {
 
     async fn keep_alive(&self, id: i64) -> HandlerResult {
         let request = one_message(&LeaseKeepAliveRequest { id });
-        let mut responses = self.caller.call(rpc::LEASE_KEEP_ALIVE.path(), request).await;
+        let mut responses = self.client.call(rpc::LEASE_KEEP_ALIVE.path(), request).await;
         let message = responses.single_message().await?;
         let renewed = LeaseKeepAliveResponse::decode(message)
             .map_err(|error| Problem::internal(&error.to_string()))?;
@@ -98,7 +98,7 @@ impl<S: LocalService> RequestContext<S> {
 
     async fn revoke(&self, id: i64) -> HandlerResult {
         let request = LeaseRevokeRequest { id };
-        let _: LeaseRevokeResponse = self.caller.unary(rpc::LEASE_REVOKE.path(), &request).await?;
-        Ok(empty(StatusCode::NO_CONTENT))
+        let _: LeaseRevokeResponse = self.client.unary(rpc::LEASE_REVOKE.path(), &request).await?;
+        Ok(empty_response(StatusCode::NO_CONTENT))
     }
 }

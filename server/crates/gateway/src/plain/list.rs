@@ -22,7 +22,7 @@ const PAGE_ITEMS_MAX: i64 = 1000;
 const PAGE_VALUES_MAX: i64 = 100;
 
 impl<S: LocalService> RequestContext<S> {
-    pub(super) async fn keys(&self) -> HandlerResult {
+    pub(super) async fn handle_keys(&self) -> HandlerResult {
         self.check_method(&[Method::GET, Method::HEAD, Method::DELETE])?;
         if self.parts.method == Method::DELETE {
             return self.delete_prefix().await;
@@ -30,7 +30,7 @@ impl<S: LocalService> RequestContext<S> {
         if self.accepts_event_stream() {
             let query = Query::parse(&self.parts.uri, &["prefix", "since"])?;
             let (key, range_end) = prefix_range(query.bytes("prefix").unwrap_or_default());
-            return self.events(key, range_end, &query).await;
+            return self.stream_events(key, range_end, &query).await;
         }
         self.list().await
     }
@@ -102,7 +102,7 @@ impl<S: LocalService> RequestContext<S> {
         let (key, range_end) = prefix_range(prefix);
         let request = DeleteRangeRequest { key, range_end, ..Default::default() };
         let deleted: DeleteRangeResponse =
-            self.caller.unary(rpc::DELETE_RANGE.path(), &request).await?;
+            self.client.unary(rpc::DELETE_RANGE.path(), &request).await?;
         let revision = deleted.header.map_or(0, |header| header.revision);
         let body = json!({ "deleted": deleted.deleted, "revision": revision });
         let mut response = super::json(StatusCode::OK, body.to_string().into());

@@ -75,7 +75,7 @@ pub struct PlainApi<S> {
 
 struct RequestContext<S> {
     limits: Limits,
-    caller: InProcessClient<S>,
+    client: InProcessClient<S>,
     parts: request::Parts,
 }
 
@@ -90,7 +90,7 @@ impl<S: LocalService> PlainApi<S> {
         let (parts, body) = request.into_parts();
         let context = RequestContext {
             limits: self.limits,
-            caller: InProcessClient::new(
+            client: InProcessClient::new(
                 self.services.clone(),
                 credentials(&parts.headers),
                 parts.extensions.clone(),
@@ -132,12 +132,12 @@ impl<S: LocalService> RequestContext<S> {
             if key.is_empty() {
                 return Err(Problem::bad_request("the key is empty: list keys with /kv?prefix="));
             }
-            return self.key(key, body).await;
+            return self.handle_key(key, body).await;
         }
         if path == KEYS_PATH {
-            return self.keys().await;
+            return self.handle_keys().await;
         }
-        self.leases(path).await
+        self.handle_leases(path).await
     }
 
     /// Rejects a method that the resource does not support.
@@ -160,7 +160,7 @@ impl<S: LocalService> RequestContext<S> {
     }
 
     async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Problem> {
-        Ok(self.caller.unary(rpc::RANGE.path(), request).await?)
+        Ok(self.client.unary(rpc::RANGE.path(), request).await?)
     }
 
     /// Reads a body of at most `--max-request-bytes`.
@@ -203,18 +203,18 @@ fn json(status: StatusCode, body: Bytes) -> Response<ResponseBody> {
     response
 }
 
-fn empty(status: StatusCode) -> Response<ResponseBody> {
+fn empty_response(status: StatusCode) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::default());
     *response.status_mut() = status;
     response
 }
 
-fn set_number(headers: &mut HeaderMap, name: &'static str, number: i64) {
+fn set_integer_header(headers: &mut HeaderMap, name: &'static str, number: i64) {
     headers.insert(name, HeaderValue::from(number));
 }
 
 fn set_revision(headers: &mut HeaderMap, revision: i64) {
-    set_number(headers, REVISION_HEADER, revision);
+    set_integer_header(headers, REVISION_HEADER, revision);
 }
 
 #[cfg(test)]

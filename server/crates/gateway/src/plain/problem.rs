@@ -85,7 +85,7 @@ impl Problem {
 }
 
 /// Maps a status to HTTP. Some of etcd's errors have a more specific HTTP status than their gRPC code.
-fn status_of(status: &Status) -> StatusCode {
+fn to_http_status(status: &Status) -> StatusCode {
     const OVERRIDES: [(EtcdError, StatusCode); 7] = [
         (EtcdError::UserEmpty, StatusCode::UNAUTHORIZED),
         (EtcdError::AuthOldRevision, StatusCode::UNAUTHORIZED),
@@ -103,7 +103,7 @@ fn status_of(status: &Status) -> StatusCode {
 
 impl From<Status> for Problem {
     fn from(status: Status) -> Self {
-        let mut problem = Self::new(status_of(&status), status.message());
+        let mut problem = Self::new(to_http_status(&status), status.message());
         if problem.status == StatusCode::UNAUTHORIZED {
             let scheme = HeaderValue::from_static("Bearer");
             problem.headers.push((header::WWW_AUTHENTICATE, scheme));

@@ -57,9 +57,7 @@ fn decide_cluster_version(
     };
     match target {
         Some(target) if target == cluster => VersionDecision::Keep,
-        Some(target)
-            if target != cluster.one_minor_lower() || target != lowest.one_minor_lower() =>
-        {
+        Some(target) if target != cluster.previous_minor() || target != lowest.previous_minor() => {
             VersionDecision::InvalidTarget
         }
         Some(target) => VersionDecision::Set(target),
@@ -121,7 +119,7 @@ impl Member {
         self.replication.linearize().await?;
         let member_list = self.member_list.current();
         let cluster = member_list.version().ok_or(EtcdError::ClusterVersionUnavailable)?;
-        if target != cluster.one_minor_lower() {
+        if target != cluster.previous_minor() {
             return Err(EtcdError::InvalidDowngradeTargetVersion.into());
         }
         if member_list.downgrade_target.is_some() {

@@ -44,22 +44,22 @@ pub fn command_line() -> Vec<String> {
 }
 
 fn redact_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
-    const REMOVED: &str = "(removed)";
+    const REDACTED: &str = "(removed)";
     let is_secret = |flag: &str| {
         // The value of `--discovery-user` may be `name:password`.
         flag.starts_with('-') && (flag.contains("password") || flag.ends_with("discovery-user"))
     };
-    let mut is_value = false;
+    let mut is_next_secret = false;
     arguments
         .map(|argument| {
-            if std::mem::take(&mut is_value) {
-                return REMOVED.to_owned();
+            if std::mem::take(&mut is_next_secret) {
+                return REDACTED.to_owned();
             }
             match argument.split_once('=') {
-                Some((flag, _)) if is_secret(flag) => format!("{flag}={REMOVED}"),
+                Some((flag, _)) if is_secret(flag) => format!("{flag}={REDACTED}"),
                 Some(_) => argument,
                 None => {
-                    is_value = is_secret(&argument);
+                    is_next_secret = is_secret(&argument);
                     argument
                 }
             }
