@@ -33,7 +33,7 @@ macro_rules! etcd_errors {
         }
 
         impl EtcdError {
-            /// Every error, for tests and the reference page.
+            /// All variants.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
             /// The gRPC code that etcd sends for this error.

@@ -12,7 +12,6 @@ const HOUR: i128 = 60 * MINUTE;
 /// Go's `time.ParseDuration`, in nanoseconds.
 ///
 /// # Errors
-///
 /// [`ParseError::Syntax`], even on overflow, as in Go's flag package: fix the input.
 pub fn parse_duration(text: &str) -> Result<i64, ParseError> {
     let (negative, mut rest) = match text.as_bytes().first() {

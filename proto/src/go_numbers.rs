@@ -13,7 +13,6 @@ pub enum ParseError {
 /// Go's `strconv.ParseBool`.
 ///
 /// # Errors
-///
 /// [`ParseError::Syntax`]: fix the input.
 pub fn parse_boolean(text: &str) -> Result<bool, ParseError> {
     match text {
@@ -26,7 +25,6 @@ pub fn parse_boolean(text: &str) -> Result<bool, ParseError> {
 /// Go's `strconv.ParseUint(text, 0, 64)`: decimal, or with the prefixes 0x, 0o, 0b and 0. Underscores may separate digits.
 ///
 /// # Errors
-///
 /// [`ParseError::Syntax`], or [`ParseError::Range`] on overflow: fix the input.
 pub fn parse_unsigned(text: &str) -> Result<u64, ParseError> {
     let lower = text.to_ascii_lowercase();
@@ -52,7 +50,6 @@ pub fn parse_unsigned(text: &str) -> Result<u64, ParseError> {
 /// Go's `strconv.ParseInt(text, 0, 64)`: as [`parse_unsigned`], with a sign.
 ///
 /// # Errors
-///
 /// [`ParseError::Syntax`], or [`ParseError::Range`] on overflow: fix the input.
 pub fn parse_signed(text: &str) -> Result<i64, ParseError> {
     let (sign, digits) = match text.as_bytes().first() {

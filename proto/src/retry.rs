@@ -11,7 +11,7 @@ use crate::rpc::{self, Rpc};
 /// grpc-go's error prefix for a request that was never sent.
 pub const UNSENT_PREFIX: &str = "connection error: desc = \"transport: Error while dialing: ";
 
-/// Whether the request was never sent, and so had no effect. Only the text shows this if a gRPC proxy reports it.
+/// Whether the request was never sent, and so had no effect. Matches the message, which survives a gRPC proxy.
 pub fn is_unsent(status: &Status) -> bool {
     status.message().starts_with(UNSENT_PREFIX)
 }

@@ -14,7 +14,7 @@ pub enum CallType {
     BidiStream,
 }
 
-/// One RPC.
+/// The definition of an RPC.
 #[derive(Debug)]
 pub struct Rpc {
     position: usize,

@@ -1,4 +1,4 @@
-//! The versions that MetaStore reports, and cluster versions. No other file hard-codes a version.
+//! The versions that MetaStore reports, and cluster versions.
 
 use std::fmt;
 use std::str::FromStr;
@@ -69,7 +69,7 @@ impl Version {
         Self { major, minor, patch: 0 }
     }
 
-    /// Sets the patch version to 0, as in a cluster version.
+    /// Returns this version with patch 0, as in a cluster version.
     #[must_use]
     pub const fn to_cluster_version(self) -> Self {
         Self::new(self.major, self.minor)

@@ -47,8 +47,8 @@ pub struct Flags {
     /// Location of the archive: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a directory
     #[arg(long, value_name = "LOCATION")]
     to: String,
-    /// How far back a restore can go. Older files are deleted. The retention is stored with the archive [default: the stored
-    /// retention, or 30d]
+    /// How far back a restore can go. Older files are deleted. The retention is stored with the archive [default: the
+    /// stored retention, or 30d]
     #[arg(long, value_parser = text::parse_duration, value_name = "DURATION")]
     retention: Option<Duration>,
     /// Allow a --retention that is shorter than the stored retention. Older files are deleted at once
@@ -57,12 +57,12 @@ pub struct Flags {
     /// Upload interval, at least 100ms. Losing all members loses the last interval's changes and any upload in flight
     #[arg(long, default_value = "5s", value_parser = parse_interval, value_name = "DURATION")]
     interval: Duration,
-    /// How often small files are merged. A snapshot is taken every 24 merge intervals, or up to once per interval under heavy
-    /// writes
+    /// How often small files are merged. A snapshot is taken every 24 merge intervals, or up to once per interval under
+    /// heavy writes
     #[arg(long, default_value = "1h", value_parser = parse_interval, value_name = "DURATION")]
     merge_interval: Duration,
-    /// Directory that buffers changes while the bucket is unreachable. It also needs room for one snapshot [default: a directory in
-    /// ~/.local/state/metastore-history]
+    /// Directory that buffers changes while the bucket is unreachable. It also needs room for one snapshot [default: a
+    /// directory in ~/.local/state/metastore-history]
     #[arg(long, value_name = "DIRECTORY")]
     spool_dir: Option<PathBuf>,
     /// Maximum size of the spool. At this limit recording pauses, and a compaction during the pause leaves a gap in the archive

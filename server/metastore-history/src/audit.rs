@@ -13,7 +13,7 @@ use crate::text::SECOND_MS;
 /// Maximum time between a change and the request in the audit log that is matched with it.
 pub const AUDIT_TOLERANCE_MS: i64 = 5 * SECOND_MS;
 
-/// Write requests by resource, namespace and name: whether each is a deletion, its time, and its user.
+/// Maps `[resource, namespace, name]` to its write requests, each `(is_deletion, time_ms, user)`.
 type Requests = HashMap<[String; 3], Vec<(bool, i64, String)>>;
 
 #[derive(Default)]

@@ -157,7 +157,7 @@ impl Bucket {
         }
     }
 
-    /// Reads a small file. `None` if it is missing or damaged.
+    /// Reads a JSON file. `None` if it is missing or damaged.
     async fn read_json<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<Option<T>> {
         Ok(self.fetch(name).await?.and_then(|content| serde_json::from_slice(&content).ok()))
     }
@@ -218,7 +218,7 @@ impl Bucket {
         Ok(numbers)
     }
 
-    /// Returns the files of a timeline, each kind in the order of its revisions.
+    /// Returns a timeline's change files and snapshots, each sorted by revision.
     pub async fn files(
         &self,
         timeline: u32,

@@ -12,7 +12,7 @@ pub struct RevisionTime {
 }
 
 impl RevisionTime {
-    /// Returns the time, with a tilde if it is an estimate.
+    /// Formats the time, with a leading tilde if it is an estimate.
     pub fn time(&self) -> Option<String> {
         Some(format!("{}{}", if self.is_estimate { "~" } else { "" }, format_time(self.time_ms?)))
     }

@@ -1,4 +1,4 @@
-//! Calls to the running cluster, which is MetaStore or etcd.
+//! A client for the live MetaStore or etcd cluster.
 
 use std::io::Write;
 use std::time::Duration;
@@ -76,7 +76,7 @@ pub fn is_revision_unavailable(error: &anyhow::Error) -> bool {
     is_etcd_error(error, EtcdError::Compacted) || is_etcd_error(error, EtcdError::FutureRev)
 }
 
-/// The error of a watch whose start revision is compacted. It contains the oldest remaining revision.
+/// A watch failed because its start revision is compacted. Holds the compact revision.
 #[derive(Debug, thiserror::Error)]
 #[error("the cluster is compacted up to revision {0}")]
 pub struct Compacted(pub i64);

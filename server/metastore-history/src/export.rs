@@ -121,7 +121,7 @@ pub async fn run(
     timeline.read(snapshot.revision, revision, save).await?;
     let changes = changes.into_inner().map_err(std::io::IntoInnerError::into_error)?;
 
-    // With keys left out, the data differs from the history at this revision. The revision is raised by one, so that no archiver
+    // Excluding keys makes the data differ from the history at this revision. Bump the revision, so that no archiver
     // mistakes the restored cluster for a continuation of the history.
     let revision_bump = i64::from(!flags.without.is_empty());
     let (revision, compact_revision) = (revision + revision_bump, compact_revision + revision_bump);

@@ -143,7 +143,7 @@ impl History {
         is_in_file.then(|| Position::from_events(self.base.cluster_id, revision, self.events()))
     }
 
-    /// Removes the changes up to this revision, if the file has it.
+    /// Removes the changes up to and including `revision`. Does nothing if it is outside this file.
     pub fn truncate_through(&mut self, revision: i64) {
         let Some(position) = self.position(revision) else { return };
         self.base = position;

@@ -50,7 +50,7 @@ const CONTROLLER_ANNOTATIONS: [&str; 5] = [
     "volume.kubernetes.io/",
     "volume.beta.kubernetes.io/",
 ];
-/// The short names of kubectl.
+/// kubectl's short names for resources.
 const SHORT_NAMES: [(&str, &str); 19] = [
     ("cj", "cronjobs"),
     ("cm", "configmaps"),
@@ -331,8 +331,8 @@ impl Object<'_> {
         serde_json::to_vec(&json).ok()
     }
 
-    /// Whether a controller created this object because it was missing, and no user has touched it: an empty ServiceAccount
-    /// `default`, or an aggregated ClusterRole without its aggregation rule.
+    /// Whether a controller created this object because it was missing, and no user has touched it: an empty
+    /// ServiceAccount `default`, or an aggregated ClusterRole without its aggregation rule.
     pub fn is_placeholder(&self) -> bool {
         let lacks = |field: &str| self.is_readable() && self.json()[field].is_null();
         match (self.name.resource, self.name.name) {

@@ -1,5 +1,5 @@
-//! `metastore-history`: undo and point-in-time recovery for MetaStore and etcd. It restores deleted keys in a running cluster,
-//! and archives the history that compaction removes.
+//! `metastore-history`: undo and point-in-time recovery for MetaStore and etcd. It restores deleted keys in a running
+//! cluster, and archives the history that compaction removes.
 //!
 //! ```text
 //! cluster ─► archiver ─► bucket ─► export ─► snapshot file
@@ -151,8 +151,8 @@ enum Command {
 
 #[derive(Args)]
 struct Keys {
-    /// incident/ID, namespace/NAME, crd/PLURAL.GROUP (the definition with its objects), objects as in kubectl (deployment/front,
-    /// configmaps), key=KEY, prefix=PREFIX, or revert=FILE (an earlier undo)
+    /// incident/ID, namespace/NAME, crd/PLURAL.GROUP (the definition with its objects), objects as in kubectl
+    /// (deployment/front, configmaps), key=KEY, prefix=PREFIX, or revert=FILE (an earlier undo)
     what: OsString,
     /// Only the Kubernetes objects in this namespace [default: `default` for RESOURCE and RESOURCE/NAME, otherwise all]
     #[arg(long, short)]

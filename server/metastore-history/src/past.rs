@@ -651,7 +651,7 @@ impl RestorePointSearch<'_> {
     }
 }
 
-/// Returns "TIME, revision 8".
+/// Formats a revision and its time, if known: "2026-12-20T12:00:00Z, revision 8".
 fn format_when(when: RevisionTime) -> String {
     format!("{}revision {}", when.time().map(|time| time + ", ").unwrap_or_default(), when.revision)
 }

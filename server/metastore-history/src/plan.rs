@@ -1,7 +1,7 @@
 //! Compares the restore point with the current state, and decides which keys an undo writes, and in which order.
 //!
-//! The undo bypasses the API server, so the planner must validate instead. It first checks each key on its own. Then it checks the state
-//! after the whole plan, and repeats that until no more writes are dropped. `docs/undo.md` lists the rules.
+//! The undo bypasses the API server, so the planner must validate instead. It first checks each key on its own. Then it
+//! checks the state after the whole plan, and repeats that until no more writes are dropped. See `docs/undo.md`.
 
 mod after;
 mod encoding;
@@ -24,8 +24,8 @@ use crate::text::printable;
 /// The flags that control what a plan includes.
 #[derive(Clone, Default, clap::Args)]
 pub struct Options {
-    /// Also revert changed keys to the chosen restore point. Nothing is deleted. Without this flag, the undo only restores missing keys
-    /// and reverts the edits of an incident
+    /// Also revert changed keys to the chosen restore point. Nothing is deleted. Without this flag, the undo only
+    /// restores missing keys and reverts the edits of an incident
     #[arg(long)]
     pub overwrite: bool,
     /// Like --overwrite, and also delete newer keys, so that the selection matches the restore point exactly
@@ -112,7 +112,7 @@ pub enum Action {
     Delete,
 }
 
-/// A key as the plan shows it.
+/// A key's display form in the plan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Item {
     /// The Kubernetes kind; empty for other keys.
@@ -243,7 +243,7 @@ struct Planner<'a> {
     leases: HashMap<i64, bool>,
 }
 
-/// Returns the plan that restores `past`.
+/// Computes the plan that restores `past`.
 pub async fn plan(
     cluster: &Cluster,
     options: &Options,

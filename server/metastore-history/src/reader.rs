@@ -40,7 +40,7 @@ enum Continuity {
 /// The revisions that a search covered.
 #[derive(Default)]
 pub struct Coverage {
-    /// The first revision with a change.
+    /// The first revision that the search visited.
     pub first: RevisionTime,
     /// The search began at this revision.
     pub oldest: i64,
@@ -55,7 +55,7 @@ pub struct StateAtRevision {
     pub state: State,
 }
 
-/// A source, together with the running cluster.
+/// Reads history from a [`Source`], falling back to the live cluster.
 pub struct Reader<'a> {
     pub cluster: &'a Cluster,
     pub source: &'a Source,

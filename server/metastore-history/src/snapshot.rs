@@ -1,4 +1,4 @@
-//! A snapshot file of etcd or MetaStore.
+//! Reads etcd and MetaStore snapshot files.
 
 use std::collections::HashMap;
 use std::fs::File;

@@ -413,8 +413,8 @@ impl Timeline {
     }
 }
 
-/// Returns the timeline and the revision of a restore point; by default, the end of the newest timeline. After a restore, several
-/// timelines can have the same revision; the newest one is used.
+/// Returns the timeline and the revision of a restore point; by default, the end of the newest timeline. After a
+/// restore, several timelines can have the same revision; the newest one is used.
 pub async fn locate(
     timelines: &[Timeline],
     point: Option<RestorePoint>,

@@ -64,8 +64,8 @@ const OUTDATED: &str = "the cluster has changed since the plan, and they no long
 pub struct Flags {
     #[command(flatten)]
     pub source: source::Flags,
-    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: just before the incident; in a snapshot file
-    /// its newest revision]
+    /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: just before the incident; in a
+    /// snapshot file its newest revision]
     #[arg(long, value_name = "WHEN")]
     at: Option<RestorePoint>,
     #[command(flatten)]
@@ -341,7 +341,7 @@ impl<'a> Undo<'a> {
     ) -> anyhow::Result<()> {
         let (new, current) = self.plan(&self.flags.options).await?;
         let registry = &self.past.selection.registry;
-        // A controller's update of the status does not count as a change.
+        // A controller's status update does not count as a change.
         let content =
             |pair: Option<&KeyValue>| pair.map(|pair| (registry.fingerprint(pair), pair.lease));
         let skipped = new.skipped;
@@ -700,7 +700,7 @@ impl<'a> Undo<'a> {
         stalled.collect()
     }
 
-    /// Deletes stalled ReplicaSets, and writes them again at once. The API server can briefly reject Pods after the undo,
+    /// Deletes and immediately recreates stalled ReplicaSets. The API server can briefly reject Pods after the undo,
     /// because it reads Namespaces from a cache.
     async fn restart_replica_sets(
         &mut self,
@@ -842,7 +842,7 @@ impl<'a> Undo<'a> {
         }
     }
 
-    /// Writes keys, and adds them to `done`. Returns those that it could not write.
+    /// Applies `writes`, appends the successful ones to `done`, and returns the failures.
     async fn write(&mut self, writes: &[Write], done: &mut Vec<Write>) -> anyhow::Result<Failures> {
         self.save(writes)?;
         let registry = &self.past.selection.registry;

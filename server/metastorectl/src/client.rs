@@ -146,8 +146,8 @@ impl ClientOptions {
     }
 }
 
-/// Returns the TLS settings from the flags with this prefix. As in clientv3, endpoints without a scheme use TLS if any TLS
-/// flag is set.
+/// Returns the TLS settings from the flags with this prefix. As in clientv3, endpoints without a scheme use TLS if any
+/// TLS flag is set.
 fn tls(
     arguments: &Arguments,
     prefix: &str,
@@ -230,7 +230,7 @@ impl Client {
         })
     }
 
-    /// Returns this client with another command timeout.
+    /// Overrides the command timeout.
     #[must_use]
     pub fn with_command_timeout(self, command_timeout: Duration) -> Self {
         Self { command_timeout, ..self }

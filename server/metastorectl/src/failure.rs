@@ -7,7 +7,7 @@ use metastore_proto::error_text::EtcdError;
 pub enum ExitCode {
     /// A general error.
     Error = 1,
-    /// No connection.
+    /// Connecting or authenticating failed.
     BadConnection = 2,
     /// The input on stdin is invalid.
     InvalidInput = 3,

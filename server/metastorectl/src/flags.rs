@@ -225,7 +225,7 @@ impl Arguments {
     /// Returns the raw value of a flag.
     ///
     /// # Panics
-    /// The command has no such flag.
+    /// If the command has no such flag.
     pub fn bytes(&self, name: &str) -> &OsStr {
         self.values
             .get(name)
@@ -240,7 +240,7 @@ impl Arguments {
     /// Returns the value of a string flag.
     ///
     /// # Panics
-    /// The command has no such flag, or it is of [`Kind::Bytes`] and not UTF-8.
+    /// If the command has no such flag, or it is a [`Kind::Bytes`] flag whose value is not UTF-8.
     pub fn text(&self, name: &str) -> &str {
         let value = self.bytes(name).to_str();
         value.unwrap_or_else(|| panic!("--{name} is not valid UTF-8"))

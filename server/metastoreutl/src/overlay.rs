@@ -12,8 +12,8 @@ pub(super) fn is_read_only(directory: &Path) -> bool {
     matches!(access(directory, Access::WRITE_OK), Err(Errno::ACCESS | Errno::ROFS))
 }
 
-/// Copies a directory tree. RocksDB never modifies its table and blob files, which hold most of the data, so these become
-/// symbolic links.
+/// Copies a directory tree. RocksDB never modifies its table and blob files, which hold most of the data, so these
+/// become symbolic links.
 pub(super) fn create(source: &Path, target: &Path) -> io::Result<()> {
     fs::create_dir_all(target)?;
     for entry in fs::read_dir(source)? {

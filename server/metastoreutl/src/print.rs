@@ -40,11 +40,11 @@ impl Format {
 
 /// One output column, with its label and value for each format.
 pub(super) struct Column {
-    /// Heading of the table.
+    /// The column heading in the `table` format.
     pub heading: &'static str,
-    /// Name in the format `fields`.
+    /// The field name in the `fields` format.
     pub field: &'static str,
-    /// Name in JSON.
+    /// The key in the `json` format.
     pub json: &'static str,
     /// The value in the `simple` and `table` formats.
     pub text: String,

@@ -19,7 +19,7 @@ pub(super) fn spin<T>(message: &'static str, work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Returns a bar that counts up to `total` bytes.
+/// Returns a progress bar that counts up to `total` bytes.
 pub(super) fn bytes(total: u64) -> ProgressBar {
     ProgressBar::new(total).with_style(style("{bar:40} {bytes} of {total_bytes}"))
 }

@@ -19,7 +19,7 @@ pub(super) struct SnapshotStatus {
     pub hash: u32,
     /// Main revision of the last record.
     pub revision: i64,
-    /// The number of keys that are not deleted.
+    /// The number of live keys.
     pub total_keys: usize,
     pub total_bytes: u64,
     /// The storage version. Empty before etcd 3.6.

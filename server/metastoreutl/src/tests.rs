@@ -64,8 +64,8 @@ fn key(number: u8) -> String {
 fn execute(applier: &mut Applier, request: Request) {
     let command = Command { request: Some(request), ..Command::default() };
     // Random commands may be rejected.
-    let _ = applier.execute(&command, Term(1)).expect("the engine works");
-    applier.commit().expect("the engine works");
+    let _ = applier.execute(&command, Term(1)).expect("no engine error");
+    applier.commit().expect("no engine error");
 }
 
 fn run(applier: &mut Applier, reader: &Reader, step: &Step) {
@@ -101,7 +101,7 @@ fn run(applier: &mut Applier, reader: &Reader, step: &Step) {
             }),
         ),
         Step::CollectGarbage(records) => {
-            let _ = reader.collect_garbage_step(records).expect("the engine works");
+            let _ = reader.collect_garbage_step(records).expect("no engine error");
         }
     }
 }
@@ -157,10 +157,10 @@ fn fingerprint(reader: &Reader) -> Vec<String> {
     let mut fingerprint: Vec<String> = (first..=reader.revision())
         .map(|revision| format!("{:?}", reader.hash_kv(revision).expect("readable").hash))
         .collect();
-    let mut leases = reader.leases().expect("the engine works");
+    let mut leases = reader.leases().expect("no engine error");
     leases.sort_by_key(|lease| lease.id);
     for lease in leases {
-        let keys = reader.lease_keys(LeaseId(lease.id)).expect("the engine works");
+        let keys = reader.lease_keys(LeaseId(lease.id)).expect("no engine error");
         fingerprint.push(format!("{lease:?} {keys:?}"));
     }
     fingerprint
@@ -215,7 +215,7 @@ fn an_undecodable_user_is_not_imported() {
         let (mut applier, _) = metastore_store::open(engine.clone(), StoreOptions::default())
             .expect("an empty engine");
         applier.put_row(Table::Auth, Bytes::from_static(name), Bytes::new());
-        applier.commit().expect("the engine works");
+        applier.commit().expect("no engine error");
         let directory = tempfile::tempdir().expect("a temporary directory");
         let database =
             BoltFile::open(&export_to_file(engine, directory.path())).expect("an intact file");
@@ -244,7 +244,7 @@ fn a_mirror_imports_leases_with_their_full_ttl() {
         let member = NewMember { mirror_state, ..new_member() };
         import_member(EngineKind::Memory, &file, &data, &member);
         let imported = OpenDirectory::open(&data, None).expect("an intact directory");
-        let lease = imported.reader.lease(LeaseId(1)).expect("the engine works");
+        let lease = imported.reader.lease(LeaseId(1)).expect("no engine error");
         assert_eq!(lease.expect("a lease").remaining_ttl, remaining_ttl);
     }
 }

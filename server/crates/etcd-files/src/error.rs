@@ -30,7 +30,7 @@ pub enum ImportError {
         /// The underlying error.
         source: io::Error,
     },
-    /// The contents cannot be imported. The text says what to do.
+    /// The contents cannot be imported. The message says what to do.
     #[error("{0}")]
     Rejected(String),
 }

@@ -174,7 +174,7 @@ impl EtcdDirectory {
     }
 }
 
-/// A number in the `meta` bucket, or 0 if it is missing.
+/// Reads a big-endian `u64` from the `meta` bucket, or 0 if it is missing.
 fn meta_u64(database: &BoltFile, name: &str) -> Result<u64, ImportError> {
     let stored = database.row("meta", name.as_bytes())?;
     let stored = stored.and_then(|stored| stored.try_into().ok());

@@ -1,7 +1,7 @@
 //! Translates etcd's log entries into MetaStore's.
 //!
-//! Entries that etcd had logged but not yet applied may have been acknowledged. They are copied to our log in order, with
-//! their terms, and Raft decides whether they are committed.
+//! Entries that etcd had logged but not yet applied may have been acknowledged. They are copied to our log in order,
+//! with their terms, and Raft decides whether they are committed.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -41,7 +41,7 @@ pub fn raft_membership(member_list: &MemberList) -> peer::Membership {
     }
 }
 
-/// Whether an entry concerns the cluster's members or version.
+/// Whether an entry may change the membership, member attributes or the cluster version.
 pub fn is_cluster_request(entry: &EtcdEntry) -> bool {
     match &entry.data {
         _ if entry.kind.unwrap_or_default() != NORMAL => true,

@@ -46,7 +46,7 @@ pub struct StoredMember {
     pub client_urls: Vec<String>,
 }
 
-/// `raftpb.ConfState` in the bucket `meta`.
+/// `raftpb.ConfState` in the `meta` bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StoredConfState {
@@ -60,7 +60,7 @@ pub struct StoredConfState {
     pub auto_leave: bool,
 }
 
-/// The row `downgrade` of the bucket `cluster`.
+/// The value of the `downgrade` key in the `cluster` bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StoredDowngrade {
@@ -112,6 +112,7 @@ pub struct EtcdV2Request {
 /// The importable subset of `etcdserverpb.InternalRaftRequest`. At most one request is set. If none is, the request is
 /// of an unknown kind.
 #[derive(Clone, PartialEq, Message)]
+#[allow(missing_docs, reason = "the fields are named after etcd's RPCs")]
 pub struct EtcdRequest {
     /// Id and user of the request.
     #[prost(message, optional, tag = "100")]
@@ -122,79 +123,55 @@ pub struct EtcdRequest {
     /// Range; has no effect.
     #[prost(message, optional, tag = "3")]
     pub range: Option<pb::RangeRequest>,
-    /// Put.
     #[prost(message, optional, tag = "4")]
     pub put: Option<pb::PutRequest>,
-    /// DeleteRange.
     #[prost(message, optional, tag = "5")]
     pub delete_range: Option<pb::DeleteRangeRequest>,
-    /// Txn.
     #[prost(message, optional, tag = "6")]
     pub txn: Option<pb::TxnRequest>,
-    /// Compact.
     #[prost(message, optional, tag = "7")]
     pub compaction: Option<pb::CompactionRequest>,
-    /// LeaseGrant.
     #[prost(message, optional, tag = "8")]
     pub lease_grant: Option<pb::LeaseGrantRequest>,
-    /// LeaseRevoke.
     #[prost(message, optional, tag = "9")]
     pub lease_revoke: Option<pb::LeaseRevokeRequest>,
-    /// Alarm.
     #[prost(message, optional, tag = "10")]
     pub alarm: Option<pb::AlarmRequest>,
-    /// A checkpoint of leases.
     #[prost(message, optional, tag = "11")]
     pub lease_checkpoint: Option<pb::LeaseCheckpointRequest>,
-    /// AuthEnable.
     #[prost(message, optional, tag = "1000")]
     pub auth_enable: Option<pb::AuthEnableRequest>,
-    /// AuthDisable.
     #[prost(message, optional, tag = "1011")]
     pub auth_disable: Option<pb::AuthDisableRequest>,
     /// Issues a token. Tokens do not survive a restart.
     #[prost(message, optional, tag = "1012")]
     pub authenticate: Option<EtcdAuthenticate>,
-    /// AuthStatus.
     #[prost(message, optional, tag = "1013")]
     pub auth_status: Option<EtcdReadOnlyRequest>,
-    /// AuthUserGet.
     #[prost(message, optional, tag = "1102")]
     pub auth_user_get: Option<EtcdReadOnlyRequest>,
-    /// AuthUserList.
     #[prost(message, optional, tag = "1106")]
     pub auth_user_list: Option<EtcdReadOnlyRequest>,
-    /// AuthRoleList.
     #[prost(message, optional, tag = "1107")]
     pub auth_role_list: Option<EtcdReadOnlyRequest>,
-    /// AuthRoleGet.
     #[prost(message, optional, tag = "1202")]
     pub auth_role_get: Option<EtcdReadOnlyRequest>,
-    /// AuthUserAdd.
     #[prost(message, optional, tag = "1100")]
     pub auth_user_add: Option<pb::AuthUserAddRequest>,
-    /// AuthUserDelete.
     #[prost(message, optional, tag = "1101")]
     pub auth_user_delete: Option<pb::AuthUserDeleteRequest>,
-    /// AuthUserChangePassword.
     #[prost(message, optional, tag = "1103")]
     pub auth_user_change_password: Option<pb::AuthUserChangePasswordRequest>,
-    /// AuthUserGrantRole.
     #[prost(message, optional, tag = "1104")]
     pub auth_user_grant_role: Option<pb::AuthUserGrantRoleRequest>,
-    /// AuthUserRevokeRole.
     #[prost(message, optional, tag = "1105")]
     pub auth_user_revoke_role: Option<pb::AuthUserRevokeRoleRequest>,
-    /// AuthRoleAdd.
     #[prost(message, optional, tag = "1200")]
     pub auth_role_add: Option<pb::AuthRoleAddRequest>,
-    /// AuthRoleDelete.
     #[prost(message, optional, tag = "1201")]
     pub auth_role_delete: Option<pb::AuthRoleDeleteRequest>,
-    /// AuthRoleGrantPermission.
     #[prost(message, optional, tag = "1203")]
     pub auth_role_grant_permission: Option<pb::AuthRoleGrantPermissionRequest>,
-    /// AuthRoleRevokePermission.
     #[prost(message, optional, tag = "1204")]
     pub auth_role_revoke_permission: Option<pb::AuthRoleRevokePermissionRequest>,
     /// The version that all members run.

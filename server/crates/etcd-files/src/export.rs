@@ -91,7 +91,7 @@ fn export_view(view: &dyn ReadView, receiver: &mut dyn FileReceiver) -> Result<(
     Ok(())
 }
 
-/// The buckets that fit into memory, ready to be written.
+/// The contents of all buckets except `key` and `lease`, which are too large to buffer.
 struct SmallBuckets {
     rows: BTreeMap<&'static str, BTreeMap<Vec<u8>, Vec<u8>>>,
 }

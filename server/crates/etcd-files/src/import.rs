@@ -93,7 +93,7 @@ pub struct ImportSummary {
     pub revisions: StoreRevisions,
 }
 
-/// The directories of a member.
+/// Where an import writes, and with which storage engine.
 #[derive(Clone, Debug)]
 pub struct ImportTarget<'a> {
     /// `<data-dir>/member`, which must exist.
@@ -476,7 +476,7 @@ fn copy_history(
     })
 }
 
-/// Creates a log that continues after the member's position.
+/// Creates a Raft log that starts after `member.position`, with the member's entries, vote and commit index.
 fn create_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
     let identity = LogIdentity {
         cluster_id: member.identity.cluster_id,

@@ -33,7 +33,7 @@ pub fn create(member_directory: &Path, wal_directory: Option<&Path>) -> Result<(
     // A socket satisfies checks that the file exists and is not a directory, but not even root can open it.
     create_if_missing(&member_directory.join(SNAPSHOT_DIR), DATABASE, |path| {
         mknodat(CWD, path, FileType::Socket, Mode::RUSR | Mode::WUSR, 0)
-            // Some file systems have no sockets.
+            // Some file systems do not support socket files.
             .or_else(|_| fs::create_dir(path))
     })
 }

@@ -71,7 +71,7 @@ pub trait PageSink {
     fn write(&mut self, pages: &[u8]) -> io::Result<()>;
 }
 
-/// The sink of the first pass.
+/// A sink that discards pages, for the measuring pass.
 #[derive(Debug, Default)]
 pub struct NullSink;
 
@@ -195,7 +195,7 @@ struct OpenBucket {
     tree: Tree,
 }
 
-/// Numbers the pages and hands them to the sink.
+/// Allocates page ids and writes the pages to the sink.
 struct Pages<S> {
     sink: S,
     next: u64,
@@ -231,7 +231,7 @@ impl<S: PageSink> Pages<S> {
         self.flush_buffer()
     }
 
-    /// Writes a page of a tree and returns its number.
+    /// Writes a leaf or branch page and returns its id.
     fn write(&mut self, page: &TreePage, kind: u16) -> Result<u64, BuildError> {
         let id = self.next;
         let count = page.bytes.div_ceil(PAGE_BYTES) as u64;

@@ -19,7 +19,7 @@ const PAGE_BYTES_MAX: u64 = 1 << 30;
 const DEPTH_MAX: usize = 64;
 /// Maximum buckets per file. etcd has ten.
 const BUCKETS_MAX: usize = 1024;
-/// Maximum problems that a check lists.
+/// Maximum number of problems listed in an [`IntegrityReport`].
 const PROBLEMS_MAX: usize = 32;
 
 /// Called with the key and value of each row. `Break` ends the scan.
@@ -47,7 +47,7 @@ pub struct BoltFile {
     buckets: Vec<(Vec<u8>, Bucket)>,
 }
 
-/// A bucket of a file.
+/// The location of a bucket's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bucket {
     /// An inline bucket, with its leaf page.
@@ -65,11 +65,10 @@ pub struct IntegrityReport {
     pub count: usize,
 }
 
-/// The pages visited so far, to detect pages that are reachable twice.
+/// The state of a tree walk: a bitmap to detect pages that are reachable twice, and the last key to check the order.
 struct WalkState {
     visited: Vec<u64>,
     last_key: Vec<u8>,
-    has_last_key: bool,
 }
 
 impl WalkState {
@@ -77,7 +76,6 @@ impl WalkState {
         Self {
             visited: vec![0; usize::try_from(pages.div_ceil(64)).unwrap_or(0)],
             last_key: Vec::new(),
-            has_last_key: false,
         }
     }
 
@@ -148,7 +146,7 @@ impl BoltFile {
         self.meta.pages * u64::from(self.meta.page_bytes)
     }
 
-    /// The buckets in the order of their names.
+    /// The buckets, sorted by name.
     pub fn buckets(&self) -> &[(Vec<u8>, Bucket)] {
         &self.buckets
     }
@@ -158,7 +156,7 @@ impl BoltFile {
         self.buckets.iter().find(|(key, _)| key == name.as_bytes()).map(|(_, bucket)| bucket)
     }
 
-    /// Visits the rows of a bucket in the order of their keys.
+    /// Visits the rows of a bucket in key order.
     ///
     /// # Errors
     /// [`FileError::Damaged`] or [`FileError::Io`] for an unreadable page, or the visitor's error.
@@ -287,7 +285,7 @@ impl BoltFile {
         walk: &mut WalkState,
         visit: &mut Visitor<'_>,
     ) -> Result<(), FileError> {
-        walk.has_last_key = false;
+        walk.last_key.clear();
         let mut rows = |_: u64, element: LeafElement<'_>| visit(element.key, element.value);
         match bucket {
             Bucket::Root(root) => self.scan_tree(*root, 0, walk, &mut rows).map(|_| ()),
@@ -305,7 +303,7 @@ impl BoltFile {
         if depth == DEPTH_MAX {
             return Err(self.damaged_page(page, "the tree is too deep"));
         }
-        let (header, bytes) = self.read_page(page, Some(walk))?;
+        let (header, bytes) = self.read_page(page, walk)?;
         match header.kind {
             KIND_LEAF => self.scan_leaf(page, &bytes, walk, visit),
             KIND_BRANCH => {
@@ -350,10 +348,9 @@ impl BoltFile {
             if element.key.is_empty() {
                 return Err(self.damaged_page(page, "a row without a key"));
             }
-            if walk.has_last_key && element.key <= walk.last_key.as_slice() {
+            if element.key <= walk.last_key.as_slice() {
                 return Err(self.damaged_page(page, "keys are out of order"));
             }
-            walk.has_last_key = true;
             walk.last_key.clear();
             walk.last_key.extend_from_slice(element.key);
             if visit(page, element)?.is_break() {
@@ -364,11 +361,7 @@ impl BoltFile {
     }
 
     /// Reads a page and its overflow pages.
-    fn read_page(
-        &self,
-        page: u64,
-        walk: Option<&mut WalkState>,
-    ) -> Result<(Header, Vec<u8>), FileError> {
+    fn read_page(&self, page: u64, walk: &mut WalkState) -> Result<(Header, Vec<u8>), FileError> {
         if page < 2 || page >= self.meta.pages {
             return Err(self.damaged_page(
                 page.min(self.meta.pages),
@@ -388,11 +381,9 @@ impl BoltFile {
         if count > self.meta.pages - page || length > PAGE_BYTES_MAX {
             return Err(self.damaged_page(page, "a page is longer than the database"));
         }
-        if let Some(walk) = walk {
-            for part in page..page + count {
-                if !walk.mark(part) {
-                    return Err(self.damaged_page(part, "multiple references"));
-                }
+        for part in page..page + count {
+            if !walk.mark(part) {
+                return Err(self.damaged_page(part, "multiple references"));
             }
         }
         if count > 1 {
@@ -405,7 +396,7 @@ impl BoltFile {
 
     fn read_free_list(&self, walk: &mut WalkState) -> Result<Vec<u64>, FileError> {
         let page = self.meta.free_list;
-        let (header, bytes) = self.read_page(page, Some(walk))?;
+        let (header, bytes) = self.read_page(page, walk)?;
         if header.kind != KIND_FREE_LIST {
             return Err(self.damaged_page(page, "the freelist is invalid"));
         }

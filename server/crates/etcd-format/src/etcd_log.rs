@@ -58,7 +58,7 @@ pub struct EtcdEntry {
     /// The term in which it was proposed.
     #[prost(uint64, optional, tag = "2")]
     pub term: Option<u64>,
-    /// Its index, from 1.
+    /// Its 1-based index.
     #[prost(uint64, optional, tag = "3")]
     pub index: Option<u64>,
     /// Its payload.
@@ -201,14 +201,14 @@ impl EtcdSnapshot {
     }
 }
 
-/// Contents of a log.
+/// The parsed contents of an etcd WAL.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EtcdLog {
     /// The member that wrote it.
     pub member_id: u64,
     /// The member's cluster.
     pub cluster_id: u64,
-    /// Term, vote and committed index.
+    /// The term, vote and commit index.
     pub state: EtcdHardState,
     /// The term of the entry at the applied index, or `None` if it is no longer in the log.
     pub applied_term: Option<u64>,

@@ -16,7 +16,7 @@ pub struct AccessRules {
 }
 
 impl AccessRules {
-    /// The rules of `--cors` (origins) and `--host-whitelist` (hosts). An empty list allows all.
+    /// Builds the rules from `--cors` (origins) and `--host-whitelist` (hosts). An empty list allows everything.
     pub fn new(origins: &[String], hosts: &[String]) -> Self {
         Self { origins: origins.iter().cloned().collect(), hosts: hosts.iter().cloned().collect() }
     }
@@ -39,8 +39,8 @@ impl AccessRules {
         Some(http_response::error(StatusCode::MISDIRECTED_REQUEST, &unknown_host_message(&host)))
     }
 
-    /// Rejects cross-origin writes and websockets. Browsers send some of them without a preflight request, and only hide
-    /// the response from the page.
+    /// Rejects cross-origin writes and websockets. Browsers send some of them without a preflight request, and only
+    /// hide the response from the page.
     fn check_origin<B>(&self, request: &Request<B>) -> Option<HttpResponse> {
         let origin = request.headers().get(header::ORIGIN)?;
         let is_read_only =
@@ -97,7 +97,7 @@ impl AccessRules {
     }
 }
 
-/// Whether a list allows a name. An empty list, or one with `*`, allows all. `None` matches only such lists.
+/// Whether a list allows `name`, or every name if it is `None`. An empty list, or one with `*`, allows everything.
 fn allows(list: &HashSet<String>, name: Option<&str>) -> bool {
     list.is_empty() || list.contains(WILDCARD) || name.is_some_and(|name| list.contains(name))
 }

@@ -15,7 +15,7 @@ pub mod json;
 pub mod plain;
 pub mod ui;
 
-/// Limits of a gateway.
+/// Request size limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The maximum size of a gRPC request message, in bytes.

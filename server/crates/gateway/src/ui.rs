@@ -119,7 +119,7 @@ impl Ui {
             (header::CONTENT_SECURITY_POLICY, CSP),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (header::REFERRER_POLICY, "no-referrer"),
-            // The files change with an upgrade.
+            // Always revalidate, because an upgrade changes the files.
             (header::CACHE_CONTROL, "no-cache"),
         ] {
             response.headers_mut().insert(name, HeaderValue::from_static(value));

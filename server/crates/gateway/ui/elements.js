@@ -1,4 +1,4 @@
-// Elements and texts that all views share.
+// DOM helpers, formatters and widgets shared by all views.
 
 const SVG = ["svg", "path", "line", "circle", "text", "g", "rect"];
 
@@ -163,8 +163,8 @@ export async function submitForm(form, work) {
   }
 }
 
-// Opens a modal dialog with `fields` between the text and the buttons. It stays open until `work` is done. Returns the input, or
-// null if it was cancelled.
+// Opens a modal dialog with `fields` between the text and the buttons. It stays open until `work` is done. Returns the
+// input, or null if it was cancelled.
 export function openDialog(title, text, action, fields, isDangerous, work) {
   const closed = new AbortController();
   const input = () => Object.fromEntries(new FormData(form));
@@ -182,7 +182,7 @@ export function openDialog(title, text, action, fields, isDangerous, work) {
     h("h2", title),
     h("p", text),
     fields,
-    // Enter in a field presses the first button that submits.
+    // Pressing Enter in a field activates the first submit button.
     h(
       "footer",
       h("div.soft", { role: "status" }),

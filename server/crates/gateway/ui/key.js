@@ -27,7 +27,7 @@ const fromArchive = ({ status, signal, reportError }, name, ...rest) =>
   status.history && import("./archive.js").then((archived) => archived[name](...rest, signal)).catch(reportError);
 const leaseText = ({ lease }) => (lease === "0" ? "no lease" : `lease ${BigInt(lease).toString(16)}`);
 
-// Replaces what a view shows. The focus stays on the value, or on the control with the same text.
+// Replaces a view's content, and restores the focus to the value or to the control with the same label.
 function replace(main, children) {
   const name = ({ tagName, textContent }) => (tagName === "PRE" ? tagName : textContent);
   const focused = main.contains(document.activeElement) && name(document.activeElement);
@@ -44,7 +44,7 @@ function renderLine([mark, line], sign = "") {
   return h(`span${DIFF_CLASSES[mark]}`, sign, name && h("i", name), `${rest}\n`);
 }
 
-// Returns the text of a value, cut after LINES_MAX lines.
+// Renders a value, truncated to LINES_MAX lines.
 function renderValue(lines) {
   const rest = lines.length - LINES_MAX;
   return h(

@@ -254,7 +254,7 @@ export async function show({ main, parameters: initialParameters, signal, status
   const refresh = () => Promise.all([readTree(), readNames()]).catch(reportError);
   document.addEventListener("refresh", refresh, { signal });
 
-  // Reads a list again when the store has changed.
+  // Reloads a list whenever the store's revision changes.
   function autoRefresh(element, read) {
     let { revision } = status;
     let nextRefreshAt = 0;

@@ -330,7 +330,7 @@ document
   .querySelector("nav")
   .append(...Object.entries(VIEWS).map(([name, [title]]) => h("a", { href: `#/${name}` }, title)));
 window.addEventListener("hashchange", () => {
-  // Closes the previous view's dialogs, except the login and those with a text being edited.
+  // Closes the previous view's dialogs, except the login and those with a text editor.
   for (const dialog of document.querySelectorAll(`dialog:not(${LOGIN_SELECTOR}):not(:has(textarea))`)) dialog.close();
   const wasLoginDismissed = isLoginDismissed;
   isLoginDismissed = false;

@@ -237,7 +237,7 @@ const RULES = [
 
 const isCorruptMemberAlarm = ({ type, namesMember }) => type === "CORRUPT" && namesMember;
 const isNearQuota = ({ size: used, quota }) => quota && used > quota * 0.9;
-// Whether a disk has room: over a tenth is free, or more than the store's quota.
+// Whether the free space exceeds 10% of the disk, or the store's quota.
 const hasFreeSpace = ({ free, disk, quota }) => free === null || free > disk * 0.1 || (quota && free > quota);
 
 // Returns how many more voters may fail before writes stop.
@@ -246,7 +246,7 @@ function toleratedFailures(members) {
   return Math.ceil(voters.length / 2) - 1 - voters.filter(({ isUp, corruption }) => !isUp || corruption).length;
 }
 
-// Returns the rules that apply, the worst first.
+// Returns the detected problems, most severe first.
 export function problems(status) {
   const { members, hasQuorum, isUnresponsive } = status;
   const [down, up] = [false, true].map((isUp) => members.filter((member) => member.isUp === isUp));

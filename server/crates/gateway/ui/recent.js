@@ -6,7 +6,7 @@ const WINDOW_SECONDS = 900;
 // Time between two measurements of a member.
 const STEP_SECONDS = 5;
 const POINTS = WINDOW_SECONDS / STEP_SECONDS + 1;
-// Equal events within this time are shown once, because several members report the same event.
+// Identical events within this window are shown once, because several members report the same event.
 const EVENT_DEDUP_SECONDS = 30;
 // Number of recent measurements that must all be high for a problem to count as sustained.
 const SUSTAINED_POINTS = 6;

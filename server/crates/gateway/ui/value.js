@@ -100,7 +100,7 @@ function yaml(value, indent = "") {
     .join("\n");
 }
 
-// Indents JSON, and changes only whitespace. JSON.stringify would reformat numbers, sort numeric names, and drop duplicate names.
+// Indents JSON, changing only whitespace. JSON.stringify would reformat numbers, sort numeric keys and drop duplicates.
 function indented(json) {
   let line = "\n";
   let length = 0;
@@ -152,7 +152,7 @@ function hex(bytes) {
   return lines.join("\n");
 }
 
-// Returns the formats in which a value can be shown, the clearest first: each is a name and a function that returns the text.
+// Returns a value's display formats as [name, render function] pairs, most readable first.
 export function availableFormats(bytes) {
   const object = parse(bytes);
   const plain = asText(bytes);

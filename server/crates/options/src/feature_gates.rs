@@ -1,4 +1,4 @@
-//! `--feature-gates`: etcd's switches for alpha and beta features.
+//! `--feature-gates`: etcd's toggles for alpha and beta features.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -30,7 +30,6 @@ pub enum FlagError {
 /// Parses the arguments after the binary's name.
 ///
 /// # Errors
-///
 /// [`FlagError::Help`] for `--help`, or [`FlagError::Invalid`] for the first unknown flag or missing or invalid value.
 pub fn parse(arguments: &[String]) -> Result<CommandLine, FlagError> {
     let mut line = CommandLine::default();

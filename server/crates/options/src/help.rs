@@ -113,7 +113,7 @@ fn displayed_default(option: &OptionSpec) -> &'static str {
     }
 }
 
-/// Help, unit, meaning of the empty value, and status, in one line.
+/// Joins the option's help text, unit, empty-value meaning and support status into one line.
 fn description(option: &OptionSpec) -> String {
     let mut text = option.help.to_owned();
     if !option.unit.is_empty() {

@@ -48,9 +48,9 @@ pub use value::{ClusterState, Engine, Kind, Value, ValueError};
 pub enum Parsed {
     /// Start a member.
     Start {
-        /// The checked configuration.
+        /// The validated configuration.
         config: Box<Config>,
-        /// Lines to log once logging works.
+        /// Messages to log once the logger is initialized.
         notices: Vec<Notice>,
     },
     /// Print and exit with status 0 (`--help`, `--version`).
@@ -69,7 +69,7 @@ pub struct Notice {
     pub level: log::Level,
     /// The message.
     pub message: String,
-    /// Fields of the line.
+    /// Structured log fields.
     pub fields: Vec<(&'static str, String)>,
 }
 
@@ -87,7 +87,7 @@ impl Notice {
         self
     }
 
-    /// Writes the line.
+    /// Logs the notice.
     pub fn log(&self) {
         let fields: Vec<_> =
             self.fields.iter().map(|(name, value)| (*name, value.as_str().into())).collect();

@@ -17,22 +17,15 @@ use OptionSpec as O;
 
 /// An option's section in `--help`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[allow(missing_docs, reason = "the variants are section titles")]
 pub enum Group {
-    /// The member and its store.
     Member,
-    /// How members find each other.
     Clustering,
-    /// TLS and CORS.
     Security,
-    /// Users and tokens.
     Auth,
-    /// Profiles and metrics.
     Monitoring,
-    /// Logs.
     Logging,
-    /// OpenTelemetry.
     Tracing,
-    /// Checks, limits and intervals.
     Features,
     /// Options that only MetaStore has.
     MetaStore,
@@ -73,7 +66,7 @@ impl Group {
     }
 }
 
-/// Support for an option.
+/// Whether MetaStore implements an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     /// Implemented.
@@ -84,7 +77,7 @@ pub enum Status {
     Unsupported(&'static str),
 }
 
-/// One option.
+/// The definition of an option.
 #[derive(Clone, Copy, Debug)]
 pub struct OptionSpec {
     /// The flag without dashes; also the key in the configuration file.
@@ -234,7 +227,7 @@ const DEFAULT_PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 /// Minimum interval of progress notifications, so that they do not crowd out events.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const DEFAULT_SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(300);
-/// Shortest interval of the server's pings, as in Go's gRPC.
+/// Minimum interval between server keepalive pings, as in grpc-go.
 const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The cap on `--client-threads`. Excess threads only waste memory.
 const CLIENT_THREADS_MAX: usize = 256;
@@ -297,7 +290,7 @@ macro_rules! options {
         }
 
         impl Options {
-            /// Takes each value from `value_of`.
+            /// Builds the options by calling `value_of` for each one.
             pub(super) fn new(value_of: impl Fn(&OptionSpec) -> Value) -> Self {
                 Self {
                     $($($field: typed!(value_of(&$option) $(, $convert)?),)?)*
@@ -307,8 +300,7 @@ macro_rules! options {
     };
 }
 
-// Each row has a field, its type, an optional conversion in brackets, and the option. An option without a field has no
-// effect.
+// Row syntax: `field: Type [optional conversion] = spec;`. Rows without a field have no effect.
 options! {
     // Member
     name: String = O::new(G::Member, "name", K::Text, "default", "Human-readable name of this member, as in --initial-cluster.");
@@ -323,9 +315,9 @@ options! {
         .unit("ms");
     election_timeout: Duration [Duration::from_millis] = O::new(G::Member, "election-timeout", K::Unsigned, "1000", "Time without a heartbeat after which a follower starts an election; at least five heartbeats, at most 50000.")
         .unit("ms");
-    _ = O::new(G::Member, "initial-election-tick-advance", K::Boolean, "true", "Shorten the wait for the first election after a start.")
+    _ = O::new(G::Member, "initial-election-tick-advance", K::Boolean, "true", "Shorten the wait for the first election after startup.")
         .ignored("the first election never waits longer than an election timeout");
-    listen_peer_urls: Vec<ListenUrl> = O::new(G::Member, "listen-peer-urls", K::Urls, "http://localhost:2380", "URLs to listen on for the other members. Listing one address with both http and https accepts plaintext and TLS on it, which allows switching without downtime.");
+    listen_peer_urls: Vec<ListenUrl> = O::new(G::Member, "listen-peer-urls", K::Urls, "http://localhost:2380", "URLs to listen on for peer traffic. Listing one address with both http and https accepts plaintext and TLS on it, which allows switching without downtime.");
     listen_client_urls: Vec<ListenUrl> = O::new(G::Member, "listen-client-urls", K::Urls, "http://localhost:2379", "URLs to listen on for clients: gRPC, and HTTP unless --listen-client-http-urls is given.");
     listen_client_http_urls: Vec<ListenUrl> = O::new(G::Member, "listen-client-http-urls", K::Urls, "", "URLs to listen on for HTTP only; --listen-client-urls then serves only gRPC.")
         .when_empty("HTTP is served on --listen-client-urls");
@@ -333,7 +325,7 @@ options! {
         .ignored("old snapshot files are not retained");
     _ = O::new(G::Member, "max-wals", K::Unsigned, "5", "WAL files to keep.")
         .ignored("Raft log retention is controlled by --snapshot-catchup-entries");
-    memory_mlock: bool = O::new(G::Member, "memory-mlock", K::Boolean, "false", "Keep the process's memory from being swapped out; needs `ulimit -l unlimited` or CAP_IPC_LOCK.");
+    memory_mlock: bool = O::new(G::Member, "memory-mlock", K::Boolean, "false", "Lock the process's memory to prevent swapping; needs `ulimit -l unlimited` or CAP_IPC_LOCK.");
     quota_backend_bytes: Option<u64> [quota] = O::new(G::Member, "quota-backend-bytes", K::Signed, "0", "Store size above which writes are rejected until space is freed.")
         .unit("bytes")
         .when_empty("0 = 2 GiB; negative = no limit");
@@ -357,10 +349,10 @@ options! {
         .file_key("socket-options.reuse-address")
         .ignored("listeners always set SO_REUSEADDR");
     enable_grpc_gateway: bool = O::new(G::Member, "enable-grpc-gateway", K::Boolean, "true", "Serve the JSON gateway under /v3/.");
-    _ = O::new(G::Member, "raft-read-timeout", K::Duration, "5s", "Read timeout of connections between members.")
-        .ignored("every call between members has its own deadline");
-    _ = O::new(G::Member, "raft-write-timeout", K::Duration, "5s", "Write timeout of connections between members.")
-        .ignored("every call between members has its own deadline");
+    _ = O::new(G::Member, "raft-read-timeout", K::Duration, "5s", "Read timeout of peer connections.")
+        .ignored("every peer RPC has its own deadline");
+    _ = O::new(G::Member, "raft-write-timeout", K::Duration, "5s", "Write timeout of peer connections.")
+        .ignored("every peer RPC has its own deadline");
     feature_gates: FeatureGates = O::new(G::Member, FEATURE_GATES_OPTION, K::FeatureGates, "", "Enable or disable alpha and beta features.");
     // Clustering
     initial_advertise_peer_urls: Vec<ListenUrl> = O::new(G::Clustering, "initial-advertise-peer-urls", K::Urls, "http://localhost:2380", "URLs at which the other members reach this one.");
@@ -422,7 +414,7 @@ options! {
     peer_cert_file: Option<PathBuf> = O::new(G::Security, "peer-cert-file", K::Text, "", "Server certificate for peer connections.").file_key("peer-transport-security.cert-file");
     peer_key_file: Option<PathBuf> = O::new(G::Security, "peer-key-file", K::Text, "", "Private key of --peer-cert-file.").file_key("peer-transport-security.key-file");
     peer_client_cert_auth: bool = O::new(G::Security, "peer-client-cert-auth", K::Boolean, "false", "Require certificates from peers.").file_key("peer-transport-security.client-cert-auth");
-    peer_client_cert_file: Option<PathBuf> = O::new(G::Security, "peer-client-cert-file", K::Text, "", "Client certificate for calls to the other members.").file_key("peer-transport-security.client-cert-file");
+    peer_client_cert_file: Option<PathBuf> = O::new(G::Security, "peer-client-cert-file", K::Text, "", "Client certificate for outgoing peer connections.").file_key("peer-transport-security.client-cert-file");
     peer_client_key_file: Option<PathBuf> = O::new(G::Security, "peer-client-key-file", K::Text, "", "Private key of --peer-client-cert-file.").file_key("peer-transport-security.client-key-file");
     peer_trusted_ca_file: Option<PathBuf> = O::new(G::Security, "peer-trusted-ca-file", K::Text, "", "CA bundle for verifying peer certificates.").file_key("peer-transport-security.trusted-ca-file");
     peer_cert_allowed_cn: Vec<String> = O::new(G::Security, "peer-cert-allowed-cn", K::List, "", "Allowed common names in peer certificates.").file_key("peer-transport-security.allowed-cn");
@@ -503,7 +495,7 @@ options! {
         .unit("bytes").when_empty("0 = no limit");
     mirror_endpoints: Vec<String> = O::new(G::MetaStore, "mirror-endpoints", K::Set, "", "URLs of a running etcd (the source) to mirror for a live migration. All members need the same URLs. After the cutover, only `metastorectl rollback` uses them.")
         .when_empty("no mirroring");
-    mirror_cacert: Option<PathBuf> = O::new(G::MetaStore, "mirror-cacert", K::Text, "", "CA bundle for verifying the source.").when_empty("the system's");
+    mirror_cacert: Option<PathBuf> = O::new(G::MetaStore, "mirror-cacert", K::Text, "", "CA bundle for verifying the source.").when_empty("the system's CAs");
     mirror_cert: Option<PathBuf> = O::new(G::MetaStore, "mirror-cert", K::Text, "", "Client certificate for the source.").when_empty("none");
     mirror_key: Option<PathBuf> = O::new(G::MetaStore, "mirror-key", K::Text, "", "Private key of --mirror-cert.").when_empty("none");
     mirror_user: String = O::new(G::MetaStore, "mirror-user", K::Text, "", "User with the root role on the source, if it has authentication enabled.").when_empty("no user");

@@ -31,7 +31,7 @@ pub struct Config {
     pub client_tls: TlsSettings,
     /// TLS between members.
     pub peer_tls: TlsSettings,
-    /// The cluster to mirror, if any.
+    /// The source cluster of a live migration, if any.
     pub mirror: Option<MirrorSettings>,
     /// The v3 discovery settings, if enabled.
     pub discovery: Option<DiscoverySettings>,

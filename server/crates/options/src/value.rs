@@ -36,7 +36,7 @@ pub enum ValueError {
 pub enum Kind {
     /// `true` or `false`; on the command line the bare flag means `true`.
     Boolean,
-    /// Any text.
+    /// An arbitrary string.
     Text,
     /// A non-negative integer.
     Unsigned,
@@ -54,7 +54,7 @@ pub enum Kind {
     Set,
     /// A comma-separated list.
     List,
-    /// One of the given words.
+    /// One of the given strings.
     Choice(&'static [&'static str]),
     /// `Name=true,Other=false`.
     FeatureGates,
@@ -150,22 +150,16 @@ fn split_list(text: &str) -> Vec<String> {
 
 /// A value of an option.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "`Kind` documents the variants")]
 pub enum Value {
-    /// See [`Kind::Boolean`].
     Boolean(bool),
-    /// See [`Kind::Text`] and [`Kind::Choice`].
     Text(String),
-    /// See [`Kind::Unsigned`].
     Unsigned(u64),
-    /// See [`Kind::Signed`].
     Signed(i64),
     /// Nanoseconds; see [`Kind::Duration`].
     Duration(i64),
-    /// See [`Kind::Urls`].
     Urls(Vec<ListenUrl>),
-    /// See [`Kind::List`] and [`Kind::Set`].
     List(Vec<String>),
-    /// See [`Kind::FeatureGates`].
     Gates(FeatureGates),
 }
 

@@ -135,7 +135,7 @@ impl Weight {
 }
 
 fn slot(address: usize) -> &'static AtomicU8 {
-    // Fibonacci hashing spreads addresses, whose low bits are alike.
+    // Fibonacci hashing, because aligned addresses share their low bits.
     let hash = (address as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     &FILTER[(hash >> 32) as usize % FILTER_SLOTS]
 }
@@ -143,7 +143,7 @@ fn slot(address: usize) -> &'static AtomicU8 {
 #[inline]
 fn on_alloc(address: *mut u8, size: usize) {
     let size = size as u64;
-    // An exiting thread may have lost its thread-locals.
+    // An exiting thread's thread-locals may already be destroyed.
     let is_due = BYTES_UNTIL_SAMPLE.try_with(|left| match left.get().checked_sub(size) {
         Some(rest) if rest > 0 => {
             left.set(rest);
@@ -164,7 +164,7 @@ fn next_interval() -> u64 {
     let random = RANDOM.try_with(|random| {
         let mut state = random.get();
         if state == 0 {
-            // Different in each thread, and never zero.
+            // Seed from the thread-local's address, which differs per thread. The seed must not be zero.
             state = std::ptr::from_ref(random) as u64 | 1;
         }
         // xorshift64.

@@ -10,8 +10,8 @@
 //! not stop a member.
 //!
 //! Events from third-party crates are capped at `warn`, and their `info` events only appear at level `debug`. `error`
-//! is reserved for what an operator must act on. A third-party event that repeats is written about once a minute, except
-//! at level `debug`.
+//! is reserved for what an operator must act on. A third-party event that repeats is written about once a minute,
+//! except at level `debug`.
 
 use std::collections::HashSet;
 use std::fmt::{self, Write as _};
@@ -30,7 +30,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use super::log_rotation::{RotatingFile, RotationOptions};
 use super::timestamp::timestamp;
 
-/// The level of a line.
+/// A log level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     /// Details for debugging.
@@ -77,7 +77,7 @@ impl Threshold {
         }))
     }
 
-    /// True if lines of the level are written.
+    /// Whether `level` is enabled.
     #[must_use]
     pub fn allows(self, level: Level) -> bool {
         level >= self.0
@@ -135,7 +135,7 @@ pub struct LogOptions {
     pub threshold: Threshold,
     /// The line format.
     pub format: Format,
-    /// Where lines go; never empty.
+    /// The log destinations; never empty.
     pub outputs: Vec<LogOutput>,
     /// How log files are rotated, if at all.
     pub rotation: Option<RotationOptions>,
@@ -318,7 +318,7 @@ fn push_json(line: &mut String, value: &Value) {
     write!(line, "{value}").expect("writing to a string never fails");
 }
 
-/// The last directory and the file, as in zap: `config/mod.rs:7`.
+/// Shortens a source location to its last directory and file name, as zap does: `config/mod.rs:7`.
 fn short_caller(caller: &str) -> &str {
     let mut slashes = caller.rmatch_indices('/');
     slashes.next();

@@ -87,7 +87,7 @@ impl RotationOptions {
     }
 }
 
-/// The file that lines are appended to.
+/// A log file that is rotated when it reaches its size limit.
 pub(super) struct RotatingFile {
     files: Arc<LogFiles>,
     current: Mutex<ActiveFile>,
@@ -145,7 +145,7 @@ struct LogFiles {
 }
 
 impl LogFiles {
-    /// Name without its extension, and the extension with its dot.
+    /// Returns the file stem, and the extension including its dot.
     fn name_parts(&self) -> (String, String) {
         let part = |part: Option<&std::ffi::OsStr>| {
             part.map_or(String::new(), |part| part.to_string_lossy().into_owned())
@@ -250,10 +250,10 @@ mod tests {
             compress: true,
             ..RotationOptions::default()
         };
-        let file = RotatingFile::open(&path, options).expect("the directory is made");
+        let file = RotatingFile::open(&path, options).expect("the directory is created");
         let line = vec![b'x'; 700 * 1024];
         for _ in 0..5 {
-            file.write(&line).expect("there is room");
+            file.write(&line).expect("the write succeeds");
             // Backup names have millisecond resolution, so wait until the next name differs.
             std::thread::sleep(Duration::from_millis(5));
         }

@@ -33,7 +33,7 @@ impl Latencies {
         self.0[bucket].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns the durations since the last call.
+    /// Returns the bucket counts and resets them.
     pub fn take(&self) -> LatencySnapshot {
         LatencySnapshot(self.0.each_ref().map(|count| count.swap(0, Ordering::Relaxed)))
     }
@@ -44,7 +44,7 @@ impl Latencies {
 pub struct LatencySnapshot([u64; BUCKETS]);
 
 impl LatencySnapshot {
-    /// The number of durations.
+    /// The number of observations.
     pub fn count(&self) -> u64 {
         self.0.iter().sum()
     }
@@ -71,7 +71,7 @@ pub static WAL_FSYNC_LATENCIES: LazyLock<Latencies> = LazyLock::new(Latencies::d
 
 const EVENTS_MAX: usize = 200;
 
-/// Something that happened to a member or to its cluster.
+/// A notable member or cluster event, shown in the web UI.
 #[derive(Clone, Debug, Serialize)]
 pub struct Event {
     /// Seconds since the Unix epoch.

@@ -35,7 +35,7 @@ pub struct TraceOptions {
 const MILLION: f64 = 1_000_000.0;
 /// How long a stopping member waits for the collector.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
-/// The instrumentation's name in traces.
+/// The OpenTelemetry instrumentation scope.
 const SCOPE: &str = "go.etcd.io/etcd";
 
 static ENABLED: AtomicBool = AtomicBool::new(false);
@@ -91,7 +91,7 @@ pub fn stop() {
     }
 }
 
-/// Whether traces are sent.
+/// Whether tracing is enabled.
 pub fn is_enabled() -> bool {
     ENABLED.load(Ordering::Relaxed)
 }

@@ -21,7 +21,7 @@ use crate::timeline::TimelineEnd;
 
 /// A change file that reaches this size is spooled without waiting for the end of the upload interval.
 const FLUSH_THRESHOLD_BYTES: usize = 16 << 20;
-/// How often the archiver polls the newest revision, and how many results it holds while its watch lags.
+/// How often the archiver polls the current revision, and how many poll results it queues while its watch lags.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLLS_MAX: usize = 3600;
 /// Initial timeout for a lagging watch that receives nothing. It doubles on expiry, since large revisions take longer.
@@ -103,7 +103,7 @@ impl Recorder<'_> {
             sleep(POLL_INTERVAL.min(*interval)).await;
             (now_ms(), cluster.header(&all).await)
         }));
-        // Polls that the watch has not caught up with: the time of each, and the cluster's revision then.
+        // Polls that the watch has not caught up with, each `(request time, cluster revision, response time)`.
         let mut unconfirmed: VecDeque<(i64, i64, Instant)> = VecDeque::new();
         let mut polled_revision = start.revision;
         let mut ticks = tokio::time::interval_at(Instant::now() + *interval, *interval);

@@ -36,8 +36,8 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
     let members = async || {
         let list: MemberListResponse =
             archiver.cluster.call(&rpc::MEMBER_LIST, &MemberListRequest::default()).await.ok()?;
-        // Without TLS, credentials must not go to a member's `localhost` URL, which may be another server on this machine. If the
-        // user chose TLS, plain-text URLs are skipped.
+        // Without TLS, credentials must not go to a member's `localhost` URL, which may be another server on this
+        // machine. If the user chose TLS, plain-text URLs are skipped.
         let has_tls = options.tls.is_some()
             || endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
         let is_local = |url: &str| {

@@ -1,7 +1,7 @@
 //! Moves the spooled files into the bucket in order, and decides whether they continue its newest timeline.
 //!
-//! A file is named after its first revision, and is written with a conditional create. So two archivers need no leader election:
-//! the one whose create fails becomes the standby, and waits before it writes.
+//! A file is named after its first revision, and is written with a conditional create. So two archivers need no leader
+//! election: the one whose create fails becomes the standby, and waits before it writes.
 
 use std::time::Duration;
 

@@ -58,9 +58,9 @@ impl Planner<'_> {
 
     /// Puts owners into earlier waves than their dependents. Returns the objects whose owners will not exist.
     ///
-    /// The garbage collector caches the UIDs of deleted owners. Take a chain: A owns B, and B owns C. If the collector receives C
-    /// before B, it checks B, finds A in that cache, and deletes B. So C is written one wave after B. A and B share the first wave,
-    /// because a Deployment without its ReplicaSet creates a new one at once.
+    /// The garbage collector caches the UIDs of deleted owners. Take a chain: A owns B, and B owns C. If the collector
+    /// receives C before B, it checks B, finds A in that cache, and deletes B. So C is written one wave after B. A and
+    /// B share the first wave, because a Deployment without its ReplicaSet creates a new one at once.
     ///
     /// If B is a StatefulSet, its PVCs cannot wait for a later wave, because the StatefulSet controller would create
     /// empty ones. The PVCs are written without their owner references, which that controller adds again.
@@ -125,7 +125,7 @@ impl Planner<'_> {
                 .filter(|(_, owners)| is_ready(owners))
                 .map(|(key, _)| *key)
                 .collect();
-            // Break an ownership cycle.
+            // If nothing is ready, the owner references form a cycle. Break it.
             if ready.is_empty() {
                 ready.extend(pending.keys());
             }

@@ -185,7 +185,7 @@ async fn write_all(
     std::mem::take(&mut *report.lock())
 }
 
-/// A channel with several receivers.
+/// A multi-consumer channel.
 mod async_channel {
     use std::sync::Arc;
 
@@ -276,7 +276,7 @@ fn evaluate(report: &Report, rate: f64, limit: f64) -> Result<(), Failure> {
     if passed { Ok(()) } else { Err(Failure::silent(1)) }
 }
 
-/// Deletes the written keys, then compacts and defragments if the flags say so.
+/// Deletes the written keys, then compacts and defragments if `--auto-compact` and `--auto-defrag` are set.
 async fn clean_up(context: &Context, client: &Client, prefix: &Bytes) -> Result<(), Failure> {
     let client = client.clone().with_command_timeout(CLEAN_UP_TIMEOUT);
     let request = pb::DeleteRangeRequest {

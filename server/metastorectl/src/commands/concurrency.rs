@@ -46,7 +46,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "listen",
             Kind::Boolean,
             "false",
-            "Observe the election: print the leader and each new one",
+            "Observe the election: print the current leader and every change",
         )
         .short('l')],
         |context| Box::pin(elect(context)),
@@ -131,7 +131,7 @@ fn compare_create_revision(key: &Bytes, revision: i64) -> pb::Compare {
     }
 }
 
-/// The prefix of the keys of all clients that wait for a lock or an election.
+/// The key prefix under which clients queue for a lock or an election.
 fn queue_prefix(name: &OsStr) -> Bytes {
     [name.as_bytes(), b"/"].concat().into()
 }
@@ -358,7 +358,7 @@ async fn campaign(context: &Context, name: &OsStr, proposal: &OsStr) -> Result<(
     hold(context, &client, session, name, proposal).await
 }
 
-/// Prints the leader, and each new one.
+/// Prints the current leader and every leader change.
 async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
     let client = context.client().await?;
     let prefix = queue_prefix(name);

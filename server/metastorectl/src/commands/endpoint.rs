@@ -15,7 +15,7 @@ use crate::output::EndpointHealth;
 use crate::output::simple::alarm_name;
 use crate::progress;
 
-/// The flag of commands that can run against all members.
+/// `--cluster`, shared by the commands that can run against all members.
 pub(super) const CLUSTER_FLAG: FlagSpec = flag(
     "cluster",
     Kind::Boolean,

@@ -17,7 +17,7 @@ use crate::progress;
 use crate::quote::quote;
 use crate::terminal::{argument_or_stdin, print_line};
 
-/// The time in which the user can interrupt an accidental range deletion.
+/// The grace period in which the user can interrupt an accidental range deletion.
 const RANGE_DELETION_DELAY: Duration = Duration::from_secs(2);
 
 pub(super) const GET_FLAGS: &[FlagSpec] = &[

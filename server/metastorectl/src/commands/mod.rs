@@ -34,7 +34,7 @@ const API_VERSION: &str = "3.7";
 
 type Handler = fn(Context) -> BoxFuture<'static, Result<(), Failure>>;
 
-/// One command.
+/// The definition of a subcommand.
 pub struct Command {
     /// The subcommand path, e.g. `["lease", "grant"]`.
     pub path: &'static [&'static str],
@@ -195,7 +195,7 @@ pub struct Context {
     pub arguments: Arguments,
     /// Prints responses.
     pub printer: Printer,
-    /// How to reach the members.
+    /// Connection options.
     pub options: ClientOptions,
 }
 
@@ -425,7 +425,7 @@ fn command_help(command: &Command) -> String {
     text
 }
 
-/// Returns the help that lists the commands below `path`.
+/// Returns the help text that lists the subcommands of `path`.
 fn help(path: &[&str]) -> String {
     let mut text = String::from(
         "The command-line client of MetaStore and etcd.\n\nUsage:\n  metastorectl [command]\n",

@@ -1,7 +1,7 @@
 //! The `usage` command: storage usage and write rate per group of keys.
 //!
-//! It needs only `Range` and `Watch`, so it works against etcd, too. Its memory is bounded: keys are read in pages of limited
-//! size, and the number of groups is limited.
+//! It needs only `Range` and `Watch`, so it works against etcd, too. Memory use is bounded: reads are paginated, and
+//! the number of groups is capped.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};

@@ -157,11 +157,7 @@ async fn watch(context: Context) -> Result<(), Failure> {
     let exec_by_watch_id = [spec.exec];
     let mut watch = Watch::new(&client, spec.create);
     while let Some(response) = watch.next().await? {
-        let is_canceled = response.canceled;
         handle_response(&context.printer, &response, &exec_by_watch_id).await?;
-        if is_canceled {
-            break;
-        }
     }
     Err(Failure::new(ExitCode::Interrupted, "watch is canceled by the server"))
 }

@@ -7,14 +7,14 @@ use metastore_proto::{EncodedKeyValue, authpb, mvccpb};
 
 use super::{decode_pair, hex_id};
 
-/// Builds one object.
+/// A builder for a JSON object.
 #[derive(Default)]
 pub struct Object {
     text: String,
 }
 
 impl Object {
-    /// An object without fields.
+    /// Creates an empty object.
     pub fn new() -> Self {
         Self::default()
     }
@@ -52,7 +52,7 @@ impl Object {
         }
     }
 
-    /// Adds bytes unless there are none.
+    /// Adds base64-encoded bytes unless they are empty.
     #[must_use]
     pub fn bytes(self, name: &str, value: &[u8]) -> Self {
         match value {

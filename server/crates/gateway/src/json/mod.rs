@@ -50,7 +50,7 @@ const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
 /// The longest line that is sent as one chunk: the buffer size of Go's HTTP server.
 const SINGLE_CHUNK_BYTES_MAX: usize = 2048;
 
-/// The gateway of a member.
+/// The JSON gateway's request handler.
 ///
 /// ```no_run
 /// # use metastore_gateway::{Limits, json::Gateway};

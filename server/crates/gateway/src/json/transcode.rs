@@ -50,7 +50,7 @@ impl JsonReader {
     /// Takes the first value and encodes it as a message. Returns `None` if it is incomplete.
     ///
     /// # Errors
-    /// The bytes are not JSON, or not a message of this type. Return the error text to the client.
+    /// [`JsonError::Malformed`] if the bytes are not the JSON form of this message. Return the text to the client.
     pub(super) fn next_message(
         &mut self,
         descriptor: &MessageDescriptor,
@@ -103,7 +103,7 @@ impl JsonReader {
         false
     }
 
-    /// Checks that a body ended after a whole value.
+    /// Checks that the body did not end in the middle of a value.
     pub(super) fn check_end(&self) -> Result<(), JsonError> {
         if self.bytes.iter().all(u8::is_ascii_whitespace) {
             Ok(())
@@ -116,7 +116,7 @@ impl JsonReader {
 /// Writes an encoded message as JSON.
 ///
 /// # Errors
-/// If the bytes are not a message of this type, which indicates a bug in the service.
+/// [`prost::DecodeError`] if the bytes are not a message of this type, which indicates a bug in the service.
 pub fn decode(
     message: Bytes,
     descriptor: &MessageDescriptor,
@@ -146,7 +146,7 @@ pub fn decode_for_log(
 enum Style {
     /// Names as in the `.proto` files.
     Gateway,
-    /// Names as in protobuf's JSON; secrets and stored values are redacted.
+    /// lowerCamelCase names; secrets and stored values are redacted.
     Log,
 }
 
@@ -226,7 +226,7 @@ fn write_value(value: &Value, kind: &Kind, style: Style, out: &mut String) {
             write_message(message, style, out);
             Ok(())
         }
-        // The API has no maps, and lists hold no lists.
+        // The API has no maps or nested lists.
         Value::List(_) | Value::Map(_) => Ok(()),
     };
 }
@@ -510,7 +510,7 @@ mod tests {
         for _ in 0..100_000 {
             body.push(b"Y");
             assert_eq!(body.next_message(&descriptor), Ok(None));
-            assert!(started.elapsed().as_secs() < 60, "old bytes are read again");
+            assert!(started.elapsed().as_secs() < 60, "the buffer is being rescanned");
         }
     }
 }

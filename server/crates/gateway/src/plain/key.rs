@@ -135,7 +135,7 @@ impl<S: LocalService> RequestContext<S> {
             .filter(|seconds| *seconds > 0))
     }
 
-    /// Waits until the key changes after `revision`, or until the time is up.
+    /// Waits until the key changes after `revision`, or for at most `seconds`.
     async fn wait_for_change(
         &self,
         key: &Bytes,
@@ -249,7 +249,7 @@ impl<S: LocalService> RequestContext<S> {
         Ok((prev_revision == Some(0), txn_revision(&written)))
     }
 
-    /// Applies a change if the conditions hold. Returns the response, and the key's previous revision if it is known.
+    /// Applies a change if the conditions hold. Returns the response, and `Some(0)` if the key is known to be new.
     async fn write_if(
         &self,
         key: &Bytes,

@@ -53,7 +53,7 @@ impl Problem {
         problem
     }
 
-    /// Whether the request certainly had no effect. After a timeout, for example, its outcome is unknown.
+    /// Whether the request definitely had no effect. After a timeout, for example, its outcome is unknown.
     pub fn is_rejection(&self) -> bool {
         matches!(
             self.status,

@@ -90,7 +90,7 @@ metrics! {
         _ = gauge("process_virtual_memory_max_bytes",
             "Maximum address space of the process, in bytes (`ulimit -v`).");
         scrapes_in_flight: IntGauge = gauge("promhttp_metric_handler_requests_in_flight",
-            "Requests for /metrics that are being served now.");
+            "In-flight requests for /metrics.");
         scrapes: IntCounterVec = counter("promhttp_metric_handler_requests_total",
             "Requests for /metrics, by the status code of the response.").labels(&["code"]);
     }
@@ -152,16 +152,16 @@ metrics! {
             "Failed connection attempts to a peer, and broken replication streams to it.")
             .labels(&["To"]);
         _ = counter("etcd_network_snapshot_receive_failures",
-            "Snapshots from another member that did not arrive completely.").labels(&["From"]);
+            "Failed snapshot transfers from a peer.").labels(&["From"]);
         _ = gauge("etcd_network_snapshot_receive_inflights_total",
             "Snapshots currently being received from a peer.").labels(&["From"]);
         _ = counter("etcd_network_snapshot_receive_success",
-            "Snapshots that arrived from another member. This member had fallen behind the start of the leader's log.")
+            "Snapshots received from a peer. This member had fallen behind the start of the leader's log.")
             .labels(&["From"]);
         _ = histogram("etcd_network_snapshot_receive_total_duration_seconds", exponential(0.1, 10),
             "Time to receive a snapshot, in seconds.").labels(&["From"]);
         _ = counter("etcd_network_snapshot_send_failures",
-            "Snapshots for another member that could not be delivered.").labels(&["To"]);
+            "Failed snapshot transfers to a peer.").labels(&["To"]);
         _ = gauge("etcd_network_snapshot_send_inflights_total",
             "Snapshots currently being sent to a peer.").labels(&["To"]);
         _ = counter("etcd_network_snapshot_send_success",
@@ -185,9 +185,9 @@ metrics! {
         _ = gauge("etcd_server_proposals_committed_total",
             "The commit index, as known to this member.");
         proposals_failed: IntCounter = counter("etcd_server_proposals_failed_total",
-            "Writes through this member that were not committed in time. They may still take effect later.");
+            "Proposals from this member that were not committed in time. They may still take effect later.");
         proposals_pending: IntGauge = gauge("etcd_server_proposals_pending",
-            "Writes through this member that are waiting for their result.");
+            "Proposals from this member that are waiting for their result.");
         _ = counter("etcd_server_read_indexes_failed_total",
             "Read index requests that failed because the leader changed.");
         _ = counter("etcd_server_slow_read_indexes_total",

@@ -11,7 +11,7 @@ use super::catalog::{self, Kind};
 /// Labels with their values.
 pub type Labels = Vec<(&'static str, String)>;
 
-/// Families by name.
+/// Metric families, keyed by name.
 #[derive(Default)]
 pub struct Families {
     by_name: BTreeMap<String, MetricFamily>,

@@ -6,7 +6,7 @@ use prometheus::{
     Registry,
 };
 
-/// One metric.
+/// The definition of a metric.
 #[derive(Clone, Copy, Debug)]
 pub struct Metric {
     /// The metric name.

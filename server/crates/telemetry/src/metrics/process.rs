@@ -20,7 +20,7 @@ mod field {
     pub const RESIDENT_PAGES: usize = 21;
 }
 
-/// Adds the metrics that are available.
+/// Adds the process metrics that this platform provides.
 pub(super) fn collect(families: &mut Families) {
     collect_stat(families);
     collect_limits(families);
