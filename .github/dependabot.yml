@@ -10,7 +10,7 @@ updates:
       # Cargo.toml explains why it stays at 1.1.
       - dependency-name: idna_adapter
   - package-ecosystem: gomod
-    directories: [/examples/go, /tests/go, /tests/conformance, /tests/conformance/apiserver, /tests/conformance/apiserver/server]
+    directories: [/examples/go, /tests/go, /tests/conformance, /tests/conformance/apiserver, /tests/conformance/apiserver/server, /tests/bench/cacher, /tests/bench/clientv3]
     schedule: {interval: weekly}
     groups:
       go: {patterns: ["*"]}

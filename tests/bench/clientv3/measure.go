@@ -59,8 +59,15 @@ func anonymousBytes(pid int) float64 {
 	return kibibytes * 1024
 }
 
-func (c *cluster) storeBytes() float64 { return c.fileBytes(c.server.storeDir) }
-func (c *cluster) diskBytes() float64  { return c.fileBytes("") }
+// storeBytes is NaN for the memory engine, which has no store files.
+func (c *cluster) storeBytes() float64 {
+	if strings.Contains(strings.ReplaceAll(c.server.flags, "=", " "), "-engine memory") {
+		return math.NaN()
+	}
+	return c.fileBytes(c.server.storeDir)
+}
+
+func (c *cluster) diskBytes() float64 { return c.fileBytes("") }
 
 // fileBytes is the largest disk usage of a subdirectory among the members. Hard links count once.
 func (c *cluster) fileBytes(subdirectory string) (largest float64) {

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
@@ -35,6 +36,10 @@ var workloads = []workload{
 	{"watch", 100_000, resumeWatches, nil},
 	{"large-values", 1000, largeValues, []string{"--quota-backend-bytes=134217728"}},
 	{"lease-keys", 100_000, leaseKeys, nil},
+	{"auth", 100_000, auth, nil},
+	{"expiry", 3000, expiry, nil},
+	{"hot-key", 20_000, hotKey, nil},
+	{"idle", 3, idle, nil},
 	{"million", 1_000_000, million, nil},
 }
 
@@ -86,6 +91,11 @@ func (c *cluster) read(measure string, repeats int, keys string, want int, optio
 	c.measureCPU(measure, repeats, 1, func(int) {
 		expect(measure, len(must(c.Get(c.ctx, keys, append(options, prefix)...)).Kvs), want)
 	})
+}
+
+// get reads a key that must exist.
+func (c *cluster) get(key string, options ...clientv3.OpOption) {
+	expect(key, len(must(c.Get(c.ctx, key, options...)).Kvs), 1)
 }
 
 // list reads a prefix in pages at one revision, as kube-apiserver does, and returns the number of keys.
@@ -181,6 +191,7 @@ func deleted(c *cluster, keys int) {
 	c.load("/deleted/", keys, 100)
 	c.deleteAll("delete by prefix", "/deleted/", keys)
 	must(c.Put(c.ctx, "/deleted/live", ""))
+	c.read("count, before the compaction", 10, "/deleted/", 0, clientv3.WithCountOnly())
 	c.read("limit 1, before the compaction", 10, "/deleted/", 1, limitOne)
 	c.measureCPU("compaction", 1, 1, func(int) { c.compact() })
 	c.read("limit 1, after the compaction", 100, "/deleted/", 1, limitOne)
@@ -235,6 +246,21 @@ func rewritten(c *cluster, rewrites int) {
 	c.read("list at the old revision", 10, "/leases/", keys, old)
 	c.read("keys only at the old revision", 10, "/leases/", keys, old, clientv3.WithKeysOnly())
 	c.measureCPU("pages of 500 at the old revision", 10, 1, func(int) { expect("keys", c.list("/leases/", 500, revision), keys) })
+	other := c.connect()
+	must(other.Get(c.ctx, "none"))
+	var latencies []float64
+	c.withBackground(0, func() {
+		c.get("/leases/", prefix, old, limitOne)
+		c.list("/leases/", 500, revision)
+	}, func() {
+		for range 200 {
+			time.Sleep(2 * time.Millisecond)
+			start := time.Now()
+			must(other.Get(c.ctx, key("/leases/", 0)))
+			latencies = append(latencies, milliseconds(time.Since(start)))
+		}
+	})
+	c.report(row{"p99 of another client's gets during lists at the old revision", "ms"}, quantile(latencies, 0.99))
 	c.read("list at the current revision", 10, "/leases/", keys)
 	c.measureCPU("compaction", 1, 1, func(int) { c.compact() })
 }
@@ -245,6 +271,7 @@ func mixed(c *cluster, keys int) {
 		must(c.Put(c.ctx, key("/large/", i), randomValue(256<<10)))
 	}
 	c.read("list of 2 KiB values between large ones", 10, "/small/", keys)
+	c.read("keys only of the large values", 10, "/large/", keys, clientv3.WithKeysOnly())
 }
 
 func pods(c *cluster, keys int) {
@@ -255,10 +282,21 @@ func pods(c *cluster, keys int) {
 	pages("pages of 10,000", 10_000)
 	pages("pages of 500", 500)
 	c.read("filter that finds nothing", 2, "/pods/", 0, clientv3.WithMinModRev(revision+1))
+	c.read("newest 10, sorted by revision", 2, "/pods/", min(keys, 10), clientv3.WithLimit(10), clientv3.WithSort(clientv3.SortByModRevision, clientv3.SortDescend))
+	c.read("keys only", 2, "/pods/", keys, clientv3.WithKeysOnly())
+	c.measureCPU("get of a random key, 32 clients", 1+keys/5, 32, func(int) { c.get(key("/pods/", rand.IntN(keys))) })
 	c.measureCPU("HashKV", 2, 1, func(int) { must(c.HashKV(c.ctx, c.members[0].clientURL, 0)) })
 	c.measureCPU("snapshot", 1, 1, func(int) { must(io.Copy(io.Discard, must(c.SnapshotWithVersion(c.ctx)).Snapshot)) })
 	c.parallel(keys/10, 32, func(int) { must(c.Put(c.ctx, key("/pods/", rand.IntN(keys)), randomValue(4096))) })
 	pages("pages of 500, after writes to a tenth of the keys", 500)
+	c.measureCPU("rewrite with compactions, per put", keys, 32, func(i int) {
+		must(c.Put(c.ctx, key("/pods/", i), randomValue(4096)))
+		// The interval is a multiple of the number of clients, so one client does all compactions, in order.
+		if i%(32*300) == 0 {
+			c.compact()
+		}
+	})
+	c.report(row{"store files after the rewrite", "MiB"}, c.storeBytes()/mebibyte)
 	c.watch(c.Client, "/unrelated", clientv3.WithPrevKV())
 	c.deleteAll("delete all, with an unrelated prev_kv watch", "/pods/", keys)
 }
@@ -271,6 +309,9 @@ func resumeWatches(c *cluster, revisions int) {
 		c.parallel(watchers, watchers, func(i int) {
 			receive(c.Watch(c.ctx, key("/quiet/", i), clientv3.WithRev(1+rand.Int64N(int64(revisions)))), 1)
 		})
+	})
+	c.measureCPU("2,000 watches from the start", 1, 1, func(int) {
+		c.parallel(watchers, watchers, func(i int) { receive(c.Watch(c.ctx, key("/quiet/", i), clientv3.WithRev(1)), 1) })
 	})
 	c.measureCPU("one watch from the start", 1, 1, func(int) { receive(c.Watch(c.ctx, "/busy/", prefix, clientv3.WithRev(1)), revisions) })
 }
@@ -288,6 +329,7 @@ func largeValues(c *cluster, puts int) {
 			})
 		})
 	})
+	c.measureCPU("get of 1 MiB", 200, 1, func(i int) { c.get(key("/large/", i%min(puts, 50))) })
 }
 
 func leaseKeys(c *cluster, keys int) {
@@ -297,6 +339,53 @@ func leaseKeys(c *cluster, keys int) {
 		expect("keys", len(must(c.TimeToLive(c.ctx, lease, clientv3.WithAttachedKeys())).Keys), keys)
 	})
 	c.measureCPU("revoke", 1, 1, func(int) { must(c.Revoke(c.ctx, lease)) })
+}
+
+// auth measures requests that check a non-root user's permission for every key of a lease.
+func auth(c *cluster, keys int) {
+	lease := must(c.Grant(c.ctx, 3600)).ID
+	c.load("/leased/", keys, 100, clientv3.WithLease(lease))
+	for _, name := range []string{"root", "user"} {
+		must(c.RoleAdd(c.ctx, name))
+		must(c.UserAdd(c.ctx, name, "password"))
+		must(c.UserGrantRole(c.ctx, name, name))
+	}
+	must(c.RoleGrantPermission(c.ctx, "user", "/leased/", clientv3.GetPrefixRangeEnd("/leased/"), clientv3.PermissionType(clientv3.PermReadWrite)))
+	must(c.AuthEnable(c.ctx))
+	c.measureCPU("login", 5, 1, func(int) { must(c.Authenticate(c.ctx, "user", "password")) })
+	user := must(clientv3.New(clientv3.Config{Endpoints: c.Endpoints(), Logger: c.GetLogger(), Username: "user", Password: "password"}))
+	defer user.Close()
+	c.measureCPU("put with a large lease, as a user", 5, 1, func(i int) { must(user.Put(c.ctx, key("/leased/", i), "", clientv3.WithLease(lease))) })
+	// KeepAliveOnce would also measure a login, because the client authenticates for each new stream.
+	stream := must(clientv3.RetryLeaseClient(user).LeaseKeepAlive(c.ctx))
+	c.measureCPU("keep-alive of a large lease, as a user", 5, 1, func(int) {
+		check(stream.Send(&etcdserverpb.LeaseKeepAliveRequest{ID: int64(lease)}))
+		expect("TTL", int(must(stream.Recv()).TTL), 3600)
+	})
+}
+
+func expiry(c *cluster, leases int) {
+	deletions := c.watch(c.Client, "/expiring/", prefix, clientv3.WithFilterPut())
+	before := c.settle()
+	c.measureWallTime("from the first grant until all keys are gone", func() {
+		c.parallel(leases, 64, func(i int) {
+			must(c.Put(c.ctx, key("/expiring/", i), "", clientv3.WithLease(must(c.Grant(c.ctx, 2)).ID)))
+		})
+		receive(deletions, leases)
+	})
+	c.report(row{"grant, put and expiry", "CPU ms"}, milliseconds(c.settle()-before)/float64(leases))
+}
+
+func hotKey(c *cluster, versions int) {
+	first := c.revision() + 1
+	c.parallel(versions, 256, func(int) { must(c.Put(c.ctx, "/hot", randomValue(256))) })
+	c.measureCPU("get at an old revision", 1000, 1, func(int) { c.get("/hot", clientv3.WithRev(first+rand.Int64N(int64(versions)))) })
+	c.measureCPU("get at the current revision", 1000, 1, func(int) { c.get("/hot") })
+}
+
+func idle(c *cluster, seconds int) {
+	c.measureCPU("one second", seconds, 1, func(int) { time.Sleep(time.Second) })
+	c.report(row{"all files", "MiB"}, c.diskBytes()/mebibyte)
 }
 
 func million(c *cluster, keys int) {
