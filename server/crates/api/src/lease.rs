@@ -69,7 +69,7 @@ pub async fn time_to_live(
     let mut response = keyspace.lease_time_to_live(&request).await?;
     if request.keys {
         // Check permissions on the keys in the response, because the lease's keys may have changed since the read.
-        keyspace.check_leases_read(&[LeaseId(request.id)], &response, &call.credentials).await?;
+        keyspace.check_lease_read(&response, &call.credentials).await?;
     }
     keyspace.complete_header(&mut response.header);
     Ok(response)

@@ -6,9 +6,7 @@ use bytes::Bytes;
 use metastore_proto::LeaseId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::request_op;
-use metastore_proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseTimeToLiveResponse, PutRequest, RequestOp, TxnRequest,
-};
+use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use metastore_proto::internal::command::Request;
 use metastore_store::engine::EngineError;
 use metastore_store::{Applier, ReadError, Reader};
@@ -46,10 +44,10 @@ impl LeaseKeys for Reader {
     }
 }
 
-/// Lets permissions be checked against exactly the keys in the response.
-impl LeaseKeys for LeaseTimeToLiveResponse {
+/// The keys of one lease, which the caller has already read.
+impl LeaseKeys for Vec<Bytes> {
     fn attached_keys(&self, _id: LeaseId) -> Result<Vec<Bytes>, EngineError> {
-        Ok(self.keys.clone())
+        Ok(self.clone())
     }
 }
 

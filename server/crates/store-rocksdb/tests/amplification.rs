@@ -501,6 +501,20 @@ fn try_range_aborts_when_over_budget() {
 }
 
 #[test]
+fn try_lease_keys_aborts_for_a_lease_with_many_keys() {
+    on_both_engines(|engine, mut store| {
+        for (lease, numbers) in [(1, 0..3), (2, 3..3000)] {
+            store.apply([Request::LeaseGrant(LeaseGrantRequest { id: lease, ttl: 100 })]);
+            store.apply(numbers.map(|n| Request::Put(PutRequest { lease, ..put("key", n, b"") })));
+        }
+        let read = |id| engine.measure(|| store.reader.try_lease_keys(LeaseId(id)).unwrap());
+        assert_eq!(read(1).0, Some(store.reader.lease_keys(LeaseId(1)).unwrap()));
+        let (keys, work) = read(2);
+        assert!(keys.is_none() && work.rows < 1000, "{work:?}");
+    });
+}
+
+#[test]
 fn tombstones_that_slow_scans_are_compacted_without_client_writes() {
     const KEYS: usize = 5000;
     let directory = tempfile::tempdir().unwrap();

@@ -32,6 +32,8 @@ use crate::view::{BudgetedView, ScanError, View, count_live};
 
 /// Scanning a key costs at least as much as checking this many entries of the `KeyChanges` log.
 const CHANGES_PER_KEY: usize = 16;
+/// How many bytes of rows [`Reader::try_lease_keys`] reads. That is fewer than 1000 keys.
+const INLINE_LEASE_KEYS_BYTES_MAX: usize = 8 << 10;
 /// The maximum number of attempts for a read that races with compactions, which is rare.
 const ATTEMPTS_MAX: usize = 100;
 /// The number of events whose previous values share a multi-get, rounded up to whole revisions.
@@ -423,6 +425,25 @@ impl Reader {
     pub fn lease_keys(&self, LeaseId(id): LeaseId) -> Result<Vec<Bytes>, EngineError> {
         let rows = self.scan_rows(Table::LeaseKeys, &id.to_be_bytes())?;
         rows.iter().map(|(key, _)| Ok(lease_rows::attached_key(key)?)).collect()
+    }
+
+    /// Like [`Reader::lease_keys`], for a thread that must not block. Returns `None` if the lease has many keys.
+    ///
+    /// # Errors
+    /// [`EngineError`] if the read fails. Its variants say how to recover.
+    pub fn try_lease_keys(&self, LeaseId(id): LeaseId) -> Result<Option<Vec<Bytes>>, EngineError> {
+        let prefix = id.to_be_bytes();
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        self.shared.engine.scan_rows(Table::LeaseKeys, &prefix, &prefix, &mut |row_key, _| {
+            bytes += row_key.len();
+            if bytes > INLINE_LEASE_KEYS_BYTES_MAX {
+                return ControlFlow::Break(());
+            }
+            keys.push(lease_rows::attached_key(row_key));
+            ControlFlow::Continue(())
+        })?;
+        let keys = keys.into_iter().collect::<Result<Vec<_>, _>>()?;
+        Ok((bytes <= INLINE_LEASE_KEYS_BYTES_MAX).then_some(keys))
     }
 
     /// Reads a committed row of an auxiliary table.

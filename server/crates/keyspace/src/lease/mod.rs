@@ -7,7 +7,6 @@ pub use self::manager::LeaseManager;
 
 use std::time::Duration;
 
-use metastore_auth::LeaseKeys;
 use metastore_lease::{LeaseError, Renewal};
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
@@ -133,21 +132,26 @@ impl Keyspace {
         let identity = self.identify(credentials).await?;
         let state = self.auth().state();
         state.check_authenticated(identity.as_ref())?;
-        state.check_lease_write(identity.as_ref(), &*self.reader(), id)?;
-        match state.check_admin(identity.as_ref()) {
-            Ok(()) => Ok(()),
-            Err(_) => Ok(self.check_auth_revision(revision)?),
+        if state.check_admin(identity.as_ref()).is_ok() {
+            return Ok(());
         }
+        let reader = self.reader();
+        if let Some(keys) = reader.try_lease_keys(id)? {
+            state.check_lease_write(identity.as_ref(), &keys, id)?;
+        } else {
+            let check = move || state.check_lease_write(identity.as_ref(), &*reader, id);
+            tokio::task::spawn_blocking(check).await.map_err(|_| EtcdError::Stopped)??;
+        }
+        Ok(self.check_auth_revision(revision)?)
     }
 
-    /// Checks that a client may read all keys that `keys` returns for these leases.
+    /// Checks that a client may read all keys in a response.
     ///
     /// # Errors
-    /// `invalid auth token`, `user name is empty`, `permission denied`, or a storage error. Reject the request.
-    pub async fn check_leases_read(
+    /// `invalid auth token`, `user name is empty`, or `permission denied`. Reject the request.
+    pub async fn check_lease_read(
         &self,
-        ids: &[LeaseId],
-        keys: &impl LeaseKeys,
+        response: &LeaseTimeToLiveResponse,
         credentials: &Credentials,
     ) -> Result<(), RequestError> {
         if !self.auth().is_enabled() {
@@ -156,10 +160,7 @@ impl Keyspace {
         let identity = self.identify(credentials).await?;
         let state = self.auth().state();
         state.check_authenticated(identity.as_ref())?;
-        for id in ids {
-            state.check_lease_read(identity.as_ref(), keys, *id)?;
-        }
-        Ok(())
+        Ok(state.check_lease_read(identity.as_ref(), &response.keys, LeaseId(response.id))?)
     }
 
     /// Checks that the auth revision is still `revision`, if authentication is enabled.
