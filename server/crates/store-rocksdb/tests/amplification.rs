@@ -515,6 +515,24 @@ fn try_lease_keys_aborts_for_a_lease_with_many_keys() {
 }
 
 #[test]
+fn a_read_that_is_overtaken_by_a_deletion_does_not_visit_earlier_deletions() {
+    on_both_engines(|engine, mut store| {
+        store.put_all("lock/", 0..1002, b"");
+        store.delete_prefix("lock/00000");
+        store.put_all("other", 0..1, b"");
+        let request = RangeRequest { revision: store.reader.revision(), ..list("lock/") };
+        let expected = store.reader.range(&request).unwrap().kvs;
+        assert_eq!(expected.len(), 2);
+        for deleted in ["other", "lock/00001001", "lock/00001000"] {
+            store.delete_prefix(deleted);
+            let (response, work) = engine.measure(|| store.reader.range(&request).unwrap());
+            assert_eq!(response.kvs, expected);
+            assert!(work.rows < 10, "{deleted}: {work:?}");
+        }
+    });
+}
+
+#[test]
 fn tombstones_that_slow_scans_are_compacted_without_client_writes() {
     const KEYS: usize = 5000;
     let directory = tempfile::tempdir().unwrap();

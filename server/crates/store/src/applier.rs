@@ -375,6 +375,13 @@ impl Applier {
             self.overlay.set_row(Table::Meta, STATE_ROW, Some(state));
         }
         let batch = self.overlay.take_batch();
+        {
+            // Log the deletions first, so that a scan that misses their rows knows where to look for them.
+            let mut counts = self.shared.counts.write();
+            for events in &self.events {
+                counts.recent_changes.push(events, self.key_changes_bytes_max);
+            }
+        }
         self.shared.last_deletion.store(self.overlay.last_deletion, Ordering::Release);
         if !batch.is_empty() {
             self.shared.engine.write(batch)?;
@@ -457,9 +464,6 @@ impl Applier {
             // Update counts and revision together, so that a range's `kvs` and `count` are from the same revision.
             let mut counts = self.shared.counts.write();
             counts.apply(changes);
-            for events in &self.events {
-                counts.recent_changes.push(events, self.key_changes_bytes_max);
-            }
             counts.revision = revision;
             self.shared.revision.store(revision, Ordering::Release);
         }

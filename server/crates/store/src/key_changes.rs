@@ -1,16 +1,20 @@
 //! A bounded in-memory log of recent creations and deletions.
 //!
 //! A paginated Range needs the key count at a past revision. This log derives that count from the current one,
-//! at a cost that does not depend on overwrites or on the size of values.
+//! at a cost that does not depend on overwrites or on the size of values. It also tells a scan where to look for
+//! keys that were deleted while it ran.
 
-use std::collections::VecDeque;
+use std::collections::vec_deque::{Iter, VecDeque};
 
-use metastore_revision_model::KeyRange;
+use bytes::Bytes;
+use metastore_revision_model::{KeyRange, RangeEnd};
 
 use crate::response::RevisionEvents;
 
 /// The memory per entry, excluding the key bytes. Doubled to allow for the deque's spare capacity.
 const CHANGE_BYTES: usize = 2 * size_of::<KeyChange>();
+/// How many entries [`KeyChanges::deletion_span`] checks at most. A scan calls it for each chunk, under a lock.
+const SPAN_CHANGES_MAX: usize = 1024;
 
 #[derive(Debug)]
 struct KeyChange {
@@ -22,14 +26,21 @@ struct KeyChange {
 #[derive(Debug)]
 pub(crate) struct KeyChanges {
     changes: VecDeque<KeyChange>,
-    /// The log has every creation and deletion after this revision.
+    /// The log has every creation and deletion after this revision, up to `last_revision`.
     complete_after: i64,
+    /// Ahead of the published revision while a batch is being written.
+    last_revision: i64,
     bytes: usize,
 }
 
 impl KeyChanges {
     pub fn new(revision: i64) -> Self {
-        Self { changes: VecDeque::new(), complete_after: revision, bytes: 0 }
+        Self {
+            changes: VecDeque::new(),
+            complete_after: revision,
+            last_revision: revision,
+            bytes: 0,
+        }
     }
 
     /// Appends the next revision, and evicts the oldest changes beyond `bytes_max`.
@@ -39,6 +50,7 @@ impl KeyChanges {
             *self = Self::new(revision);
             return;
         }
+        self.last_revision = revision;
         for event in committed.events.iter().filter(|event| event.created || event.tombstone) {
             self.bytes += CHANGE_BYTES + event.key.len();
             let key = event.key[..].into();
@@ -52,14 +64,42 @@ impl KeyChanges {
         }
     }
 
-    /// The net change in the number of live keys in a range after `revision`. Returns `None` if the log does not
-    /// reach back that far, or has more than `changes_max` changes since then.
-    pub fn net_change(&self, range: &KeyRange, revision: i64, changes_max: usize) -> Option<i64> {
-        let first = self.changes.partition_point(|change| change.revision <= revision);
-        let newer = self.changes.range(first..);
-        (revision >= self.complete_after && newer.len() <= changes_max).then(|| {
-            let in_range = newer.filter(|change| range.contains(&change.key));
-            in_range.map(|change| if change.created { 1 } else { -1 }).sum()
-        })
+    /// The net change in the number of live keys in a range in the revisions `(after, up_to]`. Returns `None` if the
+    /// log does not cover them, or they have more than `changes_max` changes.
+    pub fn net_change(
+        &self,
+        range: &KeyRange,
+        after: i64,
+        up_to: i64,
+        changes_max: usize,
+    ) -> Option<i64> {
+        let changes = self.between(after, up_to, changes_max)?;
+        let in_range = changes.filter(|change| range.contains(&change.key));
+        Some(in_range.map(|change| if change.created { 1 } else { -1 }).sum())
+    }
+
+    /// Narrows a range to a part that contains all its deletions in the revisions `(after, up_to]`. Returns `None`
+    /// only if there are certainly none.
+    pub fn deletion_span(&self, range: KeyRange, after: i64, up_to: i64) -> Option<KeyRange> {
+        let Some(changes) = self.between(after, up_to, SPAN_CHANGES_MAX) else {
+            return Some(range);
+        };
+        let (lowest, highest) = changes
+            .filter(|change| !change.created && range.contains(&change.key))
+            .map(|change| (&change.key[..], &change.key[..]))
+            .reduce(|(lowest, highest), (key, _)| (lowest.min(key), highest.max(key)))?;
+        let end = RangeEnd::Before(Bytes::from([highest, b"\0"].concat()));
+        Some(KeyRange { start: Bytes::copy_from_slice(lowest), end })
+    }
+
+    /// The changes in the revisions `(after, up_to]`, if the log has them all and they are at most `changes_max`.
+    fn between(&self, after: i64, up_to: i64, changes_max: usize) -> Option<Iter<'_, KeyChange>> {
+        if after >= up_to {
+            return Some(self.changes.range(..0));
+        }
+        let first = self.changes.partition_point(|change| change.revision <= after);
+        let end = self.changes.partition_point(|change| change.revision <= up_to);
+        let is_complete = after >= self.complete_after && up_to <= self.last_revision;
+        (is_complete && end - first <= changes_max).then(|| self.changes.range(first..end))
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct KeyCounts {
     blocks: BTreeMap<Bytes, u64>,
     /// The revision whose live keys are counted.
     pub revision: i64,
-    /// The creations and deletions that led to these counts.
+    /// The creations and deletions that led to these counts, and those of the batch that is being written.
     pub recent_changes: KeyChanges,
 }
 

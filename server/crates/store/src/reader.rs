@@ -590,7 +590,9 @@ impl Reader {
             let counts = self.shared.counts.read();
             let sum = counts.sum(range);
             let changes_max = (sum.full_block_keys as usize).saturating_mul(CHANGES_PER_KEY);
-            (sum, counts.revision, counts.recent_changes.net_change(range, revision, changes_max))
+            let change =
+                counts.recent_changes.net_change(range, revision, counts.revision, changes_max);
+            (sum, counts.revision, change)
         };
         let Some(change) = change.filter(|_| sum.full_block_keys > 0) else {
             return count_live(view, range, revision);

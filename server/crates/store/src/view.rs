@@ -35,6 +35,11 @@ pub(crate) trait View {
     /// An upper bound on the revision of any deletion that earlier reads of this view may have observed.
     fn last_deletion(&self) -> i64;
 
+    /// The part of a range in which earlier reads of this view may have observed a deletion after `revision`.
+    fn deletion_span(&self, range: KeyRange, revision: i64) -> Option<KeyRange> {
+        (self.last_deletion() > revision).then_some(range)
+    }
+
     fn latest(&self, key: &[u8], parts: RowParts) -> Result<Option<LatestRow>, EngineError>;
 
     fn scan(
@@ -71,6 +76,14 @@ pub(crate) trait View {
 impl View for Shared {
     fn last_deletion(&self) -> i64 {
         self.last_deletion.load(Ordering::Acquire)
+    }
+
+    fn deletion_span(&self, range: KeyRange, revision: i64) -> Option<KeyRange> {
+        let last_deletion = self.last_deletion();
+        if last_deletion <= revision {
+            return None;
+        }
+        self.counts.read().recent_changes.deletion_span(range, revision, last_deletion)
     }
 
     fn latest(&self, key: &[u8], parts: RowParts) -> Result<Option<LatestRow>, EngineError> {
@@ -127,6 +140,10 @@ impl<'a> BudgetedView<'a> {
 impl View for BudgetedView<'_> {
     fn last_deletion(&self) -> i64 {
         self.shared.last_deletion()
+    }
+
+    fn deletion_span(&self, range: KeyRange, revision: i64) -> Option<KeyRange> {
+        self.shared.deletion_span(range, revision)
     }
 
     fn latest(&self, key: &[u8], parts: RowParts) -> Result<Option<LatestRow>, EngineError> {
@@ -317,7 +334,7 @@ pub(crate) fn scan_live(
             ControlFlow::Break(())
         })?;
         let mut latest = rows.into_iter().map(|(key, row)| (&keys[key], row)).peekable();
-        let mut unsearched = (view.last_deletion() > revision).then_some(covered);
+        let mut unsearched = view.deletion_span(covered, revision);
         loop {
             let mut deleted = Vec::new();
             if let Some(range) = unsearched.take() {

@@ -74,6 +74,11 @@ pub fn check_read_before_publication(engine: SharedEngine) {
             response.kvs.iter().map(|pair| pair.decode().expect("a stored pair").value).collect();
         assert_eq!(values, ["old"], "read at revision {revision}");
     }
+    let around = RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() };
+    assert_eq!(reader.range(&around).expect("the engine works").kvs.len(), 1);
+    let beside = RangeRequest { key: "l".into(), ..around };
+    let response = reader.try_range(&beside).expect("the engine works");
+    assert!(response.is_some(), "a deletion outside the range costs nothing");
     applier.publish(changes).expect("the engine works");
 }
 
