@@ -249,7 +249,7 @@ impl MemberClient {
     pub(crate) async fn cut_over(&self, task: &CutoverTask) -> Result<Duration, CallError> {
         let max_pause = task.max_pause.or(Duration::from_secs(2));
         let message = CutoverRequest {
-            pause_max_milliseconds: u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX).max(1),
+            max_pause_milliseconds: u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX).max(1),
             accept_data_loss: task.accept_data_loss,
             accept_direct_writers: task.accept_direct_writers,
         };

@@ -45,7 +45,7 @@ pub struct MirrorStatusResponse {
 pub struct CutoverRequest {
     /// The cutover is aborted if it pauses writes for longer than this. 0 selects the default of 2000 ms.
     #[prost(uint64, tag = "1")]
-    pub pause_max_milliseconds: u64,
+    pub max_pause_milliseconds: u64,
     /// Cut over even though the source is unreachable. Data that has not been mirrored is lost.
     #[prost(bool, tag = "2")]
     pub accept_data_loss: bool,
@@ -68,7 +68,7 @@ pub struct CutoverResponse {
 pub struct RollbackRequest {
     /// The rollback is aborted if it pauses writes for longer than this. 0 selects the default of 2000 ms.
     #[prost(uint64, tag = "1")]
-    pub pause_max_milliseconds: u64,
+    pub max_pause_milliseconds: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RollbackResponse {

@@ -209,7 +209,7 @@ async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
         let cutover = std::thread::spawn(move || {
             ctl_command()
                 .arg(format!("--endpoints={endpoint}"))
-                .args(["cutover", "--pause-max=1m"])
+                .args(["cutover", "--max-pause=1m"])
                 .output()
                 .unwrap()
         });
@@ -699,7 +699,7 @@ async fn roll_back(cluster: &Cluster, etcd: MemberBuilder) -> Member {
     let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
     let rollback = std::thread::spawn(move || {
         let mut command = ctl_command();
-        command.args([&endpoints, "rollback", "--pause-max=10s"]);
+        command.args([&endpoints, "rollback", "--max-pause=10s"]);
         command.output().unwrap()
     });
     tokio::time::sleep(Duration::from_millis(500)).await;

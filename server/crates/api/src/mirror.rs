@@ -15,7 +15,7 @@ use tonic::Status;
 use crate::admission::Call;
 
 /// The default limit on how long a cutover or rollback may pause writes.
-const DEFAULT_PAUSE_MAX: Duration = Duration::from_secs(2);
+const DEFAULT_MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// Timeout for reading the source cluster's revision. Shorter than the 2 s that clients wait for the mirror status.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -71,7 +71,7 @@ pub async fn status(
 
 pub async fn cutover(call: &Call, request: CutoverRequest) -> Result<CutoverResponse, Status> {
     let options = CutoverOptions {
-        pause_max: pause_max(request.pause_max_milliseconds),
+        max_pause: max_pause(request.max_pause_milliseconds),
         accepts_data_loss: request.accept_data_loss,
         accepts_direct_writers: request.accept_direct_writers,
     };
@@ -85,9 +85,9 @@ pub async fn cutover(call: &Call, request: CutoverRequest) -> Result<CutoverResp
 }
 
 pub async fn rollback(call: &Call, request: RollbackRequest) -> Result<RollbackResponse, Status> {
-    let pause_max = pause_max(request.pause_max_milliseconds);
+    let max_pause = max_pause(request.max_pause_milliseconds);
     let mirror = mirror(call)?;
-    let result = run_detached(async move { mirror.rollback(pause_max).await }).await?;
+    let result = run_detached(async move { mirror.rollback(max_pause).await }).await?;
     Ok(RollbackResponse {
         header: Some(call.keyspace().header()),
         last_revision: result.last_revision,
@@ -99,9 +99,9 @@ fn mirror(call: &Call) -> Result<Arc<Mirror>, Status> {
     call.services().mirror().cloned().ok_or_else(|| Status::failed_precondition(NO_SOURCE))
 }
 
-fn pause_max(milliseconds: u64) -> Duration {
+fn max_pause(milliseconds: u64) -> Duration {
     match milliseconds {
-        0 => DEFAULT_PAUSE_MAX,
+        0 => DEFAULT_MAX_PAUSE,
         milliseconds => Duration::from_millis(milliseconds),
     }
 }

@@ -39,7 +39,7 @@ const FAULT_TOLERANT_VOTERS_MIN: usize = 3;
 #[derive(Clone, Copy, Debug)]
 pub struct CutoverOptions {
     /// The cutover is aborted if it pauses writes for longer than this.
-    pub pause_max: Duration,
+    pub max_pause: Duration,
     /// Proceed even if the source is unreachable. Writes that have not been mirrored are lost.
     pub accepts_data_loss: bool,
     /// Proceed even if some clients still write directly to the source. Their writes will fail after the cutover.
@@ -302,14 +302,14 @@ impl Mirror {
             }
         };
         let begin = CutoverStep { step: Step::Begin as i32, cutover_id, ..CutoverStep::default() };
-        self.switch_authority(begin, options.pause_max, steps).await
+        self.switch_authority(begin, options.max_pause, steps).await
     }
 
-    /// Proposes `begin`, then runs the `steps` that switch authority. Aborts if they fail or exceed `pause_max`.
+    /// Proposes `begin`, then runs the `steps` that switch authority. Aborts if they fail or exceed `max_pause`.
     pub(crate) async fn switch_authority(
         &self,
         begin: CutoverStep,
-        pause_max: Duration,
+        max_pause: Duration,
         steps: impl Future<Output = Result<i64, IngestError>>,
     ) -> Result<CutoverResult, CutoverError> {
         let cutover_id = begin.cutover_id;
@@ -322,10 +322,10 @@ impl Mirror {
                 Err(IngestError::Rejected(self.describe_authority()))
             }
         };
-        let result = match tokio::time::timeout(pause_max, steps).await {
+        let result = match tokio::time::timeout(max_pause, steps).await {
             Ok(Ok(last_revision)) => Ok(last_revision),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("the write pause took longer than {pause_max:?}")),
+            Err(_) => Err(format!("the write pause took longer than {max_pause:?}")),
         };
         let outcome = match result {
             Ok(last_revision) => Ok(last_revision),

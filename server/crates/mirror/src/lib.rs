@@ -44,8 +44,8 @@ const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// ```no_run
 /// # use metastore_mirror::{CutoverError, CutoverOptions, Mirror};
 /// # async fn example(mirror: &Mirror) -> Result<(), CutoverError> {
-/// let pause_max = std::time::Duration::from_secs(2);
-/// let options = CutoverOptions { pause_max, accepts_data_loss: false, accepts_direct_writers: false };
+/// let max_pause = std::time::Duration::from_secs(2);
+/// let options = CutoverOptions { max_pause, accepts_data_loss: false, accepts_direct_writers: false };
 /// println!("cut over after revision {}", mirror.cutover(options).await?.last_revision);
 /// # Ok(()) }
 /// ```

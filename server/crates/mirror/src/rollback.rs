@@ -64,7 +64,7 @@ impl Mirror {
     /// # Errors
     /// After [`CutoverError::OutcomeUnknown`] or [`CutoverError::InProgress`], poll the status. After any other
     /// error, this cluster is still authoritative.
-    pub async fn rollback(&self, pause_max: Duration) -> Result<CutoverResult, CutoverError> {
+    pub async fn rollback(&self, max_pause: Duration) -> Result<CutoverResult, CutoverError> {
         if !self.keyspace.replication().is_leader() {
             return Err(CutoverError::NotLeader);
         }
@@ -90,7 +90,7 @@ impl Mirror {
                 ..CutoverStep::default()
             };
             let steps = replay.finish(cutover_id);
-            let outcome = self.switch_authority(begin, pause_max, steps).await;
+            let outcome = self.switch_authority(begin, max_pause, steps).await;
             if matches!(outcome, Err(CutoverError::OutcomeUnknown(_))) {
                 // Retry the abort, or writes would stay paused until the next leader election.
                 let replication = self.keyspace.replication();

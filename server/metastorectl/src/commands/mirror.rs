@@ -30,7 +30,7 @@ pub(super) const COMMANDS: &[Command] = &[
         &[
             flag("dry-run", Kind::Boolean, "false", "Only list the problems that block a cutover"),
             flag(
-                "pause-max",
+                "max-pause",
                 Kind::Duration,
                 "2s",
                 "Abort if writes are paused for longer than this",
@@ -55,7 +55,7 @@ pub(super) const COMMANDS: &[Command] = &[
         "",
         "Roll back to a new etcd restored from a snapshot of this cluster. Briefly pauses writes",
         &[flag(
-            "pause-max",
+            "max-pause",
             Kind::Duration,
             "2s",
             "Abort if writes are paused for longer than this",
@@ -143,7 +143,7 @@ async fn cutover(context: Context) -> Result<(), Failure> {
         return context.printer.plain("ready to cut over", &response, json);
     }
     let request = CutoverRequest {
-        pause_max_milliseconds: pause_max_milliseconds(&context),
+        max_pause_milliseconds: max_pause_milliseconds(&context),
         accept_data_loss: context.arguments.boolean("accept-data-loss"),
         accept_direct_writers,
     };
@@ -179,7 +179,7 @@ async fn rollback(context: Context) -> Result<(), Failure> {
         )
         .await?;
     }
-    let request = RollbackRequest { pause_max_milliseconds: pause_max_milliseconds(&context) };
+    let request = RollbackRequest { max_pause_milliseconds: max_pause_milliseconds(&context) };
     let response = client.mirror().rollback(request).await?.into_inner();
     let pause = format_pause(response.pause_microseconds);
     let json = json::response(response.header.as_ref())
@@ -219,9 +219,9 @@ async fn wait_for_rollback_target(name: &str, member: &Client) -> Result<(), Fai
     }
 }
 
-fn pause_max_milliseconds(context: &Context) -> u64 {
-    let pause_max = context.arguments.duration("pause-max").as_millis();
-    u64::try_from(pause_max).unwrap_or(u64::MAX).max(1)
+fn max_pause_milliseconds(context: &Context) -> u64 {
+    let max_pause = context.arguments.duration("max-pause").as_millis();
+    u64::try_from(max_pause).unwrap_or(u64::MAX).max(1)
 }
 
 fn format_pause(microseconds: u64) -> String {

@@ -414,7 +414,7 @@ async fn a_rollback_waits_for_a_slow_etcd() {
         member.add_flag(&format!("--mirror-endpoints={endpoint}"));
         member.terminate().await;
         member.restart().await;
-        let rollback = metastorectl(&cluster, &["rollback", "--pause-max=10s"]);
+        let rollback = metastorectl(&cluster, &["rollback", "--max-pause=10s"]);
         assert!(rollback.status.success(), "{rollback:?}");
     })
     .await;

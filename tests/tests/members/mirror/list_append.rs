@@ -40,7 +40,7 @@ async fn migrate_and_roll_back() {
 
     // A killed member has not reported its last forwarded writes, so the mirror attributes them to clients that write
     // directly to etcd.
-    let cutover = ["cutover", "--accept-direct-writers", "--pause-max=30s"];
+    let cutover = ["cutover", "--accept-direct-writers", "--max-pause=30s"];
     workload
         .at_full_load(switch_with_leader_kill(&mut cluster, &cutover, "has already cut over"))
         .await;
@@ -57,7 +57,7 @@ async fn migrate_and_roll_back() {
     }
     switch_with_leader_kill(
         &mut cluster,
-        &["rollback", "--pause-max=30s"],
+        &["rollback", "--max-pause=30s"],
         "is mirroring another one",
     )
     .await;
