@@ -48,7 +48,7 @@ pub struct Corruption {
     /// The error that revealed the corruption.
     pub reason: String,
     /// Whether a repair is scheduled for the next start. If not, the member starts and serves the readable data.
-    pub(crate) is_due: bool,
+    pub(crate) is_repair_scheduled: bool,
     /// The previous process's in-memory log state, which is accurate even if the files are corrupt.
     #[serde(default)]
     pub(crate) log: Option<LogSummary>,
@@ -100,7 +100,6 @@ pub(crate) struct HealthRecord {
     /// The other voters' peer URLs, copied here because a repair needs them when the store is unreadable.
     pub peer_urls: Vec<String>,
     /// Whether the member was last started with `--wal-dir`.
-    #[serde(rename = "is_log_elsewhere")]
     pub has_dedicated_wal_dir: bool,
     pub corruption: Option<Corruption>,
     pub repair: Option<Repair>,
@@ -147,7 +146,7 @@ impl HealthRecord {
     /// Postpones the repair, so that the next start serves what it can read. A hash mismatch is never postponed.
     pub(crate) fn postpone(&mut self) {
         if let Some(corruption) = &mut self.corruption {
-            corruption.is_due = corruption.part == CorruptionKind::Hash;
+            corruption.is_repair_scheduled = corruption.part == CorruptionKind::Hash;
             // The next start will write to the log, making this summary stale.
             corruption.log = None;
         }
@@ -212,10 +211,14 @@ impl Health {
             let known = record.corruption.as_ref();
             is_new = known.is_none_or(|known| known.part < part);
             if is_new {
-                let is_due =
-                    part == CorruptionKind::Hash || known.is_some_and(|known| known.is_due);
-                record.corruption =
-                    Some(Corruption { part, reason: reason.to_owned(), is_due, log: None });
+                let is_repair_scheduled = part == CorruptionKind::Hash
+                    || known.is_some_and(|known| known.is_repair_scheduled);
+                record.corruption = Some(Corruption {
+                    part,
+                    reason: reason.to_owned(),
+                    is_repair_scheduled,
+                    log: None,
+                });
                 record.totals.detections += 1;
             }
         });
@@ -256,7 +259,7 @@ impl Health {
     pub fn schedule_repair(&self) -> bool {
         let scheduled = self.update(|record| {
             if let Some(corruption) = &mut record.corruption {
-                corruption.is_due = true;
+                corruption.is_repair_scheduled = true;
             }
         });
         if let Err(error) = &scheduled {
@@ -268,7 +271,8 @@ impl Health {
     /// Saves the vote and last log position before a repair, so that recovery needs no confirmation from a quorum.
     pub fn save_log_summary(&self, state: LogState) {
         self.update_best_effort(|record| {
-            if let Some(corruption) = record.corruption.as_mut().filter(|recorded| recorded.is_due)
+            if let Some(corruption) =
+                record.corruption.as_mut().filter(|recorded| recorded.is_repair_scheduled)
             {
                 corruption.log = Some(state.into());
             }
@@ -282,7 +286,8 @@ impl Health {
         let record = self.record();
         let corruption = record.corruption.as_ref()?;
         let is_possible = !record.peer_urls.is_empty() && !record.is_rate_limited();
-        if !corruption.is_due || corruption.part == CorruptionKind::Log || !is_possible {
+        if !corruption.is_repair_scheduled || corruption.part == CorruptionKind::Log || !is_possible
+        {
             return None;
         }
         self.update_best_effort(HealthRecord::postpone);
@@ -310,8 +315,9 @@ impl Health {
     pub fn record_clean_scrub(&self, known: Option<&Corruption>) {
         self.update_best_effort(|record| {
             record.totals.scrubbed_at = now();
-            let is_transient =
-                |recorded: &mut Corruption| Some(&*recorded) == known && !recorded.is_due;
+            let is_transient = |recorded: &mut Corruption| {
+                Some(&*recorded) == known && !recorded.is_repair_scheduled
+            };
             if let Some(cleared) = record.corruption.take_if(is_transient) {
                 tracing::warn!(reason = cleared.reason, "a scrub found the storage intact again");
             }

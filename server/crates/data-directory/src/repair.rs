@@ -122,7 +122,7 @@ impl Storage<'_> {
             }
             Err(error) => return Err(error.into()),
         };
-        if record.corruption.is_some_and(|corruption| corruption.is_due) {
+        if record.corruption.is_some_and(|corruption| corruption.is_repair_scheduled) {
             return self.begin_repair(Some(log));
         }
         if log.has_lost_tail() && health.recovery() != Some(Recovery::Unconfirmed) {
@@ -168,7 +168,7 @@ impl Storage<'_> {
     fn begin_repair(&self, log: Option<RaftLog>) -> Result<RaftLog, RepairError> {
         let health = self.engines.health();
         let record = health.record();
-        let Corruption { part, reason, is_due, log: saved_summary } =
+        let Corruption { part, reason, is_repair_scheduled, log: saved_summary } =
             record.corruption.expect("the caller has found or recorded corruption");
         let intact = log.filter(|log| !log.has_lost_tail());
         if record.peer_urls.is_empty() {
@@ -177,7 +177,7 @@ impl Storage<'_> {
         self.check_repairable(&reason, true)?;
         // Unless a store repair is scheduled, repair only the log: the store must not be quarantined until a leader
         // with intact storage is known.
-        let part = if is_due { part } else { CorruptionKind::Log };
+        let part = if is_repair_scheduled { part } else { CorruptionKind::Log };
         let state = intact.map(|log| {
             log.close();
             LogSummary::from(log.state())
