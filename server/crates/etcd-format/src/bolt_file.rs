@@ -116,7 +116,7 @@ impl BoltFile {
     /// Like [`Self::open`], for an open file. `path` is only used in error messages.
     ///
     /// # Errors
-    /// The same as for [`Self::open`].
+    /// [`FileError::WrongFormat`] or [`FileError::Damaged`]: reject the file. [`FileError::Io`] if it cannot be read.
     pub fn from_file(file: File, path: &Path) -> Result<Self, FileError> {
         let io = |source| FileError::Io { verb: "read", path: path.to_owned(), source };
         let file_bytes = file.metadata().map_err(io)?.len();

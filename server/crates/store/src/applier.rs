@@ -242,7 +242,7 @@ impl Applier {
     /// only serve the response. The result lacks ranges and `prev_kvs`, so it must not be sent to a client.
     ///
     /// # Errors
-    /// See [`execute`](Self::execute).
+    /// [`EngineError`] if the engine fails. The member must stop, since the command may be partially applied.
     pub fn execute_without_response(
         &mut self,
         command: &Command,
