@@ -343,6 +343,22 @@ impl Reader {
         Ok(stored.and_then(|(tombstone, record)| (!tombstone).then_some(record.key_value)))
     }
 
+    /// Like [`Self::previous_key_value`], for several revisions in one multi-get.
+    ///
+    /// # Errors
+    /// [`EngineError`] if the read fails. See its variants for how to recover.
+    pub fn previous_key_values(
+        &self,
+        previous: &[Revision],
+    ) -> Result<Vec<Option<EncodedKeyValue>>, EngineError> {
+        let records = self.shared.engine.multi_get_revisions(previous)?.into_iter();
+        Ok(records
+            .map(|stored| {
+                stored.and_then(|(tombstone, record)| (!tombstone).then_some(record.key_value))
+            })
+            .collect())
+    }
+
     /// Sets whether the apply thread preloads previous pairs for watchers. Takes effect with the next command.
     pub fn set_preload_prev_kv(&self, enabled: bool) {
         self.shared.preload_prev_kv.store(enabled, Ordering::Relaxed);

@@ -12,6 +12,7 @@ use crate::core::{Core, EventEncoder, RESPONSE_REVISIONS_MAX, Watcher, WatcherSt
 use crate::event::{RevisionEvents, memory_bytes};
 use crate::history::{History, HistoryError};
 use crate::index::RangeIndex;
+use crate::previous::must_load_previous;
 use crate::selector::Selector;
 
 /// Up to this many revisions from the ring buffer are processed without releasing the hub's lock. Otherwise, new
@@ -90,7 +91,7 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
     loop {
         let is_short = matches!(&plan.source,
             ChangeSource::Ring { revisions, .. } if revisions.len() <= LOCKED_REVISIONS_MAX);
-        let read = if is_short {
+        let read = if is_short && !plan.reads_store() {
             plan.read_batch()
         } else {
             MutexGuard::unlocked(&mut core, || plan.read_batch())
@@ -193,6 +194,17 @@ impl CatchUpPlan {
         let horizon = self.next + RESPONSE_REVISIONS_MAX as i64;
         let is_waiting = |group: &PlanGroup| group.next.is_none() && group.from <= horizon;
         self.next <= self.to && !self.full && self.groups.iter().any(is_waiting)
+    }
+
+    /// Whether the next batch needs the store, for its events or for their previous values.
+    fn reads_store(&self) -> bool {
+        let ChangeSource::Ring { revisions, .. } = &self.source else {
+            return true;
+        };
+        let mut events = revisions.iter().flat_map(|revision| &revision.events);
+        events.any(|event| {
+            must_load_previous(event, &self.index, |group| &self.groups[group].selector)
+        })
     }
 
     /// Reads the next batch and adds its events to the matching groups.

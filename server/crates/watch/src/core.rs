@@ -1,7 +1,7 @@
 //! The state of all watchers, groups and streams. Everything here runs under the hub's lock.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, HashSet};
+use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::WatchCreateRequest;
 use metastore_store::EngineError;
+use parking_lot::MutexGuard;
 use slotmap::SlotMap;
 
 use crate::catch_up_queue::{CatchUpQueue, WatcherKey};
@@ -20,6 +21,7 @@ use crate::inbox::Inbox;
 use crate::index::RangeIndex;
 use crate::options::HubOptions;
 use crate::output::WatchOutput;
+use crate::previous::{load_previous, must_load_previous};
 use crate::ring::RevisionRing;
 use crate::selector::Selector;
 use crate::stream_queue::StreamQueue;
@@ -414,35 +416,74 @@ impl Core {
     // Delivery of new changes.
 
     /// Delivers up to one response's worth of changes from the inbox to the synced watchers. Returns false if there
-    /// were none.
-    pub(crate) fn dispatch(&mut self) -> Result<bool, EngineError> {
-        let bytes_max = self.options.chunk_bytes_max();
-        let taken = self.inbox.take(self.dispatched_revision, bytes_max, RESPONSE_REVISIONS_MAX);
+    /// were none. Releases the lock while it reads from the store, so only one thread may call this.
+    pub(crate) fn dispatch(core: &mut MutexGuard<'_, Self>) -> Result<bool, EngineError> {
+        let bytes_max = core.options.chunk_bytes_max();
+        let taken = core.inbox.take(core.dispatched_revision, bytes_max, RESPONSE_REVISIONS_MAX);
         let made_progress = !taken.revisions.is_empty() || taken.resume_at.is_some();
-        let mut first = self.dispatched_revision + 1;
-        // The store omits the events of a large deletion if no watcher covers its range. A watcher that was created
-        // after that check must read those events from the history.
-        for omitted in taken.revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
-            self.unsync_where(|selector| selector.range.overlaps(omitted));
-        }
+        let mut pending = VecDeque::from(taken.revisions);
+        let mut first = core.dispatched_revision + 1;
         let mut bytes = 0;
-        for revision in taken.revisions {
-            bytes += self.collect(&revision)?;
+        core.unsync_omitted(&pending);
+        while let Some(mut revision) = pending.pop_front() {
+            let number = revision.revision;
+            let missing = core.missing_previous(&mut revision);
+            if !missing.is_empty() {
+                // Finish the earlier revisions, so that other threads see a consistent state.
+                core.deliver(first);
+                core.dispatched_revision = number - 1;
+                (first, bytes) = (number, 0);
+                let history = Arc::clone(&core.history);
+                let loaded =
+                    MutexGuard::unlocked(core, || load_previous(history.as_ref(), missing));
+                if core.dispatched_revision >= number {
+                    // A snapshot or a new first watcher made the hub skip everything that was taken. An error may
+                    // come from the replaced history, so it is discarded too.
+                    core.send_requested_progress();
+                    return Ok(true);
+                }
+                loaded?;
+                // Check again, for the watchers that became synced in the meantime.
+                pending.push_front(revision);
+                core.unsync_omitted(&pending);
+                continue;
+            }
+            bytes += core.collect(&revision)?;
+            core.ring.push(Arc::new(revision));
             // The inbox did not count the previous values that were loaded just now.
             if bytes > bytes_max {
-                self.deliver(first);
-                first = revision.revision + 1;
-                bytes = 0;
+                core.deliver(first);
+                (first, bytes) = (number + 1, 0);
             }
-            self.ring.push(Arc::new(revision));
         }
-        self.deliver(first);
-        self.dispatched_revision = taken.covered_revision;
+        core.deliver(first);
+        core.dispatched_revision = taken.covered_revision;
         if let Some(resume_at) = taken.resume_at {
-            self.unsync_all(resume_at);
+            core.unsync_all(resume_at);
         }
-        self.send_requested_progress();
+        core.send_requested_progress();
         Ok(made_progress)
+    }
+
+    /// The store omits the events of a large deletion if no watcher covers its range. A watcher that was created after
+    /// that check must read those events from the history.
+    fn unsync_omitted(&mut self, revisions: &VecDeque<RevisionEvents>) {
+        for omitted in revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
+            self.unsync_where(|selector| selector.range.overlaps(omitted));
+        }
+    }
+
+    /// The events whose previous value must be loaded for a synced watcher.
+    fn missing_previous<'a>(&self, revision: &'a mut RevisionEvents) -> Vec<&'a mut StoredEvent> {
+        if self.prev_kv_watchers == 0 {
+            return Vec::new();
+        }
+        let events = revision.events.iter_mut();
+        events
+            .filter(|event| {
+                must_load_previous(event, &self.index, |key| &self.groups[key].selector)
+            })
+            .collect()
     }
 
     /// Adds a revision's events to the builders of the matching groups. Returns their encoded size, counting each

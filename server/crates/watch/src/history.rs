@@ -45,6 +45,15 @@ pub trait History: Send + Sync + 'static {
         previous: Revision,
     ) -> Result<Option<EncodedKeyValue>, EngineError>;
 
+    /// Like [`Self::previous_key_value`], for several revisions in one multi-get.
+    ///
+    /// # Errors
+    /// [`EngineError`] if the engine fails. The member must stop.
+    fn previous_key_values(
+        &self,
+        previous: &[Revision],
+    ) -> Result<Vec<Option<EncodedKeyValue>>, EngineError>;
+
     /// Sets whether future events should carry their previous key-value pair.
     fn set_preload_prev_kv(&self, enabled: bool);
 }
@@ -78,6 +87,13 @@ impl History for Reader {
         previous: Revision,
     ) -> Result<Option<EncodedKeyValue>, EngineError> {
         self.previous_key_value(previous)
+    }
+
+    fn previous_key_values(
+        &self,
+        previous: &[Revision],
+    ) -> Result<Vec<Option<EncodedKeyValue>>, EngineError> {
+        self.previous_key_values(previous)
     }
 
     fn set_preload_prev_kv(&self, enabled: bool) {

@@ -121,6 +121,7 @@ impl Hub {
     }
 
     /// One step of [`run`](Self::run), for simulations. Returns false if there was nothing to deliver.
+    /// Calls must not overlap.
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
@@ -159,7 +160,7 @@ impl Hub {
         self.shared.inbox.close();
         self.shared.catch_up.lock().closed = true;
         self.shared.catch_up_wake.notify_all();
-        self.shared.with_core(Core::close);
+        self.shared.with_core(|core| core.close());
     }
 
     /// Switches to the history of an installed snapshot, from which watchers then catch up. The revision must not

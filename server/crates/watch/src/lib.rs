@@ -28,6 +28,7 @@ mod inbox;
 mod index;
 mod options;
 mod output;
+mod previous;
 mod ring;
 mod selector;
 mod shared;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::core::{Core, StreamId};
 use crate::inbox::Inbox;
@@ -23,7 +23,7 @@ pub(crate) struct CatchUpSignal {
 
 impl Shared {
     /// Runs `action` under the hub's lock, and then wakes the threads that have new work.
-    pub(crate) fn with_core<R>(&self, action: impl FnOnce(&mut Core) -> R) -> R {
+    pub(crate) fn with_core<R>(&self, action: impl FnOnce(&mut MutexGuard<'_, Core>) -> R) -> R {
         let mut core = self.core.lock();
         let result = action(&mut core);
         let wakers = std::mem::take(&mut core.wakers);

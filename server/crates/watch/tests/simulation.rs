@@ -54,9 +54,24 @@ type Interruption = Box<dyn FnOnce(&Hub) + Send>;
 struct Interruptions {
     hub: Arc<OnceLock<Hub>>,
     list: Arc<Mutex<Vec<Interruption>>>,
+    /// Injected into the next read of previous values instead.
+    during_load: Arc<Mutex<Option<Interruption>>>,
 }
 
 impl Interruptions {
+    fn run_during_load(&self) {
+        let Some(interruption) = self.during_load.lock().unwrap().take() else {
+            return;
+        };
+        let hub = self.hub.get().unwrap().clone();
+        let (sender, done) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            interruption(&hub);
+            sender.send(()).unwrap();
+        });
+        done.recv_timeout(Duration::from_secs(60)).expect("the hub's lock is released");
+    }
+
     fn run_some(&self, all: bool) {
         let mut list = std::mem::take(&mut *self.list.lock().unwrap());
         let later = if all { Vec::new() } else { list.split_off(list.len() / 2) };
@@ -99,7 +114,16 @@ impl History for InterruptedReader {
         &self,
         previous: Revision,
     ) -> Result<Option<EncodedKeyValue>, EngineError> {
+        self.interruptions.run_during_load();
         self.reader.previous_key_value(previous)
+    }
+
+    fn previous_key_values(
+        &self,
+        previous: &[Revision],
+    ) -> Result<Vec<Option<EncodedKeyValue>>, EngineError> {
+        self.interruptions.run_during_load();
+        self.reader.previous_key_values(previous)
     }
 
     fn set_preload_prev_kv(&self, enabled: bool) {
@@ -573,5 +597,43 @@ fn watches_keep_their_guarantees() {
             simulation.step();
         }
         simulation.finish();
+    }
+}
+
+#[test]
+fn previous_values_are_loaded_without_the_lock() {
+    for (is_live, installs_snapshot) in [(true, false), (true, true), (false, false)] {
+        let interruptions = Interruptions::default();
+        let mut store = Fixture::with_history(HubOptions::default(), |reader| InterruptedReader {
+            reader,
+            interruptions: interruptions.clone(),
+        });
+        let _ = interruptions.hub.set(store.hub.clone());
+        let (mut early, mut late) = (store.client(), store.client());
+        store.apply(txn(&[("a", Some("1")), ("b", Some("2"))]));
+        // Without any watcher, the hub would drop the events.
+        early.create(&watch("other"));
+        store.commit([txn(&[("a", None), ("b", None)])]);
+        for event in &mut store.unpublished[0].events {
+            event.previous_key_value = None;
+        }
+        store.publish();
+        if !is_live {
+            store.run_until_idle();
+        }
+        let request =
+            |key: &str| WatchCreateRequest { prev_kv: true, start_revision: 3, ..watch(key) };
+        early.create(&request("a"));
+        let (control, reader) = (late.stream.control(), store.reader.clone());
+        let interruption: Interruption = Box::new(move |hub| {
+            control.create(&request("b"));
+            if installs_snapshot {
+                hub.replace_reader(reader);
+            }
+        });
+        *interruptions.during_load.lock().unwrap() = Some(interruption);
+        store.run_until_idle();
+        assert_eq!(early.all(), ["1 @3: DELETE a (3) prev 1"]);
+        assert_eq!(late.all(), ["0 @3: created", "0 @3: DELETE b (3) prev 2"]);
     }
 }
