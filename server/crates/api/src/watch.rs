@@ -1,6 +1,7 @@
 //! The Watch service. Each stream is a response body polled by the connection, with no task or channel of its own.
 //! Queued responses are coalesced into one HTTP/2 frame.
 
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -58,6 +59,7 @@ pub async fn serve(
             Ok(stream) => Some(Reservations {
                 _stream: stream,
                 watches: limits.reservation(client, Resource::Watches),
+                compacted: HashSet::new(),
             }),
             Err(error) => return call::failure(error.into()),
         },
@@ -123,6 +125,8 @@ struct WatchBody {
 /// What a watch stream has reserved against its client's limits on streams and watches.
 struct Reservations {
     watches: Reservation,
+    /// The ids of watches cancelled by compaction. If the client cancels one too, it gets a second `canceled` response.
+    compacted: HashSet<i64>,
     _stream: Reservation,
 }
 
@@ -133,7 +137,14 @@ impl Reservations {
         let never_reserved = output.created
             && (output.cancel_reason == TOO_MANY_WATCHES
                 || output.cancel_reason == EtcdError::Compacted.text());
-        if output.canceled && !never_reserved {
+        if !output.canceled || never_reserved {
+            return;
+        }
+        let already_released = !output.created && self.compacted.remove(&output.watch_id);
+        if output.compact_revision != 0 {
+            self.compacted.insert(output.watch_id);
+        }
+        if !already_released {
             self.watches.shrink(1);
         }
     }

@@ -241,3 +241,22 @@ async fn large_lists_are_queued_and_complete() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compacted_watch_is_released_only_once() {
+    with_test_timeout(async {
+        let member =
+            MemberBuilder::new(Binary::MetaStore).flag("--client-max-watches=1").start().await;
+        let client = member.client();
+        client.put("a", "1").await.unwrap();
+        let compaction = pb::CompactionRequest { revision: 2, physical: true };
+        client.kv.clone().compact(compaction).await.unwrap();
+        let mut stream = WatchStream::open(&client).await.unwrap();
+        let compacted = stream.create(1).await.unwrap();
+        assert_eq!(stream.responses.next().await.unwrap().unwrap().compact_revision, 2);
+        stream.create(0).await.unwrap();
+        stream.cancel(compacted).await;
+        assert_eq!(stream.create(0).await, Err(REJECTED.to_owned()));
+    })
+    .await;
+}
