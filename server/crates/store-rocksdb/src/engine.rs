@@ -65,9 +65,10 @@ pub struct RocksDbEngine {
     cache: Cache,
     write_options: WriteOptions,
     inline_bytes: usize,
-    /// Bytes written since the last explicit flush. Memtables allocate whole arena blocks, so their size overstates a
-    /// small store.
+    /// Total bytes written. Memtables allocate whole arena blocks, so their size overstates a small store.
     written_bytes: AtomicU64,
+    /// How many of `written_bytes` have been flushed explicitly.
+    flushed_bytes: AtomicU64,
     on_corruption: Box<dyn Fn(&EngineError) + Send + Sync>,
 }
 
@@ -125,6 +126,7 @@ impl RocksDbEngine {
             write_options: write_options(),
             inline_bytes: options.inline_bytes,
             written_bytes: AtomicU64::new(0),
+            flushed_bytes: AtomicU64::new(0),
             on_corruption: Box::new(|_| {}),
         };
         if open::needs_migration(&engine.db, directory)? {
@@ -583,7 +585,7 @@ impl Engine for RocksDbEngine {
         let families: Vec<_> = self.families().collect();
         let written = self.written_bytes.load(Ordering::Relaxed);
         self.db.flush_cfs_opt(&families, &wait).map_err(self.map_error("flushing"))?;
-        self.written_bytes.fetch_sub(written, Ordering::Relaxed);
+        self.flushed_bytes.fetch_max(written, Ordering::Relaxed);
         Ok(())
     }
 
@@ -652,10 +654,11 @@ impl Engine for RocksDbEngine {
         let files = self.sum_property(properties::TOTAL_SST_FILES_SIZE)?;
         let memtables = self.sum_property(properties::CUR_SIZE_ALL_MEM_TABLES)?;
         let written = self.written_bytes.load(Ordering::Relaxed);
+        let unflushed = written.saturating_sub(self.flushed_bytes.load(Ordering::Relaxed));
         let history = |name| self.family_property(self.family(REVISIONS), name);
         let live = properties::ESTIMATE_LIVE_DATA_SIZE;
         Ok(EngineSize {
-            physical_bytes: files + memtables.min(written),
+            physical_bytes: files + memtables.min(unflushed),
             history_bytes: history(properties::LIVE_SST_FILES_SIZE)?,
             index_bytes: self.sum_property(live)?.saturating_sub(history(live)?),
         })
