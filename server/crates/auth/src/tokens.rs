@@ -13,7 +13,6 @@ const DEFAULT_TTL: Duration = Duration::from_secs(300);
 /// One member's simple tokens. Every member learns of tokens from the Raft log, but tracks expiry locally.
 ///
 /// `now` is monotonic time since any fixed point.
-#[derive(Debug)]
 pub struct SimpleTokens {
     ttl: Duration,
     tokens: RwLock<HashMap<Box<str>, Token>>,
@@ -25,9 +24,10 @@ struct Token {
     expires_at_ms: AtomicU64,
 }
 
-impl std::fmt::Debug for Token {
+/// Omits the tokens, which are secrets.
+impl std::fmt::Debug for SimpleTokens {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("Token")
+        formatter.debug_struct("SimpleTokens").field("ttl", &self.ttl).finish_non_exhaustive()
     }
 }
 
@@ -100,6 +100,13 @@ mod tests {
 
     fn at(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn debug_output_omits_tokens() {
+        let tokens = SimpleTokens::new(at(10));
+        tokens.assign("secret.1", "alice", at(0));
+        assert!(!format!("{tokens:?}").contains("secret"));
     }
 
     #[test]
