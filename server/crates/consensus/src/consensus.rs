@@ -390,7 +390,7 @@ impl Consensus {
             Precondition::LastMembershipLogId { last_membership_log_id: *before.log_id() };
         inner.has_changed_membership.store(true, Ordering::SeqCst);
         let changed = inner.raft.append_membership(after, payload, [unchanged]);
-        match tokio::time::timeout(inner.options.change_timeout, changed).await {
+        match tokio::time::timeout(inner.options.effective_change_timeout(), changed).await {
             Ok(result) => self.change_result(result),
             Err(_) => Err(ChangeError::TimedOut),
         }

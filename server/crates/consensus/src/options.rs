@@ -49,8 +49,9 @@ pub struct ConsensusOptions {
     /// Backpressure limit; default 64 MiB. It applies separately to pending proposals, to the local disk queue, and to
     /// each follower's unacknowledged entries.
     pub in_flight_bytes_max: usize,
-    /// How long a membership change may take before its outcome is reported as unknown; default 7 s.
-    pub change_timeout: Duration,
+    /// How long a membership change may take before its outcome is reported as unknown. The default, `None`, is 5 s
+    /// plus two election timeouts.
+    pub change_timeout: Option<Duration>,
     /// How long a snapshot transfer may stall before it is aborted; default 30 s. Its total time is unlimited.
     pub snapshot_progress_timeout: Duration,
     /// Durable record of corruption and data loss. The default, `None`, keeps it in memory only.
@@ -63,22 +64,25 @@ pub struct ConsensusOptions {
 impl ConsensusOptions {
     /// Returns the default options for a member.
     pub fn new(cluster_id: u64, member_id: MemberId) -> Self {
-        let election_timeout = Duration::from_secs(1);
         Self {
             cluster_id,
             member_id,
             heartbeat_interval: Duration::from_millis(100),
-            election_timeout,
+            election_timeout: Duration::from_secs(1),
             pre_vote: true,
             snapshot_entries: SNAPSHOT_ENTRIES_DEFAULT,
             snapshot_log_bytes: 0,
             snapshot_catchup_entries: SNAPSHOT_CATCHUP_ENTRIES_DEFAULT,
             log_bytes_max: LOG_BYTES_MAX_DEFAULT,
             in_flight_bytes_max: IN_FLIGHT_BYTES_MAX_DEFAULT,
-            change_timeout: Duration::from_secs(5) + 2 * election_timeout,
+            change_timeout: None,
             snapshot_progress_timeout: SNAPSHOT_PROGRESS_TIMEOUT_DEFAULT,
             health: None,
             random_seed: None,
         }
+    }
+
+    pub(crate) fn effective_change_timeout(&self) -> Duration {
+        self.change_timeout.unwrap_or(Duration::from_secs(5) + 2 * self.election_timeout)
     }
 }

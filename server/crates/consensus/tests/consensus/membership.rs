@@ -69,7 +69,8 @@ async fn invalid_changes_are_rejected_with_a_reason() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_without_a_quorum_times_out() {
-    let options = ConsensusOptions { change_timeout: Duration::from_millis(500), ..test_options() };
+    let options =
+        ConsensusOptions { change_timeout: Some(Duration::from_millis(500)), ..test_options() };
     let cluster = Cluster::with_voters(1, options).await;
     // Member 9 is not running, so the new quorum of two is unreachable.
     cluster.change(1, MembershipChange::AddLearner(MemberId(9))).await.unwrap();
