@@ -84,7 +84,14 @@ fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
         Arguments::parse(&arguments[1..], &flags.iter().collect::<Vec<_>>()).map_err(bad_request)
     };
     let request = match arguments[0].as_bytes() {
-        b"put" => Request::RequestPut(put_request(&parse(PUT_FLAGS)?)?),
+        b"put" => {
+            let put = parse(PUT_FLAGS)?;
+            // `put_request` would read a missing value from stdin, which `read_txn` has locked.
+            if put.positional.len() < 2 && !put.boolean("ignore-value") {
+                return Err(Failure::bad_args(format!("put needs a key and a value: {line}")));
+            }
+            Request::RequestPut(put_request(&put)?)
+        }
         b"get" => Request::RequestRange(get_request(&parse(GET_FLAGS)?)?),
         b"del" => Request::RequestDeleteRange(del_request(&parse(DEL_FLAGS)?)?),
         _ => return Err(invalid(format!("invalid txn request: {line}"))),
@@ -140,6 +147,13 @@ fn parse_compare(bytes: &[u8]) -> Result<pb::Compare, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_put_needs_a_value() {
+        assert!(parse_operation(b"put key").is_err());
+        assert!(parse_operation(b"put key value").is_ok());
+        assert!(parse_operation(b"put key --ignore-value").is_ok());
+    }
 
     #[test]
     fn comparisons_use_etcdctl_syntax() {
