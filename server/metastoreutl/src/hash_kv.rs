@@ -21,10 +21,15 @@ pub(super) struct KvHash {
 }
 
 /// Prints the hash of a file or a data directory.
-pub(super) fn run(path: &Path, revision: i64, format: Format) -> Result<(), Failure> {
+pub(super) fn run(
+    path: &Path,
+    wal_directory: Option<&Path>,
+    revision: i64,
+    format: Format,
+) -> Result<(), Failure> {
     let kv_hash = progress::spin("Hashing", || {
         if path.is_dir() {
-            from_directory(path, revision)
+            from_directory(path, wal_directory, revision)
         } else {
             from_file(&BoltFile::open(path)?, revision)
         }
@@ -58,8 +63,12 @@ pub(super) fn run(path: &Path, revision: i64, format: Format) -> Result<(), Fail
     Ok(())
 }
 
-fn from_directory(path: &Path, revision: i64) -> Result<KvHash, Failure> {
-    let directory = OpenDirectory::open_for_reading(path, None)?;
+fn from_directory(
+    path: &Path,
+    wal_directory: Option<&Path>,
+    revision: i64,
+) -> Result<KvHash, Failure> {
+    let directory = OpenDirectory::open_for_reading(path, wal_directory)?;
     directory.warn_about_unapplied();
     let hash = directory.reader.hash_kv(revision)?;
     Ok(KvHash {

@@ -94,6 +94,9 @@ enum Command {
         /// Maximum revision to hash (0: latest)
         #[arg(long, default_value_t = 0)]
         rev: i64,
+        /// Raft log (WAL) directory (default: in the data directory)
+        #[arg(long)]
+        wal_dir: Option<PathBuf>,
     },
     /// Prints the IDs, members and Raft log position of a data directory or snapshot as JSON
     Inspect {
@@ -259,7 +262,9 @@ fn execute(line: CommandLine) -> Result<(), Failure> {
             restore::run(&arguments)
         }
         Command::Defrag { data_dir, wal_dir } => defragment(&data_dir, wal_dir.as_deref()),
-        Command::Hashkv { path, rev } => hash_kv::run(&path, rev, format()?),
+        Command::Hashkv { path, rev, wal_dir } => {
+            hash_kv::run(&path, wal_dir.as_deref(), rev, format()?)
+        }
         Command::Inspect { path, wal_dir } => data_directory::inspect(&path, wal_dir.as_deref()),
         Command::Verify { path, wal_dir } => verify::run(&path, wal_dir.as_deref()),
         Command::Migrate(arguments) => migrate::run(&arguments),
