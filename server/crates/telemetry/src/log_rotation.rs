@@ -32,8 +32,8 @@ const DEFAULT_MAX_SIZE_MEGABYTES: u64 = 100;
 const MEGABYTE: u64 = 1024 * 1024;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const GZIP_SUFFIX: &str = ".gz";
-/// Length of the timestamp in a backup's name: `2006-01-02T15-04-05.000`.
-const TIMESTAMP_LENGTH: usize = 23;
+/// The timestamp in a backup's name, with 0 for each digit.
+const TIMESTAMP_PATTERN: &str = "0000-00-00T00-00-00.000";
 
 /// `--log-rotation-config-json`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -157,7 +157,7 @@ impl LogFiles {
 
     fn backup_path(&self, now: SystemTime) -> PathBuf {
         let (stem, extension) = self.name_parts();
-        let time = timestamp(now)[..TIMESTAMP_LENGTH].replace(':', "-");
+        let time = timestamp(now)[..TIMESTAMP_PATTERN.len()].replace(':', "-");
         self.path.with_file_name(format!("{stem}-{time}{extension}"))
     }
 
@@ -178,7 +178,7 @@ impl LogFiles {
                 plain
                     .strip_prefix(&format!("{stem}-"))
                     .and_then(|rest| rest.strip_suffix(&extension))
-                    .is_some_and(|time| time.len() == TIMESTAMP_LENGTH)
+                    .is_some_and(is_timestamp)
             })
             .map(|entry| entry.path())
             .collect();
@@ -227,6 +227,10 @@ impl ActiveFile {
     }
 }
 
+fn is_timestamp(text: &str) -> bool {
+    text.replace(|character: char| character.is_ascii_digit(), "0") == TIMESTAMP_PATTERN
+}
+
 fn compress(path: &Path) -> io::Result<()> {
     let mut target = path.as_os_str().to_owned();
     target.push(GZIP_SUFFIX);
@@ -257,7 +261,10 @@ mod tests {
             // Backup names have millisecond resolution, so wait until the next name differs.
             std::thread::sleep(Duration::from_millis(5));
         }
+        let unrelated = path.with_file_name(format!("server-{}.log", "0".repeat(23)));
+        fs::write(&unrelated, "").expect("the directory exists");
         file.files.clean_up();
+        assert!(unrelated.exists());
         let backups = file.files.backups();
         assert_eq!(backups.len(), 2, "{backups:?}");
         assert!(
