@@ -45,6 +45,10 @@ const post = (path, message, signal) => send(`v3/${path}`, { method: "POST", bod
 
 export const call = async (path, message = {}, signal = undefined) => (await post(path, message, signal)).json();
 
+// An error within a stream has only a gRPC code. These are the ones that the UI distinguishes: DeadlineExceeded,
+// PermissionDenied, Unavailable and Unauthenticated.
+const HTTP_STATUS = { 4: 504, 7: 403, 14: 503, 16: 401 };
+
 // Yields the messages of a streaming call.
 export async function* stream(path, message, signal) {
   const response = await post(path, message, signal);
@@ -60,7 +64,7 @@ export async function* stream(path, message, signal) {
       parts = [lines.pop()];
       for (const line of lines.filter((line) => line)) {
         const { result, error } = JSON.parse(line);
-        if (error) throw new CallError(error.http_code ?? 500, error.message);
+        if (error) throw new CallError(HTTP_STATUS[error.code] ?? 500, error.message);
         yield result;
       }
     }
