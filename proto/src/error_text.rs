@@ -3,6 +3,10 @@
 //! clientv3 and other clients recognise an error by its text, so the text is part of the API.
 //! Source: `api/v3rpc/rpctypes/error.go` of etcd 3.7.
 
+/// The blocker that a member without a source reports. `metastorectl rollback` compares it, so it must not change.
+pub const NO_MIRROR_SOURCE: &str =
+    "there is no cluster to mirror: this member was started without --mirror-endpoints";
+
 /// A gRPC status code, with gRPC's numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(i32)]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metastore_mirror::{CutoverError, CutoverOptions, CutoverResult, Mirror};
+use metastore_proto::error_text::NO_MIRROR_SOURCE;
 use metastore_proto::internal::mirror_state::Stage;
 use metastore_proto::mirror_stage;
 use metastore_proto::v1::{
@@ -19,8 +20,6 @@ const DEFAULT_MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// Timeout for reading the source cluster's revision. Shorter than the 2 s that clients wait for the mirror status.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
-const NO_SOURCE: &str =
-    "there is no cluster to mirror: this member was started without --mirror-endpoints";
 
 pub async fn status(
     call: &Call,
@@ -64,7 +63,7 @@ pub async fn status(
         };
         response.header = Some(keyspace.header());
     } else if request.check {
-        response.blockers = vec![NO_SOURCE.to_owned()];
+        response.blockers = vec![NO_MIRROR_SOURCE.to_owned()];
     }
     Ok(response)
 }
@@ -96,7 +95,7 @@ pub async fn rollback(call: &Call, request: RollbackRequest) -> Result<RollbackR
 }
 
 fn mirror(call: &Call) -> Result<Arc<Mirror>, Status> {
-    call.services().mirror().cloned().ok_or_else(|| Status::failed_precondition(NO_SOURCE))
+    call.services().mirror().cloned().ok_or_else(|| Status::failed_precondition(NO_MIRROR_SOURCE))
 }
 
 fn max_pause(milliseconds: u64) -> Duration {

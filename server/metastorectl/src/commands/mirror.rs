@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use metastore_proto::error_text::NO_MIRROR_SOURCE;
 use metastore_proto::v1::{CutoverRequest, MirrorStatusRequest, RollbackRequest};
 use metastore_proto::{etcdserverpb as pb, format_duration, mirror_stage};
 
@@ -203,9 +204,9 @@ async fn wait_for_rollback_target(name: &str, member: &Client) -> Result<(), Fai
         if response.source_revision > 0 {
             return Ok(());
         }
-        // Of the problems that block a cutover, only those with `--mirror-endpoints` also block a rollback.
+        // Of the problems that block a cutover, only this one also blocks a rollback.
         if let Some(problem) =
-            response.blockers.iter().find(|text| text.contains("--mirror-endpoints"))
+            response.blockers.iter().find(|text| text.as_str() == NO_MIRROR_SOURCE)
         {
             return Err(Failure::error(format!("{name}: {problem}")));
         }
