@@ -271,7 +271,7 @@ fn execute(line: CommandLine) -> Result<(), Failure> {
         Command::Version => {
             print_line(format!("metastoreutl version: {}", version::METASTORE_VERSION));
             print_line(format!("etcdutl version: {}", version::ETCD_VERSION));
-            print_line("API version: 3.7");
+            print_line(format!("API version: {}", version::Version::local().major_minor()));
             Ok(())
         }
         Command::Completion { shell } => {

@@ -20,17 +20,13 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 
 use futures::future::BoxFuture;
+use metastore_proto::version::{ETCD_VERSION, Version};
 
 use crate::client::{Client, ClientOptions};
 use crate::failure::{Failure, most_similar};
 use crate::flags::{Arguments, FlagSpec, Kind, flag};
 use crate::output::Printer;
 use crate::terminal::{print_line, write_stdout};
-
-/// The version of etcd whose etcdctl this client replaces.
-const ETCDCTL_VERSION: &str = "3.7.5";
-/// The version of the API, as etcdctl prints it.
-const API_VERSION: &str = "3.7";
 
 type Handler = fn(Context) -> BoxFuture<'static, Result<(), Failure>>;
 
@@ -375,8 +371,8 @@ fn takes_value(argument: &str) -> bool {
 
 fn version() -> Result<(), Failure> {
     // The first two lines match etcdctl's output, because scripts parse them.
-    print_line(format!("etcdctl version: {ETCDCTL_VERSION}"));
-    print_line(format!("API version: {API_VERSION}"));
+    print_line(format!("etcdctl version: {ETCD_VERSION}"));
+    print_line(format!("API version: {}", Version::local().major_minor()));
     print_line(format!("metastorectl version: {}", env!("CARGO_PKG_VERSION")));
     Ok(())
 }
