@@ -286,7 +286,7 @@ async fn reconcile_ca(
                 "rotating the CA"
             );
             let after = ca.after_step(step, cluster)?;
-            let patch = after.patch(secret.metadata.resource_version.as_deref(), cluster, now);
+            let patch = after.patch(secret.metadata.resource_version.as_deref(), now);
             crate::kubernetes::merge(&api, ca_name, &patch).await?;
         }
         return Ok(());
@@ -345,7 +345,7 @@ async fn load_or_create_ca(
             let Some(after) = existing.rotate_if_untrusted(trust_bundle, cluster)? else {
                 return Ok((secret, existing));
             };
-            let patch = after.patch(secret.metadata.resource_version.as_deref(), cluster, now);
+            let patch = after.patch(secret.metadata.resource_version.as_deref(), now);
             crate::kubernetes::merge(api, name, &patch).await?
         }
         None => {
@@ -439,13 +439,8 @@ impl CertificateAuthority {
     }
 
     /// Builds a patch conditional on `read_version`, so that concurrent rotation steps cannot overwrite a CA key.
-    pub fn patch(
-        &self,
-        read_version: Option<&str>,
-        cluster: &Cluster<'_>,
-        now: Timestamp,
-    ) -> Value {
-        let rotation = desired_rotation(cluster).max(self.rotation).to_string();
+    pub fn patch(&self, read_version: Option<&str>, now: Timestamp) -> Value {
+        let rotation = self.rotation.to_string();
         let annotations = string_map([
             (ROTATION_ANNOTATION, &rotation),
             (ROTATION_STEP_ANNOTATION, &now.to_string()),
@@ -498,7 +493,10 @@ impl CertificateAuthority {
     pub fn after_step(&self, step: RotationStep, cluster: &Cluster<'_>) -> anyhow::Result<Self> {
         let mut after = self.clone();
         match step {
-            RotationStep::TrustNew => after.next = Some(new_ca(cluster)?),
+            RotationStep::TrustNew => {
+                after.next = Some(new_ca(cluster)?);
+                after.rotation = desired_rotation(cluster).max(self.rotation);
+            }
             RotationStep::SignWithNew => {
                 if let Some(next) = after.next.take() {
                     let old = std::mem::replace(&mut after.current, next);
@@ -530,6 +528,7 @@ impl CertificateAuthority {
             current: (trust_bundle, String::new()),
             next: Some(new_ca(cluster)?),
             previous: None,
+            rotation: desired_rotation(cluster).max(self.rotation),
             ..self.clone()
         }))
     }

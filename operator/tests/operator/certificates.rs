@@ -109,6 +109,22 @@ fn not_yet_valid_certificates_are_reissued() {
 }
 
 #[test]
+fn rotation_requested_during_a_rotation_runs_afterwards() {
+    with_cluster(1, |cluster| {
+        let mut ca = test_ca(cluster).after_step(RotationStep::TrustNew, cluster).unwrap();
+        with_cluster(2, |cluster| {
+            let now = Timestamp::now();
+            for step in [RotationStep::SignWithNew, RotationStep::DistrustOld] {
+                ca = ca.after_step(step, cluster).unwrap();
+                let patch = ca.patch(None, now);
+                assert_eq!(patch["metadata"]["annotations"]["metastore.io/ca-rotation"], "1");
+            }
+            assert_eq!(ca.next_step(cluster, now), Some(RotationStep::TrustNew));
+        });
+    });
+}
+
+#[test]
 fn ca_rotates_in_three_steps_with_delays() {
     let later = |hours: i64| Timestamp::now() + jiff::SignedDuration::from_hours(hours);
     with_cluster(1, |cluster| {
@@ -116,7 +132,7 @@ fn ca_rotates_in_three_steps_with_delays() {
         // Each step round-trips the CA through its Secret.
         let step = |before: &CertificateAuthority, step: RotationStep, hours: i64| {
             let after = before.after_step(step, cluster).unwrap();
-            let mut secret = after.patch(None, cluster, later(hours));
+            let mut secret = after.patch(None, later(hours));
             let data = secret["data"].as_object_mut().unwrap();
             data.retain(|_, value| !value.is_null());
             secret["metadata"]["resourceVersion"].take();
