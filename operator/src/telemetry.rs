@@ -1,10 +1,10 @@
 //! Prometheus metrics and the liveness check.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use metastore_operator_api::conditions::{CLUSTER_CONDITIONS, reasons};
 use metastore_operator_api::{ClusterStatus, names};
+use parking_lot::Mutex;
 use prometheus::{
     Encoder, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
     TextEncoder,
@@ -23,10 +23,8 @@ pub struct Telemetry {
     archive_behind: IntGaugeVec,
     last_backup: IntGaugeVec,
     expected_targets: IntGaugeVec,
-    started: Instant,
-    /// In milliseconds since `started`.
-    last_attempt_ms: AtomicU64,
-    last_success_ms: AtomicU64,
+    /// The times of the first and the latest of the current consecutive failures.
+    failures: Mutex<Option<(Instant, Instant)>>,
 }
 
 impl Telemetry {
@@ -86,14 +84,8 @@ impl Telemetry {
             archive_behind,
             last_backup,
             expected_targets,
-            started: Instant::now(),
-            last_attempt_ms: AtomicU64::new(0),
-            last_success_ms: AtomicU64::new(0),
+            failures: Mutex::new(None),
         })
-    }
-
-    fn now_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Counts a reconciliation.
@@ -101,10 +93,12 @@ impl Telemetry {
         self.reconcile_duration
             .with_label_values(&[outcome(succeeded)])
             .observe(duration.as_secs_f64());
-        self.last_attempt_ms.store(self.now_ms(), Ordering::Relaxed);
-        if succeeded {
-            self.last_success_ms.store(self.now_ms(), Ordering::Relaxed);
-        }
+        let mut failures = self.failures.lock();
+        let now = Instant::now();
+        // Failures from before a long idle period do not count.
+        let recent = failures.filter(|&(_, latest)| now - latest < STUCK_AFTER + duration);
+        let first = recent.map_or(now, |(first, _)| first);
+        *failures = (!succeeded).then_some((first, now));
     }
 
     /// Counts an action.
@@ -165,10 +159,7 @@ impl Telemetry {
 
     /// Whether reconciliations are succeeding.
     pub(crate) fn is_alive(&self) -> bool {
-        let attempted = self.last_attempt_ms.load(Ordering::Relaxed);
-        let succeeded = self.last_success_ms.load(Ordering::Relaxed);
-        attempted.saturating_sub(succeeded)
-            < u64::try_from(STUCK_AFTER.as_millis()).unwrap_or(u64::MAX)
+        self.failures.lock().is_none_or(|(first, latest)| latest - first < STUCK_AFTER)
     }
 
     /// Renders the metrics in the Prometheus text format.
