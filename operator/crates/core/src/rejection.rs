@@ -110,8 +110,11 @@ fn version_change_error(spec: &ClusterSpec, observed: &Observation) -> Option<St
     let desired = desired.filter(|_| spec.image.digest.is_empty())?;
     let is_unsupported = !is_version_change_allowed(running, desired, spec.upgrade.allow_downgrade);
     is_unsupported.then(|| {
-        format!(
-            "members run {running}, and {desired} is neither the same minor version nor the next"
-        )
+        let problem = if is_version_change_allowed(running, desired, true) {
+            "is a downgrade. To allow it, set upgrade.allowDowngrade"
+        } else {
+            "is neither the same minor version nor the next"
+        };
+        format!("members run {running}, and {desired} {problem}")
     })
 }
