@@ -534,7 +534,8 @@ async fn run_metastoreutl(arguments: &[&str]) -> anyhow::Result<String> {
         .with_context(|| format!("failed to run {binary}"))?;
     if !output.status.success() {
         let error = String::from_utf8_lossy(&output.stderr);
-        let last: Vec<_> = error.lines().rev().take(3).collect();
+        let lines: Vec<_> = error.lines().collect();
+        let last = &lines[lines.len().saturating_sub(3)..];
         bail!("{binary} {}: {}", arguments[..2.min(arguments.len())].join(" "), last.join("; "));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
