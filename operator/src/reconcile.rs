@@ -295,11 +295,12 @@ async fn publish(
     reason: &str,
     note: &str,
 ) {
+    // Kubernetes rejects notes longer than 1 KiB.
+    let end = (0..=1024).rfind(|&index| note.is_char_boundary(index)).unwrap_or(0);
     let event = Event {
         type_: kind,
         reason: reason.to_owned(),
-        // Kubernetes rejects notes longer than 1 KiB.
-        note: Some(note.chars().take(1000).collect()),
+        note: Some(note[..end].to_owned()),
         action: reason.to_owned(),
         secondary: None,
     };
