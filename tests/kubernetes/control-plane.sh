@@ -237,15 +237,14 @@ SPACE
         cat >"$work/map.yaml" <<MAP
 apiVersion: v1
 kind: ConfigMap
-metadata: {name: map-$number, namespace: $namespace}
+metadata: {name: $namespace-map-$number, namespace: $namespace}
 data: {number: "$number"}
 MAP
         apply "$work/map.yaml"
     done
     count_paginated() { kubectl -n "$namespace" get configmaps --chunk-size=10 -o name | grep -c map-; }
     eventually "a paginated list has all $count ConfigMaps" is "$count" count_paginated
-    # ConfigMap names repeat in each round, so this check is only effective in the first round.
-    eventually "the watch has seen the last ConfigMap" grep -q "map-$count" "$work/watched"
+    eventually "the watch has seen the last ConfigMap" grep -q "/$namespace-map-$count" "$work/watched"
     cat >"$work/parcel.yaml" <<PARCEL
 apiVersion: shop.example/v1
 kind: Parcel
