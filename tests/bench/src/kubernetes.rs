@@ -30,6 +30,8 @@ const QUIET_DURATION: Duration = Duration::from_secs(10);
 
 /// The timeout before a write is retried during a failover.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum duration of a failover or a consistent list.
+const MAX_WAIT: Duration = Duration::from_secs(60);
 
 /// The median latency of a consistent list from an API server's watch cache. The API server reads the current
 /// revision and waits until its watch has reached that revision.
@@ -58,6 +60,9 @@ pub async fn measure_consistent_list(endpoint: &str) -> Result<Duration, CallErr
         let range: RangeResponse = api_server.unary("etcdserverpb.KV/Range", &root).await?;
         let target_revision = range.header.map_or(0, |header| header.revision);
         while watch_revision < target_revision {
+            if started.elapsed() > MAX_WAIT {
+                return Err(CallError::Unexpected("the watch did not catch up".to_owned()));
+            }
             let receive = watch.receive(|message| {
                 let response = WatchResponse::decode(message).unwrap_or_default();
                 let revision = response.header.map_or(0, |header| header.revision);
@@ -118,7 +123,7 @@ pub async fn measure_quiet(options: &LoadOptions) -> Result<LoadReport, CallErro
 /// Kills the leader and returns the time until another member accepts a write.
 ///
 /// # Errors
-/// [`ServerError`] if the cluster is not healthy to begin with.
+/// [`ServerError`] if the cluster is not healthy to begin with, or does not recover in time.
 pub async fn measure_failover(cluster: &mut Cluster) -> Result<Duration, ServerError> {
     let endpoints = cluster.endpoints().await?;
     let mut survivor = Endpoint::new(&endpoints[1]).connect().await?;
@@ -127,6 +132,10 @@ pub async fn measure_failover(cluster: &mut Cluster) -> Result<Duration, ServerE
     let killed = Instant::now();
     // Retry while there is no leader, as clients do.
     while !matches!(timeout(WRITE_TIMEOUT, put(&mut survivor, "failover")).await, Ok(Ok(()))) {
+        if killed.elapsed() > MAX_WAIT {
+            let problem = format!("no write succeeded within {MAX_WAIT:?} of killing the leader");
+            return Err(CallError::Unexpected(problem).into());
+        }
         sleep(Duration::from_millis(1)).await;
     }
     Ok(killed.elapsed())
