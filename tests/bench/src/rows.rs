@@ -428,7 +428,9 @@ impl Plan {
             Group::Huge => HUGE_ROWS.iter().any(|(name, _)| self.includes(name)),
             _ => {
                 LOAD_ROWS.iter().any(|row| self.includes_load(group, row))
-                    || (group == Group::One && self.benchmark_tool.is_some())
+                    || (group == Group::One
+                        && self.benchmark_tool.is_some()
+                        && ETCD_TOOL_ROWS.iter().any(|row| self.includes(row.name)))
             }
         }
     }
@@ -781,7 +783,7 @@ async fn measure_with_etcd_tool(
         return Ok(());
     };
     let endpoint = cluster.endpoints().await?.remove(0);
-    for row in ETCD_TOOL_ROWS {
+    for row in ETCD_TOOL_ROWS.iter().filter(|row| plan.includes(row.name)) {
         let output = tokio::process::Command::new(tool)
             .arg(format!("--endpoints={endpoint}"))
             .arg("--conns=16")
@@ -823,6 +825,10 @@ mod tests {
         assert!(!plan(&["get"]).includes("put-256"));
         assert!(!plan(&["put"]).includes_group(Group::Large));
         assert!(plan(&["restart"]).includes_group(Group::Large));
+        for (only, expected) in [("benchmark-put", true), ("restart", false)] {
+            let with_tool = Plan { benchmark_tool: Some("benchmark".into()), ..plan(&[only]) };
+            assert_eq!(with_tool.includes_group(Group::One), expected);
+        }
     }
 
     #[test]
