@@ -295,12 +295,15 @@ fn format_number(value: Option<f64>) -> String {
         size if size >= 10.0 => 1,
         _ => 2,
     };
-    let text = format!("{value:.digits$}");
-    if text.len() < 5 || digits > 0 {
-        return text;
+    let mut text = format!("{value:.digits$}");
+    let width = text.trim_start_matches('-').len();
+    if digits == 0 && width > 4 {
+        let end = text.len();
+        for offset in (3..width).step_by(3) {
+            text.insert(end - offset, ' ');
+        }
     }
-    let (head, tail) = text.split_at(text.len() - 3);
-    format!("{head} {tail}")
+    text
 }
 
 fn median(mut values: Vec<f64>) -> Option<f64> {
@@ -383,6 +386,6 @@ mod tests {
         let texts: Vec<String> = [0.123, 12.34, 512.3, 5123.0, 51234.0, 1_051_234.0]
             .map(|value| format_number(Some(value)))
             .into();
-        assert_eq!(texts, ["0.12", "12.3", "512", "5123", "51 234", "1051 234"]);
+        assert_eq!(texts, ["0.12", "12.3", "512", "5123", "51 234", "1 051 234"]);
     }
 }
