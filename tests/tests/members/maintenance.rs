@@ -615,11 +615,13 @@ async fn force_new_cluster_recovers_from_one_member() {
         if server_under_test() == Binary::Etcd {
             return;
         }
-        // The new cluster treats the other members as removed, so they must not accept writes.
+        // The new cluster treats the other members as removed, so they exit before they become ready.
         let other = &mut cluster.members[0];
         other.respawn();
-        let rejected = Client::with_timeout(&other.endpoint(), Duration::from_secs(1));
-        rejected.put("a", "1").await.unwrap_err();
+        let status = other.wait_for_exit("it was removed from the cluster", TIMEOUT).await;
+        let log = other.log();
+        assert!(log.contains("permanently removed from the cluster"), "{log}");
+        assert_eq!(status.code(), Some(1), "startup must fail");
     })
     .await;
 }
