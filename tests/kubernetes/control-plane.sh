@@ -357,11 +357,11 @@ until [ "$rounds" -gt 0 ] && [ "$SECONDS" -ge "$seconds_min" ]; do
     say "round $rounds: created, listed, watched, scheduled, scaled and deleted"
 done
 
-is_compacted() {
+has_compacted() {
     curl -sf ${client_tls[@]+"${client_tls[@]}"} "$(client_url 1)/metrics" |
         awk '$1 == "etcd_debugging_mvcc_compact_revision" { revision = $2 } END { exit !(revision > 1) }'
 }
-eventually "the API server has compacted" is_compacted
+eventually "the API server has compacted" has_compacted
 if grep -iE 'inconsisten|cache is out of sync' "$work/apiserver.log" >&2; then
     say "the API server found its cache inconsistent with the store"
     exit 1
