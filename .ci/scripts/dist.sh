@@ -88,7 +88,7 @@ cp LICENSE CHANGELOG.md server/metastore/package/metastore.default "$tree/share/
 # The linked crates: name, version and licence.
 crates=$(cargo tree --locked --edges normal,no-proc-macro --prefix none --format '{p}|{l}' "${packages[@]}" |
     sed -e '/^$/d' -e '/(\//d' -e 's/ (\*)$//' | sort --unique)
-# Most licences must be distributed with the binaries.
+# Most licences require their text to be distributed with the binaries.
 while IFS='|' read -r crate _; do
     echo "==== ${crate/ v/ }"
     find "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"${crate/ v/-}" -maxdepth 3 -type f -regextype egrep \

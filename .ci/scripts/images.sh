@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# `make images`: builds the server and operator images. Writes one archive that Docker, kind, minikube,
-# k3s and containerd can load. It needs no container engine: an image has only the binaries and their shared libraries.
+# `make images`: builds the server and operator images. Writes one archive that Docker, kind, minikube, k3s and
+# containerd can load. No container engine is needed: an image has only the binaries and their shared libraries.
 #
 #   .ci/scripts/images.sh                    builds unoptimised binaries, and writes target/images.tar
 #   PROFILE=release .ci/scripts/images.sh    builds optimised ones
@@ -49,7 +49,7 @@ root_filesystem() {
         # Keep function names, for profiles and backtraces.
         strip --strip-debug -o "$root/usr/local/bin/$binary" "$BIN_DIR/$binary"
     done
-    # An older glibc loads the NSS modules at run time.
+    # Also copy the NSS modules: an older glibc loads them at run time, so ldd does not list them.
     for library in $(ldd "$root"/usr/local/bin/* | grep -oP '^\s.*?\K/\S+' | sort -u) /lib/*-linux-gnu/libnss_{dns,files}.so.2; do
         [ -e "$library" ] || continue
         copy "$root" "$library"
@@ -65,7 +65,7 @@ root_filesystem() {
     echo "hosts: files dns" >"$root/etc/nsswitch.conf"
 }
 
-# image NAME CONFIG: writes an image's layer and configuration. CONFIG holds extra JSON fields for the latter.
+# image NAME CONFIG: writes an image's layer and configuration. CONFIG holds extra JSON fields for the configuration.
 image() {
     local name=$1 layer
     "${tar[@]}" --file "$work/$name.tar" --directory "$work/$name" .

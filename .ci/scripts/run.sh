@@ -16,7 +16,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 members=${1:-1}
 shift || true
 binaries=${CARGO_TARGET_DIR:-target}/debug
-# Profiling and uncommon TLS key types need forty more crates; `make build` includes them.
+# Build without profiling and uncommon TLS key types, which need forty more crates. `make build` includes both.
 packages=(--package metastore-server --package metastorectl --no-default-features)
 
 uncompiled_crates() {

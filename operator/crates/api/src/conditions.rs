@@ -82,7 +82,7 @@ pub mod reasons {
     pub const PASSWORD_REJECTED: &str = "PasswordRejected";
     /// A member failed to start with the new spec, so the previous spec is in effect.
     pub const ROLLED_BACK: &str = "RolledBack";
-    /// A member failed to start with a newer operator's image or template, so the previous one is kept.
+    /// A member failed to start with a newer operator's image or template, so the previous image and template are kept.
     pub const OPERATOR_ROLLED_BACK: &str = "OperatorRolledBack";
     /// An object not owned by the operator has a name that the cluster needs.
     pub const NAME_CONFLICT: &str = "NameConflict";

@@ -15,7 +15,8 @@ pub const PURPOSE_LABEL: &str = "metastore.io/purpose";
 pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
 /// Value of [`MANAGED_BY_LABEL`].
 pub const MANAGED_BY: &str = "metastore-operator";
-/// Prometheus label with the name of a cluster. Thanos and Mimir use `cluster` for the Kubernetes cluster.
+/// Prometheus label with the name of a cluster. It is not called `cluster`, because Thanos and Mimir use that label for
+/// the Kubernetes cluster.
 pub const CLUSTER_METRIC_LABEL: &str = "metastore_cluster";
 
 /// Annotation on a cluster: `"true"` pauses it as `spec.paused` does.
@@ -34,7 +35,8 @@ pub const EXPIRED_ANNOTATION: &str = "metastore.io/expired";
 /// Annotation on a task: the UID of the object when it started. Restoring a namespace preserves annotations, but
 /// neither the status nor the UID, so a different UID reveals a restored copy of a task that has already started.
 pub const STARTED_ANNOTATION: &str = "metastore.io/started-as";
-/// Annotation on a stored or failed backup: a copy of its status, which would be lost in a namespace restore.
+/// Annotation on a stored or failed backup: a copy of its status, because restoring a namespace does not restore
+/// statuses.
 pub const OUTCOME_ANNOTATION: &str = "metastore.io/outcome";
 /// Annotation on a member's StatefulSet: hash of the template it was rendered from.
 pub const TEMPLATE_HASH_ANNOTATION: &str = "metastore.io/template-hash";

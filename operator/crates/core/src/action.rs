@@ -10,8 +10,8 @@ use crate::records::{Alarm, BadTemplate, RestoreRecord};
 /// restarted once more, without the flag.
 pub const FORCE_NEW_CLUSTER_HASH: &str = "recovering";
 
-/// A member that resets the root password on startup has this prefix plus the Secret's version as its template hash.
-/// No desired template has such a hash, so the member is restarted once more, without the password.
+/// Prefix of the template hash of a member that resets the root password on startup. The Secret's version follows it.
+/// No desired template has such a hash, so the member is restarted once more, without the reset.
 pub const PASSWORD_HASH_PREFIX: &str = "password-";
 
 /// A single idempotent step.
@@ -77,7 +77,7 @@ pub enum Action {
     DeleteMember {
         /// Member name.
         name: String,
-        /// Whether to delete its PVC too, rather than mark it as retired.
+        /// Whether to delete its PVC too, rather than mark it as retired (kept, but never used again).
         deletes_claim: bool,
     },
     /// Delete the PVC of a removed member, or mark it as retired.
@@ -323,12 +323,12 @@ pub enum IdentityChange {
     Rebalance(Option<String>),
     /// Space reclamation has finished.
     ReclaimFinished,
-    /// All members are serving with the effective spec. The spec itself is left out because actions are logged, and
-    /// users put secrets in environment variables.
+    /// All members are serving with the effective spec. This variant does not carry the spec, because actions are
+    /// logged, and users put secrets in environment variables.
     RecordGoodSpec,
     /// A member stopped serving with this template.
     BadTemplate(BadTemplate),
-    /// An in-place restore has started: all members will be retired.
+    /// An in-place restore has started: all members will be deleted, and their PVCs marked as retired.
     RestoreStarted(Box<RestoreRecord>),
     /// The old members are gone: this member bootstraps the cluster from the backup.
     Rebootstrap(String),

@@ -87,7 +87,7 @@ pub struct BackupDecision {
 /// Returns the Job that the next step depends on, if any.
 pub fn awaited_job(status: &BackupStatus, is_expired: bool) -> Option<JobPurpose> {
     if is_expired {
-        // Even a failed backup may have uploaded something.
+        // The cluster id is set once a backup has started. Even a failed backup may have uploaded something.
         return status.cluster_id.is_some().then_some(JobPurpose::Delete);
     }
     match status.phase {
@@ -121,7 +121,8 @@ pub fn recreated_backup_status(
         if !stem.ends_with(&format!("/{name}")) {
             return None;
         }
-        // Running the backup again would store today's data under an old backup's name.
+        // Reject the backup instead of returning `None`: running it again would store today's data under an old
+        // backup's name.
         if !path.starts_with(&format!("{namespace}/")) || path.contains("..") {
             let message =
                 format!("{path} belongs to another namespace: restore it with source.artifact");
@@ -235,7 +236,7 @@ impl BackupTransition<'_> {
         let message = format!("reading from {}", source.member);
         self.set_condition(conditions::COMPLETE, false, reasons::UNKNOWN, message);
         // An operator that just crashed may already have created the Job, for another member. Jobs are immutable, so
-        // keep that one.
+        // keep the existing Job.
         match self.observed.job {
             JobState::Missing => BackupAction::StartJob {
                 purpose: JobPurpose::Backup,
@@ -276,7 +277,7 @@ impl BackupTransition<'_> {
             JobState::Running | JobState::Waiting(_) => {
                 self.report_job_progress(conditions::COMPLETE)
             }
-            // Deleted by hand, or never created because of a crash: start over.
+            // The Job was deleted by hand, or never created because of a crash: start over.
             JobState::Missing => self.status.phase = JobPhase::Pending,
             JobState::Failed(message) => {
                 self.status.phase = JobPhase::Failed;

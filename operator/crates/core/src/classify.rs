@@ -59,7 +59,7 @@ pub(crate) fn is_healthy(observation: &Observation, listed: &ListedMember) -> bo
     let Some(member) = observation_of(observation, listed) else {
         return false;
     };
-    // While the CORRUPT alarm is raised, every member reports that it is not ready.
+    // While the CORRUPT alarm is raised, every member reports that it is not ready, so ignore readiness.
     let check_readiness = observation.alarm(AlarmKind::Corrupt).is_none();
     let is_unavailable = member
         .pod

@@ -38,7 +38,8 @@ const RULES: &[(Scope, Rule)] = &[
     (Scope::Cluster, start::bootstrap_cluster),
     (Scope::Cluster, lifecycle::hibernate),
     (Scope::Cluster, recovery::recover_from_survivor),
-    // Must not wait for members or other tasks: a leftover task would force a new cluster during the next election.
+    // Must not wait for members or other tasks: an unfinished `recoverQuorum` task would mistake the next election for
+    // quorum loss, and force a new cluster.
     (Scope::Jobs, tasks::end_recovery),
     // Must run before any work on members, because the next compaction may remove the values that the undo needs.
     (Scope::Jobs, history::run_undo),

@@ -13,7 +13,7 @@ use crate::version::Version;
 pub struct SpecContext {
     /// `None` if the cluster has not been bootstrapped, or its `<cluster>-identity` ConfigMap was lost.
     pub identity: Option<Identity>,
-    /// The members' PVCs, excluding retired ones.
+    /// The members' PVCs, excluding those retained from former members.
     pub claims: Vec<ClaimObservation>,
     /// The image tags that members are running.
     pub image_tags: Vec<String>,
@@ -26,7 +26,7 @@ pub struct EffectiveSpec {
     pub spec: ClusterSpec,
     /// Size of the smallest member volume, or `None` if there is no volume yet.
     pub smallest_volume_bytes: Option<u64>,
-    /// The last known good template. `None` means the one that the operator renders for this spec.
+    /// The last known good template. If `None`, the operator renders the template from `spec`.
     pub good_template: Option<String>,
 }
 
@@ -86,11 +86,11 @@ impl EffectiveSpec {
         Self { spec, smallest_volume_bytes, good_template: None }
     }
 
-    /// Returns the spec to roll back to, with a reason and message. `observed` must be based on this spec.
-    /// Returns `None` if this spec is acceptable, or if there is no known good one.
+    /// Returns the spec to roll back to, with a reason and message. `observed` must be based on this spec. Returns
+    /// `None` if this spec is acceptable, or if there is no known good spec.
     ///
     /// A spec can also be rejected for an external reason, such as a deleted Secret. The rollback then happens even if
-    /// both specs are identical, because the members are not reconciled while a rejected spec is in effect.
+    /// this spec equals the known good spec, because the members are not reconciled while a rejected spec is in effect.
     pub fn roll_back(
         &self,
         observed: &Observation,

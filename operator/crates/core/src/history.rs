@@ -17,7 +17,7 @@ const MAX_LAG: Duration = Duration::from_secs(60);
 const GAP_WARNING_PERIOD: Duration = Duration::from_secs(24 * 3600);
 const GAP_CAUSES: &str =
     "changes were compacted before they were archived, or the cluster was restored";
-/// Interval between successful test restores. A failed one is retried once Kubernetes has removed its Job.
+/// Interval between successful test restores. A failed test restore is retried once Kubernetes has removed its Job.
 const TEST_RESTORE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns the report of the archiver Pod with the least lag, or `None` if no Pod reports a restorable point in time.

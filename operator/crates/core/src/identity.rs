@@ -22,7 +22,7 @@ pub fn change_identity(
     match change {
         IdentityChange::RecordClusterId(id) => {
             identity.cluster_id = Some(*id);
-            // The seed is the only member, so all members are serving.
+            // The first member is serving and is the only member, so the spec is known to be good.
             identity.good_spec = Some(observed.serialized_spec.clone());
         }
         IdentityChange::SetPendingMember(name) => identity.pending_member = name.clone(),

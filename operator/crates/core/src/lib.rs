@@ -4,9 +4,9 @@
 //! spec, observation, now ──► classify ──► rules ──► decide ──► one action, and the status
 //! ```
 //!
-//! `effective_spec.rs` chooses between the user's spec and the last known good one, and `rejection.rs` validates it.
+//! `effective_spec.rs` chooses between the user's spec and the last known good one, and `rejection.rs` validates specs.
 //! `decide.rs` lists the rules in priority order, and `rules/` implements them. `backup.rs`, `backup_schedule.rs` and
-//! `user.rs` do the same for backups, schedules and users.
+//! `user.rs` make the decisions about backups, schedules and users.
 //!
 //! This crate makes every decision about clusters, backup schedules and retention, but performs no I/O. It uses no
 //! clock, socket, thread or randomness: the time and fresh names are arguments. That lets a deterministic simulation

@@ -52,9 +52,10 @@ pub struct Observation {
     pub certificates: CertificatesObservation,
     /// One entry per member StatefulSet, sorted by name.
     pub members: Vec<MemberObservation>,
-    /// Members that have a PVC but no StatefulSet, excluding retired ones.
+    /// Members that have a PVC but no StatefulSet, excluding former members whose PVCs were retained.
     pub orphan_claims: Vec<String>,
-    /// Members whose PVCs have lost their labels, matched by name. Only set while there is no identity ConfigMap.
+    /// Members whose PVCs have lost their labels, and were recognized by their names instead. Only set while there is
+    /// no identity ConfigMap.
     pub unlabelled_members: Vec<String>,
     /// The cluster's member list, from a linearizable read made after `members` was observed.
     pub member_list: Option<Vec<ListedMember>>,
@@ -240,11 +241,11 @@ pub enum LoginState {
     /// Unknown, or authentication is disabled.
     #[default]
     Unknown,
-    /// The operator's user.
+    /// The operator's user is accepted.
     Operator,
-    /// The operator's user, but the root Secret has a new password that has not been applied yet.
+    /// The operator's user is accepted, but the root Secret has a new password that has not been applied yet.
     RootPasswordChanged,
-    /// Only root: the operator's user is missing or has a different password.
+    /// Only root is accepted: the operator's user is missing or has a different password.
     OnlyRoot,
     /// Both root and the operator's user are rejected.
     Rejected,
@@ -507,7 +508,7 @@ pub struct TaskObservation {
 pub struct BackupsObservation {
     /// At least one schedule is not suspended.
     pub has_schedule: bool,
-    /// When the first backup after the last complete one is due, across all schedules. May be in the past.
+    /// The earliest time at which any schedule is due, counting from its last complete backup. May be in the past.
     pub next_due: Option<Timestamp>,
     /// Name, revision and time of the last complete backup.
     pub last_complete: Option<(String, i64, Timestamp)>,

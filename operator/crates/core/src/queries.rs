@@ -84,9 +84,9 @@ pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
         && !damage_blocks_removal(context, listed)
 }
 
-/// Whether this member must stay because another voter is corrupt. If this member is failing too, it stays only while
-/// the corrupt voter can still be expected to repair itself. Otherwise, two failing disks would block each other's
-/// replacement.
+/// Whether this member must stay because another voter is corrupt. If this member is failing too, its removal is
+/// blocked only while the corrupt voter can still be expected to repair itself. Otherwise, two failing disks would
+/// block each other's replacement.
 pub(crate) fn damage_blocks_removal(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
     let is_intact_copy = observation_of(observed, listed).is_some_and(|member| {
@@ -158,7 +158,8 @@ pub(crate) fn pick_transferee(context: &Context<'_>, from: u64) -> Option<u64> {
         .map(|listed| listed.id)
 }
 
-/// Returns a leadership transfer away from this member, or `None` if it is not the leader or has no successor.
+/// Returns a leadership transfer away from this member, or `None` if it is not the leader or no healthy voter can take
+/// over.
 pub(crate) fn transfer_leadership(context: &Context<'_>, from: u64) -> Option<Action> {
     let is_leader = context.observed.leader_id() == Some(from);
     let to = pick_transferee(context, from).filter(|_| is_leader)?;
@@ -173,8 +174,8 @@ pub(crate) fn is_outdated(observed: &Observation, member: &MemberObservation) ->
         && member.phase != MemberPhase::Recovering
 }
 
-/// Whether the member is down and has an outdated template. The desired template may be the fix, even if Kubernetes
-/// cannot create a Pod from the old one.
+/// Whether the member is down and has an outdated template. A member without a Pod counts as down: the old template may
+/// be why Kubernetes cannot create the Pod.
 pub(crate) fn is_down_and_outdated(context: &Context<'_>, member: &MemberObservation) -> bool {
     is_outdated(context.observed, member)
         && !is_repairing(context, member)
@@ -342,7 +343,7 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
     if has_lost_volume(member) {
         return Some(format!("the volume of {name} is gone"));
     }
-    // Kubernetes cannot create its Pod, and could not create a replacement's either.
+    // If Kubernetes cannot create this member's Pod, it could not create a Pod for a replacement either.
     let pod = member.pod.as_ref()?;
     // The readiness probe does a quorum read, so a member with a ready Pod works, even if the operator cannot reach it.
     if pod.is_ready || is_down_and_outdated(context, member) || is_canary(context, member) {
@@ -369,8 +370,8 @@ pub(crate) fn entered_state_at(
     states.contains(&member.state).then_some(since.0)
 }
 
-/// Returns when a voter stopped serving, or `None` if it is serving or repairing itself. A new Pod resets the timer:
-/// it may have a different template, and its node may need to pull the image.
+/// Returns when a voter stopped serving, or `None` if it is serving or repairing itself. A new Pod resets this time,
+/// because the Pod may have a different template, and its node may need to pull the image.
 pub(crate) fn failing_since(
     context: &Context<'_>,
     member: &MemberObservation,

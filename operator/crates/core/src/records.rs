@@ -52,7 +52,7 @@ pub struct RestoreRecord {
     pub source: RestoreSource,
     /// Lower bound for the revision after the restore: higher than any that clients have seen.
     pub min_revision: i64,
-    /// Whether the old members are still being retired.
+    /// Whether the old members are still being stopped and deleted. Their volumes are kept.
     #[serde(rename = "isClearing")]
     pub is_retiring_members: bool,
 }

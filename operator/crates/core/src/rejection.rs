@@ -82,8 +82,8 @@ fn bootstrap_backup_error(spec: &ClusterSpec, observed: &Observation) -> Option<
     }
 }
 
-/// Returns an error if `bootstrap.restore` was removed before the restore finished, since the seed would restart empty.
-/// The restore continues, and the spec is accepted once the seed responds.
+/// Returns an error if `bootstrap.restore` was removed before the restore finished, since the seed (the first member)
+/// would restart empty. The restore continues, and the spec is accepted once the seed responds.
 fn unfinished_restore_error(spec: &ClusterSpec, observed: &Observation) -> Option<String> {
     let identity = observed.identity.as_ref()?;
     let backup = identity.restored_from.as_ref().filter(|backup| !backup.is_empty())?;

@@ -26,7 +26,7 @@ pub struct RetentionCandidate {
 /// Returns the names of the backups that no rule keeps.
 ///
 /// The rules apply per cluster id: after a total loss, backups of a new, empty cluster with the same name must not
-/// displace those of the old one.
+/// displace the old cluster's backups.
 pub fn expired_backups(
     backups: &[RetentionCandidate],
     rules: &RetentionSpec,
@@ -41,8 +41,8 @@ pub fn expired_backups(
 }
 
 /// The newest complete backup and the newest verified one are always kept. Backups that failed verification are counted
-/// separately: they may be the only copy from their period, but must not displace a good one. Any other backup expires
-/// once a newer complete one exists.
+/// separately: they may be the only copy from their period, but must not displace a good backup. A backup whose upload
+/// failed expires once a newer complete backup exists.
 fn expired_in_cluster(
     backups: &[&RetentionCandidate],
     rules: &RetentionSpec,

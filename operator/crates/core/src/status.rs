@@ -291,7 +291,7 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
     let waiting = |cause: &Condition| Readiness::reconciling(&cause.reason, &cause.message);
     if let Some(cause) = not_true(conditions::ACCEPTED) {
         match cause.reason.as_str() {
-            // The cluster still matches its spec, and the user could not fix this anyway.
+            // Not a failure: the cluster still matches its spec, and the user cannot fix the operator's template.
             reasons::OPERATOR_ROLLED_BACK => {}
             // The same Helm release may still create the Secret or install cert-manager.
             reasons::SECRET_NOT_FOUND | reasons::CERT_MANAGER_MISSING => return waiting(cause),

@@ -13,7 +13,7 @@ use crate::observation::{LoginState, Observation};
 use crate::readiness::Readiness;
 
 /// Name prefix of the role that the operator creates for each of its users. The role is created before the user and
-/// deleted after it, so a user without one was created by an administrator, and is left alone.
+/// deleted after it, so a user without such a role must have been created by an administrator, and is left alone.
 pub const USER_ROLE_PREFIX: &str = "metastore-operator/";
 
 /// Key and range end, as in the etcd API.
@@ -54,7 +54,8 @@ pub enum UserChange {
     RevokeRole(String),
 }
 
-/// Whether the operator may manage this cluster's users right now. It never does while the cluster is mirroring.
+/// Whether the operator may manage this cluster's users right now. Always false during a live migration, because the
+/// source cluster then controls the users.
 pub fn may_change_users(spec: &ClusterSpec, observed: &Observation) -> bool {
     let is_paused = spec.paused || observed.is_paused_by_annotation;
     spec.auth.enabled

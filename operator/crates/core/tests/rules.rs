@@ -457,7 +457,7 @@ fn single_member_gets_time_to_reset_the_password() {
     assert_eq!(decide(&spec, &observed, now()).action, Action::Roll { name });
 }
 
-/// The Pod is ready; only the operator cannot reach it.
+/// The Pod is ready, but the operator cannot reach it.
 #[test]
 fn ready_but_unreachable_member_is_not_replaced() {
     let (spec, mut observed) = healthy(3);
@@ -864,7 +864,7 @@ fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
     observed.tasks = vec![task(TaskSpec { defrag: Some(DefragTask {}), ..TaskSpec::default() })];
     let action = decide(&spec, &observed, now()).action;
     assert!(matches!(action, Action::Task { .. }), "{action:?}");
-    // Clients have deleted keys since.
+    // Clients have deleted keys since the last compaction.
     observed.identity.as_mut().unwrap().compacted_revision = 99;
     let again = Action::CompactForSpace { revision: 100 };
     assert_eq!(decide(&spec, &observed, now()).action, again);
@@ -1610,7 +1610,7 @@ fn new_member_on_a_lost_node_is_removed() {
         assert_eq!(status.state, MemberState::Starting);
         let message = status.message.as_deref().unwrap_or_default();
         assert!(message.contains("is unresponsive"), "{message}");
-        // The same applies while a voter is down.
+        // The new member is also removed while a voter is down.
         fail(&mut observed, 3);
         assert_eq!(decide(&spec, &observed, now()).action, removal);
     }

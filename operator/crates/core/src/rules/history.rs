@@ -49,7 +49,7 @@ fn undo_step(
             let is_serving = has_quorum && context.observed.may_serve_clients(context.spec);
             is_serving.then_some((TaskStep::StartUndo, "starting its Job"))
         }
-        // A second Job could resurrect keys that clients have deleted since the first.
+        // A second Job could resurrect keys that clients have deleted since the first Job ran.
         JobState::Missing => fail(
             "its Job is gone, and may have written keys; check with a dry run that sets `at`"
                 .into(),

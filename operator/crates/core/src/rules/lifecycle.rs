@@ -10,8 +10,8 @@ use crate::queries::{is_claim_terminating, is_repairing, prefer_follower};
 use crate::rules::rollout::RESTART_TIMEOUT;
 use crate::step::{Context, Scope, Step, UNREACHABLE_MESSAGE};
 
-/// Deletes the data of a deleted cluster if the policy says so. Only that case gets a finalizer, because an
-/// unnecessary one would block namespace deletion.
+/// Deletes the data of a deleted cluster if the policy says so. Only clusters with the `Delete` policy get a finalizer,
+/// because a finalizer can block namespace deletion.
 pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let deletes = context.spec.deletion.policy == RetainPolicy::Delete;
@@ -73,7 +73,8 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
     let reset_hash = format!("{PASSWORD_HASH_PREFIX}{}", observed.root_secret_version);
     let mut members = observed.members.iter();
     let restarted = members.find(|member| member.template_hash == reset_hash);
-    // While the only member is restarting, logins fail without being rejected, so the lockout is not visible.
+    // While the only member is restarting, logins fail without being rejected, so assume that the operator is still
+    // locked out.
     let is_starting = |member: &MemberObservation| {
         let started_at = member.pod.as_ref().and_then(|pod| pod.started_at);
         let started_at = started_at.max(member.template_applied_at);
@@ -120,8 +121,8 @@ pub(crate) fn hibernate(context: &Context<'_>) -> Option<Step> {
     })
 }
 
-/// Scales each member to one replica, or to zero if it is fenced. This ends hibernation, and reverts external changes
-/// to the replica count.
+/// Scales each member to one replica, or to zero if it is fenced (stopped until it is replaced). This ends hibernation,
+/// and reverts external changes to the replica count.
 pub(crate) fn scale_members(context: &Context<'_>) -> Option<Step> {
     let mut members = context.observed.members.iter();
     let member =

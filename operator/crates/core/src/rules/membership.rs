@@ -133,8 +133,8 @@ fn wait_for_first_start(
 
 /// Deletes StatefulSets that belong to no member, and removes unstarted members that have no StatefulSet.
 ///
-/// The member list comes from a linearizable read made after the StatefulSets were observed, so anything missing from
-/// it is not a member.
+/// The member list comes from a linearizable read made after the StatefulSets were observed, so a StatefulSet without
+/// an entry in the list belongs to no member.
 pub(crate) fn delete_orphans(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let list = observed.member_list.as_ref()?;
@@ -270,7 +270,8 @@ pub(crate) fn replace_for_deleted_claim(context: &Context<'_>) -> Option<Step> {
     )
 }
 
-/// Replaces a member whose volume is pinned to a cordoned node before the drain evicts it, adding the new one first.
+/// Replaces a member whose volume is pinned to a cordoned node, without waiting for the drain to evict its Pod. The new
+/// member is added first.
 pub(crate) fn replace_for_cordoned_node(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     if !may_relocate(context) || !is_membership_stable(context) || !has_spare_node(context) {
@@ -289,7 +290,8 @@ pub(crate) fn replace_for_cordoned_node(context: &Context<'_>) -> Option<Step> {
     )
 }
 
-/// Whether members may be moved to other nodes. The pause after a failed attempt lets tasks and restarts run.
+/// Whether members may be moved to other nodes. False for a while after an abandoned attempt, so that tasks and
+/// restarts can run.
 fn may_relocate(context: &Context<'_>) -> bool {
     let policy = &context.spec.recovery.member_replacement;
     let abandoned = context.identity.relocation_abandoned_at;
@@ -304,7 +306,7 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     let (observed, identity) = (context.observed, context.identity);
     let name = identity.member_to_replace.as_ref().filter(|_| identity.is_relocating)?;
     list_entry_by_name(observed, name)?;
-    // Once the new member has been promoted, the old one is the one to remove.
+    // Once the new member has been promoted, it is too late to cancel: the old member is removed instead.
     if voters(observed).len() >= desired_voters(context) {
         return None;
     }

@@ -36,7 +36,8 @@ pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
     Some(step.member_operation(reasons::QUORUM_LOST, survivor))
 }
 
-/// Stops and retires all members, keeping their volumes. Returns `None` when done.
+/// Stops all members, and then retires them: deletes their StatefulSets, but keeps their volumes. Returns `None` when
+/// done.
 pub(crate) fn retire_all_members(observed: &Observation) -> Option<Step> {
     stop_members(observed, None).or_else(|| retire_members(observed, None))
 }
@@ -131,7 +132,7 @@ fn force_new_cluster_on_survivor(observed: &Observation, survivor: &str) -> Step
     }
 }
 
-/// Finishes the task that named the survivor. Returns `None` if it has already finished.
+/// Finishes the task that named the survivor. Returns `None` if the task has already finished.
 fn finish_recovery(
     observed: &Observation,
     survivor: &str,
@@ -245,11 +246,11 @@ fn better_survivor<'a>(observed: &'a Observation, survivor: &MemberObservation) 
     (raft_index(best) > raft_index(survivor)).then_some(best.name.as_str())
 }
 
-/// Fences a corrupt member before clients read from it, then disarms its alarm. `replace_failed_voter` replaces it
-/// afterwards.
+/// Fences (stops) a corrupt member so that clients cannot read from it, then disarms its alarm. `replace_failed_voter`
+/// replaces the member afterwards.
 ///
-/// An alarm for an unknown member id is left alone. A live migration raises one in its source cluster at cutover, so
-/// that the source never accepts writes again.
+/// An alarm for an unknown member id is left alone. A live migration raises such an alarm in its source cluster at
+/// cutover, so that the source never accepts writes again.
 pub(crate) fn fence_corrupt_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     // During a live migration, alarms belong to the source cluster, where the cutover uses CORRUPT to block writes.

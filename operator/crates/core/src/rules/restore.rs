@@ -16,8 +16,9 @@ use crate::step::{Context, Scope, Step};
 /// After this long, a quorum loss is no longer treated as transient.
 const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Restores a backup in place: test-restores it, takes a safety backup, retires all members, and bootstraps a new first
-/// member (the seed) from the backup. `bootstrap_cluster` starts the seed, and `add_voter` adds the other members.
+/// Restores a backup in place: test-restores it, takes a safety backup, deletes all members (keeping their volumes),
+/// and bootstraps a new first member (the seed) from the backup. `bootstrap_cluster` starts the seed, and `add_voter`
+/// adds the other members.
 ///
 /// Progress is recorded in the `<cluster>-identity` ConfigMap, so the operator can resume after a crash at any point.
 /// Until the seed is serving, another task may name a different backup.

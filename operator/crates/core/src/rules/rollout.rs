@@ -18,7 +18,7 @@ use crate::quorum::stop_keeps_quorum;
 use crate::schedule::is_window_open;
 use crate::step::{Context, Scope, Step};
 
-/// A member restarted for a new spec must be serving within this time.
+/// How long a member may take to serve again after restarting with a new spec.
 pub(crate) const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time allowed for scheduling a Pod (possibly onto a new node), pulling its image and mounting its volumes.
 const POD_SETUP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -49,7 +49,7 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     let outdated = || observed.members.iter().filter(|m| is_outdated(observed, m));
     // Temporary templates are replaced right away, before other members are added.
     let is_temporary = outdated().any(has_temporary_template);
-    // A full store rejects writes, and raising the quota requires a restart.
+    // A full store rejects writes, and raising the quota requires a restart, so ignore the maintenance window.
     let is_full = observed.alarm(AlarmKind::Nospace).is_some();
     let may_restart =
         is_temporary || is_full || is_window_open(&context.spec.maintenance.window, context.now);
@@ -140,9 +140,9 @@ pub(crate) fn record_good_spec(context: &Context<'_>) -> Option<Step> {
     ))
 }
 
-/// Rolls back to the last known good template if the first member restarted with a new one stops serving. The member
-/// keeps its data: a bad image, flag or limit is no reason to replace it, whether it came from the user or from an
-/// operator upgrade.
+/// Rolls back to the last known good template if the first member to get a new template stops serving. The member keeps
+/// its data: a bad image, flag or limit is no reason to replace a member, whether the mistake came from the user or
+/// from an operator upgrade.
 pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let limit = |member: &MemberObservation| match &member.pod {

@@ -197,7 +197,7 @@ fn without_restoring_prefix(hash: &str) -> &str {
     hash.strip_prefix(names::RESTORING_HASH_PREFIX).unwrap_or(hash)
 }
 
-/// Requires a member that has started once to restart with its existing data. A member that loses its data is then
+/// Once a member has started, configures it to refuse to start without its data. A member that loses its data is then
 /// replaced, and never joins twice.
 pub(crate) fn prevent_rejoin(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
@@ -216,8 +216,8 @@ pub(crate) fn prevent_rejoin(context: &Context<'_>) -> Option<Step> {
 
 /// Returns the id of a member that is known to have started at least once.
 ///
-/// The member list shows this even if the member has lost its volume and will never respond again. Without a quorum to
-/// read the list, the member's own response is enough.
+/// The member list shows that a member has started, even if the member has lost its volume and will never respond
+/// again. Without a quorum to read the list, the member's own response is enough.
 fn started_member_id(observed: &Observation, member: &MemberObservation) -> Option<u64> {
     let reported = member.probe.response().map(|response| response.member_id);
     let reported = reported.filter(|id| *id != 0);

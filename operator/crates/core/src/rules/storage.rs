@@ -25,7 +25,8 @@ const MIN_RETENTION: Duration = Duration::from_secs(30);
 /// Automatic expansion rounds up to whole mebibytes.
 const GROWTH_UNIT_BYTES: u64 = 1 << 20;
 
-/// Returns the highest quota usage of any voter. Learners are ignored, because they must not block writes.
+/// Returns the highest quota usage of any voter. Learners are ignored, because a full learner must not keep the NOSPACE
+/// alarm raised.
 pub(crate) fn quota_used_percent(observed: &Observation) -> u64 {
     let percent = |response: &ProbeResponse| {
         // A raised quota only takes effect once the member has restarted with it.
@@ -89,7 +90,8 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
 }
 
 /// Returns the quota usage at which to compact early. If the last compaction left the store nearly full, the next one
-/// waits until half of the headroom is used: live data cannot be freed, and an undo needs the history.
+/// waits until half of the headroom is used: compacting sooner would free little, and would discard history that an
+/// undo task may need.
 fn compaction_threshold(live_data_percent: u64) -> u64 {
     let headroom = 100_u64.saturating_sub(live_data_percent);
     COMPACT_AT_PERCENT.max(live_data_percent.saturating_add((headroom / 2).max(1)))

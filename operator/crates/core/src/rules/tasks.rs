@@ -45,8 +45,8 @@ pub(crate) fn reconcile_auth(context: &Context<'_>) -> Option<Step> {
     }
 }
 
-/// Replaces a failed member named by a task, bypassing the limits on automatic replacement. It is removed first,
-/// because the servers reject a new member while one is down. `run_task` replaces healthy members.
+/// Replaces a failed member named by a task, bypassing the limits on automatic replacement. The failed member is
+/// removed first, because the servers reject a new member while a voter is down. `run_task` replaces healthy members.
 pub(crate) fn replace_failed_on_request(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let list = observed.member_list.as_ref()?;
@@ -228,7 +228,7 @@ fn defragment(context: &Context<'_>, task: &TaskObservation) -> Step {
     }
 }
 
-/// Runs a `moveLeader` task. An empty `to` means any other member.
+/// Runs a `moveLeader` task. An empty `to` means any healthy follower.
 fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Option<Step> {
     let observed = context.observed;
     let from = observed.leader_id()?;
