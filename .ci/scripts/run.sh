@@ -106,11 +106,11 @@ for ((number = 1; number <= members; number++)); do
 done
 
 mkdir -p "$data"
-processes=()
+pids=()
 logs=()
 stop() {
     trap - INT TERM EXIT
-    kill -TERM "${processes[@]}" 2>/dev/null || true
+    kill -TERM "${pids[@]}" 2>/dev/null || true
     wait || true
 }
 trap stop EXIT
@@ -119,17 +119,17 @@ for ((number = 1; number <= members; number++)); do
     logs+=("$data/member-$number.log")
     : >"${logs[-1]}"
     start "$number" "$cluster" "$@" >>"${logs[-1]}" 2>&1 &
-    processes+=($!)
+    pids+=($!)
 done
 
 # If a member has exited, prints the end of the logs and exits too.
 check_members() {
-    local process
-    for process in "${processes[@]}"; do
-        kill -0 "$process" 2>/dev/null && continue
+    local pid
+    for pid in "${pids[@]}"; do
+        kill -0 "$pid" 2>/dev/null && continue
         tail -n 20 "${logs[@]}" >&2
         say "a member has exited"
-        wait "$process"
+        wait "$pid"
         exit
     done
 }

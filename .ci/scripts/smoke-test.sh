@@ -4,13 +4,13 @@ set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 dir=$(mktemp -d)
-trap 'kill "$member" 2>/dev/null || true; wait "$member" || true; rm -rf "$dir"' EXIT
+trap 'kill "$pid" 2>/dev/null || true; wait "$pid" || true; rm -rf "$dir"' EXIT
 .ci/scripts/run.sh 1 --data-dir "$dir/data" &
-member=$!
+pid=$!
 
 binaries=${CARGO_TARGET_DIR:-target}/debug
 until "$binaries/metastorectl" put greeting hello 2>/dev/null; do
-    kill -0 "$member" || exit 1
+    kill -0 "$pid" || exit 1
     # Most of this time is for compiling.
     [ "$SECONDS" -lt 1200 ] || { echo "smoke-test: the member is still not serving after 20 minutes" >&2; exit 1; }
     sleep 1

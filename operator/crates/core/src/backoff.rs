@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use crate::action::Action;
 use crate::observation::ClusterName;
 
-/// Caps the exponent: a failed action is skipped for 2, 4, 8… and at most 2^5 passes, or about a minute.
-const MAX_FAILURES: u32 = 5;
+/// A failed action is skipped for 2, 4, 8… and at most 2^5 passes, or about a minute.
+const MAX_EXPONENT: u32 = 5;
 
 /// Failed actions of all clusters.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ impl Backoff {
         let entries = self.0.entry(cluster.clone()).or_default();
         let index = entries.iter().position(|entry| entry.action.is_retry_of(action));
         let previous = index.map_or(0, |index| entries.swap_remove(index).failures);
-        let failures = if is_permanent { MAX_FAILURES } else { MAX_FAILURES.min(previous + 1) };
+        let failures = if is_permanent { MAX_EXPONENT } else { MAX_EXPONENT.min(previous + 1) };
         entries.push(Entry { action: action.clone(), failures, passes_to_skip: 1 << failures });
     }
 

@@ -39,7 +39,7 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
             })
         }
         // The seed must restart with the regular template before the restore is complete.
-        Some(_) if observed.members.iter().any(is_restoring) => return None,
+        Some(_) if observed.members.iter().any(has_restored_but_not_restarted) => return None,
         Some(record) if context.identity.cluster_id.is_some() && has_restarted(observed) => {
             finish(observed, record)
         }
@@ -55,7 +55,7 @@ fn has_restarted(observed: &Observation) -> bool {
     observed.members.iter().any(|member| is_pod_current(member) && is_healthy(member))
 }
 
-fn is_restoring(member: &MemberObservation) -> bool {
+fn has_restored_but_not_restarted(member: &MemberObservation) -> bool {
     let has_prefix = member.template_hash.starts_with(names::RESTORING_HASH_PREFIX);
     has_prefix && member.phase == MemberPhase::Running
 }
@@ -107,7 +107,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         _ if !request.safety_backup => {}
         Some(JobPhase::Succeeded) => {}
         // Neither an election nor a partition between the operator and the members counts as quorum loss.
-        _ if !is_serving && !is_quorum_lost(context) => {
+        _ if !is_serving && !is_quorum_loss_persistent(context) => {
             return hold(
                 "the current data cannot be backed up yet; set safetyBackup: false to skip this",
             );
@@ -144,7 +144,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
 }
 
 /// Whether the status has reported a lost quorum for at least `QUORUM_LOSS_TIMEOUT`.
-fn is_quorum_lost(context: &Context<'_>) -> bool {
+fn is_quorum_loss_persistent(context: &Context<'_>) -> bool {
     if context.health == ClusterHealth::Unreachable
         || context.observed.login == LoginState::Rejected
     {

@@ -108,8 +108,8 @@ pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
     let revision = compactable_revision(context)?;
     let act =
         |action, why| Some(Step::act(action, why).cluster_operation(reasons::RECLAIMING_SPACE));
-    let in_flight = identity.planned_compaction.map(|(revision, _)| revision);
-    let compact = Action::CompactForSpace { revision: in_flight.unwrap_or(revision) };
+    let planned = identity.planned_compaction.map(|(revision, _)| revision);
+    let compact = Action::CompactForSpace { revision: planned.unwrap_or(revision) };
     let Some(compacted_at) = identity.reclaim_started_at else {
         return act(compact, "the store is full: compacting its history");
     };
