@@ -43,7 +43,7 @@ struct AgentSettings {
     store: BackupStore,
     #[serde(default)]
     artifact: String,
-    /// Arguments for `metastore-history`. Empty if the Job operates on an artifact.
+    /// Arguments for `metastore-history`. Empty if the Job operates on a backup instead of a history archive.
     #[serde(default)]
     history_flags: Vec<String>,
     #[serde(default)]
@@ -68,7 +68,8 @@ struct AgentSettings {
     min_revision: i64,
     #[serde(default)]
     key_file: Option<PathBuf>,
-    /// If set, `artifact` names the directory that holds a cluster's backups.
+    /// If set, `artifact` names the directory that holds a cluster's backups. The agent restores the newest backup, or
+    /// nothing if there is no backup.
     #[serde(default)]
     latest_or_empty: bool,
     /// The directory of this cluster's own backups, which take precedence over those in `artifact`.

@@ -178,12 +178,14 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Updates the identity ConfigMap with optimistic concurrency control.
+    /// Updates the identity ConfigMap, which holds the operator's persistent state for the cluster, with optimistic
+    /// concurrency control.
     async fn update_identity(&self, change: &IdentityChange) -> anyhow::Result<()> {
         let observed = &self.observed.observation;
         self.write_identity(|identity| change_identity(identity, change, observed, self.now))
             .await?;
-        // Free the test restore's share of the ResourceQuota, which the first member may need.
+        // The Job that test-restored the backup may still count toward the ResourceQuota. Clean it up, so that the
+        // restored cluster's first member can start.
         if let IdentityChange::RestoreStarted(record) = change
             && let Some(task) = observed.tasks.iter().find(|task| task.name == record.task)
         {

@@ -159,7 +159,8 @@ pub async fn reconcile_backup_once(
     backup: &MetaStoreBackup,
     context: &Context,
 ) -> anyhow::Result<Requeue> {
-    // Keep the stored snapshot, or deleting a namespace or the CRD would destroy all of its backups.
+    // Deleting a MetaStoreBackup does not delete its stored snapshot. If it did, deleting a namespace or the CRD would
+    // destroy the snapshots too.
     if backup.metadata.deletion_timestamp.is_some() {
         return Ok(Requeue::await_change());
     }
@@ -188,7 +189,7 @@ pub async fn reconcile_backup_once(
         None => JobState::Missing,
     };
     let spec = match (&cluster, &job) {
-        // Use the effective spec, since the latest one may have been rejected or rolled back.
+        // Use the spec that the operator actually applies, since the latest spec may have been rejected or rolled back.
         (Some(object), JobState::Missing) => {
             Some(observe_cluster(context, object, Timestamp::now()).await?.0.spec)
         }

@@ -33,7 +33,8 @@ const CA_VALIDITY_DAYS: i64 = 3650;
 const CA_RENEW_BEFORE: Duration = Duration::from_secs(365 * 86400);
 /// Delay between the steps of a CA rotation, if the spec has no valid value.
 const ROTATION_DELAY: Duration = Duration::from_secs(86400);
-/// Delay between CA rotation steps if only members are affected. Kubelets sync a changed Secret within two minutes.
+/// Delay between CA rotation steps if only members, and no clients, need the new trust bundle. Kubelets sync a changed
+/// Secret within two minutes.
 const PEER_ROTATION_DELAY: Duration = Duration::from_secs(600);
 /// Annotation that cert-manager sets on its Secrets.
 const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
@@ -81,7 +82,7 @@ impl Leaf {
     }
 }
 
-/// Settings of the built-in CA. `None` if it only signs peer certificates.
+/// Returns `spec.tls.issuer.operatorCA`. If it is unset, the operator signs no server or client certificates.
 fn ca_spec<'a>(cluster: &Cluster<'a>) -> Option<&'a OperatorCa> {
     let issuer = cluster.spec.tls.issuer.as_ref()?;
     issuer.operator_ca.as_ref()
@@ -150,7 +151,8 @@ pub(crate) async fn observe(
             }
         }
         let issued = secret.as_ref().and_then(IssuedCertificate::read);
-        // User-provided certificates may use their own naming scheme for members.
+        // Require at least one SAN rather than specific names: user-provided certificates may use their own naming
+        // scheme for members.
         match issued.filter(|issued| leaf.dns_names.is_empty() || !issued.names.is_empty()) {
             Some(IssuedCertificate { not_after, .. }) => {
                 observed.next_expiry =
@@ -388,7 +390,7 @@ fn desired_rotation(cluster: &Cluster<'_>) -> i64 {
 /// other's certificates throughout.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CertificateAuthority {
-    /// Certificate and key of the signing CA. An empty key marks an external CA that ours is about to replace.
+    /// Certificate and key of the signing CA. The key is empty if this is an external CA that `next` will replace.
     pub current: (String, String),
     /// The next CA, which is already trusted but not signing yet.
     pub next: Option<(String, String)>,
@@ -648,7 +650,8 @@ pub fn sign(
             .subject_alt_names
             .push(rcgen::SanType::IpAddress(std::net::Ipv4Addr::LOCALHOST.into()));
     }
-    // With client certificate auth, the common name is the user name. It must not be root, which needs a password.
+    // With client certificate auth, the common name is the user name. Do not use `root`, or the certificate would grant
+    // root access without root's password.
     parameters.distinguished_name.push(DnType::CommonName, "metastore");
     let now = OffsetDateTime::now_utc();
     parameters.not_before = now - CLOCK_SKEW;

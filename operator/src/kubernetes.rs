@@ -118,8 +118,8 @@ pub(crate) async fn object_state(client: &Client, desired: &Value) -> kube::Resu
     })
 }
 
-/// Annotates the object with its hash. Dropping a field changes the hash, which triggers the apply that removes the
-/// field from the live object.
+/// Annotates the object with its hash. Drift detection ignores extra fields in the live object, so it would miss a
+/// field that is dropped from the desired object. The changed hash triggers the apply that removes that field.
 pub(crate) fn with_applied_hash(mut object: Value) -> Value {
     object["metadata"]["annotations"][APPLIED_HASH_ANNOTATION] = short_hash(&object).into();
     object

@@ -79,7 +79,7 @@ fn storage_state(errors: &[String]) -> StorageState {
     corrupt.or_else(|| find(REPAIRING).map(StorageState::Repairing)).unwrap_or(StorageState::Intact)
 }
 
-/// Parses an entry of `Status.errors` such as `memberID:7 alarm:NOSPACE`. A member id of 0 is omitted.
+/// Parses an entry of `Status.errors` such as `memberID:7 alarm:NOSPACE`. The server omits `memberID:` if the ID is 0.
 fn parse_alarm(error: &str) -> Option<Alarm> {
     let (member, kind) = error.split_once("alarm:")?;
     let member_id = match member.trim() {
@@ -245,7 +245,8 @@ impl MemberClient {
         }))
     }
 
-    /// Makes this cluster authoritative in place of the source cluster. Returns how long client writes were paused.
+    /// Completes a live migration: this cluster stops mirroring the source etcd and takes over from it. Returns how
+    /// long client writes were paused.
     pub(crate) async fn cut_over(&self, task: &CutoverTask) -> Result<Duration, CallError> {
         let max_pause = task.max_pause.or(Duration::from_secs(2));
         let message = CutoverRequest {

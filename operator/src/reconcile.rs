@@ -210,7 +210,7 @@ fn to_cluster<'a>(
     }
 }
 
-/// Observes a cluster and determines its effective spec.
+/// Observes a cluster and determines the spec to apply, which after a rollback is the last known good spec.
 pub(crate) async fn observe_cluster(
     context: &Context,
     object: &MetaStoreCluster,

@@ -31,7 +31,7 @@ use crate::random::random_string;
 /// Requeue interval for users whose cluster is missing or not ready.
 const WAIT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A known reason why a user cannot be synced. Any other error leaves the user's state unknown.
+/// A known reason why a user cannot be synced. Errors of other types are reported with the reason `ReconcileFailed`.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 struct Rejection {

@@ -116,7 +116,7 @@ impl LocalJob<'_> {
     }
 }
 
-/// Starts a member with small and large values, and returns it with their digests.
+/// Starts a member with small and large values, and returns the member and the hashes of its values.
 async fn populated_member() -> (Member, Vec<String>) {
     let member = Member::start(server_under_test()).await;
     let client = member.client();

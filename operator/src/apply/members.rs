@@ -180,7 +180,7 @@ impl Applier<'_> {
     }
 
     pub(crate) async fn expand_volume(&self, name: &str, bytes: u64) -> anyhow::Result<()> {
-        // Keep the spec's notation if the size is the same.
+        // If the new size equals the size in the spec, keep the spec's notation, such as `20Gi`.
         let size = &self.cluster.spec.storage.size;
         let size = if size.units() == Some(bytes) {
             size.clone()

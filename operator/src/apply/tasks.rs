@@ -60,7 +60,7 @@ impl Applier<'_> {
         let mut result = None;
         match step {
             TaskStep::Defragment(member) => {
-                // A previous operator process may have defragmented the member just before it was killed.
+                // The operator may have been killed after defragmenting the member but before updating the task.
                 let since = task.status.as_ref().and_then(|status| status.started_at.as_ref());
                 let done_at = self.member(member).and_then(|observed| observed.defragmented_at);
                 let is_done = done_at.is_some_and(|at| since.is_some_and(|since| at >= since.0));

@@ -748,7 +748,7 @@ impl Plugin {
         // Use raw JSON, since a typed object's defaults would overwrite the rest of the spec.
         let mut change = serde_json::Value::Null;
         change["spec"]["pods"]["annotations"][names::RESTARTED_ANNOTATION] = now.into();
-        // GitOps tools ignore fields that belong to other managers.
+        // Use our own field manager, so that GitOps tools do not remove the annotation.
         let parameters =
             PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         let changed = self.clusters().patch(name, &parameters, &Patch::Merge(&change)).await?;

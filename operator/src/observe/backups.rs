@@ -41,7 +41,7 @@ pub fn summarize(
     schedules: &[MetaStoreBackupSchedule],
     now: Timestamp,
 ) -> BackupsObservation {
-    // A namespace restore resets the creation timestamps.
+    // Prefer the start time in the status: restoring a namespace, as Velero does, resets the creation timestamps.
     backups.sort_by_key(|backup| {
         let started_at = backup.status.as_ref().and_then(|status| status.started_at.clone());
         started_at.or_else(|| backup.creation_timestamp()).map(|time| time.0)

@@ -43,8 +43,9 @@ pub(crate) fn claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
     }
 }
 
-/// Reads the PV's node affinity for each member whose Pod is unscheduled or on a cordoned node. In a
-/// single-member cluster it is always read, because the disruption budget must exist before a drain begins.
+/// Reads the PV's node affinity for each member whose Pod is unscheduled or on a cordoned node. In a single-member
+/// cluster, the affinity is always read: it determines whether the member needs a PodDisruptionBudget, which must exist
+/// before a drain begins.
 pub(crate) async fn read_node_affinity(
     client: &Client,
     replicas: i32,

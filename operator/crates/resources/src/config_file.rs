@@ -23,7 +23,7 @@ pub const PEER_TLS_DIR: &str = "/etc/metastore/tls/peer";
 pub const MIRROR_TLS_DIR: &str = "/etc/metastore/tls/mirror";
 /// Mount path of the root password for the source cluster of a live migration.
 pub const MIRROR_ROOT_DIR: &str = "/etc/metastore/mirror-root";
-/// Mount path of the root password, for a member that resets it at startup.
+/// Mount path of the root password, for a member that starts with [`MemberStart::ResetRootPassword`].
 pub const ROOT_PASSWORD_DIR: &str = "/etc/metastore/root-password";
 /// Mount path of the operator's client certificate in Jobs.
 pub const CLIENT_TLS_DIR: &str = "/etc/metastore/tls/client";
@@ -74,7 +74,8 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
     let peer_schemes = spec.tls.peer.mode.schemes().iter();
     let mut peer_listen: Vec<_> =
         peer_schemes.map(|scheme| listen(scheme, names::PEER_PORT)).collect();
-    // Sort, so that switching the peer TLS mode from Allowed to Preferred restarts no member.
+    // The peer TLS modes Allowed and Preferred list the same schemes in a different order. Sorting gives both modes the
+    // same config, so that switching between them restarts no member.
     peer_listen.sort();
     let milliseconds = |duration: &metastore_operator_api::DurationText, default_ms: u64| {
         let duration = duration.or(std::time::Duration::from_millis(default_ms));

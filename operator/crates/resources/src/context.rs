@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::parts::{StringMap, controller_reference, string_map};
 
-/// Placeholder for the member's name in a recorded template.
+/// Placeholder for the member's name in the output of [`member_template`](crate::member_template).
 pub(crate) const MEMBER_PLACEHOLDER: &str = "<member>";
 
 /// A cluster, together with the operator's settings.
@@ -120,7 +120,7 @@ impl Cluster<'_> {
     /// can grow to five times the quota.
     ///
     /// This uses a volume's actual size, since its storage class may not allow expansion. With too high a quota, all
-    /// members' disks would fill up at once without an alarm.
+    /// members' disks would fill up at the same time, before the NOSPACE alarm is raised.
     pub fn quota_bytes(&self) -> u64 {
         let desired = self.spec.storage.size.units().unwrap_or(0);
         let volume = self.smallest_volume_bytes.unwrap_or(desired).min(desired);

@@ -22,10 +22,10 @@ use crate::parts::{
 use crate::pod::{PodAccess, SCRATCH_DIR};
 use crate::shared::{ingress_policy, metrics_rule};
 
-/// How long an archiver Pod tolerates a lost node. With the default of five minutes, kube-apiserver would compact
-/// changes before they are archived.
+/// How long an archiver Pod tolerates a lost node. With the default of five minutes, a kube-apiserver that uses the
+/// cluster would compact revisions before a replacement Pod could archive them.
 const LOST_NODE_TOLERATION_SECONDS: i64 = 30;
-/// Deadline of an undo Job, so that its Pod cannot start long after it was requested.
+/// Deadline of an undo Job, so that its Pod cannot start long after the undo was requested.
 const UNDO_DEADLINE_SECONDS: i64 = 3600;
 /// Below this memory limit, the archiver's cache gets an eighth of the limit instead of its default size.
 const LOW_MEMORY_BYTES: u64 = 1 << 30;

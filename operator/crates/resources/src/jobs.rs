@@ -12,8 +12,8 @@ use crate::pod::PodAccess;
 const JOB_DEADLINE_SECONDS: i64 = 6 * 3600;
 const JOB_BACKOFF_LIMIT: i32 = 1;
 
-/// TTL of a finished Job and its scratch volume. Its result has been recorded by then. A failed delete Job is
-/// recreated after it expires.
+/// TTL of a finished Job and its scratch volume. The operator has recorded the Job's result by then. If a Job fails to
+/// delete a backup, the operator creates a new Job once the failed Job's TTL has expired.
 const JOB_TTL_SECONDS: i32 = 3600;
 
 /// The owner of a Job. Deleting the owner garbage-collects the Job.

@@ -44,7 +44,8 @@ pub struct SeedRestore {
     pub bump_revision: i64,
     /// Lower bound for the revision after the restore.
     pub min_revision: i64,
-    /// If set, the source names a cluster's backup directory. Restore its newest backup, or start empty.
+    /// If set, the source names a cluster's backup directory. The member restores the newest backup in that directory,
+    /// or starts empty if there is no backup.
     pub is_latest_or_empty: bool,
 }
 
@@ -294,8 +295,9 @@ fn add_anti_affinity(cluster: &Cluster<'_>, affinity: &mut Affinity) {
 }
 
 /// Adds an init container that restores a backup into the first member's volume. It does nothing if the volume has
-/// data, so restarts are safe. It gets the same resources and scratch space as a test restore, since the artifact may
-/// not fit next to the restored data.
+/// data, so restarts are safe. The container gets the same resources and scratch volume as the Job that verifies
+/// backups. It needs the scratch volume because the member's volume may be too small for both the downloaded snapshot
+/// and the restored data.
 fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: &mut PodSpec) {
     let jobs = cluster.job_pods();
     let mut access = PodAccess::for_source(&jobs, &restore.source);

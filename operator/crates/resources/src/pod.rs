@@ -86,7 +86,7 @@ pub(crate) fn container_security() -> SecurityContext {
 
 /// The settings, variables and mounts that give a container access to scratch space, a backup store and a cluster.
 pub(crate) struct PodAccess {
-    /// Settings of the agent.
+    /// Settings of `metastore-operator agent`, the command that Jobs and restore containers run.
     pub(crate) settings: Value,
     /// Flags of `metastore-history`.
     pub(crate) history_flags: Vec<String>,
@@ -116,7 +116,7 @@ impl PodAccess {
         access
     }
 
-    /// Grants access to an artifact, or to a point in time in an archive.
+    /// Grants access to a backup's snapshot file (the artifact), or to a point in time in a history archive.
     pub(crate) fn for_source(pods: &JobPods, source: &RestoreSource) -> Self {
         let mut access = Self::new(pods, Some(&source.store));
         access.settings["artifact"] = source.display_name().into();

@@ -32,7 +32,8 @@ pub fn shared_objects(
 ) -> Vec<Value> {
     let spec = cluster.spec;
     let mut objects = Vec::new();
-    // If the spec later names a custom ServiceAccount, this one is not deleted: members use it until they restart.
+    // If the spec later names a custom ServiceAccount, the ServiceAccount created here is not deleted: members use it
+    // until they restart.
     if spec.pods.service_account_name.is_empty() {
         objects.push(to_json(service_account(cluster)));
     }
@@ -145,7 +146,7 @@ fn read_service(cluster: &Cluster<'_>) -> Service {
 }
 
 /// Protects the quorum. We keep the default `unhealthyPodEvictionPolicy`: an unhealthy Pod may be evicted while the
-/// others form a quorum, and no Pod may be evicted otherwise.
+/// healthy Pods form a quorum. Without a quorum, no Pod may be evicted.
 fn disruption_budget(cluster: &Cluster<'_>, quorum: i32) -> PodDisruptionBudget {
     let spec = PodDisruptionBudgetSpec {
         min_available: Some(IntOrString::Int(quorum)),

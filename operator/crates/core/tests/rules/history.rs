@@ -18,7 +18,7 @@ fn report(lag_seconds: u32) -> HistoryReport {
     }
 }
 
-/// A cluster whose archive is up to date and whose test restore is running.
+/// A cluster whose history archive is up to date. The Job that tests restoring from the archive is running.
 fn with_history() -> (ClusterSpec, Observation) {
     let (mut spec, mut observed) = healthy(3);
     spec.history = serde_json::from_value(json!({"store": {"s3": {"bucket": "b"}}})).unwrap();

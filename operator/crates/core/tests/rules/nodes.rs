@@ -139,7 +139,8 @@ fn a_cordon_does_not_move_a_quorum_onto_one_node() {
     assert!(is_wait(&decide(&spec, &observed, now())));
 }
 
-/// Expects the next action to be an identity change, and applies that change.
+/// Expects the next action to change the cluster's `Identity` (the state that the operator persists), and applies that
+/// change.
 fn apply_next_change(spec: &ClusterSpec, observed: &mut Observation) -> IdentityChange {
     let action = decide(spec, observed, now()).action;
     let Action::UpdateIdentity(change) = action else { panic!("{action:?}") };

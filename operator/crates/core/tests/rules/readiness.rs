@@ -168,7 +168,8 @@ fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
     assert_eq!(kstatus(&decision.status), "Stalled InvalidSpec");
 }
 
-/// If such tasks were recorded, a corrected task with the same name would be reported as ready without having run.
+/// The operator records the names of started tasks, so that a recreated task does not run twice. If it also recorded
+/// unstarted tasks and dry runs, a corrected task with the same name would be reported as ready without having run.
 #[test]
 fn unstarted_tasks_and_dry_runs_are_not_recorded_as_started() {
     let is_recorded = |dry_run, step| {
@@ -184,7 +185,8 @@ fn unstarted_tasks_and_dry_runs_are_not_recorded_as_started() {
     ));
 }
 
-/// A task that was exported to Git has both a name and a `generateName`.
+/// A task that was exported to Git has both a name and a `generateName`, so even a task with a generated name can be
+/// recreated under the same name.
 #[test]
 fn generated_names_are_recorded_except_for_routine_maintenance() {
     let is_recorded = |spec| {

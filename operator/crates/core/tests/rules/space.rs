@@ -18,7 +18,7 @@ fn set_usage(observed: &mut Observation, revision: i64, percent: i64) {
     }
 }
 
-/// Reconciles at `now() + seconds` and records the action in the cluster's `Identity`.
+/// Reconciles at `now() + seconds` and records the action in the cluster's persisted state (`Identity`).
 fn reconcile(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> Action {
     let now = now() + Duration::from_secs(seconds);
     let action = decide(spec, observed, now).action;
@@ -32,7 +32,7 @@ fn reconcile(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> Ac
     action
 }
 
-/// With small values, the reported in-use size can be twice the size that counts toward the quota.
+/// If the stored values are small, the reported in-use size can be twice the size that counts toward the quota.
 #[test]
 fn writes_resume_within_seconds_after_keys_are_deleted() {
     for percent in [100, 190] {

@@ -3,8 +3,8 @@
 //! Each test runs the operator from an initial state until it converges. At each step, every possible fault is
 //! injected into a copy of the world, which must converge too. Faults include an operator crash after each call.
 //!
-//! `METASTORE_EXPLORATION_WINDOW=STEPS` injects a second fault at each of the `STEPS` steps after the first.
-//! This takes minutes; the default is 0.
+//! `METASTORE_EXPLORATION_WINDOW=STEPS` injects a second fault at each of the `STEPS` steps after the first fault. A
+//! non-zero window takes minutes; the default is 0.
 
 use metastore_operator_api::TlsMode;
 

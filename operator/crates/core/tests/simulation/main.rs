@@ -311,7 +311,8 @@ fn bad_template_is_rolled_back_without_losing_volumes() {
     }
 }
 
-/// Without retries, a transient failure would block the update until the next spec change or operator release.
+/// The Pod template of a new operator release is retried after a rollback. Without retries, a transient failure would
+/// block the rollout until the next spec change or operator release.
 #[test]
 fn bad_operator_template_is_retried_with_backoff() {
     let mut world = World::new(3);

@@ -51,7 +51,8 @@ pub struct Volume {
     /// The ID of the member whose data it holds, or `None` if it is empty.
     pub member_id: Option<u64>,
     retired: bool,
-    /// Steps left in the repair. Until then, the member neither serves clients nor counts toward the quorum.
+    /// Steps left in the storage repair. Until the repair finishes, the member neither serves clients nor counts toward
+    /// the quorum.
     repair_steps: u32,
 }
 
@@ -60,7 +61,7 @@ pub struct Volume {
 pub struct World {
     pub now: Timestamp,
     pub spec: ClusterSpec,
-    /// The generation of the Pod template.
+    /// A counter of changes to the Pod template, whether by a spec change or an operator upgrade.
     pub generation: u64,
     /// How many generations came from operator upgrades rather than spec changes.
     operator_upgrades: u64,
@@ -672,8 +673,8 @@ impl World {
         self.list.retain(|m| m.id != id);
     }
 
-    /// Asserts that the volume does not belong to a current member. Quorum recovery and in-place restores may retire
-    /// such a volume, but never delete it.
+    /// Asserts that the volume does not belong to a current member. Quorum recovery and in-place restores may retire a
+    /// current member's volume (mark it as unused), but never delete it.
     fn assert_not_a_member(&self, name: &str, deletes: bool) {
         let identity = self.identity.as_ref().unwrap();
         let survivor = identity.survivor.clone();
@@ -734,7 +735,7 @@ impl World {
         self.log(&format!("StatefulSet of {name} deleted"));
     }
 
-    /// Takes down a member's node, and with it the member's data. The seed member is exempt until the cluster has
+    /// Takes down a member's node, and with it the member's data. The first member is exempt until the cluster has
     /// bootstrapped, because it cannot be replaced before then.
     pub fn lose_node(&mut self, name: &str) -> bool {
         let is_bootstrapped = self.identity.as_ref().is_some_and(|i| i.cluster_id.is_some());
