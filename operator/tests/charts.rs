@@ -208,12 +208,12 @@ impl Helm {
         }
         let text = self.run(&arguments, chart)?;
         // Certificates and keys are regenerated on every render.
-        let is_secret = |line: &&str| {
+        let is_tls_data = |line: &&str| {
             ["ca.crt: ", "tls.crt: ", "tls.key: "]
                 .iter()
                 .any(|key| line.trim_start().starts_with(key))
         };
-        Ok(text.lines().filter(|line| !is_secret(line)).map(|line| format!("{line}\n")).collect())
+        Ok(text.lines().filter(|line| !is_tls_data(line)).map(|line| format!("{line}\n")).collect())
     }
 }
 

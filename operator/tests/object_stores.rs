@@ -24,8 +24,8 @@ use tempfile::TempDir;
 /// How long an object store may take to start.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Enough random data for a multipart upload with 10 MB parts.
-const LARGE_KEYS: usize = 14;
-const LARGE_BYTES: usize = 1_000_000;
+const LARGE_VALUE_COUNT: usize = 14;
+const LARGE_VALUE_BYTES: usize = 1_000_000;
 /// The well-known account and key that Microsoft publishes for its emulators.
 const AZURE_ACCOUNT: &str = "devstoreaccount1";
 const AZURE_KEY: &str =
@@ -123,8 +123,8 @@ async fn populated_member() -> (Member, Vec<String>) {
     for number in 0..20 {
         client.put(format!("key/{number:02}"), "small").await.unwrap();
     }
-    for number in 0..LARGE_KEYS {
-        let mut value = vec![0u8; LARGE_BYTES];
+    for number in 0..LARGE_VALUE_COUNT {
+        let mut value = vec![0u8; LARGE_VALUE_BYTES];
         rand::fill(&mut value[..]);
         client.put(format!("large/{number:02}"), value).await.unwrap();
     }
@@ -135,7 +135,7 @@ async fn populated_member() -> (Member, Vec<String>) {
 /// Returns each key with the hash of its value.
 async fn digests(client: &Client) -> Vec<String> {
     let mut all = Vec::new();
-    for (prefix, count) in [("key", 20), ("large", LARGE_KEYS)] {
+    for (prefix, count) in [("key", 20), ("large", LARGE_VALUE_COUNT)] {
         for number in 0..count {
             let key = format!("{prefix}/{number:02}");
             let (kv, _) = client.get(key.clone()).await.unwrap();
@@ -161,7 +161,7 @@ async fn back_up_and_restore(target: Target, unauthorized: Target) {
     };
     let report: Value = serde_json::from_str(&job.run("backup").unwrap()).unwrap();
     let size = report["sizeBytes"].as_u64().unwrap();
-    assert!(size > u64::try_from(LARGE_KEYS * LARGE_BYTES).unwrap(), "{report}");
+    assert!(size > u64::try_from(LARGE_VALUE_COUNT * LARGE_VALUE_BYTES).unwrap(), "{report}");
     assert!(report["hashKv"].is_u64(), "{report}");
     let verified = job.run("verify").unwrap();
     assert!(verified.contains("matches the live data"), "{verified}");

@@ -51,11 +51,11 @@ pub fn summarize(
     for schedule in schedules {
         let name = schedule.name_any();
         // A manual backup counts for every schedule.
-        let is_in_schedule = |backup: &&MetaStoreBackup| {
+        let counts_for_schedule = |backup: &&MetaStoreBackup| {
             let label = backup.labels().get(names::SCHEDULE_LABEL);
             label.is_none_or(|label| *label == name)
         };
-        let summary = summarize_sorted(backups.iter().filter(is_in_schedule), now);
+        let summary = summarize_sorted(backups.iter().filter(counts_for_schedule), now);
         observed.last_failed = observed.last_failed.or(summary.last_failed);
         observed.verification_failed = observed.verification_failed.or(summary.verification_failed);
         let last = summary.last_complete.map(|(_, _, taken_at)| taken_at);

@@ -61,7 +61,7 @@ impl Reconciler {
         self.observed.members[id - 1].storage = storage;
     }
 
-    fn repair(&mut self, id: usize) {
+    fn start_repair(&mut self, id: usize) {
         self.set_relayed_state(id, StorageState::Repairing(CATCHING_UP.into()));
     }
 }
@@ -79,7 +79,7 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
     // The member restarts itself.
     reconciler.set_relayed_state(3, StorageState::Unknown);
     reconciler.assert_waits_after(600);
-    reconciler.repair(3);
+    reconciler.start_repair(3);
     let decision = reconciler.assert_waits_after(600);
     assert_eq!(decision.status.members[2].state, MemberState::Repairing);
     assert_eq!(decision.status.members[2].message.as_deref(), Some(CATCHING_UP));
@@ -100,7 +100,7 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
 #[test]
 fn stalled_repair_leads_to_replacement() {
     let mut reconciler = Reconciler::new(3);
-    reconciler.repair(3);
+    reconciler.start_repair(3);
     reconciler.assert_waits_after(0);
     reconciler.assert_waits_after(3599);
     reconciler.assert_replaces_after(1, "m3");
@@ -109,7 +109,7 @@ fn stalled_repair_leads_to_replacement() {
 #[test]
 fn repair_timeout_excludes_time_without_a_quorum() {
     let mut reconciler = Reconciler::new(3);
-    reconciler.repair(3);
+    reconciler.start_repair(3);
     let list = reconciler.observed.member_list.take();
     reconciler.assert_waits_after(0);
     reconciler.assert_waits_after(7200);
@@ -123,7 +123,7 @@ fn repair_timeout_excludes_time_without_a_quorum() {
 fn a_member_that_crashes_in_each_repair_is_replaced() {
     let mut reconciler = Reconciler::new(3);
     for _ in 0..2 {
-        reconciler.repair(3);
+        reconciler.start_repair(3);
         reconciler.observed.members[2].pod.as_mut().unwrap().waiting_reason = None;
         reconciler.assert_waits_after(10);
         reconciler.set_relayed_state(3, StorageState::Unknown);
@@ -147,7 +147,7 @@ fn members_with_failing_disks_do_not_block_each_others_replacement() {
 #[test]
 fn no_member_is_removed_while_another_one_repairs_itself() {
     let mut reconciler = Reconciler::new(5);
-    reconciler.repair(4);
+    reconciler.start_repair(4);
     fail(&mut reconciler.observed, 5);
     reconciler.observed.members[4].claim = None;
     reconciler.assert_waits_after(0);
@@ -194,7 +194,7 @@ fn corrupt_learner_is_not_promoted_and_intact_learner_is_kept() {
 #[test]
 fn task_replaces_a_corrupt_member_immediately() {
     let mut reconciler = Reconciler::new(3);
-    reconciler.repair(3);
+    reconciler.start_repair(3);
     let replace_member = Some(ReplaceMemberTask { member: "m3".into() });
     reconciler.observed.tasks = vec![task(TaskSpec { replace_member, ..TaskSpec::default() })];
     reconciler.observed.tasks[0].status.phase = JobPhase::Running;
@@ -229,7 +229,7 @@ fn password_reset_waits_for_a_repair() {
     let mut reconciler = Reconciler::new(3);
     reconciler.spec.auth.enabled = true;
     reconciler.observed.login = LoginState::Rejected;
-    reconciler.repair(3);
+    reconciler.start_repair(3);
     reconciler.assert_waits_after(0);
     reconciler.observed.members[2] = member(3);
     assert!(matches!(reconciler.reconcile_after(1).action, Action::ResetRootPassword { .. }));

@@ -128,29 +128,29 @@ impl World {
     }
 
     /// Returns the generation and TLS mode of the effective spec, which after a rollback is the last known good one.
-    pub fn effective(&self) -> (u64, TlsMode) {
-        let good = self.last_good().filter(|_| self.is_rolled_back());
-        good.unwrap_or_else(|| self.desired())
+    pub fn effective_spec(&self) -> (u64, TlsMode) {
+        let good = self.last_good_spec().filter(|_| self.is_rolled_back());
+        good.unwrap_or_else(|| self.desired_spec())
     }
 
-    fn last_good(&self) -> Option<(u64, TlsMode)> {
+    fn last_good_spec(&self) -> Option<(u64, TlsMode)> {
         let text = self.identity.as_ref()?.good_spec.as_ref()?;
         Some(serde_json::from_str(text).unwrap())
     }
 
-    fn desired(&self) -> (u64, TlsMode) {
+    fn desired_spec(&self) -> (u64, TlsMode) {
         let identity = self.identity.as_ref();
         let has_members = match identity {
             Some(identity) => identity.cluster_id.is_some(),
             None => !self.volumes.is_empty(),
         };
-        let good = self.last_good().map(|(_, tls)| tls);
+        let good = self.last_good_spec().map(|(_, tls)| tls);
         let tls = next_tls_mode(good, has_members, self.tls);
         (self.spec_generation(), tls)
     }
 
     fn desired_hash(&self) -> String {
-        let mut schemes = self.desired().1.schemes().to_vec();
+        let mut schemes = self.desired_spec().1.schemes().to_vec();
         schemes.sort();
         format!("{}{}", hash_prefix(self.generation), schemes.join("+"))
     }
@@ -168,7 +168,7 @@ impl World {
     }
 
     fn serialized_spec(&self) -> String {
-        serde_json::to_string(&self.effective()).unwrap()
+        serde_json::to_string(&self.effective_spec()).unwrap()
     }
 
     fn is_rolled_back(&self) -> bool {
@@ -176,7 +176,7 @@ impl World {
         let identity = self.identity.as_ref();
         let bad = identity.and_then(|identity| identity.bad_template.as_ref());
         let is_operator_change =
-            self.last_good().map(|(generation, _)| generation) == Some(self.spec_generation());
+            self.last_good_spec().map(|(generation, _)| generation) == Some(self.spec_generation());
         bad.is_some_and(|bad| {
             bad.generation == generation
                 && bad.template_hash == self.desired_hash()
@@ -320,7 +320,7 @@ impl World {
                     name: name.to_owned(),
                     peer_urls: vec![format!(
                         "{}://{}",
-                        self.effective().1.schemes()[0],
+                        self.effective_spec().1.schemes()[0],
                         address(name)
                     )],
                     is_learner: false,
@@ -465,7 +465,7 @@ impl World {
                 // The ConfigMap is written first.
                 set.start = start.clone();
                 set.force_new_cluster = false;
-                if self.crash_point() {
+                if self.crashes_here() {
                     return;
                 }
                 let set = self.sets.get_mut(name).unwrap();
@@ -485,7 +485,7 @@ impl World {
             Action::DeleteMember { name, deletes_claim } => {
                 self.assert_not_a_member(name, *deletes_claim);
                 self.retire(name, *deletes_claim);
-                if !self.crash_point() {
+                if !self.crashes_here() {
                     self.sets.remove(name);
                 }
             }
@@ -534,11 +534,11 @@ impl World {
                 let is_stopped = others.all(|(_, set)| set.replicas == 0);
                 assert!(is_stopped, "other members could contact the new cluster");
                 self.sets.get_mut(name).unwrap().phase = MemberPhase::Recovering;
-                if self.crash_point() {
+                if self.crashes_here() {
                     return;
                 }
                 self.sets.get_mut(name).unwrap().force_new_cluster = true;
-                if self.crash_point() {
+                if self.crashes_here() {
                     return;
                 }
                 let set = self.sets.get_mut(name).unwrap();
@@ -584,12 +584,12 @@ impl World {
             assert!(!is_bootstrapped, "bootstrapped twice");
         }
         // The first call writes the ConfigMap, which has no effect without a StatefulSet.
-        if self.crash_point() {
+        if self.crashes_here() {
             return;
         }
         if *start != StartMode::Run {
             self.volumes.entry(name.to_owned()).or_default();
-            if self.crash_point() {
+            if self.crashes_here() {
                 return;
             }
         }
@@ -779,7 +779,7 @@ impl World {
     pub fn step(&mut self) -> Action {
         self.tick();
         let observed = self.observe();
-        self.spec.tls.peer.mode = self.effective().1;
+        self.spec.tls.peer.mode = self.effective_spec().1;
         let decision = decide(&self.spec, &observed, self.now);
         self.log(&format!("{:?} {}", decision.action, decision.why));
         self.status = decision.status.clone();
@@ -791,7 +791,7 @@ impl World {
     }
 
     /// Whether the operator crashes here, between two calls of an action.
-    fn crash_point(&mut self) -> bool {
+    fn crashes_here(&mut self) -> bool {
         let should_crash = self.crash_after == Some(0);
         self.crash_after = match self.crash_after {
             Some(calls) if !should_crash => Some(calls - 1),
@@ -825,7 +825,7 @@ impl World {
         assert_eq!(self.list.len(), desired);
         assert_eq!(self.sets.len(), desired);
         assert!(self.sets.values().all(|set| set.hash == self.hash()));
-        assert!(self.is_rolled_back() || self.effective().1 == self.tls);
+        assert!(self.is_rolled_back() || self.effective_spec().1 == self.tls);
         assert!(self.task.as_ref().is_none_or(is_finished), "the task has not finished");
     }
 
