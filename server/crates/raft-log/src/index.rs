@@ -28,7 +28,7 @@ impl SparseIndex {
         self.points.push_back(point);
     }
 
-    /// Removes the points from `next` on.
+    /// Removes the points whose log index is `next` or higher.
     pub fn truncate(&mut self, next: u64) {
         while self.points.back().is_some_and(|point| point.index >= next) {
             self.points.pop_back();
@@ -50,7 +50,7 @@ impl SparseIndex {
         self.points.front().copied()
     }
 
-    /// The index of the first entry in this segment or a later one.
+    /// The index of the first entry that is stored in `segment` or in a later segment.
     pub fn first_in(&self, segment: u64) -> Option<u64> {
         let before = self.points.partition_point(|point| point.segment < segment);
         self.points.get(before).map(|point| point.index)

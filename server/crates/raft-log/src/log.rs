@@ -180,7 +180,7 @@ impl RaftLog {
 
     /// Whether recovery found less data than had been synced. If so, acknowledged entries or votes may be lost.
     ///
-    /// The loss is undetectable after the next write, so the caller must record it durably first.
+    /// The loss is undetectable after the next write, so the caller must durably record the loss before writing.
     pub fn has_lost_tail(&self) -> bool {
         self.handle.shared.has_lost_tail
     }
@@ -228,8 +228,8 @@ impl RaftLog {
 
     /// Appends entries. They are readable when this returns, and `done` runs once they are durable.
     ///
-    /// Indexes must be contiguous and continue the log. A new log may start at 0 or 1. Otherwise `done` gets
-    /// `InvalidInput` and nothing changes.
+    /// Indexes must be contiguous and continue the log. A new log may start at 0 or 1. If an index breaks these rules,
+    /// `done` gets `InvalidInput` and nothing changes.
     ///
     /// Never blocks on the disk, unless writes are inline.
     pub fn append(&self, entries: Vec<LogEntry>, done: Completion) {
@@ -366,7 +366,7 @@ impl RaftLog {
             }
             let missing = LogError::Missing { index: next, last: inner.state.last };
             let Some(log_end) = next_index(inner.state.last).filter(|end| next < *end) else {
-                // Only the first requested entry must exist.
+                // Reaching the end of the log is an error only if nothing has been read yet.
                 return if entries.is_empty() { Err(missing) } else { Ok(()) };
             };
             if inner.cache.first().is_some_and(|first| next >= first) {

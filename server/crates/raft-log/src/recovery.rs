@@ -1,7 +1,8 @@
 //! Crash recovery: replays the segments when the log is opened.
 //!
-//! Segments must be contiguous, and each must end at the offset recorded in the next one's header. Only the last
-//! group of the last segment may be torn. An invalid record in that segment is classified by what follows it:
+//! A *group* is the set of records that one sync covers. Segments must be contiguous, and each must end at the offset
+//! recorded in the next one's header. Only the last group of the last segment may be torn. An invalid record in that
+//! segment is classified by what follows it:
 //!
 //! * nothing valid, or only records of a group that starts at or before it: a torn write, which is truncated;
 //! * a valid record of a later group: acknowledged data is damaged, and opening fails.
@@ -45,7 +46,7 @@ pub(crate) struct Recovered {
     pub index: SparseIndex,
     pub spacing: PointSpacing,
     pub segments: BTreeMap<u64, Arc<Segment>>,
-    /// Where the next group goes in the last segment.
+    /// The offset in the last segment at which writing resumes.
     pub offset: u64,
     /// Number of the next group.
     pub group: u64,
@@ -94,7 +95,7 @@ pub(crate) fn active_segment(segments: &BTreeMap<u64, Arc<Segment>>) -> Arc<Segm
     segment.clone()
 }
 
-/// Unrelated files in the directory of a new log most likely mean a wrong path.
+/// Rejects unrelated files in the directory of a new log, because they most likely mean that the path is wrong.
 fn check_no_foreign_files(directory: &LogDirectory, names: &[String]) -> Result<(), LogError> {
     let known = [LOCK_NAME, SPARE_NAME, UNFINISHED_SPARE_NAME, SYNCED_END_NAME, "lost+found"];
     let is_known = |name: &str| {

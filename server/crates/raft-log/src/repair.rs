@@ -37,7 +37,8 @@ pub fn quarantine(disk: &dyn Disk, directory: &Path, name: &str) -> Result<(), L
         if parse_segment_name(&file).is_some() || file == SYNCED_END_NAME {
             disk.rename(&path, &target.join(file)).map_err(LogError::io("move", &path))?;
         } else if file == crate::segment::SPARE_NAME {
-            // A recycled segment has records that would be valid again when the sequence numbers start over.
+            // The spare (the preallocated next segment) may be a recycled file. Checksums are seeded with the sequence
+            // number, so the old records could become valid again when the new log restarts the numbering.
             disk.remove(&path).map_err(LogError::io("remove", &path))?;
         }
     }

@@ -20,7 +20,7 @@
 //!
 //! The header is followed by records that repeat the current vote, purge and commit positions, so that older segments
 //! can be deleted once their entries are purged. All of this is synced before the file is renamed into place, so a
-//! crash cannot explain a damaged header.
+//! damaged header means corruption, not a torn write. A *group* is the set of records that one sync covers.
 //!
 //! The file `spare` is the next segment: either zeroed, or recycled with old records that fail their checksums.
 //! `spare.tmp` is a spare being zeroed. `lock` is the lock file. `end` records how far the log was synced.
@@ -44,7 +44,8 @@ const MAGIC: &[u8; 8] = b"MSRAFTLG";
 const CRC_OFFSET: usize = HEADER_BYTES as usize - 4;
 const NO_INDEX: u64 = u64::MAX;
 
-/// Bytes written when a segment is started: the header, the vote, purge and commit records, and zero padding.
+/// The size of the first write to a new segment. That write consists of the header ([`HEADER_BYTES`]), then the vote,
+/// purge and commit records, then zero padding.
 ///
 /// If a crash undoes the rename from `spare` to the segment's name, the file is reused with the same sequence number,
 /// so the records written before the crash still have valid checksums. The padding erases them.

@@ -104,8 +104,8 @@ impl SimulatedDisk {
         self.state.lock().operations
     }
 
-    /// Cuts the power during the n-th operation from now, where 1 is the next. That operation fails with its changes
-    /// unsynced, and so do all later ones.
+    /// Cuts the power during the n-th operation from now, where 1 is the next. That operation fails and leaves its
+    /// changes unsynced. All later operations fail too.
     pub fn lose_power_at_operation(&self, operations_from_now: u64) {
         let mut state = self.state.lock();
         state.power_fails_at = Some(state.operations + operations_from_now);

@@ -1,8 +1,8 @@
 //! A redundant record of where the log ends.
 //!
-//! A final write that was lost after its sync looks just like a torn write. So after each sync, and before
-//! acknowledging anything, the writer records the position in the `end` file. That file is not synced: it may lag
-//! behind the log, but is never ahead of an intact one.
+//! If the disk loses the log's last write after syncing it, the segment looks as if that write had merely been torn. So
+//! after each sync, and before acknowledging anything, the writer records the position in the `end` file. That file is
+//! not synced: it may lag behind the log, but is never ahead of an intact log.
 //!
 //! ```text
 //! offset  0  segment   u64   sequence number

@@ -228,7 +228,7 @@ impl Writer {
         }
     }
 
-    /// Shuts down cleanly, syncing any unsynced commit hints.
+    /// Shuts down cleanly, syncing any `Committed` records that are not durable yet.
     pub fn finish(&mut self) {
         if let Some(spare) = self.spare_thread.take() {
             spare.stop.store(true, Ordering::Relaxed);
@@ -464,7 +464,7 @@ impl Writer {
 
     /// Starts the next segment, large enough for a record of this size.
     fn start_segment(&mut self, record_bytes: u64) -> Result<(), LogError> {
-        // The new header records where this segment ends, so trailing commit hints must be durable too.
+        // The new header records where this segment ends, so sync any trailing `Committed` records first.
         if self.dirty {
             self.sync()?;
         }

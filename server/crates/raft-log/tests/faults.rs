@@ -65,7 +65,7 @@ fn segment(sequence: u64) -> PathBuf {
     log_directory().join(format!("{sequence:016x}.log"))
 }
 
-/// Writes a log of a few segments that ends with a commit hint.
+/// Writes a log of a few segments that ends with a commit hint: the record that `save_committed` writes.
 fn disk_with_log(entries: u64) -> (SimulatedDisk, Model) {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();

@@ -25,8 +25,8 @@ impl Replication {
     /// lost response, so the leader may get the request twice. If this member is the leader, `handler` serves it.
     ///
     /// # Errors
-    /// Any error from the leader, `NoLeader` or `Timeout` once `timeout` expires, or `Stopped` on shutdown. After the
-    /// last three, the outcome is unknown.
+    /// Any error from the leader, `NoLeader` or `Timeout` once `timeout` expires, or `Stopped` on shutdown. After
+    /// `NoLeader`, `Timeout` or `Stopped`, the outcome is unknown.
     pub async fn call_leader<Req: LeaderOnlyRequest>(
         &self,
         request: &Req,

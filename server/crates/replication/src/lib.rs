@@ -210,7 +210,7 @@ impl Replication {
         REQUEST_TIMEOUT_BASE + 2 * self.options.election_timeout
     }
 
-    /// The local commit index, paired with the current term rather than the entry's own.
+    /// The local commit index, paired with the current term rather than the term of the entry at that index.
     pub fn committed(&self) -> Option<LogPosition> {
         Some(LogPosition { term: self.term().0, index: self.consensus.committed_index().0 })
     }
@@ -234,7 +234,7 @@ impl Replication {
         self.read_index_timer.timeouts()
     }
 
-    /// How many of `members`, including this one, have been connected for `at_least`.
+    /// How many of `members` have been connected for `at_least`. The local member always counts as connected.
     pub fn count_connected_for(&self, at_least: Duration, members: &BTreeSet<MemberId>) -> usize {
         members
             .iter()

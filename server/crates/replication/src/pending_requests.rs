@@ -24,8 +24,8 @@ pub struct PendingRequest<'a, T> {
 }
 
 impl<T> PendingRequests<T> {
-    /// Creates an empty table with IDs starting at `seed`, so that entries proposed before a restart are not mistaken
-    /// for current requests.
+    /// Creates an empty table with IDs starting at `seed`. Use a different seed for each run, so that entries proposed
+    /// before a restart are not mistaken for current requests.
     pub fn new(seed: u64) -> Self {
         Self { waiting: Mutex::default(), next_id: AtomicU64::new(seed) }
     }

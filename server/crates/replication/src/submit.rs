@@ -44,8 +44,8 @@ impl Drop for ProposalMetricsGuard {
 }
 
 impl Replication {
-    /// Encodes the command for a `pending` request. `username` and `auth_revision` identify the client. They are empty
-    /// and 0 for the member's own commands.
+    /// Encodes the command for a `pending` request. `username` and `auth_revision` identify the client. For the
+    /// member's own commands, pass an empty name and revision 0.
     ///
     /// # Errors
     /// [`EtcdError::RequestTooLarge`] if the command exceeds `--max-request-bytes`. Return it to the client.

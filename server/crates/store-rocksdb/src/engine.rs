@@ -51,8 +51,8 @@ const TOMBSTONE: u8 = 1;
 
 /// The store's tables in one RocksDB database.
 ///
-/// History records, including tombstones, are stored under the 17-byte revision key, so that one point lookup finds
-/// either kind. The tombstone flag is the first byte of the value.
+/// History records, including tombstones, are stored under the 17-byte revision key, so that one point lookup finds a
+/// record whether it is a put or a tombstone. The tombstone flag is the first byte of the value.
 ///
 /// ```no_run
 /// # use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
@@ -381,7 +381,8 @@ impl RocksDbEngine {
         if tombstones > 0 || is_never_overwritten {
             return Ok(tombstones > 0);
         }
-        // The last level has one version of each row, so only rows above it can have overwritten others.
+        // The last level has one version of each row, so there are at most as many overwritten rows as there are
+        // entries in the upper levels.
         let files = self.db.live_files().map_err(self.map_error("listing files"))?;
         let upper =
             files.iter().filter(|file| file.column_family_name == name && file.level < LAST_LEVEL);

@@ -183,7 +183,7 @@ pub fn verify_checkpoint(
     }
     let families = names.iter().map(|name| {
         let mut options = Options::default();
-        // Seeking over old versions of a row would skip their blocks.
+        // Step through the old versions of a row. Seeking past them would leave their blocks unverified.
         options.set_max_sequential_skip_in_iterations(u64::MAX);
         (name, options)
     });

@@ -23,8 +23,8 @@ const MEMORY_BYTES_MIN: usize = 4 * MEBIBYTE;
 const MEMTABLE_SHARE_PERCENT: usize = 60;
 /// Larger memtables do not speed up writes, and make a restart replay more of the Raft log.
 const MEMTABLES_BYTES_MAX: usize = 48 * MEBIBYTE;
-/// One generation of memtables is flushed while the next fills, so a single memtable may use at most half of the
-/// memtable budget.
+/// One set of memtables (a generation) is flushed while the next set fills, so a single memtable may use at most half
+/// of the memtable budget.
 const MEMTABLE_GENERATIONS: usize = 2;
 /// Well below the usual soft limit of 1024 file descriptors, to leave room for sockets.
 const OPEN_FILES_MAX: i32 = 512;
@@ -100,7 +100,8 @@ impl Default for RocksDbOptions {
 pub(crate) struct RocksDbSettings {
     pub(crate) database: Options,
     pub(crate) cache: Cache,
-    /// How far a table's SST files may exceed their space limit: roughly the output of a few flushes.
+    /// How far a table's SST files may exceed the size limit that [`crate::reclaim`] enforces: roughly the output of a
+    /// few flushes.
     pub(crate) slack_bytes: u64,
     memtable_bytes: usize,
 }
@@ -262,7 +263,8 @@ impl RocksDbSettings {
 }
 
 /// Enables deletion-triggered compaction. `revisions` and `versions` do without it: only hashes and exports scan the
-/// compacted history, and `versions` is read with seeks. A regular compaction or the reclaimer drops their tombstones.
+/// compacted history, and `versions` is read with seeks. A regular compaction or [`crate::reclaim`] drops their
+/// tombstones.
 fn compact_tombstones_early(mut options: Options) -> Options {
     options.add_compact_on_deletion_collector_factory(
         DELETION_WINDOW_ROWS,

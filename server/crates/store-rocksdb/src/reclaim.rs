@@ -27,9 +27,9 @@ const SKIPPED_MIN: u64 = 256;
 const FLUSH_COST: u64 = 500_000;
 /// A compaction rewrites this many bytes in the time that a scan takes to skip one entry.
 const BYTES_PER_SKIPPED_ENTRY: u64 = 16;
-/// A batch that deletes this many rows of a table is recorded as a slow range right away.
+/// A batch that deletes this many rows of a table is a bulk deletion. It is recorded as a [`SlowRange`] right away.
 const BULK_DELETION_ROWS: u64 = 1024;
-/// Each row of such a batch counts as this many skipped entries.
+/// Each row that a bulk deletion removes counts as this many skipped entries.
 const SKIPPED_PER_DELETED_ROW: u64 = 16;
 /// A bulk deletion counts as finished after this long without a batch.
 const DELETION_IDLE_TIME: Duration = Duration::from_millis(100);
@@ -208,8 +208,9 @@ impl Reclaimer {
         }
     }
 
-    /// Records a bulk deletion. A large deletion arrives as several batches, so a range that closely follows another
-    /// in time is merged with it. The lowest keys come last: they wait for the commit while the rest are spilled.
+    /// Records a bulk deletion. A large deletion arrives as several batches, so a range that closely follows another in
+    /// time is merged with it. The batch with the lowest keys arrives last: the store buffers those keys until it
+    /// commits, but writes (spills) the higher keys early to save memory.
     pub(crate) fn record_deletions(&self, mut new: SlowRange, now: Instant) {
         let previous = self.state.last_deletions.lock().replace((new.clone(), now));
         if let Some((SlowRange { family, lower, upper: Some(upper), .. }, time)) = previous
@@ -260,7 +261,8 @@ impl Reclaimer {
         if written / state.slack_bytes != (written + bytes) / state.slack_bytes {
             state.notify();
         }
-        // If the limit is updated while we wait, it includes this write. So compare the total after the write.
+        // While we wait, `backpressure_from` may be recomputed from a `written_bytes` that already includes this write.
+        // So the total that we compare must include this write too.
         let is_throttled = || written + bytes >= state.backpressure_from.load(Ordering::Relaxed);
         if is_throttled() {
             let delay = Duration::from_secs_f64(bytes as f64 / BACKPRESSURE_BYTES_PER_SECOND);

@@ -230,7 +230,7 @@ fn compaction_resumed_from_a_checkpoint_removes_deleted_keys() {
         } else {
             Arc::new(MemoryEngine::open_checkpoint(&copy).unwrap())
         };
-        // No further client writes follow.
+        // Garbage collection must finish without any further client writes.
         let reader = Store::open(copy.clone()).reader;
         while reader.collect_garbage_step(300).unwrap() {}
         let mut rows = 0;

@@ -78,7 +78,7 @@ fn write_until_abort(directory: &Path, batches: u64) -> ! {
             std::io::stdout().flush().expect("stdout is flushed");
         }
     }
-    // Destructors would flush.
+    // Abort instead of returning, because dropping the engine would flush it.
     std::process::abort()
 }
 
@@ -110,7 +110,7 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
         let stop_guard = StopWriter(&stop);
         for copy in 0..5 {
             let into = directory.path().join(format!("copy-{copy}"));
-            // Read only one table: the counters of several could differ while the writer is running.
+            // Read only one table: the writer could advance between the reads of two tables.
             let written = row_counter(&engine);
             let row =
                 engine.checkpoint(&into, Table::Meta, common::COUNTER).expect("checkpoint works");

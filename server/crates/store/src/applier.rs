@@ -1,4 +1,6 @@
-//! The write path: executes commands on an overlay and commits them to the engine.
+//! The write path: executes commands on an in-memory overlay, commits the overlay to the engine, and then *publishes*
+//! the new revision, which makes it visible to readers. To bound memory, part of a large deletion is *spilled*: written
+//! to the engine before the commit.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
@@ -321,8 +323,9 @@ impl Applier {
         rows.iter().map(|(key, _)| Ok(lease_rows::attached_key(key)?)).collect()
     }
 
-    /// Loads the [omitted](RevisionEvents::omitted) events of watched ranges, using about 250 bytes of memory per
-    /// event. Call this before the commit, after which a compaction could remove the events.
+    /// Spilled deletions are [omitted](RevisionEvents::omitted) from the events in memory. This loads their events for
+    /// watched ranges, using about 250 bytes of memory per event. Call this before the commit, after which a compaction
+    /// could remove the events.
     ///
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
@@ -376,7 +379,8 @@ impl Applier {
         }
         let batch = self.overlay.take_batch();
         {
-            // Log the deletions first, so that a scan that misses their rows knows where to look for them.
+            // Add the deletions to `recent_changes` before the write removes the keys from `latest`. A concurrent scan
+            // then knows in which part of the history index to look for those keys.
             let mut counts = self.shared.counts.write();
             for events in &self.events {
                 counts.recent_changes.push(events, self.key_changes_bytes_max);

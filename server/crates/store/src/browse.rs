@@ -18,11 +18,11 @@ const DELIMITER: u8 = b'/';
 const SAMPLES_MAX: usize = 1024;
 /// The sample budget for all prefixes in a response.
 const TOTAL_SAMPLES_MAX: usize = 32 * SAMPLES_MAX;
-/// The minimum number of consecutive values sampled at one position.
+/// The minimum number of consecutive values sampled at one position, that is, from one start key.
 const SAMPLES_PER_POSITION: usize = 16;
 /// Bounds the memory of one read, since a value can be 1.5 MiB.
 const VALUES_PER_READ: usize = 32;
-/// Beyond this many sampled bytes of a prefix, each remaining position is read only once.
+/// Once this many bytes of a prefix have been sampled, only one read is made at each remaining start key.
 const SAMPLE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Prefixes with up to this many keys are scanned in full to find a child prefix.
 const FULL_SCAN_KEYS_MAX: i64 = 20_000;

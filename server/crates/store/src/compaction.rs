@@ -1,9 +1,9 @@
 //! Garbage collection of compacted records.
 //!
-//! Compacting from revision C₀ to C₁ reads only the records in [C₀, C₁]. Each record after C₀ supersedes the one at
-//! `previous`, which is deleted, as are tombstones below C₁. A tombstone exactly at C₁ stays until the next compaction,
-//! because a watch may start at C₁ and must see the deletion (etcd #19179). Records are deleted in ascending order, so
-//! a superseded record never outlives its successor.
+//! Compacting from revision C₀ to C₁ reads only the records in [C₀, C₁]. Each record after C₀ supersedes the record
+//! that its `previous` field points to. The superseded records are deleted, and so are the tombstones below C₁. A
+//! tombstone exactly at C₁ stays until the next compaction, because a watch may start at C₁ and must see the deletion
+//! (etcd #19179). Records are deleted in ascending order, so a superseded record never outlives its successor.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
@@ -135,8 +135,8 @@ fn scan_window(
     if let Some(error) = failure {
         return Err(error.into());
     }
-    // Load the other superseded records to get their sizes. Some may already be deleted, because after a crash the
-    // collector scans the compaction window again from its start.
+    // Load the superseded records whose sizes were not in `window.sizes`. Some may already be deleted, because after a
+    // crash the collector scans the compaction window again from its start.
     superseded.sort_unstable();
     for revisions in superseded.chunks(LOADED_RECORDS_MAX) {
         let stored = shared.engine.multi_get_revisions(revisions)?;

@@ -12,7 +12,8 @@ use metastore_revision_model::{
     KeyRange, LatestRow, RecordError, Revision, RevisionRecord, prefix_end,
 };
 
-/// The auxiliary tables: all but `latest` and `revisions`. Keys and values are opaque bytes.
+/// The auxiliary tables: all but `latest` (each live key's newest version) and `revisions` (one record per change).
+/// Keys and values are opaque bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
     /// The count index: first key of a block of adjacent keys → number of live keys in the block.
@@ -145,8 +146,8 @@ pub enum RowParts {
 /// The rows of one atomic write, in apply order.
 #[derive(Debug, Default)]
 pub struct WriteBatch {
-    /// Rows of `latest`; `None` deletes the row. Each row carries its pair, which an engine may drop to avoid storing
-    /// it twice.
+    /// Rows of `latest`; `None` deletes the row. Each row carries its key-value pair. An engine may drop that pair,
+    /// because `revisions` stores it too.
     pub latest: Vec<(Bytes, Option<LatestRow>)>,
     /// Records to add to `revisions`, each with its tombstone flag.
     pub put_revisions: Vec<(Revision, bool, RevisionRecord)>,

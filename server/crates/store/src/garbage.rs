@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use metastore_revision_model::{Revision, RevisionRecord};
 
-/// A record's overhead on top of its pair: its key in `revisions`, its row in `latest`, and the engine's own bytes.
-/// Counts towards the quota.
+/// A record's overhead on top of its key-value pair: its key in `revisions`, its row in `latest`, and the engine's own
+/// bytes. Counts towards the quota.
 const RECORD_OVERHEAD_BYTES: i64 = 64;
 
 /// The logical size of a record.
@@ -41,7 +41,7 @@ pub(crate) struct RecentSizes {
 impl RecentSizes {
     pub fn new(bytes_max: usize) -> Self {
         let len_max = bytes_max / size_of::<(Revision, i64)>();
-        // A deque grows by doubling.
+        // Round down to a power of two, so that the deque's capacity, which grows by doubling, stays within the limit.
         Self { sizes: VecDeque::new(), len_max: 1 << len_max.max(1).ilog2() }
     }
 

@@ -28,7 +28,7 @@ pub(crate) struct KeyChanges {
     changes: VecDeque<KeyChange>,
     /// The log has every creation and deletion after this revision, up to `last_revision`.
     complete_after: i64,
-    /// Ahead of the published revision while a batch is being written.
+    /// The newest revision in the log. While a batch is being written, it is ahead of the revision that readers see.
     last_revision: i64,
     bytes: usize,
 }
@@ -65,7 +65,7 @@ impl KeyChanges {
     }
 
     /// The net change in the number of live keys in a range in the revisions `(after, up_to]`. Returns `None` if the
-    /// log does not cover them, or they have more than `changes_max` changes.
+    /// log does not cover those revisions, or if they contain more than `changes_max` changes.
     pub fn net_change(
         &self,
         range: &KeyRange,
@@ -78,8 +78,8 @@ impl KeyChanges {
         Some(in_range.map(|change| if change.created { 1 } else { -1 }).sum())
     }
 
-    /// Narrows a range to a part that contains all its deletions in the revisions `(after, up_to]`. Returns `None`
-    /// only if there are certainly none.
+    /// Narrows a range to a part that contains all its deletions in the revisions `(after, up_to]`. Returns `None` only
+    /// if the range certainly has no such deletion.
     pub fn deletion_span(&self, range: KeyRange, after: i64, up_to: i64) -> Option<KeyRange> {
         let Some(changes) = self.between(after, up_to, SPAN_CHANGES_MAX) else {
             return Some(range);

@@ -29,8 +29,8 @@ pub struct MemoryEngine {
     bytes: AtomicI64,
 }
 
-/// A point-in-time view. The tables are cloned. The records are shared: the view sees those up to `newest` that were
-/// not deleted before it was opened.
+/// A point-in-time view. The auxiliary tables are cloned. The history is shared with the engine: the view sees the
+/// records up to `newest` that still existed when the view was opened.
 struct MemoryView<'a> {
     engine: &'a MemoryEngine,
     sequence: u64,

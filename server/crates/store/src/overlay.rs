@@ -27,9 +27,9 @@ pub(crate) struct Overlay {
     shared: Arc<Shared>,
     /// The last revision committed to the engine.
     pub committed_revision: i64,
-    /// No key was deleted after this revision.
+    /// An upper bound on the revision of the most recent deletion.
     pub last_deletion: i64,
-    /// Whether the engine has [spilled](crate::spill) deletions.
+    /// Whether uncommitted deletions were [spilled](crate::spill): written to the engine early, to save memory.
     pub has_spilled: bool,
     pub keys: BTreeMap<Bytes, ChangedKey>,
     /// New records, in the order of their revisions.

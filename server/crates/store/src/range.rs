@@ -44,7 +44,7 @@ impl RangeResult {
 /// Counts the live keys in a range. Called if the scan stopped early.
 pub(crate) type KeyCounter<'a> = dyn FnMut(&KeyRange) -> Result<i64, ScanError> + 'a;
 
-/// Whether the request asks for ascending key order.
+/// Whether the request has no sort order, or asks for ascending key order.
 pub(crate) fn is_default_order(request: &RangeRequest) -> bool {
     let order = request.sort_order;
     order == SortOrder::None as i32

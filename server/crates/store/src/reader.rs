@@ -135,7 +135,7 @@ impl Reader {
         Self { shared }
     }
 
-    /// The main revision of the last published write.
+    /// The main revision of the last write that is visible to readers.
     pub fn revision(&self) -> i64 {
         self.shared.revision()
     }
@@ -150,7 +150,7 @@ impl Reader {
         self.shared.finished_compact_revision.load(Ordering::Acquire)
     }
 
-    /// The number of live keys at the published revision.
+    /// The number of live keys at [`Reader::revision`].
     ///
     /// # Errors
     /// [`EngineError`] if the read fails. See its variants for how to recover.
@@ -277,7 +277,8 @@ impl Reader {
     }
 
     /// Reads the events in revisions `from..=to` whose keys match `key_filter`. Stops after the revision that reaches
-    /// `max_bytes`, so it always covers at least one. Previous values have a separate limit of about `max_bytes`.
+    /// `max_bytes`, so it always covers at least one revision. Previous values have a separate limit of about
+    /// `max_bytes`.
     ///
     /// # Errors
     /// [`EtcdError::Compacted`] if `from` is below the compact revision (cancel the watcher), or [`ReadError::Engine`].
@@ -621,7 +622,7 @@ impl Reader {
     }
 
     /// Resolves previous values in groups of whole revisions, and truncates the scan after the group that reaches
-    /// `max_bytes`. Their sizes are unknown in advance, so the groups start small and double.
+    /// `max_bytes`. The sizes of the values are unknown in advance, so the groups start small and double.
     fn resolve_previous_up_to(
         &self,
         scan: &mut EventScan,
@@ -754,8 +755,8 @@ impl RangeCursor {
     }
 }
 
-/// Hides changes at the compact revision that the same revision superseded. Whether they are still stored depends on
-/// the garbage collector's progress, which must not be observable.
+/// If the transaction at the compact revision changed a key more than once, hides all but its last change. Whether the
+/// earlier changes are still stored depends on the garbage collector's progress, which must not be observable.
 fn hide_superseded(scan: &mut EventScan, compact_revision: i64) {
     let Some(batch) = scan.batches.first_mut() else {
         return;
