@@ -66,10 +66,10 @@ impl Replication {
         let header_bytes = command.encoded_len();
         let etcd_header_bytes = command_size::etcd_header_bytes(&command);
         // Mirrored changes are exempt: the source cluster has already accepted them.
-        let is_limited = !matches!(request, Request::MirrorBatch(_));
+        let has_size_limit = !matches!(request, Request::MirrorBatch(_));
         command.request = Some(request);
         let bytes = Bytes::from(command.encode_to_vec());
-        if is_limited
+        if has_size_limit
             && bytes.len() - header_bytes + etcd_header_bytes > self.options.request_bytes_max
         {
             return Err(EtcdError::RequestTooLarge);
@@ -128,7 +128,7 @@ impl Replication {
         loop {
             in_flight.store(true, Ordering::Relaxed);
             traces::event("Send raft proposal");
-            let is_accepted = match self.consensus.propose(command.clone()).await {
+            let may_be_committed = match self.consensus.propose(command.clone()).await {
                 Ok(_) => true,
                 Err(ProposeError::NotLeader { leader: Some(leader) })
                     if leader != self.member_id =>
@@ -151,7 +151,7 @@ impl Replication {
                 // The entry may still be committed, in which case it is applied here too.
                 Err(ProposeError::Unknown) => true,
             };
-            if is_accepted {
+            if may_be_committed {
                 return pending.wait().await.ok_or(EtcdError::Stopped);
             }
             in_flight.store(false, Ordering::Relaxed);

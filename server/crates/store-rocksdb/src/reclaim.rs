@@ -79,7 +79,7 @@ impl SlowRange {
 
     /// Accounts for the compaction of `compacted`. Returns false if this range needs no further compaction. Rows that
     /// were deleted while the compaction ran still have their tombstones.
-    fn remains_after(&mut self, compacted: &Self) -> bool {
+    fn subtract_compacted(&mut self, compacted: &Self) -> bool {
         if self.overlaps(compacted.family, &compacted.lower, compacted.upper.as_deref()) {
             self.skipped = 0;
             self.deleted = self.deleted.saturating_sub(compacted.deleted);
@@ -409,7 +409,7 @@ impl State {
                 && let Some(family) = self.db.cf_handle(range.family)
             {
                 self.compact(family, Some(&range.lower), range.upper.as_deref());
-                self.slow_ranges.lock().retain_mut(|slow| slow.remains_after(&range));
+                self.slow_ranges.lock().retain_mut(|slow| slow.subtract_compacted(&range));
             }
         }
         Ok(())
@@ -440,8 +440,11 @@ mod tests {
         };
         let compacted = range(b"m", 10, 100_000);
         let mut extended = range(b"z", 10, 200_000);
-        assert!(extended.remains_after(&compacted) && extended.waste() >= FLUSH_COST);
-        assert!(!range(b"m", FLUSH_COST, 100_000).remains_after(&compacted), "no new deletions");
+        assert!(extended.subtract_compacted(&compacted) && extended.waste() >= FLUSH_COST);
+        assert!(
+            !range(b"m", FLUSH_COST, 100_000).subtract_compacted(&compacted),
+            "no new deletions"
+        );
     }
 
     #[test]

@@ -33,7 +33,7 @@ use crate::view::{BudgetedView, ScanError, View, count_live};
 /// Scanning a key costs at least as much as checking this many entries of the `KeyChanges` log.
 const CHANGES_PER_KEY: usize = 16;
 /// How many bytes of rows [`Reader::try_lease_keys`] reads. That is fewer than 1000 keys.
-const INLINE_LEASE_KEYS_BYTES_MAX: usize = 8 << 10;
+const TRY_LEASE_KEYS_BYTES_MAX: usize = 8 << 10;
 /// The maximum number of attempts for a read that races with compactions, which is rare.
 const ATTEMPTS_MAX: usize = 100;
 /// The number of events whose previous values share a multi-get, rounded up to whole revisions.
@@ -193,7 +193,7 @@ impl Reader {
     pub fn try_range(&self, request: &RangeRequest) -> Result<Option<RangeResponse>, ReadError> {
         let view = BudgetedView::new(&self.shared);
         let result = self.read_at(request.revision, |current, revision| {
-            within_budget(self.range_at(&view, request, current, revision))
+            none_if_over_budget(self.range_at(&view, request, current, revision))
         });
         if !matches!(result, Ok(None)) {
             self.shared.counters.count_ranges(1);
@@ -240,7 +240,7 @@ impl Reader {
         request: &TxnRequest,
     ) -> Result<Option<TxnResponse>, ReadError> {
         let view = BudgetedView::new(&self.shared);
-        self.read_at(0, |current, _| within_budget(self.txn_at(&view, request, current)))
+        self.read_at(0, |current, _| none_if_over_budget(self.txn_at(&view, request, current)))
     }
 
     fn txn_at(
@@ -453,14 +453,14 @@ impl Reader {
         let (mut keys, mut bytes) = (Vec::new(), 0);
         self.shared.engine.scan_rows(Table::LeaseKeys, &prefix, &prefix, &mut |row_key, _| {
             bytes += row_key.len();
-            if bytes > INLINE_LEASE_KEYS_BYTES_MAX {
+            if bytes > TRY_LEASE_KEYS_BYTES_MAX {
                 return ControlFlow::Break(());
             }
             keys.push(lease_rows::attached_key(row_key));
             ControlFlow::Continue(())
         })?;
         let keys = keys.into_iter().collect::<Result<Vec<_>, _>>()?;
-        Ok((bytes <= INLINE_LEASE_KEYS_BYTES_MAX).then_some(keys))
+        Ok((bytes <= TRY_LEASE_KEYS_BYTES_MAX).then_some(keys))
     }
 
     /// Reads a committed row of an auxiliary table.
@@ -803,7 +803,7 @@ impl From<EngineError> for AttemptError {
 }
 
 /// Maps an `OverBudget` error to `Ok(None)`.
-fn within_budget<T>(result: Result<T, AttemptError>) -> Result<Option<T>, AttemptError> {
+fn none_if_over_budget<T>(result: Result<T, AttemptError>) -> Result<Option<T>, AttemptError> {
     match result {
         Err(AttemptError::Scan(ScanError::OverBudget)) => Ok(None),
         result => result.map(Some),
