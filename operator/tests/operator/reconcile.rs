@@ -442,8 +442,10 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
         let metadata = json!({"name": format!("{prefix}{uid}"), "uid": uid});
         merge(&mut body["metadata"], metadata);
     }
-    let node = path.strip_prefix("/api/v1/").filter(|rest| !rest.starts_with("namespaces/"));
-    let Some(rest) = path.split_once("/namespaces/n/").map(|(_, rest)| rest).or(node) else {
+    let cluster_scoped =
+        path.strip_prefix("/api/v1/").filter(|rest| !rest.starts_with("namespaces/"));
+    let Some(rest) = path.split_once("/namespaces/n/").map(|(_, rest)| rest).or(cluster_scoped)
+    else {
         return StatusCode::NOT_FOUND.into_response();
     };
     let segments: Vec<_> = rest.split('/').collect();

@@ -105,7 +105,7 @@ async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, Requ
     let keyspace = call.keyspace();
     if is_bounded(request) {
         if keyspace.list_budget().is_none() || !is_list(request) {
-            return read_inline(keyspace, request).await;
+            return read_bounded(keyspace, request).await;
         }
         // Even a page with few keys can be large. It bypasses the list budget only if it can be read inline.
         if !keyspace.read_latency().is_high()
@@ -133,7 +133,7 @@ async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, Requ
 }
 
 /// Runs a bounded read inline, to save a thread switch. Uses the blocking pool if reads are slow or it is over budget.
-async fn read_inline(
+async fn read_bounded(
     keyspace: &Arc<Keyspace>,
     request: &RangeRequest,
 ) -> Result<RangeResponse, RequestError> {
@@ -165,7 +165,7 @@ async fn count_keys(
     range_end: Bytes,
 ) -> Result<u64, RequestError> {
     let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    Ok(u64::try_from(read_inline(keyspace, &request).await?.count).unwrap_or(0))
+    Ok(u64::try_from(read_bounded(keyspace, &request).await?.count).unwrap_or(0))
 }
 
 /// Reserves memory for the responses to these ranges, waiting until enough of the list budget is free.

@@ -13,15 +13,15 @@ async fn acquire(session: &Session, name: &[u8], lease: i64) -> Result<LockRespo
     let lease = session.lease(lease).await?;
     let prefix = concurrency::waiter_prefix(name);
     let key = concurrency::waiter_key(&prefix, lease);
-    let owner = concurrency::get(concurrency::first_by_create_rev(
+    let get_owner = concurrency::get(concurrency::first_by_create_rev(
         &prefix,
         range_request::SortOrder::Ascend,
     ));
     let queued = session
         .txn(TxnRequest {
             compare: vec![concurrency::create_revision_is(&key, 0)],
-            success: vec![concurrency::put(&key, Bytes::new(), lease), owner.clone()],
-            failure: vec![concurrency::get_key(&key), owner],
+            success: vec![concurrency::put(&key, Bytes::new(), lease), get_owner.clone()],
+            failure: vec![concurrency::get_key(&key), get_owner],
         })
         .await?;
     let create_revision = if queued.succeeded {

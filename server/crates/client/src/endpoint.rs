@@ -56,14 +56,14 @@ const PROGRESS_BYTES_MIN: usize = 16 * 1024;
 /// large ones.
 pub async fn with_idle_timeout<T>(
     timeout: Duration,
-    received_bytes: impl Fn() -> usize,
+    byte_count: impl Fn() -> usize,
     response: impl Future<Output = T>,
 ) -> Option<T> {
     tokio::pin!(response);
     loop {
-        let before = received_bytes();
+        let before = byte_count();
         match tokio::time::timeout(timeout, &mut response).await {
-            Err(_) if received_bytes().saturating_sub(before) >= PROGRESS_BYTES_MIN => {}
+            Err(_) if byte_count().saturating_sub(before) >= PROGRESS_BYTES_MIN => {}
             response => return response.ok(),
         }
     }

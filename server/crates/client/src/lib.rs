@@ -65,11 +65,11 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum retries after `AuthOldRevision`.
 const OLD_REVISION_RETRIES_MAX: u32 = 10;
 /// Header that makes a leaderless member reject the request immediately instead of waiting for an election.
-const REQUIRE_LEADER: &str = "hasleader";
-const API_VERSION: &str = "client-api-version";
+const REQUIRE_LEADER_HEADER: &str = "hasleader";
+const API_VERSION_HEADER: &str = "client-api-version";
 /// End-to-end headers, which a proxy forwards. All others are hop-by-hop.
 const FORWARDED_HEADERS: [&str; 5] =
-    ["token", "authorization", REQUIRE_LEADER, API_VERSION, "grpc-timeout"];
+    ["token", "authorization", REQUIRE_LEADER_HEADER, API_VERSION_HEADER, "grpc-timeout"];
 
 /// Request extension that records the chosen endpoint, and how many bytes it had transferred when it was chosen.
 type ChosenEndpoint = Arc<ArcSwapOption<(Arc<Endpoint>, usize)>>;
@@ -345,7 +345,7 @@ impl Cluster {
         let path = rpc::LEASE_KEEP_ALIVE.path();
         let timeout = timeout.min(self.0.options.failover_timeout.unwrap_or(timeout));
         // etcd's gRPC proxy drops a renewal whose stream has ended.
-        let (message, _keep_open) = open_stream(&LeaseKeepAliveRequest { id });
+        let (message, _keep_open) = open_ended_body(&LeaseKeepAliveRequest { id });
         let request = request(path, &HeaderMap::new(), message);
         decode(self.send_unary(None, Some(timeout), request).await?)
     }
@@ -370,7 +370,7 @@ impl Cluster {
         headers: &HeaderMap,
         create: WatchCreateRequest,
     ) -> Result<ClusterWatch, Status> {
-        let (body, keep_open) = open_stream(&WatchRequest::create(create));
+        let (body, keep_open) = open_ended_body(&WatchRequest::create(create));
         let request = request(rpc::WATCH.path(), headers, body);
         let timeout = self.0.options.failover_timeout;
         let (response, endpoint) = self.send(None, timeout, request, false).await?;
@@ -520,9 +520,9 @@ impl Cluster {
                 }
                 let mut request = Request::from_parts(parts.clone(), messages.next_attempt());
                 let headers = request.headers_mut();
-                headers.entry(API_VERSION).or_insert(HeaderValue::from_static("3.7"));
+                headers.entry(API_VERSION_HEADER).or_insert(HeaderValue::from_static("3.7"));
                 if requires_leader {
-                    headers.insert(REQUIRE_LEADER, HeaderValue::from_static("true"));
+                    headers.insert(REQUIRE_LEADER_HEADER, HeaderValue::from_static("true"));
                 }
                 // A unary call keeps waiting on the last endpoint. A stream may time out there, as its caller reopens
                 // it.
@@ -630,7 +630,7 @@ fn token_header(token: &str) -> Result<HeaderValue, DialError> {
 }
 
 /// Returns the body of a stream with one message. It stays open until the sender is dropped.
-fn open_stream(message: &impl Message) -> (Body, oneshot::Sender<()>) {
+fn open_ended_body(message: &impl Message) -> (Body, oneshot::Sender<()>) {
     let first = stream::once(std::future::ready(frame::encode(message)));
     let (keep_open, dropped) = oneshot::channel();
     let until_closed = stream::once(dropped).filter_map(|_| std::future::ready(None));
@@ -738,14 +738,14 @@ mod tests {
         let healthy = start_fake_member(|_| Some(Status::ok(""))).await;
         let learner = start_fake_member(|_| Some(EtcdError::NotSupportedForLearner.into())).await;
         let leaderless = start_fake_member(|parts| {
-            let is_rejected = parts.headers.contains_key(REQUIRE_LEADER);
+            let is_rejected = parts.headers.contains_key(REQUIRE_LEADER_HEADER);
             is_rejected.then(|| EtcdError::NoLeader.into())
         });
         let leaderless = leaderless.await;
         let response = call(&[&learner, &leaderless, &healthy], &rpc::PUT).await;
         assert!(response.is_ok(), "{response:?}");
         let electing = start_fake_member(|parts| {
-            let is_rejected = parts.headers.contains_key(REQUIRE_LEADER);
+            let is_rejected = parts.headers.contains_key(REQUIRE_LEADER_HEADER);
             Some(if is_rejected { EtcdError::NoLeader.into() } else { Status::ok("") })
         });
         let response = call(&[&electing.await, &CLOSED.to_owned()], &rpc::PUT).await;
