@@ -3,7 +3,8 @@
 //! clientv3 and other clients recognise an error by its text, so the text is part of the API.
 //! Source: `api/v3rpc/rpctypes/error.go` of etcd 3.7.
 
-/// The blocker that a member without a source reports. `metastorectl rollback` compares it, so it must not change.
+/// Reported in `MirrorStatusResponse.blockers` by a member that has no source cluster to mirror. Do not change the
+/// text: `metastorectl rollback` matches on it.
 pub const NO_MIRROR_SOURCE: &str =
     "there is no cluster to mirror: this member was started without --mirror-endpoints";
 
@@ -154,7 +155,7 @@ etcd_errors! {
     NoLeader = Unavailable, "etcdserver: no leader";
     /// Only the leader can transfer leadership.
     NotLeader = FailedPrecondition, "etcdserver: not leader";
-    /// The leader changed while the request was waiting for it.
+    /// The leader changed while the request was waiting for the leader.
     LeaderChanged = Unavailable, "etcdserver: leader changed";
     /// The cluster version is too old for this request.
     NotCapable = FailedPrecondition, "etcdserver: not capable";

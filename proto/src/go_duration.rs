@@ -12,7 +12,7 @@ const HOUR: i128 = 60 * MINUTE;
 /// Go's `time.ParseDuration`, in nanoseconds.
 ///
 /// # Errors
-/// [`ParseError::Syntax`], even on overflow, as in Go's flag package: fix the input.
+/// [`ParseError::Syntax`] if the text is malformed. As in Go's flag package, an overflow gives the same error.
 pub fn parse_duration(text: &str) -> Result<i64, ParseError> {
     let (negative, mut rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),

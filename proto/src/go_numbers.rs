@@ -13,7 +13,7 @@ pub enum ParseError {
 /// Go's `strconv.ParseBool`.
 ///
 /// # Errors
-/// [`ParseError::Syntax`]: fix the input.
+/// [`ParseError::Syntax`] if Go does not accept the text as a boolean.
 pub fn parse_boolean(text: &str) -> Result<bool, ParseError> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),

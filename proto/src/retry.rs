@@ -11,12 +11,14 @@ use crate::rpc::{self, Rpc};
 /// grpc-go's error prefix for a request that was never sent.
 pub const UNSENT_PREFIX: &str = "connection error: desc = \"transport: Error while dialing: ";
 
-/// Whether the request was never sent, and so had no effect. Matches the message, which survives a gRPC proxy.
+/// Whether the request was never sent, and so had no effect. Matches the status text, which a gRPC proxy forwards
+/// unchanged.
 pub fn is_unsent(status: &Status) -> bool {
     status.message().starts_with(UNSENT_PREFIX)
 }
 
-/// Whether a message exceeded a gRPC size limit. The status code is ambiguous: a full database has the same one.
+/// Whether a message exceeded a gRPC size limit. Matches the text, because the code `ResourceExhausted` can also mean
+/// that the database is full.
 pub fn is_message_too_large(status: &Status) -> bool {
     status.message().contains("message larger than max")
 }

@@ -224,7 +224,8 @@ fn untrusted_ca_is_rotated_before_signing() {
         let successor = after(Some(other.trust_bundle())).unwrap();
         assert!(successor.trust_bundle().contains(&other.current.0));
         assert!(!successor.has_signing_key());
-        // Idempotent, in case the operator crashes before it writes the certificates.
+        // The operator repeats the call if it crashes before writing the certificates. That must not start a second
+        // rotation.
         let again = successor.rotate_if_untrusted(Some(other.trust_bundle()), cluster);
         assert_eq!(again.unwrap(), None);
     });

@@ -45,7 +45,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout under fault injection, where requests often hang and spurious timeouts are harmless.
 const SHORT_REQUEST_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The members and the Kubernetes objects, which are keyed by path suffix, such as `services/c-peer`.
+/// The fake members and the Kubernetes objects. Each object is keyed by the end of its URL path, such as
+/// `services/c-peer`.
 #[derive(Default)]
 struct World {
     objects: BTreeMap<String, Value>,
@@ -563,7 +564,7 @@ impl Harness {
         outcome.map(|outcome| outcome.unwrap()).is_some()
     }
 
-    /// Runs passes until one changes nothing.
+    /// Reconciles until a pass makes no changes.
     async fn settle(&self) {
         for _ in 0..MAX_PASSES {
             let before = self.server.changes.lock().len();
@@ -615,7 +616,8 @@ async fn only_the_drifted_object_is_written() {
     assert_eq!(*harness.server.noop_calls.lock(), Vec::<String>::new());
 }
 
-/// The status changes on every pass, and the operator crashes after its first write.
+/// The status changes on every pass, and the operator crashes after the first write of each pass. If that write were
+/// always the status update, the StatefulSet would never be updated.
 #[tokio::test]
 async fn flapping_pod_status_does_not_starve_actions() {
     let harness = Harness::new(Server::default()).await;

@@ -70,7 +70,8 @@ fn a_malformed_identity_is_an_error() {
     }
 }
 
-/// A second schedule backs up to another store, whose credentials have changed.
+/// Two schedules back up to different stores. Only the schedule `far` fails, as it would if its store's credentials had
+/// changed.
 #[test]
 fn failing_schedule_is_not_masked_by_a_healthy_one() {
     let schedule = |name: &str| -> MetaStoreBackupSchedule {

@@ -303,7 +303,8 @@ async fn lifecycle_survives_a_crash_after_every_write() {
     }
 }
 
-/// Replays each scenario for a sample of its writes, crashing the operator once, right after that write.
+/// Samples the writes of each scenario. For each sampled write, replays the scenario and crashes the operator right
+/// after that write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lifecycle_survives_a_crash_after_any_single_write() {
     let shards = SHARDS.div_ceil(metastore_tests::iteration_multiplier());
@@ -372,7 +373,7 @@ async fn alarms_are_reported_when_they_cannot_be_listed() {
         {
             let mut world = harness.server.world.lock();
             world.failing_rpc = Some(method);
-            // These alarms name no member, so the operator does not act on them.
+            // The member IDs in these alarms do not exist, so the operator does not replace any member.
             raise_alarm(&mut world, pb::AlarmType::Corrupt, 0);
             raise_alarm(&mut world, pb::AlarmType::Corrupt, 0xff);
         }

@@ -31,6 +31,7 @@ pub(super) struct ClusterState {
     pub(super) leader: u64,
     last_id: u64,
     pub(super) alarms: Vec<pb::AlarmMember>,
+    /// Database sizes in bytes, by member ID.
     pub(super) sizes: BTreeMap<u64, i64>,
     pub(super) revision: i64,
     pub(super) compacted: i64,
@@ -45,6 +46,7 @@ pub(super) struct ClusterState {
     pub(super) has_cut_over: bool,
     /// Maps each PVC that holds data to its member ID.
     pub(super) volumes: BTreeMap<String, u64>,
+    /// Unsafe actions by the operator, such as removing the leader. Scenarios assert that there are none.
     pub(super) violations: Vec<String>,
 }
 

@@ -212,7 +212,8 @@ async fn unmanaged_service_is_not_adopted() {
     assert_eq!(accepted["reason"], "NameConflict", "{accepted}");
 }
 
-/// The operator would undo the redirect when it next reconciles the cluster that owns the Service.
+/// A redirect would not last: the operator would revert it the next time it reconciled the cluster that owns the
+/// Service.
 #[tokio::test]
 async fn service_of_another_managed_cluster_is_not_redirected() {
     fn service() -> Value {
@@ -292,7 +293,7 @@ async fn members_are_replaced_while_a_webhook_is_down() {
     .await;
 }
 
-/// Another controller holds a finalizer on one object, and a webhook keeps mutating another.
+/// Another controller holds a finalizer on the NetworkPolicy, and a webhook keeps mutating a Service.
 #[tokio::test]
 async fn members_are_replaced_while_other_objects_cannot_converge() {
     let harness = three_member_cluster().await;
@@ -822,7 +823,7 @@ async fn bootstrap_backup_is_rejected_when_volumes_already_exist() {
     assert!(message.contains("n/c/7/old.db"), "{message}");
 }
 
-/// An operator installed from manifests keeps running after Helm installs another, with a different registry.
+/// An operator installed from manifests keeps running after Helm installs a second operator with a different registry.
 #[tokio::test]
 async fn two_installations_do_not_roll_members_back_and_forth() {
     let harness = three_member_cluster().await;

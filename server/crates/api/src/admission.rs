@@ -139,14 +139,14 @@ impl Services {
     }
 }
 
-/// The response to a write is sent even if the client is over `--client-max-inflight-bytes`, provided that it is no
-/// larger than this. The HTTP/2 stream itself already uses about this much memory.
+/// A write's response of up to this size is sent even if the client is over `--client-max-inflight-bytes`. The HTTP/2
+/// stream itself already uses about this much memory.
 const SMALL_RESPONSE_BYTES: usize = 4096;
 
 /// A unary call in flight.
 pub struct Call {
     services: Services,
-    /// The caller's credentials. `None` while authentication is disabled.
+    /// The caller's credentials. Always `Credentials::None` while authentication is disabled.
     pub credentials: Credentials,
     /// The metadata of the request.
     pub headers: HeaderMap,
@@ -310,7 +310,7 @@ impl Call {
         match limits.reserve(&client, Resource::Bytes, bytes as u64) {
             Ok(reserved) => Ok(Some(reserved)),
             Err(error) if self.rpc.is_idempotent() => Err(error.into()),
-            // The request has been executed, and `too many requests` would make the client retry it.
+            // Do not return `too many requests`: the client would retry a write that has already been executed.
             Err(_) if bytes <= SMALL_RESPONSE_BYTES => Ok(None),
             Err(_) => Err(Status::unknown(
                 "the request was executed, but its response exceeds --client-max-inflight-bytes",

@@ -1,4 +1,5 @@
-//! The Archiver service. The history archiver calls it to receive the web UI's lookups and to report their results.
+//! The Archiver service. When the web UI asks for a key's archived history, the member streams that lookup to the
+//! history archiver (a separate process), which reports the result back.
 
 use std::time::Duration;
 

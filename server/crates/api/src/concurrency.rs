@@ -41,8 +41,8 @@ pub struct Session {
 }
 
 /// Converts an error to what etcd would return. etcd's Lock and Election services call the store through clientv3,
-/// which drops the gRPC code of each error that it recognizes, so the caller gets `Unknown`. Here, `Stopped` keeps its
-/// code so that clients fail over.
+/// which drops the gRPC code of each error that it recognizes, so the caller gets `Unknown`. Unlike in etcd, `Stopped`
+/// keeps its code, so that clients fail over.
 pub fn client_status(status: Status) -> Status {
     let known = EtcdError::from_text(status.message());
     if known

@@ -4,7 +4,8 @@
 //! watched prefix, then waits for its watch to reach that revision. If nothing changes under the prefix, it needs a
 //! progress notification, which it only requests up to 100 ms later. We send one right after the get.
 //!
-//! Since Kubernetes 1.38, the API server also waits for its cache after a failed transaction, so we send one then too.
+//! Since Kubernetes 1.38, the API server also waits for its cache after a failed transaction, so we also send a
+//! notification after such a transaction.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

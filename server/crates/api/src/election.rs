@@ -82,7 +82,8 @@ async fn run_campaign(
     }
     let guard = WaiterGuard::new(session, resign_txn(&key, create_revision));
     let wait_result = session.wait_for_predecessors(&prefix, create_revision - 1).await;
-    // etcd only withdraws a candidate whose client disconnected, not after other failures.
+    // As in etcd, keep the candidate's key even if the wait failed. The guard deletes the key only if the client
+    // disconnects during the wait.
     guard.disarm();
     wait_result?;
     Ok(CampaignResponse {

@@ -107,7 +107,8 @@ async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, Requ
         if keyspace.list_budget().is_none() || !is_list(request) {
             return read_bounded(keyspace, request).await;
         }
-        // Even a page with few keys can be large. It bypasses the list budget only if it can be read inline.
+        // Even a page with few keys can be large. It is exempt from the list budget (the memory limit for large range
+        // reads) only if it is small enough to read inline.
         if !keyspace.read_latency().is_high()
             && let Some(response) = keyspace.reader().try_range(request)?
         {
@@ -132,7 +133,8 @@ async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, Requ
     Ok(response)
 }
 
-/// Runs a bounded read inline, to save a thread switch. Uses the blocking pool if reads are slow or it is over budget.
+/// Runs a bounded read inline, to save a thread switch. Falls back to the blocking pool if recent reads have been slow,
+/// or if this read needs more than about a millisecond.
 async fn read_bounded(
     keyspace: &Arc<Keyspace>,
     request: &RangeRequest,
@@ -346,7 +348,7 @@ pub async fn range_stream(
     Ok(recheck_auth_at_end(keyspace, identity, chunks).boxed())
 }
 
-/// The top-level range operations of a transaction. A read-only transaction has no nested ones.
+/// The top-level range operations of a transaction. A read-only transaction contains no nested transactions.
 fn range_ops(request: &TxnRequest) -> impl Iterator<Item = &RangeRequest> {
     let operations = request.success.iter().chain(&request.failure);
     operations.filter_map(|operation| match operation.request.as_ref()? {
@@ -422,6 +424,8 @@ fn is_list(request: &RangeRequest) -> bool {
         && (request.limit != 1 || !is_bounded(request))
 }
 
+/// Whether the read is cheap enough to try inline: a single key, a count at the current revision, or a small page
+/// without sorting or revision filters.
 fn is_bounded(request: &RangeRequest) -> bool {
     request.range_end.is_empty()
         || (request.count_only && request.revision <= 0)

@@ -17,8 +17,8 @@ use tonic::Status;
 
 /// Bytes of the database in each message, as in etcd.
 const CHUNK_BYTES: usize = 32 * 1024;
-/// Messages are handed to the connection in batches, to save thread wakeups. One batch is queued, which applies
-/// backpressure to the export.
+/// Messages are handed to the connection in batches, to save thread wakeups. The channel holds only one batch, so a
+/// slow client slows down the export.
 const BATCH_MESSAGES: usize = 8;
 
 /// Streams a snapshot of the engine's current state, labelled with this storage version. Dropping the stream cancels
@@ -28,7 +28,7 @@ pub fn snapshot_stream(
     storage_version: String,
 ) -> impl Stream<Item = Result<SnapshotResponse, Status>> {
     let (messages, stream) = mpsc::channel(1);
-    // A slow client blocks the export, so it must not run on a runtime thread.
+    // A slow client blocks the export, so the export must not run on a runtime thread.
     tokio::task::spawn_blocking(move || {
         let mut sender = Sender::new(messages, storage_version);
         match export(&engine, &mut sender) {

@@ -39,7 +39,8 @@ const FRAME_BYTES_MAX: usize = 256 * 1024;
 /// Events of at least this size are not copied into the frame, because other streams may share them.
 const SHARED_EVENTS_BYTES_MIN: usize = 8 * 1024;
 
-/// Minimum interval between frames of a batched stream. A socket write per event would make puts about 5% costlier.
+/// Minimum interval between frames if the client asked for batching. A socket write per event would make puts about 5%
+/// costlier.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The cancel reason for a watch over the client's limit, formatted like a grpc-go status error.
@@ -111,7 +112,7 @@ struct WatchBody {
     outputs: metastore_watch::Stream,
     /// The events of the previous frame's last response. They are sent next, in their own frame, to avoid a copy.
     shared_events: Option<Bytes>,
-    /// Set if this stream gets early progress notifications.
+    /// Set if this stream gets progress notifications before it requests them. See the `early_progress` module.
     tracked: Option<TrackedStream>,
     interrupted: BoxFuture<'static, EtcdError>,
     state: StreamState,
@@ -125,7 +126,8 @@ struct WatchBody {
 /// What a watch stream has reserved against its client's limits on streams and watches.
 struct Reservations {
     watches: Reservation,
-    /// The ids of watches cancelled by compaction. If the client cancels one too, it gets a second `canceled` response.
+    /// The ids of watches cancelled by compaction. If the client also cancels such a watch, a second `canceled`
+    /// response is sent, which must not release the watch's reservation again.
     compacted: HashSet<i64>,
     _stream: Reservation,
 }

@@ -68,7 +68,7 @@ fn future_size<C: 'static, Q, F: Future>(_: impl Fn(&'static C, Q) -> F) -> usiz
     size_of::<F>()
 }
 
-/// Futures are copied when created and when spawned, so each must fit in a memory page.
+/// Futures are copied when created and when spawned, so large ones are slow. The limit is one memory page.
 #[test]
 fn futures_of_the_hot_calls_are_small() {
     for (name, bytes) in

@@ -66,8 +66,9 @@ impl User {
     }
 }
 
-/// All checks pass while authentication is disabled. Key checks fail with `user name is empty` without an identity,
-/// and with `revision of auth store is old` for a stale one; the client should then authenticate again.
+/// All checks pass while authentication is disabled. While it is enabled, a check of key permissions fails with `user
+/// name is empty` if there is no identity, and with `revision of auth store is old` if the identity predates the
+/// current auth revision; the client should then authenticate again.
 impl AuthState {
     fn check_keys(
         &self,
@@ -163,7 +164,8 @@ impl AuthState {
         })
     }
 
-    /// Checks write access to all keys of a lease, which is required to renew it, revoke it or attach keys.
+    /// Checks write access to all keys of a lease, which a client needs in order to renew the lease, revoke it or
+    /// attach keys to it.
     ///
     /// # Errors
     /// `PermissionDenied`, `UserEmpty` or `AuthOldRevision` for the client; [`ReadError::Engine`] if a read fails.

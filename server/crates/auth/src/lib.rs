@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! committed command ─► AuthState::apply ─► rows, token changes
-//! client request ─► AuthState::check_… (against the published state)
+//! client request ─► AuthState::check_… (against the latest applied state)
 //! ```
 
 mod apply;

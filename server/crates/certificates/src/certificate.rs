@@ -14,8 +14,9 @@ use crate::signatures::{PublicKey, Signature};
 /// Limit on how much of a subject or OID an error quotes, since the peer controls its length.
 const QUOTED_CHARACTERS_MAX: usize = 200;
 
-/// Extensions that restrict a certificate's use and so must parse: key usage, subject alternative names, basic
-/// constraints, name constraints, policy mappings, policy constraints and extended key usage.
+/// OIDs of the extensions that restrict a certificate's use. A certificate is rejected if any of them is malformed. In
+/// order: key usage, subject alternative names, basic constraints, name constraints, policy mappings, policy
+/// constraints and extended key usage.
 const RESTRICTING_EXTENSIONS: [&[u8]; 7] = [
     &[0x55, 0x1d, 15],
     &[0x55, 0x1d, 17],
@@ -171,7 +172,7 @@ impl Certificate {
                 self.authority_key_id = id.map(|id| id.0.to_vec());
                 false
             }
-            // Policies only matter if a CA requires them, and such CAs are rejected.
+            // Certificate policies are not checked, so reject any certificate that constrains or maps them.
             ParsedExtension::PolicyConstraints(_) | ParsedExtension::PolicyMappings(_) => {
                 self.unsupported =
                     Some("it requires certificate policies, which are not checked".into());

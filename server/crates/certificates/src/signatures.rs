@@ -11,7 +11,8 @@ use crate::rustcrypto_fallback;
 pub(crate) static RING: LazyLock<WebPkiSupportedAlgorithms> =
     LazyLock::new(|| rustls::crypto::ring::default_provider().signature_verification_algorithms);
 
-/// Certificate signature algorithms and their TLS equivalents. In a certificate, an ECDSA key may be on any curve.
+/// Certificate signature algorithms and their TLS equivalents. The curve in a TLS scheme's name is ignored, because a
+/// certificate's ECDSA signature algorithm specifies only the digest.
 const CERTIFICATE_ALGORITHMS: [(AlgorithmIdentifier, SignatureScheme); 10] = [
     (alg_id::RSA_PKCS1_SHA256, SignatureScheme::RSA_PKCS1_SHA256),
     (alg_id::RSA_PKCS1_SHA384, SignatureScheme::RSA_PKCS1_SHA384),

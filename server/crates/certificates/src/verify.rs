@@ -197,7 +197,8 @@ impl<'a> ChainBuilder<'a> {
         Err(VerifyError::Expired(with_subject(certificate, &reason)))
     }
 
-    /// Whether the whole chain permits this usage and these names.
+    /// Whether the whole chain permits `self.usage`, and each CA's name constraints permit the names of the
+    /// certificates below it.
     fn satisfies_constraints(&mut self, chain: &[&Certificate]) -> bool {
         let checked = chain.iter().enumerate().try_for_each(|(position, certificate)| {
             if !certificate.allows(self.usage) {
@@ -240,7 +241,7 @@ impl Certificate {
 
     /// Checks that `issuer` may sign certificates and has signed this one.
     fn check_signed_by(&self, issuer: &Self, is_trusted: bool) -> Result<(), SignatureError> {
-        // A version 1 certificate has no extensions, so it is only a CA if it is trusted as one.
+        // A version 1 certificate has no extensions, so it counts as a CA only if it is in the trust store.
         let is_ca = issuer.is_ca.unwrap_or(is_trusted && issuer.is_pre_v3);
         if !is_ca || !issuer.may_sign_certificates {
             return Err(SignatureError::NotCa);

@@ -49,11 +49,11 @@ const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 /// How often a failed endpoint is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Receiving this many bytes within one idle timeout counts as progress. Keepalive pings alone add up to far fewer.
+/// Transferring this many bytes within one idle timeout counts as progress. Keepalive pings alone add up to far fewer.
 const PROGRESS_BYTES_MIN: usize = 16 * 1024;
 
-/// Awaits `response` until a full `timeout` passes without progress. On a slow link, a response may be queued behind
-/// large ones.
+/// Awaits `response` until a full `timeout` passes without progress, as measured by `byte_count`. A fixed timeout would
+/// fire too early on a slow link, where the response may be queued behind large responses to other requests.
 pub async fn with_idle_timeout<T>(
     timeout: Duration,
     byte_count: impl Fn() -> usize,
@@ -79,7 +79,7 @@ pub struct Endpoint {
     pub has_failed: AtomicBool,
     /// Whether to prefer other endpoints.
     pub is_deprioritized: AtomicBool,
-    /// Each watch on this endpoint holds one reference.
+    /// Counts the watches on this endpoint: each watch holds a clone of this `Arc`.
     pub watches: Arc<()>,
     received_bytes: Arc<AtomicUsize>,
     sent_bytes: Arc<AtomicUsize>,

@@ -60,7 +60,8 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 const ROUNDS_MAX: u32 = 100;
 /// How long a request is retried, unless it is a read that is waiting for a quorum.
 const RETRY_TIME_MAX: Duration = RETRY_BACKOFF.saturating_mul(ROUNDS_MAX);
-/// Timeout for a login. All requests without a token wait for it, including those that have no deadline.
+/// Timeout for a login. Requests that need a token wait for the login, so a hung login would block them forever if they
+/// have no deadline.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum retries after `AuthOldRevision`.
 const OLD_REVISION_RETRIES_MAX: u32 = 10;
@@ -222,8 +223,8 @@ impl Cluster {
         names.collect()
     }
 
-    /// Makes `name` the only deprioritized endpoint, which is tried after other healthy ones. An empty name selects
-    /// none.
+    /// Makes `name` the only deprioritized endpoint, which is tried after other healthy ones. If `name` is empty, no
+    /// endpoint is deprioritized.
     pub fn deprioritize(&self, name: &str) {
         for endpoint in self.0.endpoints.load().iter() {
             endpoint.is_deprioritized.store(endpoint.name == name, Ordering::Relaxed);
@@ -344,7 +345,7 @@ impl Cluster {
     ) -> Result<LeaseKeepAliveResponse, Status> {
         let path = rpc::LEASE_KEEP_ALIVE.path();
         let timeout = timeout.min(self.0.options.failover_timeout.unwrap_or(timeout));
-        // etcd's gRPC proxy drops a renewal whose stream has ended.
+        // Keep the request stream open: etcd's gRPC proxy discards the renewal if the stream ends first.
         let (message, _keep_open) = open_ended_body(&LeaseKeepAliveRequest { id });
         let request = request(path, &HeaderMap::new(), message);
         decode(self.send_unary(None, Some(timeout), request).await?)
@@ -524,8 +525,8 @@ impl Cluster {
                 if requires_leader {
                     headers.insert(REQUIRE_LEADER_HEADER, HeaderValue::from_static("true"));
                 }
-                // A unary call keeps waiting on the last endpoint. A stream may time out there, as its caller reopens
-                // it.
+                // On the last endpoint, a unary call keeps waiting past the failover timeout. A stream is allowed to
+                // time out even on the last endpoint, because the caller will reopen the stream.
                 let can_fail_over = may_retry && (position + 1 < count || !is_unary);
                 let response =
                     endpoint.send_with_timeout(timeout, request, is_unary, messages, can_fail_over);

@@ -38,7 +38,8 @@ use crate::state_machine::{
     StateMachine, StateMachineError,
 };
 
-/// Maximum entries per call to [`StateMachine::apply`]. Readers and heartbeats wait for at most one chunk.
+/// Maximum entries per call to [`StateMachine::apply`]. The entries of one call form a chunk. Applying delays readers
+/// and heartbeats by at most one chunk.
 const CHUNK_ENTRIES_MAX: usize = 256;
 /// Payload size at which a chunk is full.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
@@ -130,7 +131,8 @@ pub(crate) struct AppliedWatermark {
 }
 
 impl AppliedWatermark {
-    /// Wakes the readers waiting for `position` or an earlier one. The position is monotonic.
+    /// Advances the applied position to `position`, never backwards, and wakes the readers that were waiting for it or
+    /// for an earlier position.
     pub(crate) fn publish(&self, position: LogPosition) {
         // Index before term: a reader that sees a term also sees at least its first applied index.
         self.next.fetch_max(position.index + 1, Ordering::SeqCst);
@@ -353,8 +355,8 @@ impl StateMachineAdapter {
             unfinished,
             single_member: adapter.single_member.clone(),
             inline_entries_max: match cores {
-                // With two CPUs, the thread that serves clients occupies the other one, so an apply thread gains
-                // nothing.
+                // With two CPUs, the thread that serves clients uses one CPU and the Raft thread uses the other, so
+                // handing entries to a third thread gains nothing.
                 ..=2 => usize::MAX,
                 _ => INLINE_ENTRIES_MAX,
             },
@@ -435,7 +437,7 @@ impl ResponseGuard {
     fn into_responder(mut self) -> Responder {
         Box::new(move || {
             if let Some(responder) = self.responder.take() {
-                // Publish first: the proposer may read the applied index right away.
+                // Advance the applied index before responding: the proposer may read it right away.
                 self.watermark.publish(self.position);
                 responder.send(Applied(Some(self.position)));
             }

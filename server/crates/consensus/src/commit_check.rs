@@ -1,7 +1,8 @@
 //! Detects a leader that can reach a quorum but cannot commit.
 //!
-//! Check quorum misses this case: heartbeats are small and use separate connections, so they can get through while
-//! appends fail. A slow link or disk does not count, because it delays commits without failing replication.
+//! Raft's CheckQuorum misses this case: heartbeats are small and use separate connections, so they can get through
+//! while appends fail. A slow link or disk is not treated as a stall, because it delays commits without failing
+//! replication.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

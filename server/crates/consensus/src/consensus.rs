@@ -208,8 +208,9 @@ impl Consensus {
         }
     }
 
-    /// Requests a new snapshot, because the current one may pin files that the store has since rewritten. Does not
-    /// wait, since the build is deferred while a follower receives the current snapshot. A no-op without a snapshot.
+    /// Requests a new snapshot, because the current snapshot may keep obsolete storage files on disk. Does not wait,
+    /// since the build is deferred while a follower receives the current snapshot. Does nothing if there is no snapshot
+    /// yet.
     pub fn replace_snapshot(&self) {
         let leadership = &self.inner.leadership;
         if leadership.snapshot_index().is_some() {
@@ -261,8 +262,8 @@ impl Consensus {
     /// Like [`Self::propose`], but only if this member is the leader of `term`.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`] otherwise, which is safe to retry. After `Unknown` or `Stopped`, the command may
-    /// still be committed.
+    /// [`ProposeError::NotLeader`] if this member is not the leader of `term`. Nothing was proposed, so a retry is
+    /// safe. After `Unknown` or `Stopped`, the command may still be committed.
     pub async fn propose_in_term(
         &self,
         command: Bytes,
@@ -320,8 +321,8 @@ impl Consensus {
 
     /// Checks that this member is the leader, and waits until it is `ready`.
     ///
-    /// openraft rejects requests on a leader without a recent quorum acknowledgement. A newly elected or distant
-    /// leader gets one within a round trip, so it is worth waiting.
+    /// openraft rejects requests on a leader without a recent quorum acknowledgement. A leader that is newly elected or
+    /// far from its followers gets that acknowledgement within a round trip, so it is worth waiting.
     async fn wait_leader_ready(
         &self,
         ready: impl Fn(&Leadership, Role) -> bool,
@@ -432,7 +433,7 @@ impl Consensus {
     /// apply an entry before the leader does.
     ///
     /// Writes are applied here before they are acknowledged, so the applied position is enough, provided it is in the
-    /// current term. Entries of earlier terms may have been acknowledged before a restart.
+    /// current term. Until then, this member may still have to reapply entries that it acknowledged before a restart.
     ///
     /// Any membership change disables the fast path, for two reasons. The role is cached, and a new voter could become
     /// leader and commit before the cache is refreshed. Also, a voter that was just removed may have acknowledged
