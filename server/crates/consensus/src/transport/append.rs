@@ -478,9 +478,9 @@ async fn serve_session(
             submitted.fetch_add(1, Ordering::Relaxed);
         });
     let mut results = std::pin::pin!(raft.stream_append(input));
-    let is_writing = |_: &_| in_flight.load(Ordering::Relaxed) > 0;
+    let has_pending_appends = |_: &_| in_flight.load(Ordering::Relaxed) > 0;
     while let Some(result) =
-        next_with_keepalive(&mut results, is_writing, || send_keepalive(&responses)).await
+        next_with_keepalive(&mut results, has_pending_appends, || send_keepalive(&responses)).await
     {
         in_flight.fetch_sub(1, Ordering::Relaxed);
         if let Ok(Err(StreamAppendError::Conflict(missing))) = &result {

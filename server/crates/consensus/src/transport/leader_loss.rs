@@ -125,8 +125,8 @@ impl LeaderLossDetector {
         let others = voters.iter().filter(|id| **id != self.member);
         let mut responses: FuturesUnordered<_> =
             others.map(|id| self.peers.confirms_leader_loss(*id, &request)).collect();
-        let voters_with_leader = voters.len() + 1;
-        let quorum = voters_with_leader / 2 + 1;
+        let voter_count_including_leader = voters.len() + 1;
+        let quorum = voter_count_including_leader / 2 + 1;
         let mut agreed = 1;
         while agreed < quorum {
             match responses.next().await {

@@ -27,8 +27,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Capacity of the send queue. When it is full, callers wait within their own timeout.
 const SEND_QUEUE_CAPACITY: usize = 1024;
 /// Request bytes that the server processes concurrently per connection. Beyond this, it stops reading.
-const CALL_BYTES_MAX: u32 = 64 << 20;
-/// Each call counts as at least this many bytes toward [`CALL_BYTES_MAX`], to cover the memory of its task and
+const IN_FLIGHT_BYTES_MAX: u32 = 64 << 20;
+/// Each call counts as at least this many bytes toward [`IN_FLIGHT_BYTES_MAX`], to cover the memory of its task and
 /// response.
 const CALL_BYTES_MIN: u32 = 16 << 10;
 /// A liveness check, handled by the transport itself.
@@ -276,9 +276,9 @@ pub(crate) type CallHandler =
 pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
     let Connection { mut reader, writer } = connection;
     // Each response holds at least `CALL_BYTES_MIN` permits, which bounds the number of queued responses.
-    let (responses, receiver) = mpsc::channel((CALL_BYTES_MAX / CALL_BYTES_MIN) as usize);
+    let (responses, receiver) = mpsc::channel((IN_FLIGHT_BYTES_MAX / CALL_BYTES_MIN) as usize);
     let mut writing = tokio::spawn(write_responses(writer, receiver));
-    let permits = Arc::new(Semaphore::new(CALL_BYTES_MAX as usize));
+    let permits = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX as usize));
     let send_keepalive = || {
         // If the queue is full, the pending responses serve as keepalives.
         let _ = responses.try_send((pong(), None));
@@ -297,7 +297,7 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
             }
         };
         let bytes = u32::try_from(request.body.len()).unwrap_or(u32::MAX);
-        let bytes = bytes.clamp(CALL_BYTES_MIN, CALL_BYTES_MAX);
+        let bytes = bytes.clamp(CALL_BYTES_MIN, IN_FLIGHT_BYTES_MAX);
         let acquired = permits.clone().acquire_many_owned(bytes);
         let permit = tokio::select! {
             biased;
