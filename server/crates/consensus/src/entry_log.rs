@@ -20,7 +20,7 @@ pub trait EntryLog: Send + Sync + 'static {
     fn truncate_after(&self, last_kept: Option<LogPosition>, done: Completion);
     /// Drops the entries up to `up_to`, which may be beyond the end of the log.
     fn purge(&self, up_to: LogPosition, done: Completion);
-    /// Reads the entries in `[from, to)`, up to `max_bytes` but at least one.
+    /// Reads the entries in `[from, to)`, up to `max_bytes`. Always returns at least one entry.
     ///
     /// # Errors
     /// `NotFound` if `from` is not in the log. `InvalidData` (corruption) and other I/O errors are fatal.

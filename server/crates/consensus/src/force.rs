@@ -21,7 +21,7 @@ const BOOTSTRAP_TERM: u64 = 1;
 /// Bootstraps a new cluster by writing the initial membership to the log. Call it before starting each voter, with the
 /// same `voters`. Does nothing if the log has entries.
 ///
-/// Each member votes for itself in the bootstrap term, so no leader can be elected in it.
+/// Each member votes for itself in the bootstrap term, so no leader can be elected in that term.
 ///
 /// # Errors
 /// `InvalidInput` if this member is not in `voters`, or the log's I/O error. Do not start the member.

@@ -42,7 +42,7 @@ pub struct Invariants {
     fatal: Arc<FatalReporter>,
     health: Arc<dyn StorageHealth>,
     hard_state: Mutex<HardState>,
-    /// The error of a failed append. openraft assumes success until notified, which can trip an invariant.
+    /// The error of a failed append. openraft briefly assumes that the append succeeded, which can trip an invariant.
     log_failure: Arc<OnceLock<String>>,
 }
 

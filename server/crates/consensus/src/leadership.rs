@@ -41,7 +41,7 @@ struct LeaderContact {
 #[derive(Default)]
 pub(crate) struct ContactTracker {
     last_contact: Mutex<Option<LeaderContact>>,
-    /// When this member last granted a vote. The candidate needs time to become leader.
+    /// When this member last granted a vote. That restarts the election timer, to give the candidate time to win.
     voted_at: Mutex<Option<Instant>>,
 }
 
@@ -148,8 +148,8 @@ impl Leadership {
         }
     }
 
-    /// Records the start of a leadership transfer. openraft then rejects writes and stops heartbeats, so the others
-    /// elect a leader if the target does not respond.
+    /// Records the start of a leadership transfer. openraft then rejects writes and stops heartbeats, so the other
+    /// members elect a leader if the target does not respond.
     pub(crate) fn begin_transfer(&self, term: u64) {
         self.transfer_term.store(term, Ordering::Relaxed);
     }
@@ -174,8 +174,8 @@ impl Leadership {
         }
     }
 
-    /// Whether this leader's lease is valid. Without it, openraft rejects proposals. On a high-latency link, the next
-    /// acknowledgement may still be in flight.
+    /// Whether this leader's lease is valid. Without a lease, openraft rejects proposals. On a high-latency link, a
+    /// healthy leader's lease can expire while the acknowledgement that renews it is in flight.
     pub(crate) fn has_lease(&self, role: Role) -> bool {
         let lease = lease_duration(self.election_timeout);
         let acked_at = self.data.borrow_watched().last_quorum_acked;

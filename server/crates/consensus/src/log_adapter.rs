@@ -39,7 +39,7 @@ impl LogAdapter {
         Self { log, counters }
     }
 
-    /// Reads the entries in `[from, to)`, up to `max_bytes` but at least one.
+    /// Reads the entries in `[from, to)`, up to `max_bytes`. Always returns at least one entry.
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
         self.log
             .read(from, to, max_bytes)?
@@ -260,8 +260,8 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        // Not awaited, so the core does not block on a sync. Purges are ordered with other writes, and the next append
-        // reports a failure.
+        // Not awaited, so the core does not block on a sync. Purges are ordered with other writes, so if the purge
+        // fails, the next append fails too.
         self.log.purge(
             position(log_id),
             Box::new(|result| {

@@ -134,12 +134,12 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
     config.validate().map_err(|error| StartError::Options(error.to_string()))
 }
 
-/// The election timer. Campaigns after 5/4 E to 7/4 E without a leader (etcd: E to 2E). The first timeout after
-/// startup is shorter, unless a leader makes contact.
+/// The election timer. Campaigns after 5/4 E to 7/4 E without a leader (etcd: E to 2E). E is the configured election
+/// timeout. The first timeout after startup is shorter, unless a leader makes contact.
 ///
 /// An election takes two round trips and two syncs. Several leaderless terms suggest that elections need more time, so
-/// each one adds a backoff of 1/2 E to E. The backoff is random because candidates that start within one message delay
-/// of each other split the vote.
+/// each such term adds a backoff of 1/2 E to E. The backoff is random because candidates that start within one message
+/// delay of each other split the vote.
 async fn run_election_timer(
     election_timeout: Duration,
     pre_vote: bool,
@@ -394,8 +394,8 @@ impl Node {
     }
 }
 
-/// Fails if entries are missing between the store's last entry and the log's first. The member would silently skip
-/// them.
+/// Fails if entries are missing between the store's last entry and the log's first. Without this check, the member
+/// would start and never apply the missing entries.
 fn check_for_gap(
     state_machine: &dyn StateMachine,
     log: &dyn EntryLog,
@@ -570,8 +570,8 @@ impl PeriodicWork {
         });
     }
 
-    /// Check quorum. A leader that can send but not receive would keep its followers from electing a new leader. So
-    /// after one election timeout without acknowledgements, it suspends heartbeats for three election timeouts: one
+    /// Raft's CheckQuorum. A leader that can send but not receive would keep its followers from electing a new leader.
+    /// So after one election timeout without acknowledgements, it suspends heartbeats for three election timeouts: one
     /// timeout for already queued heartbeats to arrive, and two more for the followers' election timers to fire.
     ///
     /// Returns whether to send a heartbeat. Counts heartbeats, not time, so a VM pause does not look like quorum loss.

@@ -39,11 +39,11 @@ pub struct ConsensusOptions {
     /// Applied entries between snapshots; default 10 000.
     pub snapshot_entries: u64,
     /// Minimum command bytes applied between snapshots; default 0. A snapshot flushes the memtables, so
-    /// small commands should not trigger one often. Unless 0, it is raised to the bytes that a snapshot would write.
+    /// small commands should not trigger snapshots often. A nonzero minimum is raised to a snapshot's write size.
     pub snapshot_log_bytes: u64,
     /// Entries retained in the log before the last snapshot; default 5 000.
     pub snapshot_catchup_entries: u64,
-    /// The log's size limit, which overrides `snapshot_catchup_entries`; default 512 MiB. Applying half this size
+    /// The log's size limit, which overrides `snapshot_catchup_entries`; default 512 MiB. Logging half this many bytes
     /// triggers a snapshot, regardless of the entry count. Entries after the last snapshot are never purged.
     pub log_bytes_max: u64,
     /// Backpressure limit; default 64 MiB. It applies separately to pending proposals, to the local disk queue, and to

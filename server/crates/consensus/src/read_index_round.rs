@@ -1,4 +1,4 @@
-//! Batched read index: readers that arrive during a round share the next one.
+//! Batched read index: readers that arrive during a round (a quorum check of the leader) share the next round.
 //!
 //! ```text
 //! waiters -> [round open] -> start: take all waiters, ask a quorum or the leader -> respond to all
@@ -33,7 +33,6 @@ use crate::transport::control::method;
 /// wait for two round trips instead of one.
 const ROUND_OVERLAP_AFTER: Duration = Duration::from_millis(5);
 
-/// What a round needs from the node.
 pub(crate) struct RoundContext {
     pub(crate) member: u64,
     pub(crate) raft: RaftNode,

@@ -5,7 +5,7 @@
 //!
 //! 1. [`Recovery::Unconfirmed`]: it rejects every request, and responds to appends with a nonce. The leader then
 //!    confirms its term with a quorum of the other voters, and sends its own vote and last log position to the member.
-//! 2. [`Recovery::CatchingUp`]: it accepts appends but does not campaign, and votes as if its log had that position.
+//! 2. [`Recovery::CatchingUp`]: it accepts appends, does not campaign, and votes as if its log reached that position.
 //!
 //! A member that discarded an intact log still knows its vote and last position, so it starts in the second state.
 
@@ -86,8 +86,8 @@ pub(crate) struct RecoveryGate {
     health: Arc<dyn StorageHealth>,
     log: Arc<dyn EntryLog>,
     fatal: Arc<FatalReporter>,
-    /// Ties the leader's confirmation to this process, because one that was issued before this member restarted may not
-    /// cover all lost entries.
+    /// Ties the leader's confirmation to this process, because a confirmation issued before this member restarted may
+    /// not cover all lost entries.
     nonce: u64,
     /// By this time, any election in which this member voted before restarting is over.
     confirmable_at: Instant,
@@ -141,7 +141,7 @@ impl RecoveryGate {
         peer::append_response::Result::Recovering(self.nonce)
     }
 
-    /// Starts a recovery if the `missing` index is at or below one that this member has `acknowledged`.
+    /// Starts a recovery if the `missing` index is at or below the last index that this member has `acknowledged`.
     pub(crate) async fn check_conflict(&self, missing: u64, acknowledged: Option<u64>) {
         let is_recorded = match self.health.recovery() {
             None => false,

@@ -1,4 +1,4 @@
-//! The on-disk layout of the engine and its snapshots.
+//! The on-disk layout of the engine and its snapshots. A generation is a numbered directory with one RocksDB database.
 //!
 //! ```text
 //! <data-dir>/member/store/CURRENT      the live generation <n>; installing a snapshot starts a new one
@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The log may purge the entries that the newest snapshot covers. So an old snapshot is deleted only once the new one
-//! is durable, and a received snapshot is retained in case this member has to send one.
+//! is durable, and a received snapshot is retained in case this member has to send a snapshot to a follower.
 
 use std::fs;
 use std::io;

@@ -28,7 +28,7 @@ pub(crate) const FAILING_DISK_ADVICE: &str = "this member was repaired 3 times w
 pub(crate) const UNREPAIRABLE_ADVICE: &str = "no other member can repair it, and nothing was deleted: restore a snapshot, or \
     salvage the data as docs/self-healing.md describes";
 
-/// The corrupt part, in order of severity. Repairing one also repairs the less severe ones.
+/// The corrupt part, in order of severity. The repair for each kind also fixes the kinds listed before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CorruptionKind {
@@ -143,7 +143,8 @@ impl HealthRecord {
         self.recent_repairs.iter().filter(is_recent).count() >= REPAIRS_MAX
     }
 
-    /// Postpones the repair, so that the next start serves what it can read. A hash mismatch is never postponed.
+    /// Postpones the repair, so that the restarted member serves what it can read. The repair of a hash mismatch is
+    /// never postponed.
     pub(crate) fn postpone(&mut self) {
         if let Some(corruption) = &mut self.corruption {
             corruption.is_repair_scheduled = corruption.part == CorruptionKind::Hash;
@@ -311,7 +312,8 @@ impl Health {
         })
     }
 
-    /// Records a clean scrub. Clears the corruption that was `known` at its start, unless a repair is scheduled.
+    /// Records a scrub that found no damage. Clears `known`, the corruption on record when the scrub began, unless a
+    /// repair is scheduled.
     pub fn record_clean_scrub(&self, known: Option<&Corruption>) {
         self.update_best_effort(|record| {
             record.totals.scrubbed_at = now();

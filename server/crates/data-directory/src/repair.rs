@@ -149,7 +149,7 @@ impl Storage<'_> {
         })
     }
 
-    /// Fails unless a repair can start now. `has_source` says whether there is anything to repair from.
+    /// Fails unless a repair can start now. `has_source` says whether a peer or local files can supply the data.
     fn check_repairable(&self, reason: &str, has_source: bool) -> Result<(), RepairError> {
         let health = self.engines.health();
         let unrepairable =
@@ -297,7 +297,7 @@ fn log_repair_start(reason: &str, directory: &str) {
     event(Level::Warn, "Storage repair started".to_owned());
 }
 
-/// Lists the quarantine directories under `parent`. Skips the latest repair's unless `include_latest` is set.
+/// Lists the quarantine directories under `parent`. `include_latest` adds the directory of the latest repair.
 pub fn quarantine_directories(
     health: &Health,
     parent: &Path,

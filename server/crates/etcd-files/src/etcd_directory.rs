@@ -71,7 +71,7 @@ impl EtcdDirectory {
                 "{} is locked by another process: stop etcd first",
                 path.display()
             ))),
-            // etcd cannot run on a file system without locks.
+            // If the file system does not support locks, etcd cannot be running on it, so it is safe to continue.
             Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
         }
     }

@@ -97,7 +97,6 @@ pub fn read_members(database: &BoltFile) -> Result<MemberList, ImportError> {
     Ok(member_list)
 }
 
-/// A node of etcd's v2 store.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct V2Node {

@@ -22,7 +22,6 @@ use crate::format::{BoltBuilder, BuildError, Layout, PageSink};
 
 /// The row of the auth table that records whether authentication is on.
 pub(super) const AUTH_ENABLED_ROW: &[u8] = b"enabled";
-/// The row of the auth revision.
 pub(super) const AUTH_REVISION_ROW: &[u8] = b"revision";
 /// The key prefixes of user and role rows.
 pub(super) const AUTH_USER_PREFIX: &[u8] = b"user/";

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! After a crash before the identity is written, the import restarts from scratch. `importing` remains until etcd's
-//! files are moved aside, so that a restart does not mistake those files for a second store.
+//! files are moved aside, so that a restart does not mistake those files for a second, conflicting store.
 
 use std::fs::{self, File};
 use std::io;

@@ -24,7 +24,7 @@ const LOG_PLACEHOLDER: &str = ".this-directory-belongs-to-metastore.wal";
 /// Creates the placeholders that are missing. `wal_directory` is `--wal-dir`.
 ///
 /// # Errors
-/// [`ImportError::Io`] if one cannot be created.
+/// [`ImportError::Io`] if a placeholder cannot be created.
 pub fn create(member_directory: &Path, wal_directory: Option<&Path>) -> Result<(), ImportError> {
     // etcd deletes a WAL directory that contains no `*.wal` file.
     for directory in [&*member_directory.join(LOG_DIR)].into_iter().chain(wal_directory) {

@@ -10,8 +10,8 @@ use crate::bolt_page::{
     KIND_FREE_LIST, KIND_LEAF, KIND_META, Meta, PAGE_BYTES,
 };
 
-/// A leaf grows by overflow pages until at most this fraction of it is padding. One 4 KiB value per leaf would double
-/// the size of the file.
+/// A leaf grows by overflow pages until its padding is at most its size divided by this number. Otherwise each 4 KiB
+/// value would get its own two-page leaf, which would double the size of the file.
 const LEAF_PADDING_DIVISOR: usize = 8;
 /// Minimum elements per branch page, whatever their size. bbolt's rebalancing relies on it.
 const BRANCH_ELEMENTS_MIN: usize = 2;
@@ -346,11 +346,10 @@ impl TreePage {
     }
 }
 
-/// One level of a tree.
 #[derive(Default)]
 struct Level {
-    /// A full branch page, not yet written because the next page may need one of its children to reach the minimum of
-    /// two.
+    /// A full branch page, not yet written because it may have to give a child to the next page. Every branch page
+    /// needs at least two children.
     pending: Option<TreePage>,
     open: TreePage,
 }

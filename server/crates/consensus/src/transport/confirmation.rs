@@ -22,8 +22,8 @@ pub(crate) async fn confirm_recovery(
     let state = raft.with_raft_state(move |state| {
         let membership = state.membership_state.effective().clone();
         let committed = state.local_committed().copied();
-        // Confirm only when no membership change can be pending. During one, the old and the new quorum might overlap
-        // only in the recovering member.
+        // Confirm only when no membership change can be pending. During a change, the old and the new quorum might
+        // overlap only in the recovering member.
         let is_membership_stable = committed
             .is_some_and(|last| last.leader_id.term == vote.leader_id.term)
             && *membership.log_id() <= committed;

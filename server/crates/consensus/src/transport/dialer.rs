@@ -2,7 +2,7 @@
 //!
 //! A failover needs additional connections, and opening them may be impossible by then: DNS may be down, or a firewall
 //! may pass only established connections. So each member keeps standby connections to every peer. Their first `Hello`
-//! names no channel. A second `Hello` assigns one on demand, and its `Welcome` proves that the connection still works.
+//! names no channel. A second `Hello` assigns the channel, and the reply proves that the connection still works.
 
 use std::collections::BTreeMap;
 use std::io;

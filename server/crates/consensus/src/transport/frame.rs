@@ -119,7 +119,6 @@ pub(crate) fn invalid(reason: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-/// The reading half of a connection.
 pub(crate) struct FrameReader {
     frames: FramedRead<ReadHalf<BoxedStream>, FrameDecoder>,
 }
@@ -174,7 +173,6 @@ impl FrameReader {
     }
 }
 
-/// The writing half of a connection.
 pub(crate) struct FrameWriter {
     stream: WriteHalf<BoxedStream>,
     buffer: BytesMut,

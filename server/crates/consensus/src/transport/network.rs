@@ -157,7 +157,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     }
 }
 
-/// Slightly below openraft's own timeout, which would cancel the call without resetting a dead connection.
+/// The timeout of a vote request. It is slightly below openraft's, because only our timeout resets a dead connection.
 fn vote_timeout(option: &RPCOption) -> Duration {
     option.hard_ttl() * 49 / 50
 }

@@ -352,7 +352,7 @@ impl SnapshotService {
                 .await?;
             }
             run_blocking(move || file.sync_all()).await?;
-            // Send a keepalive, since the sender may already be waiting. If it disconnected, the next read fails.
+            // Keepalive: the sender may already be waiting for the result. If it disconnected, the next read fails.
             let _ = respond(connection, peer::snapshot_response::Result::Working(true)).await;
             checksums.push(checksum);
         }

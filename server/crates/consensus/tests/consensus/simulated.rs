@@ -520,7 +520,7 @@ async fn a_leader_that_cannot_receive_is_replaced() {
     .await;
 }
 
-/// The leader's heartbeats keep arriving over new connections, so followers time out only because of check quorum.
+/// The leader's heartbeats keep arriving over new connections, so followers time out only once CheckQuorum fails.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
