@@ -179,8 +179,8 @@ impl Member {
         Ok(evaluate_self_check(&local, self.keyspace.reader().revision(), &hashes, voters.len()))
     }
 
-    /// Compares hashes at the compact revision, if that is later than revision `checked`. Returns the compact revision
-    /// if the comparison was conclusive.
+    /// Compares hashes at the compact revision, if it is later than `checked`, the revision that was last compared.
+    /// Returns the compact revision if the comparison was conclusive.
     async fn check_last_compaction(&self, checked: i64) -> Result<Option<i64>, RequestError> {
         let revision = self.keyspace.reader().compact_revision();
         if revision <= checked || revision <= 0 {
@@ -231,8 +231,8 @@ impl Member {
     }
 }
 
-/// Returns the first member whose hash is inconsistent with the leader's. `before` was taken before querying the
-/// peers, and `after` following a linearizable read.
+/// Returns the first member whose hash is inconsistent with the leader's. `before` and `after` are the leader's hashes
+/// before and after it queried the peers. A linearizable read precedes `after`.
 fn first_corrupt_member(
     leader: MemberId,
     before: &HashKv,

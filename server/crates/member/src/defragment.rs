@@ -1,7 +1,7 @@
 //! Online defragmentation: returns the space of deleted rows to the file system.
 //!
-//! etcd blocks requests while it defragments. We run a rate-limited compaction of the engine's files. This is rarely
-//! needed, because the engine compacts on its own and the quota counts logical size.
+//! etcd blocks requests while it defragments. We run a rate-limited compaction of the engine's files. Defragmentation
+//! is rarely needed, because the engine compacts on its own and the quota counts logical size.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -66,7 +66,8 @@ impl Member {
         METRICS.defragmentation_in_progress.set(0);
         METRICS.engine_defragmentation.observe(started.elapsed().as_secs_f64());
         match joined {
-            // RocksDB does not report why a compaction failed, so scrub to check for corruption.
+            // RocksDB does not report why a compaction failed, so request a scrub, which checks the files for
+            // corruption.
             Ok(result) => result.inspect_err(|_| self.health.request_scrub())?,
             Err(_) => return Err(EtcdError::Stopped.into()),
         }

@@ -9,7 +9,8 @@
 //!         └─ tasks         background tasks
 //! ```
 //!
-//! Everything a member hosts shares one log, engine, applied position and snapshot. This crate never decodes keys.
+//! Everything a member hosts shares one log, engine, applied position and snapshot. This crate never interprets client
+//! keys.
 
 mod archivers;
 pub mod cluster;
@@ -75,7 +76,7 @@ pub struct MemberOptions {
     pub compact_hash_check_interval: Option<Duration>,
     /// Whether to run the self-check, which rebuilds a diverged member. Off if any of etcd's checks is enabled.
     pub self_check_enabled: bool,
-    /// `--scrub-interval`. `None` disables scheduled scrubs.
+    /// `--scrub-interval`. `None` disables scheduled scrubs (scans of the storage for corruption).
     pub scrub_interval: Option<Duration>,
     /// `--scrub-bytes-per-second`, or 0 for no limit.
     pub scrub_bytes_per_second: u64,

@@ -24,7 +24,7 @@ use crate::Member;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The number of samples that a member retains, which covers 15 minutes.
 const SAMPLES_MAX: usize = 181;
-/// Timeout for fetching a peer's samples. On timeout, the response omits them.
+/// Timeout for fetching a peer's samples. On timeout, `/recent.json` has no samples for that peer.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Unix time, requests per second, p50 and p99 request latency, p99 log sync latency, bytes in use, watchers, CPU cores

@@ -17,8 +17,8 @@ use crate::Member;
 
 /// How often the storage health record is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Election timeouts between attempts to start a repair. Several, because a failed leadership transfer causes an
-/// election.
+/// The delay between attempts to start a repair, in election timeouts. It leaves time for the election that follows a
+/// failed leadership transfer.
 const RETRY_ELECTION_TIMEOUTS: u32 = 3;
 
 /// Resolves when the member should restart to repair itself. Meanwhile, a corrupt leader transfers its leadership.
@@ -46,7 +46,7 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
 impl Member {
     fn record_peer_urls(&self) {
         let voters = self.replication.consensus.voters();
-        // Skip this during a recovery: while the member catches up, it replays outdated memberships.
+        // Do not record the URLs during a repair: while the member catches up, it replays outdated memberships.
         if !voters.is_empty() && self.health.recovery().is_none() {
             let member_list = self.member_list.current();
             let others = voters.iter().filter(|id| **id != self.replication.member_id);
@@ -87,14 +87,14 @@ impl Member {
         }
     }
 
-    /// Whether the leader is another member that can repair `part`. Before a store repair, the leader scrubs its own
-    /// storage: if that is corrupt too, this member's store may be the best copy.
+    /// Whether the leader is another member that can repair `part`. Before a store repair, the leader scrubs (verifies)
+    /// its own storage: if the leader is corrupt too, this member's store may be the best copy.
     pub(crate) async fn has_intact_leader(&self, part: CorruptionKind) -> bool {
         let leader = self.replication.leader().filter(|id| *id != self.replication.member_id);
         let Some(leader) = leader else {
             return false;
         };
-        // Address the leader through consensus, because the member list is empty during a repair.
+        // Do not use `call_member`: it looks up the leader in the member list, which is empty during a repair.
         let call = async |call: PeerCall, timeout: Duration| {
             let consensus = &self.replication.consensus;
             consensus.call_peer(leader, call as u32, Bytes::new(), timeout).await.ok()

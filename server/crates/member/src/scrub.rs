@@ -147,7 +147,8 @@ impl Member {
         }
     }
 
-    /// Removes the files that repairs have quarantined. Keeps those of the latest repair, unless `include_latest`.
+    /// Removes the corrupt files that repairs have quarantined (moved aside). Keeps the files of the latest repair,
+    /// unless `include_latest`.
     async fn remove_quarantined_files(&self, include_latest: bool) {
         let parents = self.options.quarantine_directories.iter();
         let listed =
@@ -178,7 +179,7 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
         return;
     };
     // The incoming snapshot may need the disk space of the quarantined files. Delete them only after the leader has
-    // passed a scrub, because they may otherwise be the best copy of the data.
+    // passed a scrub, because they may be the best copy of the data if the leader is corrupt too.
     let mut needs_space = member.is_short_of_space(REPAIR_SPACE_FACTOR);
     let mut warned_at = tokio::time::Instant::now();
     while member.health.recovery().is_some() {

@@ -63,8 +63,8 @@ enum Payload {
 /// Decodes a message that all members must apply identically.
 ///
 /// # Errors
-/// `Damaged` or `UnknownFields`. Skipping unknown fields, as prost does, would make this member diverge.
-/// Members write a canonical encoding, so unknown fields show up as a shorter re-encoding.
+/// `Damaged` or `UnknownFields`. Skipping unknown fields, as prost does, would make this member diverge. Members write
+/// a canonical encoding, so a message had unknown fields if re-encoding it yields fewer bytes.
 fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, CommandError> {
     let length = bytes.len();
     let message = M::decode(bytes).map_err(CommandError::Damaged)?;
@@ -126,7 +126,7 @@ impl Entry {
     }
 }
 
-/// How many of the entries can be applied and published as one batch.
+/// How many of the entries can be applied, and made visible to readers, as one batch.
 ///
 /// An auth change gets its own batch. A request reads the permissions before the keys, so it must not combine
 /// permissions from before the auth change with keys that were written after it.
@@ -286,8 +286,8 @@ impl StateMachine {
         self.keyspace.reader().engine()
     }
 
-    /// Retains the newer of `snapshot` and the current one, and removes the other. A newer one may have been installed
-    /// while `snapshot` was being built.
+    /// Compares `snapshot` with the current snapshot, keeps the newer and removes the older. A snapshot from the leader
+    /// may have been installed while `snapshot` was being built.
     fn retain_newer_snapshot(&self, snapshot: SnapshotFiles) {
         let mut current = self.snapshot.lock();
         let older = match &*current {

@@ -1,4 +1,4 @@
-//! Cuts over from the source cluster with a single short write pause.
+//! Makes this cluster authoritative instead of the source (the cluster it mirrors), with one short write pause.
 //!
 //! ```text
 //! BEGIN            client writes are paused
@@ -7,9 +7,9 @@
 //! END              writes resume, and this cluster is authoritative
 //! ```
 //!
-//! Until END is applied, ABORT and disarming the alarm undo everything. Every acknowledged write precedes the alarm in
-//! the source's log, so it is mirrored before END. Writes that the source rejected because of the alarm are
-//! executed on this cluster.
+//! Until END is applied, the cutover can be undone by proposing ABORT and disarming the alarm. Every acknowledged write
+//! precedes the alarm in the source's log, so it is mirrored before END. Writes that the source rejected because of the
+//! alarm are executed on this cluster.
 
 use std::time::{Duration, Instant};
 
@@ -217,7 +217,7 @@ impl Mirror {
         if self.source.endpoint_count() > 1 {
             let announced = self.announce_busy_endpoint(&endpoint).await;
             announced.map_err(|error| comparison_error(&error))?;
-            // Give all members time to start avoiding the busy endpoint.
+            // Hashing will keep this source endpoint busy. Give all members time to switch to the other endpoints.
             tokio::time::sleep(2 * HEALTH_CHECK_INTERVAL).await;
         }
         // Hashes only match if both histories start at the same revision.
@@ -225,7 +225,7 @@ impl Mirror {
             Ok(()) => self.compare_hashes_at(0, &endpoint).await,
             Err(error) => Err(comparison_error(&error)),
         };
-        // If this fails or the future is dropped, members merely keep trying that endpoint last.
+        // If this fails or the future is dropped, the only effect is that members keep preferring the other endpoints.
         let _ = self.announce_busy_endpoint("").await;
         compared
     }
@@ -280,7 +280,7 @@ impl Mirror {
         if self.keyspace.mirror().is_authoritative() {
             return Err(CutoverError::Rejected(self.describe_authority()));
         }
-        // A cutover keeps running after its client disconnects.
+        // An earlier cutover may still be running, even if its client has disconnected.
         let _guard = self.cutover_lock.try_lock().map_err(|_| CutoverError::InProgress)?;
         if options.accepts_data_loss {
             if self.source_revision().await > 0 {

@@ -1,4 +1,4 @@
-//! Runs on the leader: watches the source and proposes its changes.
+//! Runs on the leader: watches the source (the cluster being mirrored) and proposes its changes.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ impl From<MirrorError> for IngestError {
 }
 
 impl Mirror {
-    /// Mirrors the source whenever it is authoritative and this member is the leader.
+    /// Runs the mirror whenever the source is authoritative and this member is the leader.
     pub(crate) async fn run(self: Arc<Self>) {
         let replication = self.keyspace.replication();
         while !replication.is_stopping() {
@@ -217,7 +217,7 @@ impl Mirror {
             self.source.invoke(&rpc::STATUS, &StatusRequest::default()).await?;
         if status.is_mirroring {
             return Err(IngestError::WrongCluster(
-                "it is mirroring another one, perhaps this one".to_owned(),
+                "the cluster at these endpoints is itself a mirror".to_owned(),
             ));
         }
         self.check_source().await?;
@@ -323,8 +323,8 @@ impl Mirror {
         Ok(header.revision)
     }
 
-    /// Verifies that the source has this cluster's latest changes. Comparing revisions is not enough: a source
-    /// restored from a backup may have advanced past ours since.
+    /// Verifies that the source has this cluster's latest changes. Comparing revisions is not enough: after a restore
+    /// from a backup, new writes may have taken the source past this cluster's revision.
     async fn check_history(&self) -> Result<(), IngestError> {
         let newest = self.keyspace.reader().revision();
         for change in self.last_changes(newest).map_err(RequestError::from)? {
@@ -480,7 +480,7 @@ impl Mirror {
     }
 
     pub(crate) async fn sync_leases(&self) -> Result<(), IngestError> {
-        // Read local leases first, so that one granted in between is not mistaken for a revoked one.
+        // Read local leases first, so that a lease granted between the two reads does not appear to be revoked.
         let local: HashSet<i64> =
             self.keyspace.leases().ids_by_expiry().iter().map(|id| id.0).collect();
         let response: LeaseLeasesResponse =
@@ -490,7 +490,8 @@ impl Mirror {
         for id in remote.difference(&local) {
             granted_leases.extend(self.fetch_lease(*id).await?);
         }
-        // A lagging source member may lack the newest leases, so confirm with its leader.
+        // A lagging source member may lack the newest leases, so confirm each missing lease with LeaseTimeToLive, which
+        // the source's leader answers.
         let missing: Vec<i64> = local.difference(&remote).copied().collect();
         let mut revoked_leases = Vec::new();
         for ids in missing.chunks(LEASE_CONCURRENCY) {

@@ -66,7 +66,7 @@ pub struct Mirror {
     cutover_lock: tokio::sync::Mutex<()>,
     /// Where snapshots of the source are stored temporarily.
     directory: PathBuf,
-    /// Serializes copies of the auth data, which share one snapshot file.
+    /// Held while users and roles are copied from the source, because every copy downloads to the same snapshot file.
     auth_copy_lock: tokio::sync::Mutex<()>,
 }
 
@@ -118,7 +118,8 @@ impl Mirror {
         }
     }
 
-    /// Reports the writes that this member has forwarded, so that no member mistakes them for direct writes.
+    /// Tells all members which writes this member has forwarded to the source, so that they are not mistaken for writes
+    /// that clients sent directly to the source.
     async fn report_forwarded(self: Arc<Self>) {
         let replication = self.keyspace.replication();
         let tracker = self.keyspace.mirror();

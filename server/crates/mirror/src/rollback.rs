@@ -2,7 +2,7 @@
 //!
 //! The target was restored from a snapshot of this cluster. Later changes are replayed on it, one transaction per
 //! revision, so that both have the same history. Then writes are paused, the last revisions are replayed, and this
-//! cluster starts mirroring the target.
+//! cluster starts mirroring the target. In this module, `Mirror::source` is therefore the client for the target.
 //!
 //! Each transaction is guarded by the previous mod revisions of its keys, so a delayed transaction cannot overwrite
 //! writes that the target accepts after the rollback.
@@ -71,7 +71,7 @@ impl Mirror {
         if !self.keyspace.mirror().is_authoritative() {
             return Err(CutoverError::Rejected(self.describe_authority()));
         }
-        // A rollback keeps running after its client disconnects.
+        // An earlier rollback may still be running, even if its client has disconnected.
         let _guard = self.cutover_lock.try_lock().map_err(|_| CutoverError::InProgress)?;
         let not_started = |error: IngestError| CutoverError::Rejected(error.to_string());
         let mut replay = Replay::begin(self).await.map_err(not_started)?;
@@ -273,8 +273,8 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// The lease whose revocation created this revision, if it had more keys than fit in one etcd transaction.
-    /// Revoking it on the target creates the same revision.
+    /// The lease whose revocation created this revision, if the lease had more keys than fit in one etcd transaction.
+    /// Revoking the lease on the target creates the same revision.
     async fn revoked_lease(&self, changes: &RevisionEvents) -> Result<Option<i64>, IngestError> {
         let events = &changes.events;
         if events.len() <= TXN_OPERATIONS_MAX || events.iter().any(|event| !event.tombstone) {

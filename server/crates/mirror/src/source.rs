@@ -37,7 +37,8 @@ use tonic::Status;
 
 /// A nonexistent key, which is read only to get the response header.
 const MISSING_KEY: &[u8] = b"\0metastore/mirror";
-/// Length of the placeholder password that a new user has until its real hash is set.
+/// Length of a new user's placeholder password. etcd's UserAdd accepts no password hash, so a second request sets the
+/// real hash.
 const PASSWORD_LENGTH: usize = 32;
 /// Timeout for calls to the source. Longer than etcd's own request timeout of 7 s.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
@@ -167,7 +168,8 @@ impl SourceCluster {
         self.header_at(None).await
     }
 
-    /// Like [`SourceCluster::header`], but tries `endpoint` first. The responding member has applied the revision.
+    /// Like [`SourceCluster::header`], but tries `endpoint` first. The responding member has applied the revision in
+    /// the header.
     ///
     /// # Errors
     /// `Unavailable` or `Timeout` if the source is unreachable: retry. After an authentication error, fix the credentials.
@@ -195,7 +197,8 @@ impl SourceCluster {
     }
 
     async fn open_watch(&self, create: WatchCreateRequest) -> Result<ClusterWatch, RequestError> {
-        // Refresh the auth token with a unary call first: a watch with an expired token fails like a broken watch.
+        // Refresh the auth token with a unary call first: on a watch, an expired token cannot be told apart from other
+        // failures.
         self.header().await?;
         let watch = self.cluster.watch(&HeaderMap::new(), create).await;
         watch.map_err(|status| to_request_error(&status))

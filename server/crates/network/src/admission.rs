@@ -49,7 +49,8 @@ impl ListenerKind {
             Self::Metrics => reserved * 15 / 16,
             Self::Peers => reserved / 4 * 3,
         };
-        // A new descriptor gets the lowest free number, so at least that many are open.
+        // A new descriptor gets the lowest free number, so its number is a lower bound on the count of open
+        // descriptors.
         let copy = listener.as_fd().try_clone_to_owned();
         copy.is_ok_and(|copy| u64::from(copy.as_raw_fd().unsigned_abs()) < limit - reserved)
     }

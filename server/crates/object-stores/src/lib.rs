@@ -63,7 +63,7 @@ impl<'a> Location<'a> {
     pub fn parse(text: &'a str) -> anyhow::Result<Self> {
         let (scheme, path) = text.split_once("://").unwrap_or(("file", text));
         let service = match scheme {
-            // Otherwise a URL mistyped with one slash would be taken for a directory.
+            // The guard keeps a URL mistyped with one slash, such as `s3:/bucket`, from being taken for a directory.
             "file" if !path.split('/').next().is_some_and(|first| first.ends_with(':')) => {
                 return Ok(Self { bucket: path, ..Self::default() });
             }

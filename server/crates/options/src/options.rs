@@ -172,7 +172,7 @@ impl OptionSpec {
         format!("{prefix}_{}", self.name.to_uppercase().replace('-', "_"))
     }
 
-    /// Whether the raw value must not be logged. A user may be given as `name:password`.
+    /// Whether the raw value must not be logged. This includes user options, which may hold `name:password`.
     pub(crate) fn is_secret(&self) -> bool {
         self.name.ends_with("-password") || self.name.ends_with("-user")
     }

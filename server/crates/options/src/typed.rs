@@ -178,7 +178,7 @@ fn format_go_duration(time: Duration) -> String {
     metastore_proto::format_duration(i64::try_from(time.as_nanos()).unwrap_or(i64::MAX))
 }
 
-/// `check_features` has checked the range of the sampling rate.
+/// Returns `None` if tracing is disabled. Validation has already checked the range of the sampling rate.
 fn trace_options(options: &Options) -> Option<TraceOptions> {
     options.enable_distributed_tracing.then(|| TraceOptions {
         address: options.distributed_tracing_address.clone(),

@@ -458,12 +458,13 @@ fn warn_about_sizes(options: &Options, notices: &mut Vec<Notice>) {
     }
 }
 
-/// The default `--data-dir` of a member. A binary invoked under etcd's name uses etcd's, to be a drop-in replacement.
+/// The default `--data-dir` of a member. A binary invoked as `etcd` uses etcd's default, to be a drop-in replacement.
 pub fn default_data_dir(name: &str, is_invoked_as_etcd: bool) -> String {
     format!("{name}.{}", if is_invoked_as_etcd { "etcd" } else { "metastore" })
 }
 
-/// Applies [`default_data_dir`]. Fails if only the other default has data, since the member would start empty.
+/// Applies [`default_data_dir`]. Fails if the default is `<name>.metastore` but only `<name>.etcd` has data, or vice
+/// versa, since the member would start empty.
 fn resolve_data_dir(
     program: &str,
     options: &mut Options,

@@ -32,7 +32,8 @@ impl LogDirectory {
         self.file_path(&segment_name(sequence))
     }
 
-    /// Creates the spare: a zeroed file that will become the next segment. Setting `stop` cancels a background call.
+    /// Creates the spare: a zeroed file that will become the next segment. A background thread passes `stop`, a flag
+    /// that cancels the call when set.
     pub fn preallocate_spare(&self, bytes: u64, stop: Option<&AtomicBool>) -> Result<(), LogError> {
         let unfinished = self.file_path(UNFINISHED_SPARE_NAME);
         let file = self.disk.create(&unfinished).map_err(LogError::io("create", &unfinished))?;

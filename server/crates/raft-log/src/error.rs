@@ -11,8 +11,8 @@ pub const CORRUPTION_ADVICE: &str = "; unless it repairs itself, replace this me
 
 /// A log error.
 ///
-/// Only [`LogError::Purged`] and [`LogError::Missing`] leave the log usable; after any other the
-/// member must stop ([`LogError::is_fatal`]).
+/// Only [`LogError::Purged`] and [`LogError::Missing`] leave the log usable; after any other error, the member must
+/// stop ([`LogError::is_fatal`]).
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// A file operation failed.

@@ -51,7 +51,8 @@ impl Member {
     /// Adds a member with these peer URLs. Returns the new member and the member list.
     ///
     /// # Errors
-    /// `MemberBadURLs`, `PeerURLExist` or `TooManyLearners`: fix the request. Otherwise see [`Self::change_members`].
+    /// `MemberBadURLs`, `PeerURLExist` or `TooManyLearners`: fix the request. For other errors, see
+    /// [`Self::change_members`].
     pub async fn add_member(
         &self,
         peer_urls: &[String],
@@ -74,7 +75,7 @@ impl Member {
     /// Removes a member and returns the member list.
     ///
     /// # Errors
-    /// `MemberNotFound` if the ID is wrong or was already removed. Otherwise see [`Self::change_members`].
+    /// `MemberNotFound` if the ID is wrong or was already removed. For other errors, see [`Self::change_members`].
     pub async fn remove_member(&self, id: MemberId) -> Result<Vec<MemberRecord>, RequestError> {
         self.change_members(Change::Remove(id.0)).await
     }
@@ -161,8 +162,8 @@ impl Member {
     /// `MemberNotEnoughStarted` or `Unhealthy` if the change could cause quorum loss, or a validation error such as
     /// `MemberNotFound`. After a timeout or `Stopped`, the outcome is unknown: check the member list.
     pub async fn change_members(&self, change: Change) -> Result<Vec<MemberRecord>, RequestError> {
-        // In etcd, each member checks its own connections and fails fast. Here the leader checks, so without a leader
-        // we check locally instead of letting the client time out.
+        // The leader runs the quorum checks. If there is no leader, run them on this member, so that the request fails
+        // fast, as in etcd, instead of timing out.
         if self.replication.leader().is_none() {
             match &change {
                 Change::Add(member) => self.check_can_add(member)?,
@@ -221,7 +222,7 @@ impl Member {
             return Err(LeaderCallError::NotLeader);
         }
         let consensus_change = match self.check_change(change) {
-            // Too few peers are connected. Catching up, as below, would not change that.
+            // Too few peers are connected. Applying more entries would not change that, so do not check again.
             Err(LeaderCallError::Failed(RequestError::Etcd(EtcdError::Unhealthy))) => {
                 return Err(EtcdError::Unhealthy.into());
             }
@@ -242,7 +243,8 @@ impl Member {
                 record_event(change);
                 Ok(())
             }
-            // Retry: another leader may succeed, or this one once the previous change is done.
+            // `NotLeader` makes the caller retry. The change may succeed on a new leader, or on this leader once the
+            // previous change is done.
             Err(
                 ChangeError::NotLeader { .. }
                 | ChangeError::InProgress
@@ -376,7 +378,8 @@ impl Member {
         self.member_list.current().voters().map(|member| member.id()).collect()
     }
 
-    /// Counts the voters that have started (published a name) and all voters, excluding `except`.
+    /// Returns the number of started voters and the number of all voters, both excluding `except`. A voter has started
+    /// once the member list has its name.
     fn started_voters(&self, except: Option<MemberId>) -> (usize, usize) {
         let member_list = self.member_list.current();
         let voters: Vec<_> =

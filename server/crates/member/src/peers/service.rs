@@ -42,8 +42,8 @@ pub struct PeerService {
 }
 
 impl PeerService {
-    /// Creates a service that reports to `events` and passes non-peer connections to `http`. Slow calls run on the
-    /// current runtime.
+    /// Creates a service that reports to `events` and passes connections that do not speak the peer protocol to `http`.
+    /// Slow calls run on the current runtime.
     pub fn new(events: mpsc::Sender<PeerEvent>, http: mpsc::Sender<BoxedStream>) -> Self {
         Self { member: OnceLock::new(), runtime: Handle::current(), events, http }
     }

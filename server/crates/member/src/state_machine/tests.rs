@@ -149,7 +149,7 @@ impl Member {
     }
 }
 
-/// Simulates a newer leader that writes fields this version would skip.
+/// Simulates a newer leader that writes protobuf fields unknown to this version.
 #[test]
 fn an_entry_with_an_unknown_field_stops_the_member() {
     let member = Member::new(EngineKind::Memory);
@@ -323,7 +323,8 @@ fn a_mutated_command_is_rejected_or_applied() {
     });
 }
 
-/// The source cluster has already acknowledged the grant to its client.
+/// In a live migration, a lease grant may be mirrored only after the cutover. The lease must still be created, because
+/// the source cluster has already acknowledged the grant to its client.
 #[test]
 fn a_lease_granted_just_before_a_cutover_survives_it() {
     let member = Member::new(EngineKind::Memory);
@@ -525,7 +526,8 @@ async fn a_pending_compaction_in_a_snapshot_is_resumed() {
     }
 }
 
-/// Members compare compaction hashes, and a mismatch raises an alarm.
+/// The snapshot lacks the compacted revisions, so hashing the compaction would give a different result than on the
+/// other members, and raise an alarm.
 #[tokio::test]
 async fn a_compaction_finished_in_a_snapshot_is_not_hashed() {
     for kind in ENGINES {

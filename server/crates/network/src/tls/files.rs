@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use super::TlsError;
 use super::text::open_error;
 
-/// A file modified within this period is always reread, because two writes in one clock tick get the same timestamp.
+/// A file is *settled* once it has not changed for this long. Until then it is always reread, because two writes in one
+/// clock tick get the same timestamp.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
 /// Metadata for detecting changes, or `None` if the file is missing.
