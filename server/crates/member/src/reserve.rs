@@ -21,7 +21,7 @@ const FILE_NAME: &str = "reserve";
 const HEADROOM_BYTES: u64 = 128 << 20;
 /// With more free disk space than this, the reserve file is not created: it would only enlarge copies of the data
 /// directory.
-const SKIP_ABOVE_FREE_BYTES: u64 = 4 << 30;
+const AMPLE_FREE_BYTES: u64 = 4 << 30;
 /// How often the free space is checked.
 const INTERVAL: Duration = Duration::from_millis(250);
 
@@ -53,7 +53,7 @@ fn replenish(member_directory: &Path) -> io::Result<bool> {
         return Ok(false);
     }
     let (free, bytes) = free_and_reserve_bytes(member_directory)?;
-    if (bytes + HEADROOM_BYTES..SKIP_ABOVE_FREE_BYTES).contains(&free) {
+    if (bytes + HEADROOM_BYTES..AMPLE_FREE_BYTES).contains(&free) {
         fallocate(File::create(&path)?, FallocateFlags::empty(), 0, bytes)?;
     }
     Ok(free < bytes / 4 * 3)
@@ -90,9 +90,9 @@ pub async fn maintain(member: Arc<Member>, member_directory: PathBuf) {
 async fn quorum_has_space(member: &Member) -> bool {
     let voters = member.replication.consensus.voters();
     let statuses = join_all(voters.iter().map(|voter| member.member_status(*voter))).await;
-    let has_space = statuses
+    let voters_with_space = statuses
         .iter()
         .flatten()
         .filter(|status| !status.errors.iter().any(|error| error == DISK_IS_LOW));
-    has_space.count() > voters.len() / 2
+    voters_with_space.count() > voters.len() / 2
 }

@@ -258,8 +258,8 @@ impl Mirror {
             let responses_received = self.responses_received.load(Ordering::Relaxed);
             let newest = self.check_source().await?;
             METRICS.mirror_source_revision.set(newest);
-            let published = self.keyspace.mirror().wait_for_revision(newest);
-            let is_caught_up = tokio::time::timeout(LAG_MAX, published).await.is_ok();
+            let mirrored = self.keyspace.mirror().wait_for_revision(newest);
+            let is_caught_up = tokio::time::timeout(LAG_MAX, mirrored).await.is_ok();
             let has_progress =
                 responses_received != self.responses_received.load(Ordering::Relaxed);
             if is_caught_up || has_progress || self.is_applying.load(Ordering::Relaxed) {

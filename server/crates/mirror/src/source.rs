@@ -52,7 +52,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The cluster being mirrored.
 pub struct SourceCluster {
     cluster: Cluster,
-    next_request: Mutex<Option<RevisionRequest>>,
+    next_revision_request: Mutex<Option<RevisionRequest>>,
     /// Allows only one [`RevisionRequest`] in flight.
     request_lock: tokio::sync::Mutex<()>,
     weak_self: std::sync::Weak<Self>,
@@ -89,7 +89,7 @@ impl SourceCluster {
     pub fn new(cluster: Cluster) -> Arc<Self> {
         Arc::new_cyclic(|weak_self| Self {
             cluster,
-            next_request: Mutex::default(),
+            next_revision_request: Mutex::default(),
             request_lock: tokio::sync::Mutex::default(),
             weak_self: weak_self.clone(),
         })
@@ -282,7 +282,7 @@ impl SourceCluster {
     /// Gets the source's latest revision from a request that is sent after this call. Concurrent callers share one
     /// request, like the reads of one read index round.
     fn batched_revision(&self) -> RevisionRequest {
-        let mut next = self.next_request.lock();
+        let mut next = self.next_revision_request.lock();
         if let Some(request) = &*next {
             return request.clone();
         }
@@ -291,7 +291,7 @@ impl SourceCluster {
             let source = weak_self.upgrade().ok_or(EtcdError::Stopped)?;
             let _guard = source.request_lock.lock().await;
             // Callers that arrive from now on need a new request, or they could get a stale revision.
-            source.next_request.lock().take();
+            source.next_revision_request.lock().take();
             match source.header().await {
                 Ok(header) => Ok(header.revision),
                 Err(RequestError::Etcd(error)) => Err(error),

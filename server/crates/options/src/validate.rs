@@ -73,8 +73,8 @@ pub(super) fn check(
     check_supported(&options, &settings, notices)?;
     check_mirror(&options)?;
     warn_about_sizes(&options, notices);
-    let replaced_peer_host = default_host.is_some() && !settings.is_set("initial-cluster");
-    resolve_initial_cluster(&mut options, replaced_peer_host);
+    let uses_default_host = default_host.is_some() && !settings.is_set("initial-cluster");
+    resolve_initial_cluster(&mut options, uses_default_host);
     if let Some(host) = &default_host {
         notices.push(Notice::info("detected default host for advertise").with("host", host));
     }
@@ -174,9 +174,9 @@ fn resolve_advertised_urls(
 }
 
 /// Derives `--initial-cluster` from the name and peer URLs if it was not given.
-fn resolve_initial_cluster(options: &mut Options, replaced_peer_host: bool) {
+fn resolve_initial_cluster(options: &mut Options, uses_default_host: bool) {
     let is_default = options.initial_cluster_text == option_default("initial-cluster");
-    if !is_default || (options.name == DEFAULT_NAME && !replaced_peer_host) {
+    if !is_default || (options.name == DEFAULT_NAME && !uses_default_host) {
         return;
     }
     let name = match options.name.as_str() {

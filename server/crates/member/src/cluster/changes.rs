@@ -319,7 +319,7 @@ impl Member {
     }
 
     fn has_started_quorum_after_adding_voter(&self) -> bool {
-        let (started, voters) = self.started_voters(None);
+        let (started, voters) = self.voter_counts(None);
         // Adding a second member to a cluster of one must be possible, or it could never grow.
         let members = voters + 1;
         (started == 1 && members == 2) || started >= quorum_size(members)
@@ -339,7 +339,7 @@ impl Member {
             return Ok(());
         }
         // The learner counts as a started voter of the future quorum.
-        let (started, voters) = self.started_voters(None);
+        let (started, voters) = self.voter_counts(None);
         let members = voters + 1;
         if started + 1 < quorum_size(members) {
             return Err(EtcdError::MemberNotEnoughStarted.into());
@@ -356,7 +356,7 @@ impl Member {
         if member_list.members.get(&id).is_none_or(|member| member.is_learner) {
             return Ok(());
         }
-        let (started, voters) = self.started_voters(Some(id));
+        let (started, voters) = self.voter_counts(Some(id));
         if started < quorum_size(voters) {
             return Err(EtcdError::MemberNotEnoughStarted.into());
         }
@@ -380,7 +380,7 @@ impl Member {
 
     /// Returns the number of started voters and the number of all voters, both excluding `except`. A voter has started
     /// once the member list has its name.
-    fn started_voters(&self, except: Option<MemberId>) -> (usize, usize) {
+    fn voter_counts(&self, except: Option<MemberId>) -> (usize, usize) {
         let member_list = self.member_list.current();
         let voters: Vec<_> =
             member_list.voters().filter(|member| Some(member.id()) != except).collect();

@@ -347,7 +347,7 @@ fn a_lease_granted_just_before_a_cutover_survives_it() {
 
 /// A lagging member applies the last revision and the cutover's `End` step in one batch.
 #[test]
-fn the_last_mirrored_revision_is_published_only_once_readable() {
+fn waiters_for_the_last_mirrored_revision_wake_only_once_it_is_readable() {
     let member = Member::new(EngineKind::Memory);
     let step = |step: Step, cutover_id, last_revision| {
         Request::CutoverStep(CutoverStep {
