@@ -184,7 +184,7 @@ pub fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
     })
 }
 
-/// Records and uploads, until all changes before `stop` are in the bucket.
+/// Records and uploads, until `stop` is cancelled and all recorded changes are in the bucket.
 async fn record_and_upload(archiver: &Archiver, stop: &CancellationToken) {
     let mut uploader = Uploader::new(archiver);
     let spooled = archiver

@@ -65,7 +65,7 @@ pub struct ChangeFile {
 pub struct SnapshotFile {
     pub revision: i64,
     pub time_ms: i64,
-    /// Identifies the cluster's auth state and the age keys at the time of the snapshot.
+    /// Identifies the cluster's auth state and the `age` encryption keys at the time of the snapshot.
     pub access_version: String,
     pub name: String,
     pub bytes: u64,
@@ -93,7 +93,7 @@ impl Bucket {
         extension(self.key.as_deref())
     }
 
-    /// Returns a fingerprint of the set of age keys, which reveals nothing about them.
+    /// Returns a fingerprint of the set of `age` encryption keys, which reveals nothing about them.
     pub fn keys_version(&self) -> String {
         let lines = self.key.iter().flat_map(|key| key.lines()).map(str::trim);
         let keys: BTreeSet<_> =

@@ -47,10 +47,10 @@ pub struct Committed {
 pub struct RevisionEvents {
     /// The main revision.
     pub revision: i64,
-    /// Its changes, in the order of their sub-revisions. Never empty, unless some are omitted.
+    /// Its changes, in the order of their sub-revisions. Can be empty only if `omitted` is set.
     pub events: Vec<StoredEvent>,
-    /// A commit omits the events of a deletion that is too large for memory. Their keys are in this range, and
-    /// [`crate::Reader::events`] returns them all.
+    /// Set if `events` is incomplete, because a deletion had too many events to hold in memory. The missing events have
+    /// keys in this range. Read them with [`crate::Reader::events`].
     pub omitted: Option<Box<KeyRange>>,
 }
 

@@ -13,7 +13,7 @@ use crate::engine::SharedEngine;
 use crate::garbage::GcState;
 use crate::key_counts::KeyCounts;
 
-/// The `meta` row for [`StoreState`]. The apply thread writes it in every batch that changes it.
+/// The `meta` row for [`StoreState`]. The apply thread writes the row in every batch that changes the state.
 pub(crate) const STATE_ROW: Bytes = Bytes::from_static(b"store/state");
 /// The `meta` row for [`GcProgress`]. Only the garbage collector updates it.
 pub(crate) const GC_PROGRESS_ROW: Bytes = Bytes::from_static(b"store/collected");
@@ -30,12 +30,13 @@ const FORMAT: u8 = 1;
 /// Options for opening a store.
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// The size of the apply thread's key metadata cache in bytes. The default of 16 MiB holds at least 114,000 keys.
-    /// 0 disables it. The log of recent creations and deletions takes another quarter of this, up to 8 MiB, and a
-    /// running compaction up to another half.
+    /// The size of the apply thread's key metadata cache in bytes. The default of 16 MiB holds at least 114,000 keys. 0
+    /// disables the cache. In addition to the cache, the log of recent creations and deletions uses a quarter of this
+    /// size (at most 8 MiB), and a running compaction uses up to half of this size.
     pub metadata_cache_bytes: usize,
-    /// The memory limit for one batch's deletions, in bytes. Beyond it, deletions spill to a persistent engine and
-    /// their events are [omitted](crate::RevisionEvents::omitted). The default of 16 MiB holds about 12,000 deletions.
+    /// The memory limit for one batch's deletions, in bytes. Beyond it, deletions are written to the engine before the
+    /// commit (only if the engine is persistent), and their events are [omitted](crate::RevisionEvents::omitted). The
+    /// default of 16 MiB holds about 12,000 deletions.
     pub deletion_bytes_max: usize,
     /// The operation counters to update. Defaults to a fresh set.
     pub counters: Arc<StoreCounters>,
@@ -73,7 +74,7 @@ pub(crate) struct GcProgress {
 
 pub(crate) struct Shared {
     pub engine: SharedEngine,
-    /// `revision` is updated while this lock is held, so that the two stay consistent.
+    /// `revision` is updated while this lock is held, so that it stays consistent with the counts.
     pub counts: RwLock<KeyCounts>,
     pub revision: AtomicI64,
     pub compact_revision: AtomicI64,

@@ -8,7 +8,7 @@
 //!         | 2 ‖ number of records varint ‖ number of rows varint                 (end-frame)
 //! ```
 //!
-//! `latest` and the history index are not stored. They are rebuilt from the records.
+//! The `latest` table and the history index are not stored. They are rebuilt from the records.
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read, Write};
@@ -44,8 +44,8 @@ const FRAME_BYTES_MAX: usize = 1 << 30;
 /// A record with its revision and tombstone flag.
 pub(crate) type Entry = (Revision, bool, RevisionRecord);
 
-/// Writes the file into a new directory and syncs both. `next_entries` appends the records after a bound, and returns
-/// the last revision if there may be more.
+/// Writes the file into a new directory and syncs both. `next_entries(bound, entries)` appends the next records after
+/// `bound` to `entries`. It returns the last revision that it read, or `None` when no records remain.
 pub(crate) fn write(
     directory: &Path,
     tables: &[std::collections::BTreeMap<Bytes, Bytes>],

@@ -3,9 +3,9 @@
 //! A short request can delete millions of keys. If that exhausted the memory, it would do so on every member, and again
 //! at each replay of the Raft log.
 //!
-//! Only deletions of committed versions are spilled. Readers stay at the published revision, and find those versions in
-//! the history index. A crash or a checkpoint can capture spilled deletions without their commit. [`roll_back`] undoes
-//! them when the store is opened, and the command is then replayed from the Raft log.
+//! Only deletions of committed versions are spilled. Readers keep reading at the last committed revision, and find the
+//! deleted versions in the history index. A crash or a checkpoint can capture spilled deletions without their commit.
+//! [`roll_back`] undoes them when the store is opened, and the command is then replayed from the Raft log.
 
 use std::ops::ControlFlow;
 

@@ -207,8 +207,8 @@ impl TouchedKeys {
     }
 }
 
-/// The interval as etcd's check sees it. A `range_end` of `"\0"` is taken literally rather than as unbounded, so such
-/// a delete never overlaps a put. The store executes the two in order.
+/// The interval as etcd's check sees it. A `range_end` of `"\0"` is taken literally rather than as unbounded, so such a
+/// delete never overlaps a put. The store executes the delete and the put in order.
 fn delete_interval(delete: &DeleteRangeRequest) -> (Bytes, Bytes) {
     let end = if !delete.range_end.is_empty() {
         delete.range_end.clone()

@@ -1,8 +1,8 @@
 //! Reads the store at a revision, from rows that may be newer.
 //!
-//! A row in `latest` at or below the read revision is used as is. Versions overwritten or deleted since then are
-//! in the history index. Readers take no engine snapshot: they read `latest` first and the index second, so whatever a
-//! concurrent batch removes from `latest` is found in the index.
+//! The `latest` table has the newest version of each live key. A row at or below the read revision is used as is.
+//! Versions overwritten or deleted since then are in the history index. Readers take no engine snapshot: they read
+//! `latest` first and the index second, so whatever a concurrent batch removes from `latest` is found in the index.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -241,7 +241,7 @@ pub(crate) enum NeededData {
     Metadata,
     /// Metadata, and a pair without value and lease. This matches etcd, which serves `keys_only` from its index.
     KeyOnlyPair,
-    /// Metadata, and the pair if it is inlined in `latest`. Otherwise, fetch it with [`load_pairs`].
+    /// Metadata, and the pair if it is inlined in `latest`. Fetch a pair that is not inlined with [`load_pairs`].
     InlinePair,
     /// Metadata and the stored pair.
     Pair,

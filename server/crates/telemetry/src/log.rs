@@ -178,7 +178,7 @@ macro_rules! __log_here {
 }
 pub use __log_here as here;
 
-/// Writes a line whose field names are only known at run time. Otherwise, use the `tracing` macros.
+/// Writes a line whose field names are only known at run time. For fixed field names, use the `tracing` macros.
 pub fn record(level: Level, caller: &str, message: &str, fields: &[(&str, Value)]) {
     match SINK.get() {
         Some(sink) => sink.write(level, caller, message, fields),

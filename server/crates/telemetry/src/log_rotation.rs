@@ -1,7 +1,7 @@
 //! Log file rotation: `--enable-log-rotation`.
 //!
-//! File names, limits and zero values match lumberjack, which etcd uses: backups are `name-<time>.log` next to
-//! `name.log`, and the oldest are removed first. Times in names are UTC.
+//! File names, limits and the meaning of a zero limit match lumberjack, which etcd uses: backups are `name-<time>.log`
+//! next to `name.log`, and the oldest are removed first. Times in names are UTC.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

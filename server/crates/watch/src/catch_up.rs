@@ -1,4 +1,5 @@
-//! Catch-up for unsynced watchers, which share history scans where possible.
+//! Catch-up for unsynced watchers, which share history scans where possible. Watchers with the same key range and
+//! options form a group, whose events are encoded once.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -105,7 +106,8 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
             Ok(()) if plan.should_continue() => {
                 plan.source = ChangeSource::choose(&core, plan.next, plan.to)
             }
-            // Changes read before the compaction are still delivered. The next turn cancels the watchers.
+            // Cancel at once only if nothing was read. If changes were read before the compaction, the next arm
+            // delivers them, and the next turn cancels the watchers.
             Err(HistoryError::Compacted) if plan.next == plan.from => {
                 finish_compacted(&mut core, &plan);
                 return Ok(true);
@@ -253,7 +255,7 @@ impl CatchUpPlan {
         Ok(())
     }
 
-    /// Collects a revision if it fits. The first one with events always does.
+    /// Collects a revision if it fits. The turn's first revision with matching events always fits.
     fn try_collect(
         &mut self,
         revision: &RevisionEvents,
@@ -315,7 +317,7 @@ impl CatchUpPlan {
 /// Delivers the scanned events to the watchers that still need them.
 fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
     let scan_end = plan.next;
-    // Only large turns are tracked. The stream queue limits already bound the memory of small ones.
+    // Only large turns count against the hub-wide memory budget. The stream queue limits bound the small turns.
     let is_large = plan.bytes > core.options.chunk_bytes_max();
     let track = |chunk| if is_large { core.large_chunks.track(chunk) } else { chunk };
     let scanned: Vec<ScanResult> = plan

@@ -45,8 +45,8 @@ impl CatchUpQueue {
         self.by_next.insert((next, ticket));
     }
 
-    /// The watcher at whose revision the next scan starts. Alternates between the longest-waiting one, which prevents
-    /// starvation, and the one furthest behind, whose scan serves the most others.
+    /// The watcher at whose revision the next scan starts. Alternates between the longest-waiting watcher, which
+    /// prevents starvation, and the watcher furthest behind, whose scan can be shared by the most watchers.
     pub(crate) fn first(&self) -> Option<WatcherKey> {
         if self.furthest_behind_first {
             return self.by_next.first().map(|(_, ticket)| self.order[ticket]);

@@ -74,7 +74,7 @@ impl ChunkBuilder {
     }
 }
 
-/// Tracks the memory that the chunks of large catch-up turns still hold.
+/// Tracks the memory that the chunks of large catch-up scans still hold.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LargeChunks {
     bytes: Arc<AtomicUsize>,
@@ -127,8 +127,8 @@ impl Chunk {
         }
     }
 
-    /// Splits the events from revision `from` on into responses, each with its last revision: one per revision for up
-    /// to `unbatched_max` revisions, otherwise a single one.
+    /// Splits the events from revision `from` on into responses, each paired with its last revision. Up to
+    /// `unbatched_max` revisions get one response each. If there are more, they all share a single response.
     pub(crate) fn responses(
         &self,
         from: i64,

@@ -1,4 +1,6 @@
-//! The state of all watchers, groups and streams. Everything here runs under the hub's lock.
+//! The state of all watchers, groups and streams. Everything here runs under the hub's lock. A group is a set of
+//! watchers with the same key range and options. The apply thread publishes committed changes to the inbox, and the hub
+//! dispatches them from there to the synced watchers.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
@@ -437,8 +439,9 @@ impl Core {
                 let loaded =
                     MutexGuard::unlocked(core, || load_previous(history.as_ref(), missing));
                 if core.dispatched_revision >= number {
-                    // A snapshot or a new first watcher made the hub skip everything that was taken. An error may
-                    // come from the replaced history, so it is discarded too.
+                    // While unlocked, the hub moved past these revisions: a snapshot was installed, or all watchers
+                    // were removed and a new watcher was created. An error may come from the replaced history, so it is
+                    // discarded too.
                     core.send_requested_progress();
                     return Ok(true);
                 }
@@ -465,8 +468,8 @@ impl Core {
         Ok(made_progress)
     }
 
-    /// The store omits the events of a large deletion if no watcher covers its range. A watcher that was created after
-    /// that check must read those events from the history.
+    /// The store does not publish the events of a large deletion if no watcher covers the deleted range. Unsyncs any
+    /// watchers created on that range since then, so that they read the events from the history.
     fn unsync_omitted(&mut self, revisions: &VecDeque<RevisionEvents>) {
         for omitted in revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
             self.unsync_where(|selector| selector.range.overlaps(omitted));
@@ -638,7 +641,8 @@ impl Core {
         }
     }
 
-    /// Syncs a watcher: live delivery starts at `min_revision`. The watcher must already have all processed changes.
+    /// Syncs a watcher: live delivery starts at `min_revision`. The watcher must already have its events up to
+    /// `dispatched_revision`.
     pub(crate) fn sync(&mut self, key: WatcherKey, min_revision: i64) {
         debug_assert!(min_revision > self.dispatched_revision);
         let watcher = &mut self.watchers[key];
@@ -727,8 +731,9 @@ impl Core {
         }
     }
 
-    /// Sends historical events to an unsynced watcher. Returns false if its stream is full. The queue may exceed its
-    /// limit by one large turn, so that the events of the stream's other watchers in that turn need not be read again.
+    /// Sends historical events to an unsynced watcher. Returns false if its stream is full. One catch-up turn (a shared
+    /// scan) can produce responses for several watchers of a stream. The queue may exceed its limit by the size of a
+    /// large turn, so that none of these responses has to be dropped and read again.
     pub(crate) fn push_history(
         &mut self,
         key: WatcherKey,

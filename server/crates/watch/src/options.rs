@@ -15,7 +15,7 @@ pub struct HubOptions {
     /// The size limit of that cache. Default 16 MiB.
     pub recent_bytes_max: usize,
     /// The bytes queued between the apply thread and the hub. On overflow, all watchers catch up from the history.
-    /// Unread large catch-up turns have a separate budget of the same size. Default 64 MiB.
+    /// Large catch-up responses that clients have not read have a separate budget of the same size. Default 64 MiB.
     pub inbox_bytes_max: usize,
     /// The fragment size for watchers with `fragment`: `--max-request-bytes` plus 512 KiB. Default 2 MiB.
     pub fragment_bytes: usize,
@@ -49,8 +49,8 @@ impl HubOptions {
         self.stream_queue_bytes_max / 2
     }
 
-    /// The memory budget for large catch-up turns that clients have not read yet. While it is exceeded, turns get the
-    /// smaller size limit of live responses, so that stalled clients cannot exhaust memory.
+    /// The memory budget for large catch-up responses that clients have not read yet. While it is exceeded, catch-up
+    /// uses the smaller size limit of live responses, so that stalled clients cannot exhaust memory.
     pub(crate) fn large_chunk_bytes_max(&self) -> usize {
         self.inbox_bytes_max
     }

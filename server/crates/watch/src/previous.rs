@@ -11,7 +11,7 @@ use crate::selector::Selector;
 /// The number of keys per multi-get. Limited because the engine pins their blocks until it returns.
 const MULTI_GET_KEYS_MAX: usize = 128;
 
-/// Whether encoding the event for the groups in `index` would read from the store.
+/// Whether encoding the event for the watchers in `index` would read from the store.
 pub(crate) fn must_load_previous<'a, T: Copy + PartialEq>(
     event: &StoredEvent,
     index: &RangeIndex<T>,

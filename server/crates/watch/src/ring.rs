@@ -8,7 +8,7 @@ use crate::event::{RevisionEvents, memory_bytes};
 /// A contiguous run of recent revisions, bounded in events and bytes.
 #[derive(Debug)]
 pub(crate) struct RevisionRing {
-    /// Revisions and their sizes in bytes. Revisions without events are omitted.
+    /// Revisions and their sizes in bytes. Revisions without events have no entry.
     revisions: VecDeque<(Arc<RevisionEvents>, usize)>,
     /// The first revision that the ring covers.
     first: i64,

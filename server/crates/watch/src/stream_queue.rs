@@ -29,7 +29,7 @@ pub(crate) struct QueuedOutput {
 ///
 /// Events that would exceed the limit are rejected, and their watcher catches up from the history later. A queue that
 /// is at most half full accepts anything, so that a revision of any size gets through. Memory is therefore bounded by
-/// `max(limit + one catch-up turn, limit / 2 + the largest revision)`.
+/// `max(limit + the output of one catch-up scan, limit / 2 + the largest revision)`.
 #[derive(Debug)]
 pub(crate) struct StreamQueue {
     state: Mutex<QueueState>,
@@ -103,7 +103,7 @@ impl StreamQueue {
     }
 
     fn append(&self, state: &mut QueueState, output: WatchOutput, wakers: &mut Vec<Waker>) {
-        // Watchers of the same group share their bytes, so charge them once.
+        // Watchers with the same range and options share one buffer of events, so charge for it once.
         let shared = state.outputs.back().is_some_and(|last| {
             last.output.events.as_ptr() == output.events.as_ptr()
                 && last.output.events.len() == output.events.len()

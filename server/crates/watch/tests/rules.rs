@@ -912,7 +912,8 @@ fn small_responses_of_large_turns_count_against_the_memory_budget() {
         }
         store.run_until_idle();
     }
-    // The bound is the sum of the ten stream queues, the budget for large turns, and one turn over that budget.
+    // The bound is the sum of the ten stream queues, the budget for large catch-up scans (`inbox_bytes_max`), and one
+    // scan that exceeds the budget.
     let statistics = store.hub.statistics();
     assert!(statistics.queued_bytes <= 10 * 10_000 + 50_000 + 40_000, "{statistics:?}");
 }

@@ -54,7 +54,7 @@ type Interruption = Box<dyn FnOnce(&Hub) + Send>;
 struct Interruptions {
     hub: Arc<OnceLock<Hub>>,
     list: Arc<Mutex<Vec<Interruption>>>,
-    /// Injected into the next read of previous values instead.
+    /// Injected into the next read of previous values, rather than into a scan.
     during_load: Arc<Mutex<Option<Interruption>>>,
 }
 

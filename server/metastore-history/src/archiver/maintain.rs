@@ -1,4 +1,5 @@
-//! Periodic maintenance of an archive: takes snapshots, merges small files, and applies the retention.
+//! Periodic maintenance of an archive: takes snapshots, merges small files, and applies the retention. An archive
+//! consists of timelines: runs of revisions without a gap. A small file is a change file that has not been merged yet.
 
 use std::io::Seek as _;
 use std::path::Path;
@@ -71,7 +72,7 @@ pub async fn run(archiver: &Archiver) {
                     &access_version,
                 )
             };
-            // The other archiver may have taken the snapshot already, so refresh the listing.
+            // A second archiver may have taken the snapshot already, so refresh the listing.
             if listing.as_ref().is_none_or(is_due) {
                 listing = Some(list(archiver, number).await?);
             }
@@ -146,7 +147,7 @@ fn is_snapshot_due(
     let bytes = later.map(|file| file.bytes).sum::<u64>() + newer_bytes;
     let merges = if bytes >= last.bytes * SNAPSHOT_SIZE_RATIO { 1 } else { MERGES_PER_SNAPSHOT };
     // An auth change requires a snapshot, because change files contain no auth data. Rotating the encryption keys also
-    // requires one, so that the old keys can be retired.
+    // requires a snapshot, so that the old keys can be retired.
     last.access_version != access_version
         || revision > last.revision
             // Clock skew can put the last snapshot's timestamp in the future.
@@ -183,7 +184,7 @@ async fn take_snapshot(
 }
 
 /// Returns the effective retention, and stores it with the archive. A rejected `--retention` is reported, but does not
-/// stop the archiver: that would lose changes.
+/// stop the archiver, because stopping would lose changes.
 async fn retention_ms(archiver: &Archiver) -> anyhow::Result<i64> {
     let stored = archiver.bucket.retention_ms().await?;
     let requested_ms =

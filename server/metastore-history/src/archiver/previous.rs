@@ -100,7 +100,8 @@ enum BackgroundResult {
     /// The cache has all keys once the watch has reached this revision.
     Scanned(i64),
     TooLarge,
-    /// The new watch delivered events. It must catch up before the switch, because compaction cancels a lagging watch.
+    /// The new watch delivered events. It must catch up before it replaces the current watch, because compaction
+    /// cancels a lagging watch.
     Received {
         watch: Box<Watch>,
         events: Vec<Event>,
@@ -110,7 +111,8 @@ enum BackgroundResult {
 }
 
 /// Reads all keys into the cache. A Range request has no byte limit, so each page requests only a few values. A
-/// keys-only scan first finds the range end of each page, because etcd counts all keys up to the range end.
+/// keys-only scan first finds the range end of each page, because etcd counts all keys up to the range end, which makes
+/// open-ended pages slow.
 async fn scan(
     cluster: &Cluster,
     cache: &Mutex<PrevKvCache>,
@@ -168,7 +170,8 @@ pub struct PrevKvWatch<'a> {
     revision: i64,
     /// `None` if the cache is disabled. Previous values then come from `prev_kv`.
     cache: Option<Arc<Mutex<PrevKvCache>>>,
-    /// The next watch opens when the current one has reached this revision.
+    /// The replacement watch, with the opposite `prev_kv` setting, opens when the current watch has reached this
+    /// revision.
     switch_revision: Option<i64>,
     task: Option<BoxFuture<'a, anyhow::Result<BackgroundResult>>>,
 }

@@ -180,7 +180,8 @@ async fn write_files(archiver: &Archiver, mut queue: mpsc::Receiver<History>) {
     }
 }
 
-/// Returns the leases of a file's events, without those whose lookup fails or times out. `ttls` caches them between files.
+/// Returns the leases of a file's events, without those whose lookup fails or times out. `ttls` caches the TTLs between
+/// files.
 async fn fetch_leases(
     archiver: &Archiver,
     file: &History,

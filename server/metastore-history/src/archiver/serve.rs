@@ -93,7 +93,7 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
     }
 }
 
-/// Serves one member until it fails or ends the stream.
+/// Serves one member until a call fails or the member ends the stream of lookups.
 async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
     let send = async |report: ReportRequest| {
         member.call::<ReportResponse>(&rpc::ARCHIVER_REPORT, &report).await

@@ -36,13 +36,14 @@ pub struct Archiver {
 
 #[derive(Default)]
 pub struct Progress {
-    /// The number and end of the newest timeline. `None` until that timeline contains this cluster's changes.
+    /// The number and end of the newest timeline (a run of archived revisions without a gap). `None` until that
+    /// timeline contains this cluster's changes.
     pub archived: Option<(u32, TimelineEnd)>,
     /// The uploaded files are complete up to this time. Unlike `archived`, it is not advanced by polls of an idle cluster.
     pub uploaded_ms: i64,
     /// Where the latest watch started. Cleared once the archive up to there has been checked against the cluster.
     pub unchecked_start: Option<Position>,
-    /// Whether another archiver has written the last file.
+    /// Whether this archiver is on standby, because another archiver wrote the newest change file.
     pub is_standby: bool,
     /// Total size of the change files that this process has written, or found written by another archiver.
     pub uploaded_bytes: u64,

@@ -1,4 +1,5 @@
-//! Moves the spooled files into the bucket in order, and decides whether they continue its newest timeline.
+//! Moves the spooled files into the bucket in order, and decides whether they continue its newest timeline (a run of
+//! archived revisions without a gap).
 //!
 //! A file is named after its first revision, and is written with a conditional create. So two archivers need no leader
 //! election: the one whose create fails becomes the standby, and waits before it writes.
@@ -89,8 +90,8 @@ impl<'a> Uploader<'a> {
         Ok(self.newest.insert(NewestTimeline { number, end }).clone())
     }
 
-    /// Uploads spooled files. Returns the archive's end if the next file is not contiguous with it but the cluster can
-    /// still fill the gap. The caller must then restart recording from there.
+    /// Uploads spooled files. Returns only if revisions are missing between the archive and the next file, and the
+    /// cluster still has them. The result is the archive's end, from which the caller must restart recording.
     pub async fn run(&mut self) -> TimelineEnd {
         let Archiver { spool, bucket, interval, .. } = self.archiver;
         let mut backoff = RETRY_DELAY;
@@ -131,7 +132,8 @@ impl<'a> Uploader<'a> {
         }
     }
 
-    /// If this archiver is the standby, waits so that the other one can first upload the changes that were spooled at `written`.
+    /// If this archiver is the standby, waits so that the active archiver can first upload the changes that were
+    /// spooled at `written`.
     async fn wait_if_standby(&self, written: Instant) {
         if self.archiver.progress.lock().is_standby {
             sleep_until(written + self.archiver.interval * STANDBY_DELAY_INTERVALS).await;

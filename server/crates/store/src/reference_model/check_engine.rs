@@ -50,8 +50,8 @@ pub fn check_engine(engine: SharedEngine, seed: u64, distribution: KeyDistributi
     run.check_after_gc();
 }
 
-/// Checks that a read between writing and publishing a batch sees the old state, even if the batch deletes a key,
-/// compacts to that deletion and recreates the key.
+/// Checks that a batch that is written to the engine but not yet published to readers is invisible, even if the batch
+/// deletes a key, compacts to that deletion and recreates the key.
 ///
 /// # Panics
 /// If the key is missing.
@@ -120,7 +120,8 @@ pub fn check_wrong_key_counts(engine: SharedEngine) {
         let options = StoreOptions::default();
         let (mut applier, reader) = open(engine.clone(), options.clone()).expect("store reopens");
         let mut counts_rebuilt = false;
-        // Deletions detect counts that are too small. Block splits detect those that are too large.
+        // The store notices that a count is too small when it deletes keys, and too large when it splits the counted
+        // block of keys.
         for number in 0..KEYS / 2 {
             execute(&mut applier, delete(key(number)));
             execute(&mut applier, put(format!("{}-{live}", key(number)), "value"));
@@ -199,7 +200,7 @@ pub fn check_historical_reads(engine: SharedEngine, seed: u64) {
 }
 
 /// Checks that, after garbage collection, the history index has exactly one row per overwrite and deletion after the
-/// compact revision, and that `latest` has only live keys.
+/// compact revision, and that the `latest` table has only live keys.
 fn check_history_index(reader: &Reader) {
     let engine = reader.engine();
     let mut expected = Vec::new();
@@ -278,7 +279,8 @@ impl Run {
         }
     }
 
-    /// Executes commands that a crash will lose. Their spilled deletions must stay invisible.
+    /// Executes commands that a crash will lose. Large deletions reach the engine before the commit, but must stay
+    /// invisible.
     fn execute_without_commit(&mut self) {
         let hash = self.reader.hash().expect("the engine works");
         for _ in 0..self.random.below(4 * BATCH_COMMANDS_MAX) {
@@ -331,7 +333,8 @@ impl Run {
 
     fn check_committed(&self, before: i64, committed: &Committed) {
         assert_eq!(committed.revision, self.model.revision());
-        // Skip a batch that compacted its own changes: they have events, but the model has already dropped them.
+        // Do not check a batch that compacted its own changes: the store reports their events, but the model has
+        // already dropped their records.
         if self.model.compact_revision() <= before {
             let batches: Vec<_> =
                 committed.events.iter().map(|batch| self.fill_omitted(batch)).collect();

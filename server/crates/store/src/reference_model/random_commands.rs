@@ -267,7 +267,7 @@ impl RandomCommands {
     fn value(&mut self) -> Bytes {
         match self.below(12) {
             0 => Bytes::new(),
-            // Too large for an engine to inline in `latest`.
+            // Too large for an engine to inline in its `latest` table.
             1 => vec![self.below(256) as u8; 1500].into(),
             _ => vec![b'0' + self.below(4) as u8; self.below(4) as usize].into(),
         }
