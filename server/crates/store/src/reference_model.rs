@@ -142,7 +142,7 @@ impl ReferenceModel {
             }
             Request::Txn(txn) => {
                 let resolved = resolve(&self.live, txn);
-                self.check(&resolved)?;
+                self.check_txn(&resolved)?;
                 let mut response = self.run(&mut changes, &resolved);
                 response.header = header(changes.revision());
                 CommandResponse::Txn(response)
@@ -429,7 +429,7 @@ impl ReferenceModel {
         response
     }
 
-    fn check(&self, txn: &ResolvedTxn) -> Result<(), EtcdError> {
+    fn check_txn(&self, txn: &ResolvedTxn) -> Result<(), EtcdError> {
         for op in &txn.ops {
             match op {
                 ResolvedOp::Range(range) if range.revision != 0 => {
@@ -441,7 +441,7 @@ impl ReferenceModel {
                     }
                 }
                 ResolvedOp::Put(put) => self.check_put(put)?,
-                ResolvedOp::Txn(nested) => self.check(nested)?,
+                ResolvedOp::Txn(nested) => self.check_txn(nested)?,
                 ResolvedOp::Range(_) | ResolvedOp::Delete(_) => {}
             }
         }

@@ -194,8 +194,8 @@ impl CatchUpPlan {
     fn should_continue(&self) -> bool {
         // Do not scan across a long gap that no watcher needs.
         let horizon = self.next + RESPONSE_REVISIONS_MAX as i64;
-        let is_waiting = |group: &PlanGroup| group.next.is_none() && group.from <= horizon;
-        self.next <= self.to && !self.full && self.groups.iter().any(is_waiting)
+        let needs_more = |group: &PlanGroup| group.next.is_none() && group.from <= horizon;
+        self.next <= self.to && !self.full && self.groups.iter().any(needs_more)
     }
 
     /// Whether the next batch needs the store, for its events or for their previous values.

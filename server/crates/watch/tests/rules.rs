@@ -15,7 +15,7 @@ fn filtered(request: WatchCreateRequest, filters: &[FilterType]) -> WatchCreateR
     WatchCreateRequest { filters: filters.iter().map(|filter| *filter as i32).collect(), ..request }
 }
 
-fn from(request: WatchCreateRequest, start_revision: i64) -> WatchCreateRequest {
+fn starting_at(request: WatchCreateRequest, start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest { start_revision, ..request }
 }
 
@@ -172,10 +172,10 @@ fn a_negative_start_revision_is_rejected_as_compacted() {
     let store = Fixture::new();
     let mut client = store.client();
     let rejected = "-1 @1: created canceled etcdserver: mvcc: required revision has been compacted";
-    client.stream.create(&from(watch("a"), -1));
+    client.stream.create(&starting_at(watch("a"), -1));
     assert_eq!(client.all(), [rejected]);
     // This takes precedence over a permission error.
-    client.stream.reject(&from(watch("a"), -1), "no");
+    client.stream.reject(&starting_at(watch("a"), -1), "no");
     assert_eq!(client.all(), [rejected]);
 }
 
@@ -197,7 +197,7 @@ fn a_watch_from_a_compacted_revision_is_canceled_after_created() {
     }
     store.compact(4);
     let mut client = store.client();
-    client.stream.create(&from(watch("k"), 3));
+    client.stream.create(&starting_at(watch("k"), 3));
     store.run_until_idle();
     assert_eq!(client.all(), ["0 @5: created", "0 @0: canceled compact 4"]);
     store.put("k", "6");
@@ -212,7 +212,7 @@ fn a_compacted_watch_can_still_be_canceled_once_as_in_etcd() {
     store.put("k", "3");
     store.compact(3);
     let mut client = store.client();
-    client.stream.create(&from(with_id(watch("k"), 5), 1));
+    client.stream.create(&starting_at(with_id(watch("k"), 5), 1));
     client.all();
     client.stream.create(&with_id(watch("k"), 5));
     client.stream.cancel(5);
@@ -236,7 +236,7 @@ fn a_watch_may_start_at_the_compact_revision_even_if_it_is_a_delete() {
     store.compact(deleted);
     store.collect_garbage();
     let mut client = store.client();
-    client.stream.create(&with_prev_kv(from(watch("k"), deleted)));
+    client.stream.create(&with_prev_kv(starting_at(watch("k"), deleted)));
     store.run_until_idle();
     assert_eq!(client.all(), ["0 @4: created", "0 @4: DELETE k (3) PUT k=4 (4)"]);
 }
@@ -248,7 +248,7 @@ fn a_past_start_replays_the_history_and_continues_live() {
     store.put("x", "3");
     store.put("k", "4");
     let mut client = store.client();
-    client.stream.create(&from(watch("k"), 2));
+    client.stream.create(&starting_at(watch("k"), 2));
     store.run_until_idle();
     store.put("k", "5");
     store.run_until_idle();
@@ -262,7 +262,7 @@ fn a_past_start_replays_the_history_and_continues_live() {
 fn a_future_start_revision_skips_earlier_events() {
     let mut store = Fixture::new();
     let mut client = store.client();
-    client.create(&from(watch("k"), 4));
+    client.create(&starting_at(watch("k"), 4));
     for value in ["2", "3", "4", "5"] {
         client.stream.request_progress();
         store.run_until_idle();
@@ -280,7 +280,7 @@ fn a_future_start_gets_no_progress_before_it_is_reached() {
     // Regression test for etcd issue #20221.
     let mut store = Fixture::new();
     let mut client = store.client();
-    client.create(&WatchCreateRequest { progress_notify: true, ..from(watch("k"), 10) });
+    client.create(&WatchCreateRequest { progress_notify: true, ..starting_at(watch("k"), 10) });
     store.put("k", "2");
     store.run_until_idle();
     client.stream.request_progress();
@@ -294,7 +294,7 @@ fn cancel_stops_delivery_and_ignores_unknown_ids() {
     store.put("k", "2");
     let mut client = store.client();
     client.create(&watch("k"));
-    client.create(&from(watch("k"), 2));
+    client.create(&starting_at(watch("k"), 2));
     client.stream.cancel(9);
     client.stream.cancel(0);
     client.stream.cancel(1);
@@ -315,7 +315,7 @@ fn stream_progress_is_sent_only_when_all_watchers_are_synced() {
     client.create(&watch("k"));
     client.stream.request_progress();
     assert_eq!(client.all(), ["-1 @2: progress"]);
-    client.create(&from(watch("k"), 2));
+    client.create(&starting_at(watch("k"), 2));
     client.stream.request_progress();
     assert_eq!(client.all(), Vec::<String>::new(), "one watcher is unsynced");
     store.run_until_idle();
@@ -345,7 +345,7 @@ fn rejected_and_compacted_watchers_do_not_block_progress() {
     store.compact(3);
     let mut client = store.client();
     client.create(&watch("k"));
-    client.stream.create(&from(watch("k"), 1));
+    client.stream.create(&starting_at(watch("k"), 1));
     client.stream.reject(&watch("k"), "no");
     client.all();
     client.stream.request_progress();
@@ -408,7 +408,7 @@ fn a_response_has_at_most_a_thousand_revisions() {
     store.commit(requests);
     store.publish();
     let mut client = store.client();
-    client.create(&from(watch("k"), 1));
+    client.create(&starting_at(watch("k"), 1));
     store.run_until_idle();
     let sizes: Vec<usize> =
         std::iter::from_fn(|| client.next()).map(|response| response.events.len()).collect();
@@ -483,7 +483,7 @@ fn prev_kv_is_sent_on_request_except_for_creations() {
     );
     // A replay from the history yields the same events.
     let mut client = store.client();
-    client.create(&with_prev_kv(from(watch("k"), 1)));
+    client.create(&with_prev_kv(starting_at(watch("k"), 1)));
     store.run_until_idle();
     assert_eq!(
         client.all(),
@@ -503,7 +503,7 @@ fn previous_values_that_are_compacted_are_left_out() {
     // The result is the same before and after garbage collection.
     for _ in 0..2 {
         let mut client = store.client();
-        client.create(&with_prev_kv(from(watch("k"), 3)));
+        client.create(&with_prev_kv(starting_at(watch("k"), 3)));
         store.run_until_idle();
         assert_eq!(client.all(), ["0 @4: PUT k=3 (3) PUT k=4 (4) prev 3"]);
         store.collect_garbage();
@@ -516,7 +516,7 @@ fn dropping_a_stream_removes_its_watchers() {
     store.put("k", "2");
     let mut client = store.client();
     client.create(&with_prev_kv(watch("k")));
-    client.create(&from(watch("k"), 1));
+    client.create(&starting_at(watch("k"), 1));
     let control = client.stream.control();
     drop(client);
     assert_eq!(store.hub.statistics(), Default::default());
@@ -617,8 +617,8 @@ fn an_inbox_overflow_makes_all_watchers_catch_up() {
     let mut store = Fixture::with(HubOptions { inbox_bytes_max: 1_000, ..HubOptions::default() });
     let mut client = store.client();
     client.create(&watch("k"));
-    client.create(&from(watch("k"), 30));
-    client.create(&from(watch("k"), 1_000));
+    client.create(&starting_at(watch("k"), 30));
+    client.create(&starting_at(watch("k"), 1_000));
     for _ in 0..100 {
         store.put("k", "v");
     }
@@ -657,8 +657,8 @@ fn watchers_resume_at_their_revision_after_a_snapshot_install() {
     let mut store = Fixture::new();
     let mut client = store.client();
     client.create(&watch("k"));
-    client.create(&from(watch("k"), 5));
-    client.create(&from(watch("k"), 100));
+    client.create(&starting_at(watch("k"), 5));
+    client.create(&starting_at(watch("k"), 100));
     store.put("k", "2");
     store.run_until_idle();
     assert_eq!(client.all(), ["0 @2: PUT k=2 (2)"]);
@@ -732,7 +732,7 @@ fn the_background_threads_deliver_events() {
     });
     store.put("k", "2");
     let mut client = store.client();
-    client.stream.create(&from(watch("k"), 2));
+    client.stream.create(&starting_at(watch("k"), 2));
     client.stream.create(&watch("k"));
     let count = 5_000;
     let reading = std::thread::spawn(move || {
@@ -801,8 +801,8 @@ fn catch_up_reads_the_history_once_for_a_slow_client() {
     store.publish();
     store.run_until_idle();
     let mut client = store.client();
-    client.create(&from(watch("a"), 2));
-    client.create(&from(watch("b"), 2));
+    client.create(&starting_at(watch("a"), 2));
+    client.create(&starting_at(watch("b"), 2));
     let (mut scans, mut events) = (0, 0);
     for _ in 0..100 {
         while store.hub.catch_up_step().unwrap() {
@@ -823,7 +823,7 @@ fn watchers_from_scattered_revisions_share_their_scans() {
     let mut client = store.client();
     let starts = (0..60).rev().map(|number| (number, 2 + 100 * number));
     for (number, start) in starts.clone() {
-        client.create(&from(watch(&format!("key-{number}")), start));
+        client.create(&starting_at(watch(&format!("key-{number}")), start));
     }
     let mut scans = 0;
     while store.hub.catch_up_step().unwrap() {
@@ -877,7 +877,7 @@ fn no_watcher_of_a_slow_stream_starves() {
     store.publish();
     let mut client = store.client();
     for start in [2, 500, 1000] {
-        client.create(&from(watch("k"), start));
+        client.create(&starting_at(watch("k"), start));
     }
     let mut responses = [0; 3];
     for _ in 0..12 {
@@ -894,7 +894,7 @@ fn a_watcher_without_events_syncs_on_a_full_stream() {
     client.create(&watch("k"));
     store.put("k", &"v".repeat(10_000));
     store.run_until_idle();
-    client.stream.create(&from(watch("quiet"), 1));
+    client.stream.create(&starting_at(watch("quiet"), 1));
     store.run_until_idle();
     let statistics = store.hub.statistics();
     assert_eq!((statistics.watchers, statistics.slow_watchers), (2, 0));
@@ -908,7 +908,7 @@ fn small_responses_of_large_turns_count_against_the_memory_budget() {
     let mut clients: Vec<_> = (0..10).map(|_| store.client()).collect();
     for client in &mut clients {
         for number in 0..20 {
-            client.create(&from(watch(&format!("k{number}")), 2));
+            client.create(&starting_at(watch(&format!("k{number}")), 2));
         }
         store.run_until_idle();
     }

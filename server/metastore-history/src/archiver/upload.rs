@@ -71,9 +71,10 @@ impl<'a> Uploader<'a> {
         // On a file system, the directory of another archiver's new timeline exists before its first file does.
         let (number, timeline) = loop {
             let Some(number) = numbers.pop() else { break (0, None) };
-            let has_started = bucket.fetch(&format!("{number:06}/timeline.json")).await?.is_some();
+            let has_start_file =
+                bucket.fetch(&format!("{number:06}/timeline.json")).await?.is_some();
             let timeline = Timeline::open(bucket, number).await?;
-            if has_started || timeline.is_some() {
+            if has_start_file || timeline.is_some() {
                 break (number, timeline);
             }
         };
