@@ -5,7 +5,7 @@ import { size } from "./elements.js";
 import { content, inflate, isKubernetes, loadFields, toObject } from "./kubernetes.js";
 
 // If the product of the old and new line counts exceeds this limit, the diff is one removed and one added block.
-const PAIRS_MAX = 2000000;
+const LINE_PAIRS_MAX = 2000000;
 const HEX_BYTES_MAX = 65536;
 // Indented JSON is not offered if it is this many times longer than the original.
 const JSON_GROWTH_MAX = 20;
@@ -245,7 +245,7 @@ export function diffLines(before, after) {
 }
 
 function diffByLcs(a, b) {
-  if (a.length * b.length > PAIRS_MAX) return [...a.map((line) => ["-", line]), ...b.map((line) => ["+", line])];
+  if (a.length * b.length > LINE_PAIRS_MAX) return [...a.map((line) => ["-", line]), ...b.map((line) => ["+", line])];
   const common = Array.from({ length: a.length + 1 }, () => new Uint32Array(b.length + 1));
   for (let i = a.length - 1; i >= 0; i -= 1) {
     for (let j = b.length - 1; j >= 0; j -= 1)

@@ -39,9 +39,9 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
 /// etcd's default ping interval. If `--grpc-keepalive-interval` is at least this long, the server sends no pings: they
 /// cost a lock per request, and TCP keepalive detects dead connections much sooner.
-const PING_INTERVAL_DEFAULT: Duration = Duration::from_secs(2 * 60 * 60);
+const SERVER_PING_INTERVAL_DEFAULT: Duration = Duration::from_secs(2 * 60 * 60);
 /// grpc-go's default minimum interval between client pings, which etcd uses for `--grpc-keepalive-min-time=0`.
-const GRPC_PING_INTERVAL_MIN: Duration = Duration::from_secs(5 * 60);
+const CLIENT_PING_INTERVAL_MIN_DEFAULT: Duration = Duration::from_secs(5 * 60);
 
 /// Handles the requests of connections.
 pub trait ConnectionService: Send + Sync + 'static {
@@ -148,7 +148,7 @@ impl HttpOptions {
             .max_header_list_size(HEADER_LIST_BYTES_MAX)
             .max_concurrent_streams(options.max_concurrent_streams);
         if let (Some(interval), Some(timeout)) = (options.ping_interval, options.ping_timeout)
-            && interval < PING_INTERVAL_DEFAULT
+            && interval < SERVER_PING_INTERVAL_DEFAULT
         {
             http2.keep_alive_interval(interval).keep_alive_timeout(timeout);
         }
@@ -157,7 +157,7 @@ impl HttpOptions {
             http2,
             ping_interval_min: Some(options.ping_interval_min)
                 .filter(|interval| !interval.is_zero())
-                .unwrap_or(GRPC_PING_INTERVAL_MIN),
+                .unwrap_or(CLIENT_PING_INTERVAL_MIN_DEFAULT),
         }
     }
 }

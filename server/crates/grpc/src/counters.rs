@@ -233,7 +233,7 @@ where
 #[derive(Debug, Default)]
 struct MessageCounter {
     prefix: [u8; PREFIX_BYTES],
-    prefix_bytes: usize,
+    prefix_filled: usize,
     /// Bytes of the current message that are still to come.
     remaining: usize,
 }
@@ -243,12 +243,12 @@ impl MessageCounter {
     fn feed(&mut self, mut data: &[u8]) -> (u64, usize) {
         let (mut messages, mut bytes) = (0, 0);
         while !data.is_empty() {
-            if self.prefix_bytes < PREFIX_BYTES {
-                let taken = data.len().min(PREFIX_BYTES - self.prefix_bytes);
-                self.prefix[self.prefix_bytes..][..taken].copy_from_slice(&data[..taken]);
-                self.prefix_bytes += taken;
+            if self.prefix_filled < PREFIX_BYTES {
+                let taken = data.len().min(PREFIX_BYTES - self.prefix_filled);
+                self.prefix[self.prefix_filled..][..taken].copy_from_slice(&data[..taken]);
+                self.prefix_filled += taken;
                 data = &data[taken..];
-                if self.prefix_bytes < PREFIX_BYTES {
+                if self.prefix_filled < PREFIX_BYTES {
                     break;
                 }
                 let [_, length @ ..] = self.prefix;
@@ -260,7 +260,7 @@ impl MessageCounter {
             data = &data[taken..];
             if self.remaining == 0 {
                 messages += 1;
-                self.prefix_bytes = 0;
+                self.prefix_filled = 0;
             }
         }
         (messages, bytes)

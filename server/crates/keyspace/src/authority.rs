@@ -152,8 +152,8 @@ impl Keyspace {
         if has_changed_keys(&output) {
             self.state.mirror.forwarded.lock().push(revision);
         }
-        let published = self.state.mirror.wait_for_revision(revision);
-        match tokio::time::timeout(self.replication.request_timeout(), published).await {
+        let visible = self.state.mirror.wait_for_revision(revision);
+        match tokio::time::timeout(self.replication.request_timeout(), visible).await {
             Ok(true) => {}
             // The write landed after the last revision that the cutover included.
             Ok(false) => return Err(EtcdError::Timeout.into()),
@@ -205,8 +205,8 @@ impl Keyspace {
         };
         let (local, latest) = tokio::join!(self.replication.linearize(), latest);
         local?;
-        let published = self.state.mirror.wait_for_revision(latest?);
-        match tokio::time::timeout(self.replication.request_timeout(), published).await {
+        let visible = self.state.mirror.wait_for_revision(latest?);
+        match tokio::time::timeout(self.replication.request_timeout(), visible).await {
             Ok(_) => Ok(()),
             Err(_) => Err(EtcdError::Timeout.into()),
         }

@@ -56,7 +56,7 @@ impl JsonReader {
         descriptor: &MessageDescriptor,
     ) -> Result<Option<Vec<u8>>, JsonError> {
         // Also parse whenever the buffer has doubled, so that malformed input fails early.
-        if !self.scan_to_end() && self.bytes.len() < 2 * self.last_attempt_len {
+        if !self.scan_for_value_end() && self.bytes.len() < 2 * self.last_attempt_len {
             return Ok(None);
         }
         let malformed = |error: serde_json::Error| JsonError::Malformed(error.to_string());
@@ -81,7 +81,7 @@ impl JsonReader {
     }
 
     /// Scans the new bytes for the end of the first value.
-    fn scan_to_end(&mut self) -> bool {
+    fn scan_for_value_end(&mut self) -> bool {
         for byte in &self.bytes[self.scanned..] {
             self.scanned += 1;
             if self.is_in_string {

@@ -19,7 +19,7 @@ use super::{HandlerResult, RequestContext, decode_pair, set_revision};
 const PAGE_ITEMS_DEFAULT: i64 = 100;
 const PAGE_ITEMS_MAX: i64 = 1000;
 /// The maximum number of keys on a page that includes values. The limit is lower because a value may be 1.5 MiB.
-const PAGE_VALUES_MAX: i64 = 100;
+const PAGE_ITEMS_WITH_VALUES_MAX: i64 = 100;
 
 impl<S: LocalService> RequestContext<S> {
     pub(super) async fn handle_keys(&self) -> HandlerResult {
@@ -40,7 +40,7 @@ impl<S: LocalService> RequestContext<S> {
         let query = Query::parse(&self.parts.uri, &parameters)?;
         let prefix = query.bytes("prefix").unwrap_or_default();
         let values = query.flag("values")?;
-        let limit_max = if values { PAGE_VALUES_MAX } else { PAGE_ITEMS_MAX };
+        let limit_max = if values { PAGE_ITEMS_WITH_VALUES_MAX } else { PAGE_ITEMS_MAX };
         let limit = query.integer("limit", 1)?.unwrap_or(PAGE_ITEMS_DEFAULT).min(limit_max);
         let (mut key, range_end) = prefix_range(prefix);
         if let Some(after) = query.bytes("after") {
