@@ -802,7 +802,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         page.wait_for_text("300 keys").await;
         page.wait_for_text("This key has been deleted.").await;
         page.click("Restore this version").await;
-        page.wait_for_text("The key gets none.").await;
+        page.wait_for_text("The key will have no lease.").await;
         page.submit(&[]).await;
         page.wait_for_text("301 keys").await;
         let (found, _) = client.get("/app/colour").await.unwrap();

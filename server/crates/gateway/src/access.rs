@@ -39,8 +39,8 @@ impl AccessRules {
         Some(http_response::error(StatusCode::MISDIRECTED_REQUEST, &unknown_host_message(&host)))
     }
 
-    /// Rejects cross-origin writes and websockets. Browsers send some of them without a preflight request, and only
-    /// hide the response from the page.
+    /// Rejects cross-origin writes and websockets. CORS headers alone would not stop them: browsers send some of these
+    /// requests without a preflight, and at most hide the response from the page.
     fn check_origin<B>(&self, request: &Request<B>) -> Option<HttpResponse> {
         let origin = request.headers().get(header::ORIGIN)?;
         let is_read_only =
@@ -97,7 +97,8 @@ impl AccessRules {
     }
 }
 
-/// Whether a list allows `name`, or every name if it is `None`. An empty list, or one with `*`, allows everything.
+/// Whether `list` allows `name`. Pass `None` to test whether it allows all names. An empty list, or one with `*`,
+/// allows everything.
 fn allows(list: &HashSet<String>, name: Option<&str>) -> bool {
     list.is_empty() || list.contains(WILDCARD) || name.is_some_and(|name| list.contains(name))
 }

@@ -73,7 +73,8 @@ export function join(...parts) {
   return bytes;
 }
 
-// Returns an input field's key in the format of `show`. Escapes are interpreted only in the prefilled part.
+// Returns an input field's key in the format of `show`. Escapes are interpreted only in the text that the UI prefilled.
+// What the user typed is taken literally.
 export function inputKey({ value, defaultValue }) {
   const prefilled = value.startsWith(defaultValue) ? defaultValue : "";
   return show(join(parse(prefilled), encode(value.slice(prefilled.length))));

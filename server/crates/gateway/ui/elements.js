@@ -164,7 +164,7 @@ export async function submitForm(form, work) {
 }
 
 // Opens a modal dialog with `fields` between the text and the buttons. It stays open until `work` is done. Returns the
-// input, or null if it was cancelled.
+// fields' values, or null if the user cancelled.
 export function openDialog(title, text, action, fields, isDangerous, work) {
   const closed = new AbortController();
   const input = () => Object.fromEntries(new FormData(form));
@@ -192,7 +192,7 @@ export function openDialog(title, text, action, fields, isDangerous, work) {
   );
   // Dialogs can stack: a login may be needed while another dialog has unsaved text.
   const dialog = h("dialog", { "aria-label": title, oncancel: preventCloseIfDirty }, form);
-  // Browsers let a `cancel` handler block only the first Esc.
+  // A `cancel` handler can block only the first press of Esc, so intercept the key itself too.
   document.addEventListener(
     "keydown",
     (event) => {

@@ -56,7 +56,8 @@ function renderValue(lines) {
 }
 const unchanged = (text) => text.split("\n").map((line) => [" ", line]);
 
-// Shows a key and keeps it up to date. Errors are retried at the next status poll. `before` is the last text shown.
+// Shows a key and keeps it up to date. A failed read is retried at the next status poll. On a redraw, `before` is the
+// previous value as text, which is used to highlight the changed lines.
 export function showKey(view, key, before) {
   const { signal, reportError } = view;
   const retry = () => {
@@ -214,7 +215,7 @@ async function history(view, key, latest, isRedraw) {
     const warning = isKubernetesObject(parse(version.bytes))
       ? "This bypasses the API server and its validation. Prefer kubectl. "
       : "";
-    const effect = `${warning}This version had ${leaseText(version)}. The key ${current.lease === "0" ? "gets none" : `keeps ${leaseText(current)}`}.`;
+    const effect = `${warning}This version had ${leaseText(version)}. The key ${current.lease === "0" ? "will have no lease" : `keeps ${leaseText(current)}`}.`;
     if (
       !(await openDialog(
         `Restore revision ${number(version.revision)}?`,

@@ -258,7 +258,7 @@ export async function show({ main, parameters: initialParameters, signal, status
   function autoRefresh(element, read) {
     let { revision } = status;
     let nextRefreshAt = 0;
-    // A new search resets the backoff, because it may be much faster than the last one.
+    // A new search resets the backoff, because that search may be much faster than the previous search.
     if (element === list)
       search.addEventListener("input", () => {
         nextRefreshAt = 0;

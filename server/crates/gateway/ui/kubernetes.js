@@ -195,7 +195,7 @@ export function toObject(bytes) {
     const [apiVersion, name] = [asText(rawVersion), asText(kind)];
     const [group, version] = apiVersion.includes("/") ? apiVersion.split("/") : ["core", apiVersion];
     const short = group.split(".")[0];
-    // Other versions of a group have nearly the same fields.
+    // If this version is unknown, use another version of the same API group: its fields are nearly the same.
     const messageName = messages.has(`${short}.${version}.${name}`)
       ? `${short}.${version}.${name}`
       : [...messages.keys()].find((key) => key.startsWith(`${short}.`) && key.endsWith(`.${name}`));

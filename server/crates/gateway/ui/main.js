@@ -16,7 +16,8 @@ const VIEWS = {
 };
 const LOGIN_SELECTOR = "[aria-label='Log in']";
 const ALARMS = { NOSPACE: "store full", CORRUPT: "data differs" };
-// Polling intervals. The Overview shows within two seconds that a member is down; other views show only a short status.
+// Polling intervals. The Overview polls most often, so that it reports a failed member within two seconds. Other views
+// only need to update the status badge. `hidden` applies while the browser tab is hidden.
 const INTERVALS_MILLISECONDS = { overview: 1000, others: 5000, hidden: 30000 };
 
 const main = document.querySelector("main");

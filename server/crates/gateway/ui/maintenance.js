@@ -28,7 +28,7 @@ async function download(report, signal) {
 export async function show({ main, parameters, signal, reportError, status, isReadOnly }) {
   const state = h("p", { role: "status" });
   let reported = "";
-  // Shows the last action and, unless it is still running, the cluster's worst problem.
+  // Shows the status of the last action. If no action is running, also shows the cluster's worst problem.
   function renderState() {
     const [problem] = problems(status);
     const advice = problem
@@ -107,7 +107,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
               action: "Compact",
               field: dropdown("Keep", "retention", retention),
               run: async ({ retention: period }) => {
-                // To keep only current values, fetch the revision: the last polled one is a few seconds old.
+                // To keep only current values, fetch the current revision: the polled status is a few seconds old.
                 const revision = RETENTION_SECONDS[period]
                   ? String(revisionBefore(RETENTION_SECONDS[period]))
                   : (await call("maintenance/status")).header.revision;

@@ -237,7 +237,7 @@ const RULES = [
 
 const isCorruptMemberAlarm = ({ type, namesMember }) => type === "CORRUPT" && namesMember;
 const isNearQuota = ({ size: used, quota }) => quota && used > quota * 0.9;
-// Whether the free space exceeds 10% of the disk, or the store's quota.
+// Whether the free space is unknown, more than 10% of the disk, or more than the store's quota.
 const hasFreeSpace = ({ free, disk, quota }) => free === null || free > disk * 0.1 || (quota && free > quota);
 
 // Returns how many more voters may fail before writes stop.

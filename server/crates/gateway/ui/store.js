@@ -66,7 +66,8 @@ export async function readDeleted(key, signal) {
 }
 
 // Reads a key through the Raft log, retrying until the cluster responds. A plain read could overtake an unacknowledged
-// write, so this sends a write transaction whose condition never holds.
+// write. Only transactions that contain a write go through the log, so the request includes a delete whose condition
+// never holds.
 async function readAfterBarrier(name, signal) {
   const compare = [{ key: name, target: "VERSION", result: "LESS", version: "0" }];
   const request = {
@@ -89,8 +90,9 @@ async function readAfterBarrier(name, signal) {
   }
 }
 
-// Puts a key (keeping its lease), or deletes it if `bytes` is null, if its mod revision is still `expected.revision`.
-// Throws otherwise. If the outcome is unknown, notifies the user through `report` and waits until it is known.
+// Puts a key with the lease `expected.lease`, or deletes the key if `bytes` is null. Throws if the key's mod revision
+// is no longer `expected.revision`. If the outcome is unknown, notifies the user through `report` and waits until it is
+// known.
 export async function compareAndSwap(key, expected, bytes, report, signal) {
   const name = encodeKey(key);
   const compare = [{ key: name, target: "MOD", result: "EQUAL", mod_revision: String(expected.revision) }];
@@ -144,7 +146,8 @@ export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, r
     ? { key: toBase64(start) }
     : { key: toBase64(start.length ? start : Uint8Array.of(0)), range_end: toBase64(prefixEnd(start)) };
   let hasFailed = false;
-  // The number of events from revision `next` on that were yielded as fragments. A reconnect delivers them again.
+  // How many events at or after revision `next` were already yielded, from an incomplete fragmented response. After a
+  // reconnect, the member sends these events again, and they must be skipped.
   let yielded = 0;
   watching: while (!signal.aborted) {
     // A browser opens at most six connections to a member, so a hidden tab closes its watch connection.

@@ -14,7 +14,8 @@ const SUMMARY_LENGTH_MAX = 160;
 const DEPTH_MAX = 100;
 const INDENTATION_MAX = 2000000;
 const PATH_LENGTH_MAX = 2000;
-// Whether a changed field is a version counter or a timestamp. Such fields change with every update, and with heartbeats.
+// Whether a changed field is a version counter or a timestamp. Such fields change even in updates that are only
+// heartbeats, such as the renewal of a Kubernetes Lease.
 export const isBookkeeping = ([path, old, next]) =>
   /[gG]eneration$|resourceVersion$/.test(path) ||
   (/((\b|_)t|T)ime(stamp)?$/.test(path) && [old, next].every((value) => /^"?(\d{4}-\d\d|\d{10})/.test(value)));
@@ -200,7 +201,7 @@ export function changes(before, after) {
   if (!old || !next) return null;
   const [from, to] = [old, next].map((object) => new Map(leaves(object)));
   const isRedacted = (path) => next.kind === "Secret" && /^\.data|last-applied/.test(path);
-  // An object or list that was filled or emptied comes last, because the changes to its fields are more informative.
+  // Sort changes to or from `{}` and `[]` last, because the fields that were added or removed are more informative.
   const isEmpty = (path) => [from, to].some((fields) => /^(\[\]|\{\})$/.test(fields.get(path)));
   return [...new Set([...from.keys(), ...to.keys()])]
     .filter((path) => from.get(path) !== to.get(path))

@@ -20,8 +20,8 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The largest unneeded request body that is drained before responding.
 const SMALL_BODY_BYTES_MAX: u64 = 64 << 10;
-/// An oversized body is still drained up to this size, because a client that is still writing does not read the
-/// response.
+/// How much of an oversized request body is read and discarded. A client may not read the error response until it has
+/// finished sending the body.
 const DRAIN_BYTES_MAX: usize = 512 << 20;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 

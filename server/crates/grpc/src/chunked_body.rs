@@ -28,8 +28,8 @@ pub(crate) struct ChunkedBody {
 }
 
 impl ChunkedBody {
-    /// Wraps a body. HTTP/1.1 is not chunked: it sends one response at a time, and clients would see the chunk
-    /// boundaries.
+    /// Wraps a body. HTTP/1.1 responses are not split: the connection carries only one response at a time, and clients
+    /// would see the chunk boundaries.
     pub(crate) fn new(
         body: ResponseBody,
         protocol: Protocol,

@@ -141,7 +141,7 @@ impl HttpOptions {
         let mut http2 = http2::Builder::new(EagerExecutor);
         http2
             .timer(TokioTimer::new())
-            // etcd's gRPC responses have no Date header. It is added to all other responses elsewhere.
+            // etcd's gRPC responses have no Date header. The server's router adds the header to non-gRPC responses.
             .auto_date_header(false)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -162,8 +162,8 @@ impl HttpOptions {
     }
 }
 
-/// Peeks at the first bytes. Returns `None` if more are needed: peeking again would spin, because it returns
-/// immediately while any data is buffered.
+/// Detects the protocol without consuming any bytes. Returns `None` if too few bytes have arrived. It cannot wait for
+/// more, because `TcpStream::peek` returns immediately while any data is buffered.
 async fn peek(stream: &TcpStream) -> io::Result<Option<Protocol>> {
     let mut first = [0; PREFACE.len()];
     match with_header_timeout(stream.peek(&mut first)).await? {

@@ -1,7 +1,8 @@
 //! gRPC call metrics, compatible with go-grpc-prometheus.
 //!
 //! Each RPC has counters at a fixed address, so counting a call takes a few relaxed additions. Labels are only built
-//! during a scrape. Values that are equal for unary calls (started and received, handled and sent) are counted once.
+//! during a scrape. Messages of unary calls are not counted separately: a scrape reports one received message per
+//! started call, and one sent message per handled call.
 
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -178,7 +179,7 @@ impl CountedCall {
         }
         self.counters.handled[code as usize].fetch_add(1, Ordering::Relaxed);
         if self.counters.rpc.call_type() == CallType::BidiStream {
-            // etcd also counts the receive that reports the end of the stream.
+            // etcd counts the end of the stream as one more received message.
             self.counters.count_received(1, 0);
         }
         if let Some(span) = &self.span {

@@ -155,7 +155,7 @@ impl Keyspace {
         let visible = self.state.mirror.wait_for_revision(revision);
         match tokio::time::timeout(self.replication.request_timeout(), visible).await {
             Ok(true) => {}
-            // The write landed after the last revision that the cutover included.
+            // The source applied the write after the cutover, so the write will never be mirrored here.
             Ok(false) => return Err(EtcdError::Timeout.into()),
             Err(_) => return Ok(Some(output)),
         }
@@ -212,7 +212,7 @@ impl Keyspace {
         }
     }
 
-    /// Sends a lease request to the authoritative cluster, using `local` for this one and `on_source` for the source.
+    /// Sends a lease request to the authoritative cluster, by calling either `local` or `on_source`.
     pub(crate) async fn route_lease_request<A, Local: Future<Output = Result<A, RequestError>>>(
         &self,
         local: impl Fn() -> Local,
@@ -315,8 +315,8 @@ fn changes_to_replay(request: Request) -> Vec<MirrorBatch> {
     vec![batch]
 }
 
-/// Translates a request for the source etcd. Its UserAdd accepts no password hash, so a UserChangePassword follows.
-/// This cluster applies both requests too, to keep the auth revisions equal.
+/// Translates a request for the source etcd. etcd's UserAdd accepts no password hash, so the hash is set by a second
+/// request, UserChangePassword. This cluster applies both requests too, to keep the auth revisions equal.
 pub fn source_requests(request: Request) -> Vec<Request> {
     match request {
         Request::AuthUserAdd(user) if !user.password_hash.is_empty() => {
@@ -331,8 +331,8 @@ pub fn source_requests(request: Request) -> Vec<Request> {
 }
 
 /// Whether the request created a revision. The mirror uses this to distinguish forwarded writes from writes that
-/// clients sent directly to the source cluster. It never counts lease revocations as direct writes, so they are ignored
-/// here.
+/// clients sent directly to the source cluster. Lease revocations return false, because the mirror never counts them as
+/// direct writes.
 fn has_changed_keys(output: &CommandOutput) -> bool {
     match output {
         CommandOutput::Store(CommandResponse::Put(_)) => true,

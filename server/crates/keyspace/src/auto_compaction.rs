@@ -31,8 +31,9 @@ pub enum AutoCompaction {
 
 /// The periodic compactor.
 ///
-/// It samples the revision ten times per interval (the period, capped at an hour) and compacts to the revision of one
-/// period ago: first after a full period, then once per interval.
+/// The *period* is how long history is retained. The *interval* between compactions is the period, capped at an hour.
+/// The compactor samples the revision ten times per interval, and compacts to the sample from one period ago. The first
+/// compaction happens after a full period.
 #[derive(Debug)]
 struct Periodic {
     period: Duration,

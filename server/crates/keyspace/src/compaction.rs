@@ -12,7 +12,8 @@ use metastore_telemetry::metrics::METRICS;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
-/// A batch and its sleep interval are split into this many steps. A put waits for at most one step.
+/// Each batch of deletions (`--compaction-batch-limit`), and the sleep after it, is split into this many steps. A put
+/// waits for at most one step.
 const STEPS_PER_BATCH: usize = 10;
 /// How many recent compaction hashes are retained; etcd's `hashStorageMaxSize`.
 const HASHES_MAX: usize = 10;
@@ -57,7 +58,8 @@ impl Default for Compaction {
 }
 
 impl Compaction {
-    /// Queues a compaction before its batch is committed, so that it is hashed before anything is deleted.
+    /// Requests the hash of the compaction at `revision`. Call this before the new compact revision is written to
+    /// storage, so that the hash is computed before anything is deleted.
     pub fn queue_hash(&self, previous: i64, revision: i64) {
         let mut work = self.work.lock();
         work.unhashed.push_back((previous, revision));
@@ -181,7 +183,7 @@ impl Compaction {
         }
     }
 
-    /// Sleeps for `sleep_interval` or, without one, waits for work. Returns false once closed.
+    /// Sleeps for `sleep_interval` or, if it is `None`, waits for work. Returns false once closed.
     fn wait(&self, sleep_interval: Option<Duration>) -> bool {
         let mut work = self.work.lock();
         match sleep_interval {

@@ -72,7 +72,7 @@ pub enum CommandOutput {
     Alarms(Vec<AlarmMember>),
     /// The result of applying mirrored changes.
     MirrorBatch(Result<(), MirrorError>),
-    /// Whether a cutover step took effect.
+    /// Whether a step of a cutover (see [`mirror`]) took effect.
     Cutover(bool),
     /// Not applied: a cutover or rollback changed the authoritative cluster after the request was proposed.
     AuthorityChanged,

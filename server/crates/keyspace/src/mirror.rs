@@ -56,7 +56,7 @@ pub struct MirrorTracker {
     /// The latest source revision that is visible to readers.
     published: watch::Sender<i64>,
     direct_writers: Mutex<DirectWriteDetector>,
-    /// Revisions of the writes that this member has forwarded but not yet reported to the other members.
+    /// Revisions of the writes that this member has forwarded to the source, but not yet reported to the other members.
     pub(crate) forwarded: Mutex<Vec<i64>>,
     stall_detector: StallDetector,
     /// The last member that requested a leadership transfer because it can reach the source.
@@ -155,8 +155,8 @@ impl MirrorTracker {
         self.record.load().as_ref().as_ref().map(MirrorState::stage)
     }
 
-    /// Maps the local Raft term to the term in response headers, which must never decrease for the same cluster id.
-    /// Otherwise some clients would reject this cluster.
+    /// Maps the local Raft term to the term in response headers, which must never decrease for the same cluster id. A
+    /// mirror takes over the source's cluster id, and some clients would reject it if it reported a lower term.
     pub fn term(&self, Term(local_term): Term) -> u64 {
         match &**self.record.load() {
             None => local_term,
@@ -312,7 +312,8 @@ impl MirrorTracker {
                 Stage::Authoritative => step.last_revision,
                 _ => 0,
             };
-            // Both clusters are in sync at this point, so record a healthy report without waiting for the leader's.
+            // Both clusters are in sync at this point, so record a healthy report now instead of waiting for the leader
+            // to send one.
             self.stall_detector.record_report(String::new(), std::time::Instant::now());
         }
         tracing::info!(

@@ -11,7 +11,8 @@ pub struct QuotaUsage {
     quota_bytes: Option<u64>,
     used_bytes: AtomicU64,
     over_quota: Notify,
-    /// Whether this member's disk is nearly full and there is no reserve file left to delete.
+    /// Whether this member's disk is nearly full, and it has no reserve file (a placeholder that it can delete to free
+    /// space).
     pub disk_is_low: AtomicBool,
     /// Set if `disk_is_low` is set and the reachable voters with enough disk space do not form a quorum. This member
     /// then rejects puts.
@@ -39,7 +40,7 @@ impl QuotaUsage {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether a request of this cost stays below the quota, by etcd's rule.
+    /// Whether the store stays strictly below the quota if it grows by `cost` bytes. etcd uses the same rule.
     pub fn has_room_for(&self, cost: u64) -> bool {
         self.quota_bytes.is_none_or(|quota| {
             self.used_bytes.load(Ordering::Relaxed).saturating_add(cost) < quota

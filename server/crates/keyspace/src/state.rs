@@ -48,8 +48,8 @@ pub struct StateOptions {
 
 /// A keyspace's state machine.
 ///
-/// A batch is published in this order: storage, auth, quota, leases, watch hub, responses. So once a client has the
-/// response to its put, it can read and watch the change.
+/// A batch of applied commands is *published* (made visible) in this order: storage, auth, quota, leases, watch hub,
+/// responses. So once a client has the response to its put, it can read and watch the change.
 pub struct State {
     applier: Mutex<Applier>,
     reader: ArcSwap<Reader>,
@@ -242,7 +242,7 @@ impl<'a> Batch<'a> {
         };
         let mirror = &self.state.mirror;
         if !mirror.is_authoritative() && is_handled_by_source(request) {
-            // The command was in flight when a rollback began.
+            // The command was in flight when a live migration began to roll back to the source cluster.
             return Ok(Ok(CommandOutput::AuthorityChanged));
         }
         if let Some(rejection) = self.state.alarms.rejection(request) {
@@ -266,7 +266,7 @@ impl<'a> Batch<'a> {
                 let mirror = &self.state.mirror;
                 let took_effect = mirror.apply(&mut self.applier, step, term);
                 if took_effect && step.step() == Step::End && mirror.is_mirroring() {
-                    // From now on, the source decides when leases expire.
+                    // From now on, the source cluster expires the leases. Reloading them stops expiry on this member.
                     self.state.leases.load(&self.state.reader())?;
                 }
                 return Ok(Ok(CommandOutput::Cutover(took_effect)));

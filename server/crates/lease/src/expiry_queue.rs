@@ -16,8 +16,8 @@ const PROMOTION_REVOKES_PER_SECOND: usize = REVOKES_PER_SECOND as usize * 3 / 4;
 /// The burst size of the revoke rate limit. Matches etcd, which revokes one batch every 500 ms.
 const REVOKE_BURST: u32 = REVOKES_PER_SECOND / 2;
 
-/// The number of stale heap entries, beyond one per live lease, that triggers a rebuild. Otherwise granting and
-/// revoking a long lease in a loop would leak memory.
+/// A heap is purged of stale entries when its length exceeds twice the number of leases plus this margin. Without the
+/// purge, granting and revoking a long lease in a loop would leak memory.
 const STALE_ENTRIES_MAX: usize = 4096;
 
 const NANOS_PER_REVOKE: u64 = 1_000_000_000 / REVOKES_PER_SECOND as u64;
@@ -113,8 +113,8 @@ struct Lease {
     retry_at: Option<Duration>,
     /// A revocation was proposed in this term. It may still commit, even if the proposal failed.
     is_expired: bool,
-    /// Identifies this lease's heap entry. Stale entries come from an earlier lease with the same id, or from before a
-    /// failed revocation.
+    /// A heap entry is stale unless its `generation` equals this number. Stale entries come from an earlier lease with
+    /// the same id, or from before a failed revocation.
     generation: u64,
     checkpoint_scheduled: bool,
 }
@@ -166,7 +166,8 @@ pub struct ExpiryQueue {
     /// The number of revocations in flight.
     pending: usize,
     next_generation: u64,
-    /// The token bucket for the revoke rate, in nanoseconds.
+    /// The token bucket that limits the revoke rate. It fills with elapsed nanoseconds, and each revocation costs
+    /// [`NANOS_PER_REVOKE`].
     revoke_credit: u64,
     revoke_credit_at: Duration,
 }
@@ -196,8 +197,8 @@ impl ExpiryQueue {
         }
     }
 
-    /// Records a grant. On the leader, the lease expires `ttl` seconds after `now`. An existing id is replaced,
-    /// although the store rejects such a grant earlier.
+    /// Records a grant. On the leader, the lease expires `ttl` seconds after `now`. A lease with the same id would be
+    /// replaced, but the store rejects duplicate grants before they get here.
     pub fn grant(&mut self, id: LeaseId, ttl: i64, now: Duration) {
         self.revoke(id);
         let state = LeaseState { id, granted_ttl: ttl, remaining_ttl: 0 };

@@ -403,7 +403,7 @@ fn chunks(mut line: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::once(line).chain(end)
 }
 
-/// Streams the responses of a call as one line each, followed by a line for an error.
+/// Streams the responses of a call as one line each, followed by an error line if the call fails.
 ///
 /// Waits for the first response, because that determines the HTTP status.
 async fn stream_lines(
@@ -470,7 +470,7 @@ async fn stream_lines(
     response
 }
 
-/// Checks that a body for the route with this index is rejected or round-trips.
+/// Parses `body` as a request for the route with index `route`. Asserts that it either is rejected or round-trips.
 #[cfg(feature = "fuzzing")]
 pub fn fuzz_json(route: usize, body: &[u8]) {
     transcode::assert_round_trips(routes::nth_request_type(route), body);

@@ -50,7 +50,7 @@ impl JsonReader {
     /// Takes the first value and encodes it as a message. Returns `None` if it is incomplete.
     ///
     /// # Errors
-    /// [`JsonError::Malformed`] if the bytes are not the JSON form of this message. Return the text to the client.
+    /// [`JsonError::Malformed`] if the bytes are not the JSON form of this message. Report it to the client.
     pub(super) fn next_message(
         &mut self,
         descriptor: &MessageDescriptor,
@@ -80,7 +80,7 @@ impl JsonReader {
             .map_err(malformed)
     }
 
-    /// Scans the new bytes for the end of the first value.
+    /// Scans the new bytes for the end of the first value. Returns whether the end may have been reached.
     fn scan_for_value_end(&mut self) -> bool {
         for byte in &self.bytes[self.scanned..] {
             self.scanned += 1;
@@ -499,7 +499,7 @@ mod tests {
         }
     }
 
-    /// Otherwise an unauthenticated client could block a thread with a few bytes.
+    /// If each new byte caused a rescan of the buffer, an unauthenticated client could cheaply keep a thread busy.
     #[test]
     fn reading_byte_by_byte_is_not_quadratic() {
         let descriptor = message("etcdserverpb.WatchRequest");

@@ -111,7 +111,7 @@ impl<S: LocalService> RequestContext<S> {
                         Ok(changes) => yield changes,
                         Err(_) => return,
                     },
-                    // The client reconnects, and then gets the error.
+                    // End the stream. The client reconnects, and gets a persistent error as an HTTP status.
                     Ok(Ok(None) | Err(_)) => return,
                 }
             }
@@ -154,7 +154,7 @@ impl<S: LocalService> RequestContext<S> {
 }
 
 /// Encodes a watch response as server-sent events. Only the last event of a revision has an ID, so a client that
-/// disconnects mid-revision gets all its events again.
+/// disconnects mid-revision gets all events of that revision again.
 fn encode_events(response: &WatchResponse) -> Result<Bytes, Problem> {
     let mut pairs = Vec::with_capacity(response.events.len());
     for event in &response.events {

@@ -82,7 +82,8 @@ struct BlockParser<'a> {
 }
 
 impl BlockParser<'_> {
-    /// The value of `:authority` if it is a literal. Later requests refer to it by its table index.
+    /// The value of `:authority` if it is a literal. An indexed value needs no check: it was a literal in an earlier
+    /// request, and was checked then.
     fn authority(mut self) -> Option<Literal> {
         loop {
             let (prefix_bits, has_value) = match self.block.get(self.position)? {

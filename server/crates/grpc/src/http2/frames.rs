@@ -3,7 +3,8 @@
 use std::cell::RefCell;
 
 pub(super) const HEADER_BYTES: usize = 9;
-/// The largest payload that hyper accepts. [`FrameQueue`] does not hold back a larger frame.
+/// The largest payload that hyper accepts. [`FrameQueue`] passes a larger frame on without waiting for its payload, so
+/// that hyper can reject it.
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 /// Size of a new buffer. Many small requests arrive in one read.
 const BUFFER_BYTES: usize = 32 * 1024;

@@ -169,7 +169,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
         Pin::new(&mut self.socket).poll_shutdown(context)
     }
 
-    /// Queues GOAWAY if the client has pinged too often.
+    /// Queues GOAWAY if the client has pinged too often. Returns whether GOAWAY was queued.
     fn enforce_ping_limit(&mut self) -> bool {
         if !self.pings.as_ref().is_some_and(PingEnforcer::is_exceeded) {
             return false;

@@ -164,7 +164,7 @@ impl AuthManager {
         AuthBatch { state: self.state(), changed: false, tokens: Vec::new() }
     }
 
-    /// Publishes a batch's changes once the batch has been written.
+    /// Makes a batch's changes visible to requests. Call this once the batch has been written to storage.
     pub fn publish(&self, batch: AuthBatch) {
         for change in batch.tokens {
             self.apply_token_change(change);

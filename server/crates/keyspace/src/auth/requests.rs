@@ -123,7 +123,7 @@ impl Keyspace {
         }
     }
 
-    /// Waits until the entry that issued the token on another member is applied here, then retries.
+    /// Resolves a token that another member may have issued, after waiting for this member to apply its log entry.
     async fn identify_after_apply(
         &self,
         credentials: &Credentials,

@@ -124,7 +124,8 @@ impl Keyspace {
         }
         // As in etcd, a missing leader is reported before a missing permission.
         self.replication.wait_for_leader(self.replication.request_timeout()).await?;
-        // If the grant is not applied yet, neither are the attached keys.
+        // The lease may be missing only because this member lags in applying entries. Wait, or the permission check
+        // would miss the lease's keys.
         if self.replication.is_leader() && self.reader().lease(id)?.is_none() {
             self.wait_for_apply().await?;
         }
