@@ -53,7 +53,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Returns the summary or the violation, with the hash of the trace.
+    /// Returns the child's result line: the hash of the event trace, and the scenario's summary or the violation found.
     pub(crate) fn verdict(&self) -> &str {
         let verdict = self.output.lines().rev().find(|line| line.starts_with("trace "));
         verdict.unwrap_or("the process crashed")

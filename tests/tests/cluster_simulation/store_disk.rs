@@ -40,7 +40,7 @@ struct Entry {
 static SYNCED: Mutex<BTreeMap<PathBuf, Contents>> = Mutex::new(BTreeMap::new());
 
 impl Contents {
-    /// Records a file's contents or a directory's entries. Does nothing if it has been removed.
+    /// Records a file's contents or a directory's entries. Does nothing if `path` no longer exists.
     fn read(&mut self, path: &Path) -> io::Result<()> {
         match self.try_read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -171,7 +171,7 @@ impl Drop for StoreDisk {
     }
 }
 
-/// Records a sync on a simulated disk. Other files are really synced.
+/// If the file is on a simulated disk, records its contents as synced. Otherwise calls the real `fsync`.
 fn sync(descriptor: i32) -> io::Result<()> {
     let path = fs::read_link(format!("/proc/self/fd/{descriptor}"))?;
     let mut disks = SYNCED.lock();

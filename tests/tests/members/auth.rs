@@ -55,8 +55,8 @@ impl Stores {
         members
     }
 
-    /// Starts servers that require client certificates, with a client for each common name. Script lines whose caller
-    /// has no `cn-` prefix use the first certificate.
+    /// Starts servers that require client certificates, with a client for each common name. In a script (see
+    /// `session.rs`), the caller `cn-NAME` uses the certificate for NAME, and other callers use that for `names[0]`.
     async fn start_with_certificates(names: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let issuer = TestCa::new("test CA");

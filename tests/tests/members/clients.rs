@@ -603,7 +603,7 @@ async fn etcdctl_check_perf_runs_without_errors() {
     assert!(output.contains(": Throughput ") && !output.contains("too many errors"), "{output}");
 }
 
-/// Runs a clientv3-check command, and calls `on_ready` once it has printed READY.
+/// Runs a clientv3-check command. If `time` is nonzero, waits for the command to print READY, and calls `on_ready`.
 async fn run_go_check(
     endpoints: &str,
     command: &str,

@@ -224,7 +224,7 @@ fn config_file_errors_match_etcd() {
         "name: [a]\n",
         "name: off\n",
         "name: 010\n",
-        // In these files only the heartbeat interval is invalid, which shows that the other settings are accepted.
+        // The next four files must fail only on the heartbeat interval, which shows that their other settings parse.
         "name: a\nname: b\nheartbeat-interval: 300\n",
         "Name: a\npre-vote: no\nheartbeat-interval: 300\n",
         "snapshot-count: 1e4\nheartbeat-interval: 300\n",

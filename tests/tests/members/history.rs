@@ -115,7 +115,8 @@ impl ArchiveFixture {
     fn disconnect_bucket(&mut self) {
         self.s3_process = None;
         fs::rename(self.path("buckets"), self.path("disconnected")).unwrap();
-        // Retry, because an archiver may recreate the directory concurrently.
+        // Put a regular file in place of the directory, so that uploads fail. Retry, because an archiver may recreate
+        // the directory concurrently.
         while fs::write(self.path("buckets"), "").is_err() {
             let _ = fs::remove_dir_all(self.path("buckets"));
         }
@@ -223,7 +224,8 @@ impl ArchiveFixture {
             .unwrap())
     }
 
-    /// Waits until the newest timeline has a snapshot and ends with this revision. Returns the status.
+    /// Waits until the newest timeline (a gap-free part of the archive) has a snapshot and ends with this revision.
+    /// Returns the archive's status.
     pub async fn wait_for_archive(&self, revision: i64) -> Value {
         eventually(&format!("revision {revision} is archived"), TIMEOUT, || async {
             let status = self.status()?;

@@ -1,4 +1,5 @@
-//! The list-append workload while leaders fail. `mirror/list_append.rs` runs it through a live migration.
+//! Runs the list-append workload (`metastore_tests::list_append`) while leaders fail. `mirror/list_append.rs` runs the
+//! same workload during a live migration.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -31,7 +32,8 @@ async fn followers_and_the_proxy_apply_each_write_once_while_leaders_fail() {
     .await;
 }
 
-/// Clients retry after `too many requests`, so a rejected write must have no effect. The limit admits about two Txns.
+/// Clients retry after `too many requests`, so a rejected write must have no effect. The byte limit below allows about
+/// two Txns in flight.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_rejected_by_a_client_limit_is_not_applied() {
     with_test_timeout(TEST_TIMEOUT, async {

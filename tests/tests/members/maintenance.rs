@@ -550,7 +550,7 @@ async fn a_downgrade_lowers_the_cluster_version_and_its_cancellation_raises_it()
         let info = client.status().await.unwrap().downgrade_info.unwrap();
         assert!(info.enabled);
         assert_eq!(info.target_version, "3.6.0");
-        // Snapshots carry that version too, so that the older binary accepts them.
+        // Snapshots carry the target version too, so that the older binary accepts them.
         let mut snapshot =
             client.maintenance.clone().snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
         let first = snapshot.message().await.unwrap().unwrap();

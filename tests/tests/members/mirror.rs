@@ -202,7 +202,8 @@ async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
         }
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         load.wait_for_progress(100, "the load runs through the mirror").await;
-        // The cutover cannot raise its alarm on the paused source, so writes stay blocked.
+        // A cutover blocks writes, and then fences the source by raising a CORRUPT alarm there. Pausing the source
+        // holds the cutover at that step.
         source.pause();
         let leader = cluster.leader().await;
         let endpoint = cluster.members[leader].endpoint();
@@ -219,8 +220,8 @@ async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
         assert!(!cutover.join().unwrap().status.success());
         load.wait_for_progress(100, "writes go to etcd again").await;
         cluster.restart_all().await;
-        // The killed leader never reported its last forwarded writes, so the mirror attributes them to clients that
-        // write directly to etcd.
+        // The killed leader never reported which of the latest writes it had forwarded, so the mirror attributes those
+        // writes to clients that write directly to etcd.
         eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
             let output = metastorectl(&cluster, &["cutover", "--accept-direct-writers"]);
             if output.status.success() {
@@ -351,7 +352,7 @@ async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
         let etcd = source.client();
         let cluster = start_mirror(&source).await;
         let name = "n".repeat(KEY_BYTES);
-        // With such keys, etcd can exceed its request timeout. Both requests are idempotent, so retry.
+        // With keys this large, etcd can time out. The puts and the delete are idempotent, so retry them.
         for number in 0..KEYS {
             eventually("the key is written", MIRROR_TIMEOUT, || async {
                 etcd.put(format!("key{number}{name}"), "").await.map_err(|error| error.to_string())
@@ -638,8 +639,8 @@ async fn a_shared_address_is_bound_only_after_etcd_releases_it_permanently() {
         let member_id = |status: pb::StatusResponse| status.header.unwrap().member_id;
         let etcd_id = member_id(source.client().status().await.unwrap());
         assert_eq!(member_id(client.status().await.unwrap()), etcd_id);
-        // The mirror must not take the address while etcd is merely restarting. The open watch delays etcd's shutdown,
-        // during which it closes one listener before the other.
+        // The mirror must not take the address while etcd is merely restarting. etcd closes its two listeners one after
+        // the other, and an open watch prolongs that shutdown.
         let (_sender, requests) = tokio::sync::mpsc::channel::<pb::WatchRequest>(1);
         let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
         let mut watch = client.watch.clone();
@@ -694,7 +695,8 @@ fn etcd_from_snapshot(cluster: &Cluster, dir: &Path) -> MemberBuilder {
     builder.data_dir(&data)
 }
 
-/// Rolls back to a new etcd. etcd starts after the `rollback` command, so that no lease expires on etcd beforehand.
+/// Rolls back to a new etcd. Launches the `rollback` command first and etcd second, so that etcd has no time to expire
+/// leases before the rollback begins.
 async fn roll_back(cluster: &Cluster, etcd: MemberBuilder) -> Member {
     let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
     let rollback = std::thread::spawn(move || {

@@ -271,7 +271,8 @@ fn lock_script(users: &[&str], root: &str) -> String {
     script
 }
 
-/// Builds the user and role script. `root` runs `login` before each command, because auth changes make JWTs stale.
+/// Builds the user and role script. Inserts the script line `login` before each of `root`'s commands, because auth
+/// changes make JWTs stale.
 fn auth_script(users: &[&str], root: &str, login: &str) -> String {
     let mut script = String::new();
     for caller in users {
@@ -331,7 +332,7 @@ pub async fn call_all_rpcs(stores: &mut Stores, users: &[&str], root: &str, logi
     stores.run(&auth_script(users, root, login)).await;
 }
 
-/// Adds root, alice, bob, and carol, who is deleted after logging in.
+/// Adds root, alice, bob and carol, and logs them in. Then deletes carol, to test the token of a deleted user.
 async fn add_users(stores: &mut Stores) {
     stores
         .run(

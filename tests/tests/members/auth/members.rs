@@ -140,7 +140,8 @@ fn describe(label: &str, result: Result<(), tonic::Status>) -> String {
     }
 }
 
-/// LeaseTimeToLive reaches a lagging member before it has applied the put that attaches a forbidden key to the lease.
+/// A put attaches a key that alice may not read to a lease. Her LeaseTimeToLive reaches a lagging member before that
+/// member has applied the put.
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_ttl_does_not_leak_a_recently_attached_key() {
     let mut cluster = Cluster::start_with(Binary::MetaStore, 3, &[FAST_BCRYPT]).await;

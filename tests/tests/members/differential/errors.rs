@@ -35,7 +35,7 @@ const NOT_RAISED: &[E] = &[
     E::Canceled,
     // Requires adding two members with the same URLs within the same second.
     E::MemberExist,
-    // Only sent between etcd members. MetaStore's peer protocol rejects other clusters itself.
+    // Only sent between etcd members. MetaStore's peer protocol has its own check of the cluster ID.
     E::ClusterIDMismatch,
     // Requires a permission change between authorizing and applying a request.
     E::AuthOldRevision,

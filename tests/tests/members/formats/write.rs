@@ -96,6 +96,8 @@ impl Fixtures {
     }
 
     /// Changes keys, leases, users, roles and members. Returns a revision in the middle of these changes.
+    ///
+    /// In the commands below, `#` stands for `round`.
     fn run_workload(&self, member: &Member, round: u32) -> i64 {
         let numbered = |text: &str| text.replace('#', &round.to_string());
         let run = |line: &str| self.metastorectl(member, &numbered(line));

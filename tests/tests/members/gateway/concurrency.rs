@@ -288,7 +288,7 @@ async fn election_transcript(member: &Member) -> Vec<String> {
 
     clients.revoke(0x2002).await;
     lines.push(clients.leader("seat").await);
-    // Without a candidate the observer waits for the next one.
+    // The election has no leader now. The Observe stream stays open, and reports the next leader.
     let (third, at) = clients.campaign("seat", 0x2003, "").await.unwrap();
     lines.push(format!("{third:?} at {at}"));
     lines.push(next().await);

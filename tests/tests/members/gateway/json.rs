@@ -424,7 +424,7 @@ async fn streams_match_etcd() {
     .await;
 }
 
-/// etcd never responds to a streaming request whose body is not JSON.
+/// Tests only MetaStore, because etcd hangs on a streaming request whose body is not JSON.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_malformed_watch_is_rejected() {
     with_test_timeout(async {

@@ -232,7 +232,7 @@ async fn events_resume_from_the_last_event_id() {
         assert_eq!(first[..2], ["event: put", "id: 2"]);
         assert!(first[2].contains("\"key\":\"p/a\"") && first[2].contains("\"value\":\"MQ==\""));
         assert_eq!(next_event(&mut stream).await[1], "id: 4");
-        // Two deletes in one revision: only the last one has an ID.
+        // Two deletes share one revision, and only the last event of a revision has an ID.
         let gone = next_event(&mut stream).await;
         assert_eq!(gone, ["event: delete", "data: {\"key\":\"p/a\",\"mod_revision\":5}"]);
         assert_eq!(next_event(&mut stream).await[..2], ["event: delete", "id: 5"]);

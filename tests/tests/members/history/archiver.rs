@@ -1,4 +1,7 @@
 //! The archiver, and the commands that read an archive, under faults.
+//!
+//! A *timeline* is a gap-free part of the archive, stored in a directory such as `000001`. Its small files in `changes`
+//! are merged into larger files in `hours`. An *incident* is a set of related deletions or edits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -20,7 +23,7 @@ impl ArchiveFixture {
         log.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
-    /// Asserts that the archive has every revision after the first exactly once.
+    /// Asserts that the archive has every revision from 2 on exactly once.
     async fn assert_all_archived(&self) {
         let newest = self.revision().await;
         assert_eq!(self.wait_for_archive(newest).await["gaps"], 0);
@@ -495,7 +498,8 @@ async fn another_clusters_archiver_waits_until_the_first_has_stopped() {
         let setup = ArchiveFixture::new().await;
         let first = setup.start_synced_archiver(&[]).await;
         let other = Member::start(server_under_test()).await;
-        // Use a longer interval, so that the second archiver does not become active if the first is merely slow.
+        // The second archiver gets a longer interval, so that it does not mistake a slow first archiver for a stopped
+        // one.
         let second =
             setup.start_archiver("other", &["--endpoints", &other.endpoint(), "--interval=500ms"]);
         second.wait_for_log("give each cluster its own --to").await;

@@ -1,4 +1,5 @@
-//! Undo of Kubernetes objects, tested with JSON values. `tests/kubernetes/undo.sh` uses a real control plane.
+//! Undo of Kubernetes objects. These tests write the objects directly, as JSON. For tests with a real control plane,
+//! see `tests/kubernetes/undo.sh`.
 
 use serde_json::json;
 

@@ -43,7 +43,8 @@ impl ArchiveFixture {
                     self.put_with_lease(&key, "leased", lease).await;
                     self.revoke(lease).await;
                 }
-                // With an open-ended range, etcd lets a revision change a key twice.
+                // Change `z` twice in one revision. etcd allows a put and a delete of the same key in one transaction
+                // if the delete's range is open-ended.
                 4 => {
                     let (key, range_end) = ("z".into(), "\0".into());
                     let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };

@@ -1,5 +1,8 @@
-//! The safety checks of undo, and the grouping of changes into incidents. `tests/kubernetes/incidents.sh` uses a real
-//! control plane.
+//! The safety checks of `metastore-history undo`, and its detection of *incidents*: sets of related deletions or edits.
+//! For tests with a real control plane, see `tests/kubernetes/incidents.sh`.
+//!
+//! An undo *omits* (refuses to write) objects that fail a check. Exit status 3 means that the undo is incomplete, and 1
+//! that it failed. The *recheck* runs after the writes, and detects restored objects that were deleted again.
 
 use std::io::{BufRead, BufReader, Read, Write};
 

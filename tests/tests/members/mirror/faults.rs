@@ -121,7 +121,7 @@ async fn a_restored_source_is_detected() {
             let text = String::from_utf8_lossy(&rejected.stderr).into_owned();
             assert!(text.contains("was restored"), "{text}");
         }
-        // The mirror stays stalled across restarts.
+        // Mirroring does not resume after a restart.
         paused.members[0].terminate().await;
         paused.members[0].restart().await;
         assert_not_ready(&paused.members[0], "was restored");
@@ -258,7 +258,8 @@ async fn listen_url_is_bound_despite_unreachable_source_endpoint() {
         let is_served =
             || async { client.status().await.map(drop).map_err(|status| status.to_string()) };
         eventually("the address is served", MIRROR_TIMEOUT, is_served).await;
-        // Now one of the local endpoints is down too. The restarted mirror must still bind its listen URL.
+        // Restart etcd without its `second` URL, so that a source endpoint on this machine is unreachable too. The
+        // restarted mirror must still bind its listen URL.
         drop(source);
         let _source = etcd_builder.start().await;
         member.terminate().await;
@@ -268,7 +269,8 @@ async fn listen_url_is_bound_despite_unreachable_source_endpoint() {
     .await;
 }
 
-/// With `ip_nonlocal_bind`, any address can be bound. Reruns the previous test in its own network namespace.
+/// Reruns the previous test in a new network namespace with `ip_nonlocal_bind`. With that setting, a successful bind
+/// does not show that an address belongs to this machine.
 #[test]
 #[ignore = "needs external tools"]
 fn listen_url_is_bound_with_ip_nonlocal_bind() {
@@ -284,13 +286,14 @@ fn listen_url_is_bound_with_ip_nonlocal_bind() {
     assert!(text.contains("1 passed"), "{output:?}");
 }
 
-/// How long the fake etcd member takes to hash its data.
+/// How long [`slow_proxy`] pretends to hash its data.
 const HASH_TIME: Duration = Duration::from_secs(4);
-/// Duration of the fake member's first compaction. Exceeds the timeout for ordinary RPCs.
+/// How long [`slow_proxy`] delays the first compaction. Exceeds the timeout for ordinary RPCs.
 const COMPACTION_TIME: Duration = Duration::from_secs(10);
 
-/// Starts a proxy to `source` that acts like an etcd member with a large database, and returns its URL. It sends
-/// nothing while hashing, and shuts down after a UserAdd. `delayed_frames` counts the KV and watch frames held up.
+/// Starts a proxy to `source`, and returns its URL. The proxy acts like an etcd member with a large database: it holds
+/// back all responses during a HashKV. `delayed_frames` counts the KV and watch frames held back. The proxy also shuts
+/// down after a UserAdd.
 async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> String {
     let delayed_frames = Arc::clone(delayed_frames);
     let (shutdown_sender, mut shutdown) = watch::channel(false);
@@ -366,7 +369,7 @@ async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> Strin
     url
 }
 
-/// A cutover first compares the hashes of both histories.
+/// A cutover, even a dry run, calls HashKV on the source to compare the source's history with the mirror's.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_continue_while_an_etcd_member_is_hashing() {
     with_test_timeout(TEST_TIMEOUT, async {
@@ -420,7 +423,7 @@ async fn a_rollback_waits_for_a_slow_etcd() {
     .await;
 }
 
-/// Password hashes are only available from a snapshot, which is as large as the whole database.
+/// To copy password hashes, the mirror must download a snapshot of the source, which is as large as the whole database.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_user_sync_leaves_no_file_behind() {
     with_test_timeout(TEST_TIMEOUT, async {
@@ -591,8 +594,8 @@ async fn an_interrupted_user_add_reports_an_unknown_outcome() {
     .await;
 }
 
-/// Transferring the value takes longer than any call timeout: first in the watch, and after a restart in the history
-/// comparison.
+/// Transferring the value takes longer than any RPC timeout. It is transferred twice: through the mirror's watch, and
+/// when the restarted mirror compares its history with the source's.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_large_value_is_mirrored_over_a_slow_link() {

@@ -38,8 +38,8 @@ async fn migrate_and_roll_back() {
     etcd.members[leader].resume();
     workload.wait_for_progress().await;
 
-    // A killed member has not reported its last forwarded writes, so the mirror attributes them to clients that write
-    // directly to etcd.
+    // A killed member has not reported which of the latest writes it forwarded, so the mirror attributes those writes
+    // to clients that write directly to etcd.
     let cutover = ["cutover", "--accept-direct-writers", "--max-pause=30s"];
     workload
         .at_full_load(switch_with_leader_kill(&mut cluster, &cutover, "has already cut over"))
@@ -69,8 +69,8 @@ async fn migrate_and_roll_back() {
     }
 }
 
-/// Kills etcd's leader after it has sent writes to its paused followers. They commit the writes, but the mirror gets
-/// no response.
+/// Pauses etcd's followers, lets the leader send them writes, and kills the leader. The resumed followers commit the
+/// writes, but the mirror gets no response.
 async fn kill_leader_before_commit(etcd: &mut Cluster, workload: &Workload) {
     let leader = etcd.leader().await;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];

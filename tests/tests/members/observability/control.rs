@@ -403,7 +403,8 @@ impl Cli {
             };
         };
         assert_eq!(header.cluster_id, self.cluster);
-        // Lengths depend on IDs and ports. Member list and update responses have the same layout.
+        // Compare member responses as text, because their length prefixes depend on IDs and ports. A MemberUpdate
+        // response also decodes as a MemberList response.
         if line.starts_with("member") {
             let decoded = pb::MemberListResponse::decode(bytes).unwrap();
             return self.normalize(line, &format!("{decoded:?}\n"), dir);
@@ -443,7 +444,7 @@ impl Cli {
         if line.starts_with("lease timetolive") {
             text = REMAINING_TTL.fold(text, |text, ttl| text.replace(&ttl.to_string(), "<ttl>"));
         }
-        // These contain random IDs, timings, or widths that depend on an ID or a port.
+        // The output of these commands has random IDs, timings, or column widths that depend on an ID or a port.
         let nondeterministic =
             ["lease grant 60", "lock name echo", "member add learning", "member update", "hashkv"];
         if nondeterministic.iter().any(|command| line.contains(command)) {
@@ -479,8 +480,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Sorts an `ETCD_INITIAL_CLUSTER="a=http://…,b=http://…"` line by name. It is printed in ID order, and the ID of a
-/// new member depends on the time.
+/// Sorts the members in an `ETCD_INITIAL_CLUSTER="a=http://…,b=http://…"` line by name. The tools print them in ID
+/// order, and the ID of a new member depends on the time.
 fn sort_initial_cluster(line: &str) -> String {
     let cluster =
         line.strip_prefix("ETCD_INITIAL_CLUSTER=\"").and_then(|rest| rest.strip_suffix("\"\n"));
