@@ -85,13 +85,13 @@ impl Contents {
 /// modify the new process's files.
 pub(crate) struct StoreDisk {
     parent: PathBuf,
-    generation: u64,
+    restarts: u64,
 }
 
 impl StoreDisk {
     /// Creates a disk in `parent` with an empty data directory.
     pub(crate) fn new(parent: PathBuf) -> io::Result<Self> {
-        let disk = Self { parent, generation: 0 };
+        let disk = Self { parent, restarts: 0 };
         fs::create_dir_all(disk.directory().join("member"))?;
         disk.mark_synced()?;
         Ok(disk)
@@ -99,7 +99,7 @@ impl StoreDisk {
 
     /// The data directory of the member's current process.
     pub(crate) fn directory(&self) -> PathBuf {
-        self.parent.join(self.generation.to_string())
+        self.parent.join(self.restarts.to_string())
     }
 
     pub(crate) fn mark_synced(&self) -> io::Result<()> {
@@ -138,7 +138,7 @@ impl StoreDisk {
     pub(crate) fn prepare_restart(&mut self, surviving: Option<&Contents>) -> io::Result<()> {
         let old = self.directory();
         SYNCED.lock().remove(&old);
-        self.generation += 1;
+        self.restarts += 1;
         match surviving {
             None => fs::rename(old, self.directory())?,
             Some(surviving) => {

@@ -15,8 +15,8 @@ use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually, scaled
 
 /// Timeout for one etcdctl command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for one clientv3-check command, on top of its requested duration.
-const GO_TIMEOUT: Duration = Duration::from_secs(90);
+/// Timeout for one client program, such as clientv3-check, on top of its requested duration.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Runs a command with the given stdin and timeout. Returns its stdout, stderr and exit status.
 fn run(mut command: Command, input: &str, timeout: Duration) -> String {
@@ -631,7 +631,7 @@ async fn run_go_check(
     }
     let command = command.to_owned();
     let result = tokio::task::spawn_blocking(move || {
-        let status = wait(&mut child, GO_TIMEOUT + time);
+        let status = wait(&mut child, CLIENT_TIMEOUT + time);
         let mut text = String::new();
         let _ = out.read_to_string(&mut text);
         let _ = err.read_to_string(&mut text);
@@ -715,7 +715,7 @@ async fn other_client_libraries_work() {
         let mut command = Command::new(client_runner(runner));
         command.args([script, &address]);
         let output =
-            tokio::task::spawn_blocking(move || run(command, "", GO_TIMEOUT)).await.unwrap();
+            tokio::task::spawn_blocking(move || run(command, "", CLIENT_TIMEOUT)).await.unwrap();
         if !output.starts_with("ok\n") {
             let _ = writeln!(failures, "{runner} {script}: {output}");
         }
@@ -738,7 +738,7 @@ async fn the_examples_in_other_languages_run_as_written() {
         let mut command = Command::new(&binary);
         command.args(arguments).env("ETCDCTL_ENDPOINTS", member.endpoint());
         let output =
-            tokio::task::spawn_blocking(move || run(command, "", GO_TIMEOUT)).await.unwrap();
+            tokio::task::spawn_blocking(move || run(command, "", CLIENT_TIMEOUT)).await.unwrap();
         if !output.ends_with("[exit status: 0]") {
             let _ = writeln!(failures, "{}: {output}", binary.display());
         }

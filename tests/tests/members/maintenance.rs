@@ -251,7 +251,7 @@ async fn defragmentation_reclaims_space_online() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn defragmentation_leaves_little_free_space_with_small_values() {
+async fn defragmentation_leaves_little_unused_space_with_small_values() {
     with_test_timeout(async {
         let member = Member::start(server_under_test()).await;
         let client = member.client();

@@ -376,7 +376,7 @@ async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn only_one_mirror_can_cut_over_and_no_new_one_starts() {
+async fn only_one_mirror_can_cut_over_and_a_later_mirror_fails_to_start() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let mirrors = [start_mirror(&source).await, start_mirror(&source).await];

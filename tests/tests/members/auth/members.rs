@@ -5,7 +5,7 @@ use metastore_proto::etcdserverpb as pb;
 use super::*;
 
 /// How long a new member may take to catch up.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts an etcd cluster and a cluster under test, each with `voters` voters and optionally one learner.
 async fn start_clusters(voters: usize, with_learner: bool) -> Vec<Cluster> {
@@ -18,7 +18,7 @@ async fn start_clusters(voters: usize, with_learner: bool) -> Vec<Cluster> {
         }
         let (learner, _) = cluster.add_member(true).await;
         let client = cluster.members[learner].client();
-        client.wait_for_key("r1", CHANGE_TIMEOUT).await;
+        client.wait_for_key("r1", CATCH_UP_TIMEOUT).await;
         cluster
     });
     futures::future::join_all(started).await
@@ -100,7 +100,7 @@ async fn leadership_transfer_matches_etcd() {
             [("leader", &on_leader), ("follower", &on_follower), ("learner", &on_learner)]
         {
             // etcd sets the storage version shortly after the cluster forms.
-            let status = eventually("the storage version is set", CHANGE_TIMEOUT, || async {
+            let status = eventually("the storage version is set", CATCH_UP_TIMEOUT, || async {
                 let status = client.status().await.map_err(|error| error.to_string())?;
                 match status.storage_version.as_str() {
                     "3.7.0" => Ok(status),

@@ -76,7 +76,7 @@ impl Clients {
     }
 
     /// Waits until the queue under `name` has this many entries, including the owner.
-    async fn wait_for_waiters(&self, name: &str, expected: i64) {
+    async fn wait_for_queue_length(&self, name: &str, expected: i64) {
         eventually("the waiters are queued", TIMEOUT, || async {
             let request = pb::RangeRequest {
                 key: format!("{name}/").into(),
@@ -163,9 +163,9 @@ async fn lock_transcript(member: &Member) -> Vec<String> {
 
     // Two waiters acquire the lock in FIFO order.
     let second = clients.lock_in_background(b"name", 0x1002);
-    clients.wait_for_waiters("name", 2).await;
+    clients.wait_for_queue_length("name", 2).await;
     let third = clients.lock_in_background(b"name", 0x1003);
-    clients.wait_for_waiters("name", 3).await;
+    clients.wait_for_queue_length("name", 3).await;
     lines.push(format!("{:?}", clients.unlock(b"name/1001").await.unwrap()));
     lines.push(outcome(second.await.unwrap()));
     clients.revoke(0x1002).await;
@@ -173,9 +173,9 @@ async fn lock_transcript(member: &Member) -> Vec<String> {
 
     // A waiter whose lease is revoked gets an error once it reaches the front of the queue.
     let fourth = clients.lock_in_background(b"name", 0x1004);
-    clients.wait_for_waiters("name", 2).await;
+    clients.wait_for_queue_length("name", 2).await;
     clients.revoke(0x1004).await;
-    clients.wait_for_waiters("name", 1).await;
+    clients.wait_for_queue_length("name", 1).await;
     lines.push(format!("{:?}", clients.unlock(b"name/1003").await.unwrap()));
     lines.push(outcome(fourth.await.unwrap()));
 
@@ -222,17 +222,17 @@ async fn a_cancelled_waiter_leaves_the_queue() {
             let clients = Clients::new(&member);
             clients.lock(b"name", 0).await.unwrap();
             let waiter = clients.lock_in_background(b"name", 0);
-            clients.wait_for_waiters("name", 2).await;
+            clients.wait_for_queue_length("name", 2).await;
             waiter.abort();
-            clients.wait_for_waiters("name", 1).await;
+            clients.wait_for_queue_length("name", 1).await;
 
             let candidate = clients.clone();
             clients.campaign("seat", 0, "first").await.unwrap();
             let candidate =
                 tokio::spawn(async move { candidate.campaign("seat", 0, "second").await });
-            clients.wait_for_waiters("seat", 2).await;
+            clients.wait_for_queue_length("seat", 2).await;
             candidate.abort();
-            clients.wait_for_waiters("seat", 1).await;
+            clients.wait_for_queue_length("seat", 1).await;
         }
     })
     .await;
@@ -271,7 +271,7 @@ async fn election_transcript(member: &Member) -> Vec<String> {
 
     let candidate = clients.clone();
     let second = tokio::spawn(async move { candidate.campaign("seat", 0x2002, "d").await });
-    clients.wait_for_waiters("seat", 2).await;
+    clients.wait_for_queue_length("seat", 2).await;
     lines.push(clients.resign(Some(first.clone())).await);
     let (second, at) = second.await.unwrap().unwrap();
     lines.push(format!("{second:?} at {at}"));
@@ -324,13 +324,13 @@ async fn the_lock_service_interoperates_with_etcdctl_lock() {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        clients.wait_for_waiters("name", 2).await;
+        clients.wait_for_queue_length("name", 2).await;
         clients.unlock(key.as_bytes()).await.unwrap();
         let mut lock_key = String::new();
         BufReader::new(etcdctl.stdout.take().unwrap()).read_line(&mut lock_key).unwrap();
         assert!(lock_key.starts_with("name/"), "{lock_key}");
         let ours = clients.lock_in_background(b"name", 0);
-        clients.wait_for_waiters("name", 2).await;
+        clients.wait_for_queue_length("name", 2).await;
         assert!(!ours.is_finished(), "etcdctl has the lock");
         clients.unlock(lock_key.trim().as_bytes()).await.unwrap();
         ours.await.unwrap().unwrap();

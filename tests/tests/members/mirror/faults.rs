@@ -144,24 +144,24 @@ async fn a_leader_that_cannot_reach_etcd_transfers_leadership() {
         for _ in 1..3 {
             cluster.add_member(false).await;
         }
-        let lost = (cluster.leader().await + 1) % 3;
-        let member = &mut cluster.members[lost];
+        let isolated = (cluster.leader().await + 1) % 3;
+        let member = &mut cluster.members[isolated];
         member.add_flag(&format!("--mirror-endpoints=http://127.0.0.1:{}", free_port()));
         member.terminate().await;
         member.restart().await;
-        let status = cluster.members[lost].client().status().await.unwrap();
+        let status = cluster.members[isolated].client().status().await.unwrap();
         let isolated_id = status.header.unwrap().member_id;
         let leader = cluster.members[cluster.leader().await].client();
         let request = pb::MoveLeaderRequest { target_id: isolated_id, ..Default::default() };
         leader.maintenance.clone().move_leader(request).await.unwrap();
 
-        let client = cluster.members[(lost + 1) % 3].client();
+        let client = cluster.members[(isolated + 1) % 3].client();
         for number in 0..50 {
             client.put("key", format!("{number}")).await.unwrap();
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        assert_ne!(cluster.leader().await, lost);
-        let rejected = cluster.members[lost].client().put("lost", "value").await;
+        assert_ne!(cluster.leader().await, isolated);
+        let rejected = cluster.members[isolated].client().put("lost", "value").await;
         let rejected = rejected.unwrap_err();
         assert!(rejected.message().contains("is not responding"), "{rejected}");
         assert_eq!(source.client().get("lost").await.unwrap().0, None);
@@ -187,8 +187,8 @@ async fn black_hole() -> (SocketAddr, TcpListener, Vec<TcpStream>) {
 async fn writes_succeed_with_an_unreachable_or_slow_source_endpoint() {
     with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
-        let lost = black_hole().await;
-        let endpoints = format!("--mirror-endpoints={},http://{}", source.endpoint(), lost.0);
+        let hole = black_hole().await;
+        let endpoints = format!("--mirror-endpoints={},http://{}", source.endpoint(), hole.0);
         let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&endpoints]).await;
         let client = cluster.members[0].client();
         let started = Instant::now();
