@@ -251,7 +251,7 @@ fn only_consensus_depends_on_openraft() {
 }
 
 #[test]
-fn pure_crates_have_no_clock_thread_socket_or_randomness() {
+fn deterministic_crates_have_no_clock_thread_socket_or_randomness() {
     const FORBIDDEN: &[&str] = &[
         "Instant::now",
         "SystemTime::now",

@@ -34,7 +34,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs a test with a deadline, at most three at a time. Unlike members, browsers use CPU constantly.
-async fn with_test_timeout(limit: Duration, test: impl Future<Output = ()>) {
+async fn run_browser_test(limit: Duration, test: impl Future<Output = ()>) {
     static BROWSERS: Semaphore = Semaphore::const_new(3);
     if browser_driver().is_none() {
         return eprintln!("skipped: there is no Chromium, and it cannot be installed");
@@ -270,7 +270,7 @@ async fn start_member(flags: &[&str]) -> Member {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_reports_down_members_with_advice() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         let client = cluster.members[0].client();
         let page = Page::open(&cluster.members[0].endpoint()).await;
@@ -347,7 +347,7 @@ async fn the_overview_reports_down_members_with_advice() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_partitioned_member_links_to_its_peers_before_suggesting_recovery() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let options =
             ClusterOptions { link: Some(Link::default()), ..ClusterOptions::new(Binary::MetaStore) };
         let cluster = Cluster::start_with_options(options, 3).await;
@@ -369,7 +369,7 @@ async fn a_partitioned_member_links_to_its_peers_before_suggesting_recovery() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_is_served_before_the_member_has_joined() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let builders = ["a", "b"].map(|name| MemberBuilder::new(Binary::MetaStore).name(name));
         let all = builders.each_ref().map(|one| (one.member_name().to_owned(), one.peer_url()));
         let [first, second] = builders.map(|builder| builder.initial_cluster(all.to_vec()));
@@ -393,7 +393,7 @@ async fn the_overview_is_served_before_the_member_has_joined() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_needs_neither_a_login_nor_a_quorum() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         enable_auth(&cluster.members[0]).await;
         cluster.members[1].kill();
@@ -481,7 +481,7 @@ async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_nospace_alarm_is_resolved_by_compacting_and_disarming() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&["--quota-backend-bytes=4000000"]).await;
         let client = member.client();
         let value = "x".repeat(100_000);
@@ -533,7 +533,7 @@ async fn a_nospace_alarm_is_resolved_by_compacting_and_disarming() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_reports_that_the_local_member_hangs() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         cluster.members[0].client().put("key", "a").await.unwrap();
         let page = Page::open(&cluster.members[0].endpoint()).await;
@@ -553,7 +553,7 @@ async fn the_overview_reports_that_the_local_member_hangs() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_reports_storage_corruption_and_repair() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let member = corrupt_member().await;
         let page = Page::open(&member.endpoint()).await;
         page.wait_for_text(&format!(
@@ -588,7 +588,7 @@ async fn the_overview_reports_storage_corruption_and_repair() {
 #[ignore = "needs external tools"]
 async fn the_overview_reports_a_nearly_full_disk() {
     const FREE_BYTES: u64 = 20_000_000;
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let Some(disk) = SmallDisk::mount("size=400m") else {
             return;
         };
@@ -611,7 +611,7 @@ async fn the_overview_reports_a_nearly_full_disk() {
 #[ignore = "needs external tools"]
 async fn the_overview_reports_slow_disks_and_requests() {
     const SYNC_DELAY: Duration = Duration::from_millis(600);
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let builder = MemberBuilder::new(Binary::MetaStore);
         let member = builder.sync_delay(SYNC_DELAY).start().await;
         let client = member.client();
@@ -636,7 +636,7 @@ async fn the_overview_reports_slow_disks_and_requests() {
 async fn the_overview_reports_a_lagging_member() {
     const BYTES_PER_SECOND: u32 = 25_000;
     const CLIENTS: usize = 100;
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let options = ClusterOptions {
             link: Some(Link::default()),
             flags: STABLE_LEADER_FLAGS.map(str::to_owned).to_vec(),
@@ -667,7 +667,7 @@ async fn the_overview_reports_a_lagging_member() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_shows_the_state_of_a_live_migration() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         source.client().put("key", "a").await.unwrap();
         let mirror = start_member(&[&format!("--mirror-endpoints={}", source.endpoint())]).await;
@@ -683,7 +683,7 @@ async fn the_overview_shows_the_state_of_a_live_migration() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_follower_runs_maintenance_on_other_members() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let cluster = Cluster::start_with(Binary::MetaStore, 3, &STABLE_LEADER_FLAGS).await;
         let before = cluster.leader().await;
         let [local, next] = [1, 2].map(|distance| (before + distance) % 3);
@@ -730,7 +730,7 @@ const UNLOADS_WITHOUT_WARNING: &str =
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_key_can_be_browsed_edited_and_diffed() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         let client = member.client();
         for number in 0..300 {
@@ -879,7 +879,7 @@ fn stored_object(kind: &str, name: &str, rest: &[u8]) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         let client = member.client();
         let entry = |value: &[u8]| field(2, &[field(1, b"colour"), field(2, value)].concat());
@@ -932,7 +932,7 @@ async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
 async fn markup_in_keys_and_values_is_escaped() {
     const MARKUP: &str =
         "<img src=x onerror=\"window.injected=1\"><script>window.injected=1</script>";
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         let client = member.client();
         client.put(format!("hostile/{MARKUP}"), MARKUP).await.unwrap();
@@ -1004,7 +1004,7 @@ async fn markup_in_keys_and_values_is_escaped() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_watch_misses_nothing_while_its_member_restarts() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let mut member = start_member(&[]).await;
         member.client().put("w/1", "before").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
@@ -1043,8 +1043,8 @@ async fn a_watch_misses_nothing_while_its_member_restarts() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn the_watch_view_hides_only_heartbeats() {
-    with_test_timeout(TEST_TIMEOUT, async {
+async fn the_watch_view_hides_only_kubernetes_heartbeat_updates() {
+    run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         let client = member.client();
         let page = Page::open(&member.endpoint()).await;
@@ -1098,7 +1098,7 @@ async fn the_watch_view_hides_only_heartbeats() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_tree_marks_sizes_that_are_estimates() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         let client = member.client();
         for number in 0..40 {
@@ -1129,7 +1129,7 @@ async fn the_tree_marks_sizes_that_are_estimates() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_tree_indicates_a_truncated_prefix_list() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         let client = member.client();
         let puts = (0..=1000).map(|number| client.put(format!("/many/{number:04}/key"), "1"));
@@ -1158,7 +1158,7 @@ async fn the_tree_indicates_a_truncated_prefix_list() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn escape_closes_a_dialog_unless_it_has_a_typed_value() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         member.client().put("key", "a").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
@@ -1190,7 +1190,7 @@ async fn escape_closes_a_dialog_unless_it_has_a_typed_value() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn arrow_keys_select_a_member_and_a_time_in_the_plots() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let cluster = Cluster::start(Binary::MetaStore, 3).await;
         cluster.members[0].client().put("key", "a").await.unwrap();
         let page = Page::open(&cluster.members[0].endpoint()).await;
@@ -1218,7 +1218,7 @@ async fn arrow_keys_select_a_member_and_a_time_in_the_plots() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn prefixes_and_keys_are_selected_with_the_keyboard() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         for key in ["a/key", "b/inner/first", "b/inner/second"] {
             member.client().put(key, format!("value of {key}")).await.unwrap();
@@ -1260,7 +1260,7 @@ async fn prefixes_and_keys_are_selected_with_the_keyboard() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_overview_reports_an_unstarted_member() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         let page = Page::open(&member.endpoint()).await;
         page.wait_for_text("Write your first key.").await;
@@ -1281,7 +1281,7 @@ async fn the_overview_reports_an_unstarted_member() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn archiver_lag_archived_versions_and_undo_are_shown() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let setup = ArchiveFixture::with_member(start_member(&[]).await);
         let archiver = setup.start_archiver("archiver", &[]);
         setup.wait_for_archive(1).await;
@@ -1320,7 +1320,7 @@ async fn archiver_lag_archived_versions_and_undo_are_shown() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn leases_are_shown_with_their_keys_and_revoked() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         let client = member.client();
         let page = Page::open(&member.endpoint()).await;
@@ -1352,7 +1352,7 @@ async fn leases_are_shown_with_their_keys_and_revoked() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn users_log_in_and_see_only_permitted_keys() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let mut member = start_member(&[]).await;
         let client = member.client();
         put_with_lease(&member, "secret", "hidden", 0xabc).await;
@@ -1448,7 +1448,7 @@ async fn users_log_in_and_see_only_permitted_keys() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_read_only_ui_downloads_a_snapshot_and_has_no_write_actions() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&["--ui-read-only"]).await;
         member.client().put("a", "b").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
@@ -1478,7 +1478,7 @@ async fn the_read_only_ui_downloads_a_snapshot_and_has_no_write_actions() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_key_is_created_over_tls() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let builder = MemberBuilder::new(Binary::MetaStore).client_tls();
         let member = builder.flag("--auto-tls").start().await;
         let page = Page::open(&member.endpoint()).await;
@@ -1510,7 +1510,7 @@ const VIEWS: &[&str] = &[
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn axe_finds_no_accessibility_violations() {
-    with_test_timeout(2 * TEST_TIMEOUT, async {
+    run_browser_test(2 * TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         member.client().put("/config/colour", "red").await.unwrap();
         member.client().put("/config/colour", "blue").await.unwrap();
@@ -1538,12 +1538,12 @@ async fn axe_finds_no_accessibility_violations() {
 }
 
 /// Limit on the total transfer size of the web UI's files.
-const BYTES_MAX: u64 = 68 * 1024;
+const UI_BYTES_MAX: u64 = 68 * 1024;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn the_ui_is_small_and_loads_views_on_demand() {
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         member.client().put("/config/colour", "red").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
@@ -1571,8 +1571,8 @@ async fn the_ui_is_small_and_loads_views_on_demand() {
         let files = "return performance.getEntriesByType('resource').filter(({name}) => /\\/ui\\/./.test(name))
             .reduce((sum, {transferSize}) => sum + transferSize, 0)";
         let bytes = page.run(files).await.as_u64().unwrap();
-        assert!(bytes > BYTES_MAX / 2, "all files are counted: {bytes}");
-        assert!(bytes < BYTES_MAX, "{bytes}");
+        assert!(bytes > UI_BYTES_MAX / 2, "all files are counted: {bytes}");
+        assert!(bytes < UI_BYTES_MAX, "{bytes}");
         page.close().await;
     })
     .await;
@@ -1587,7 +1587,7 @@ async fn take_screenshots_for_the_guide() {
         eprintln!("skipped: METASTORE_SCREENSHOT_URL is not set");
         return;
     };
-    with_test_timeout(TEST_TIMEOUT, async {
+    run_browser_test(TEST_TIMEOUT, async {
         let page =
             Page::open_with(&address, Appearance { is_high_dpi: true, ..Appearance::default() })
                 .await;

@@ -123,10 +123,10 @@ async fn run_workload(member: &Member) {
     .await
     .unwrap_err();
     kv.range_stream(range("c")).await.unwrap().into_inner().collect::<Vec<_>>().await;
-    run_remaining_workload(client, &member.endpoint()).await;
+    run_lease_maintenance_and_watch_workload(client, &member.endpoint()).await;
 }
 
-async fn run_remaining_workload(client: &Client, endpoint: &str) {
+async fn run_lease_maintenance_and_watch_workload(client: &Client, endpoint: &str) {
     let mut lease = client.lease.clone();
     for (id, ttl) in [(7, 100), (8, 5000)] {
         lease.lease_grant(pb::LeaseGrantRequest { id, ttl }).await.unwrap();

@@ -14,7 +14,7 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use super::bad_input::{PREFACE, connect, frame, header};
 use super::{resident_bytes, with_test_timeout};
 
-type Frames = Box<dyn Iterator<Item = Vec<u8>>>;
+type Chunks = Box<dyn Iterator<Item = Vec<u8>>>;
 
 /// Maximum latency of a point read during an attack, on a busy machine.
 const READ_LATENCY_MAX: Duration = Duration::from_secs(2);
@@ -92,7 +92,7 @@ async fn frame_floods_do_not_affect_other_clients() {
             std::iter::once(range_headers(1, 4)).chain((0..100_000).map(|_| frame(0, 0, 1, &[])));
         // Many idle streams. An unoptimized build takes about a second to process them.
         let idle = (0..10_000_u32).map(|number| range_headers(number * 2 + 1, 4));
-        let floods: [(&str, Frames); 7] = [
+        let floods: [(&str, Chunks); 7] = [
             ("resets", Box::new(resets)),
             ("continuations", Box::new(continuations)),
             ("empty continuations", Box::new(empty_continuations)),
@@ -155,7 +155,7 @@ async fn oversized_http1_headers_are_rejected() {
             std::iter::once(b"GET /".to_vec()).chain((0..50_000).map(|_| vec![b'y'; 1000]));
         let small = (0..200_000).map(|_| b"A:b\r\n".to_vec());
         let small = std::iter::once(b"GET /health HTTP/1.1\r\n".to_vec()).chain(small);
-        let bombs: [(&str, Frames); 4] = [
+        let bombs: [(&str, Chunks); 4] = [
             ("many lines", Box::new(many_lines)),
             ("one line", Box::new(one_line)),
             ("a long target", Box::new(long_target)),

@@ -55,7 +55,7 @@ fn invalid_values_and_arguments_are_rejected() {
 }
 
 #[test]
-fn the_version_output_matches_etcd_under_both_names() {
+fn the_version_output_matches_etcd_when_run_as_metastore_or_etcd() {
     let dir = tempfile::tempdir().unwrap();
     let alias = dir.path().join("etcd");
     std::os::unix::fs::symlink(server_under_test().path(), &alias).unwrap();

@@ -13,7 +13,7 @@ use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually
 use super::with_test_timeout;
 
 /// Asserts that the process failed with a message that names the problem, and did not panic.
-fn assert_start_failed(status: std::process::ExitStatus, log: &str, words: &[&str]) {
+fn assert_exit_error(status: std::process::ExitStatus, log: &str, words: &[&str]) {
     assert!(!status.success(), "the member exited successfully; log:\n{log}");
     assert!(!log.contains("panicked at"), "the member panicked; log:\n{log}");
     let lower = log.to_lowercase();
@@ -33,7 +33,7 @@ async fn a_data_directory_in_use_is_rejected() {
         }
         let second = MemberBuilder::new(server_under_test()).data_dir(member.data_dir());
         let (status, log) = second.run_until_exit().await;
-        assert_start_failed(status, &log, &["lock", "in use", "another process"]);
+        assert_exit_error(status, &log, &["lock", "in use", "another process"]);
         member.client().put("a", "2").await.unwrap();
         member.assert_log_is_clean();
     })
@@ -224,14 +224,14 @@ async fn an_unwritable_data_directory_is_rejected() {
     with_test_timeout(async {
         let blocked = MemberBuilder::new(server_under_test()).data_dir(Path::new("/dev/null/data"));
         let (status, log) = blocked.run_until_exit().await;
-        assert_start_failed(status, &log, &["not a directory"]);
+        assert_exit_error(status, &log, &["not a directory"]);
 
         let Some(mount) = SmallDisk::mount("ro,size=16m") else {
             return;
         };
         let read_only = MemberBuilder::new(server_under_test()).data_dir(&mount.dir().join("data"));
         let (status, log) = read_only.run_until_exit().await;
-        assert_start_failed(status, &log, &["read-only file system"]);
+        assert_exit_error(status, &log, &["read-only file system"]);
     })
     .await;
 }
@@ -296,7 +296,7 @@ async fn acknowledged_writes_survive_a_full_disk() {
         eprintln!("full after {acknowledged} writes of {VALUE_BYTES} bytes: {failure}");
         if let Some(status) = member.try_exit() {
             let log = member.log();
-            assert_start_failed(status, &log, &["no space left"]);
+            assert_exit_error(status, &log, &["no space left"]);
         }
         member.kill();
 

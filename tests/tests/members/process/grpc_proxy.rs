@@ -251,7 +251,7 @@ fn key(event: &metastore_proto::mvccpb::Event) -> String {
 
 /// Opens a watch and consumes its `created` response.
 async fn open_watch(client: &Client, create: pb::WatchCreateRequest) -> WatchStream {
-    let mut responses = send(client, vec![RequestUnion::CreateRequest(create)]).await;
+    let mut responses = open_stream(client, vec![RequestUnion::CreateRequest(create)]).await;
     let created = next(&mut responses).await;
     assert!(created.created && !created.canceled, "{created:?}");
     responses
@@ -285,7 +285,7 @@ impl std::ops::DerefMut for WatchStream {
 }
 
 /// Opens a watch stream and sends the initial requests.
-async fn send(client: &Client, first: Vec<RequestUnion>) -> WatchStream {
+async fn open_stream(client: &Client, first: Vec<RequestUnion>) -> WatchStream {
     let (requests, queue) = mpsc::unbounded_channel();
     for request in first {
         let request = pb::WatchRequest { request_union: Some(request) };
@@ -431,7 +431,7 @@ async fn proxy_watch_responses_match_etcd() {
                 .unwrap();
             let mut responses = Vec::new();
             // Use one stream at a time, since concurrent streams have no defined order.
-            let mut both = send(
+            let mut both = open_stream(
                 &client,
                 vec![
                     create(pb::WatchCreateRequest {
@@ -453,7 +453,7 @@ async fn proxy_watch_responses_match_etcd() {
             deleted.sort_by_key(|response| response.watch_id);
             responses.extend(deleted.iter().map(summarize));
 
-            let mut past = send(
+            let mut past = open_stream(
                 &client,
                 vec![create(pb::WatchCreateRequest { start_revision: 5, ..watch("a") })],
             )
@@ -461,7 +461,7 @@ async fn proxy_watch_responses_match_etcd() {
             for _ in 0..2 {
                 responses.push(summarize(&next(&mut past).await));
             }
-            let mut compacted = send(
+            let mut compacted = open_stream(
                 &client,
                 vec![create(pb::WatchCreateRequest { start_revision: 2, ..watch("a") })],
             )
@@ -474,7 +474,7 @@ async fn proxy_watch_responses_match_etcd() {
             assert!(last.canceled && last.compact_revision == 4, "{last:?}");
 
             // etcd's proxy can cancel a watch before creating it, so wait for each response before the next request.
-            let mut canceled = send(&client, vec![create(watch("c"))]).await;
+            let mut canceled = open_stream(&client, vec![create(watch("c"))]).await;
             responses.push(summarize(&next(&mut canceled).await));
             for request in [
                 RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 }),

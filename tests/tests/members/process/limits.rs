@@ -243,7 +243,7 @@ async fn large_lists_are_queued_and_complete() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_compacted_watch_is_released_only_once() {
+async fn a_compacted_watch_is_subtracted_from_the_watch_count_only_once() {
     with_test_timeout(async {
         let member =
             MemberBuilder::new(Binary::MetaStore).flag("--client-max-watches=1").start().await;

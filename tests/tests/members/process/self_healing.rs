@@ -181,7 +181,7 @@ fn readyz(member: &Member) -> u16 {
     http::get(&member.address(), "/readyz").status
 }
 
-async fn errors(member: &Member) -> Vec<String> {
+async fn status_errors(member: &Member) -> Vec<String> {
     member.client().status().await.unwrap().errors
 }
 
@@ -571,7 +571,7 @@ async fn a_member_whose_hash_differs_is_rebuilt() {
         cluster.assert_equal_hashes().await;
         assert!(!files(&member.data_dir().join("member/damaged-1/store"), ".sst").is_empty());
         for member in &cluster.members {
-            assert_eq!(errors(member).await, [""; 0]);
+            assert_eq!(status_errors(member).await, [""; 0]);
         }
     })
     .await;
@@ -615,7 +615,7 @@ async fn a_corrupt_single_member_keeps_its_store_and_serves_intact_keys() {
         assert_eq!(member.client().get(COLD_KEY).await.unwrap_err().code(), Code::Unavailable);
         member.kill();
         member.restart().await;
-        let reported = errors(&member).await.concat();
+        let reported = status_errors(&member).await.concat();
         assert!(
             reported.starts_with(CORRUPT) && reported.contains("restore a snapshot"),
             "{reported}"
@@ -676,7 +676,7 @@ async fn members_that_are_all_damaged_keep_serving() {
         assert_eq!(follower.client().get(COLD_KEY).await.unwrap_err().code(), Code::Unavailable);
         eventually("all members report corruption", TIMEOUT, || async {
             for member in &cluster.members {
-                if is_intact(&errors(member).await) {
+                if is_intact(&status_errors(member).await) {
                     return Err(String::new());
                 }
             }
