@@ -285,7 +285,8 @@ fn deterministic_crates_have_no_clock_thread_socket_or_randomness() {
     );
 }
 
-/// A keyspace is independent of the machine it runs on. A member hosts it, and may host several.
+/// A keyspace (one logical etcd: keys, watches, leases and auth) is independent of the machine it runs on, so that a
+/// member can host several keyspaces.
 #[test]
 fn keyspace_has_no_socket_file_or_process() {
     const FORBIDDEN: &[&str] = &[
@@ -304,7 +305,8 @@ fn keyspace_has_no_socket_file_or_process() {
     );
 }
 
-/// `authority.rs` routes each request to the authoritative cluster, so that handlers need not know about mirroring.
+/// `authority.rs` routes each request to the authoritative cluster (this cluster, or the source cluster that it
+/// mirrors), so that handlers need not know about mirroring.
 #[test]
 fn only_allowlisted_files_call_is_mirroring() {
     const FILES: &[&str] = &[

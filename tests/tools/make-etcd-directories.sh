@@ -53,6 +53,7 @@ build_binaries() {
 }
 
 # Members. Member N has the client port base+2N and the peer port base+2N+1.
+# `ctl` talks to the member whose number is in $target.
 
 client() { echo "http://127.0.0.1:$((base + 2 * $1))"; }
 peer() { echo "http://127.0.0.1:$((base + 2 * $1 + 1))"; }

@@ -66,7 +66,7 @@ async fn systemd_is_notified_when_a_member_is_ready() {
     .await;
 }
 
-/// Go ignores SIGUSR1 and SIGUSR2, and log rotation scripts send them.
+/// Log rotation scripts send SIGUSR1 and SIGUSR2, which Go programs such as etcd ignore.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn user_signals_are_ignored() {
@@ -210,8 +210,8 @@ async fn a_killed_leader_is_replaced_within_a_few_election_timeouts() {
         }
         times.sort();
         eprintln!("new leader after {times:?}");
-        // A split vote costs another round, so one of the four may be late. The exact bound is checked with a timeout
-        // factor of 1, and in the consensus tests, which use virtual time.
+        // A split vote costs another round, so one of the four elections may be late. `scaled_timeout` relaxes the
+        // bound unless its factor is 1. The consensus tests check the exact bound in virtual time.
         assert!(times[2] <= scaled_timeout(2 * ELECTION_TIMEOUT), "{times:?}");
     })
     .await;
@@ -322,7 +322,7 @@ async fn without_quorum_only_serializable_reads_succeed() {
             .unwrap_err();
         assert_eq!(status.code(), tonic::Code::Unavailable);
         assert!(status.message().starts_with("etcdserver: request timed out"), "{status}");
-        // A member checks its own peer connections, so it rejects these changes immediately.
+        // The member sees that its peers are disconnected, so it rejects additions and promotions immediately.
         let mut membership = client.cluster.clone();
         for is_learner in [false, true] {
             let addition = pb::MemberAddRequest {

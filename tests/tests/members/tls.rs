@@ -474,8 +474,8 @@ async fn certificates_and_cas_rotate_under_load_without_failures() {
     let load = Load::start(member.address(), tls_config);
     load.wait_for_progress().await;
 
-    // Renew the certificate with the same CA. Then rotate the CA in the usual order: trust both, reissue all
-    // certificates, trust only the new one.
+    // Renew the certificate with the same CA. Then rotate the CA in the usual order: trust both CAs, reissue all
+    // certificates, trust only the new CA.
     old.issue(&dir, "server", request("second"));
     load.wait_for_progress().await;
     replace(&certificates.ca, format!("{}{}", old.pem(), new.pem()).as_bytes());

@@ -33,7 +33,8 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to wait for the page to update.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Runs a test with a deadline, at most three at a time. Unlike members, browsers use CPU constantly.
+/// Runs a test with a deadline, or skips it if there is no browser. At most three tests run at a time, because browsers
+/// use CPU constantly.
 async fn run_browser_test(limit: Duration, test: impl Future<Output = ()>) {
     static BROWSERS: Semaphore = Semaphore::const_new(3);
     if browser_driver().is_none() {
@@ -317,7 +318,7 @@ async fn the_overview_reports_down_members_with_advice() {
         page.navigate("#/keys?key=busy&show=edit").await;
         page.fill("textarea", "later").await;
         cluster.members[1].kill();
-        // Wait for the leader to be gone, so that the next write cannot be appended and committed later.
+        // Once this put has failed, there is no leader, so the page's write cannot be appended and committed later.
         client.put("other", "a").await.unwrap_err();
         page.click("Save").await;
         page.wait_for_text("Waiting for the cluster to confirm.").await;
@@ -515,7 +516,7 @@ async fn a_nospace_alarm_is_resolved_by_compacting_and_disarming() {
         maintenance.alarm(corrupt).await.unwrap();
         page.wait_for_text("differs from the other members.").await;
 
-        // A cutover fences its source with a CORRUPT alarm whose ID is not a member's.
+        // A live migration blocks writes to its source cluster with a CORRUPT alarm for a nonexistent member ID.
         for alarm in [pb::AlarmType::Nospace, pb::AlarmType::Corrupt] {
             let action = pb::alarm_request::AlarmAction::Activate.into();
             let request = pb::AlarmRequest { action, member_id: 7, alarm: alarm.into() };
@@ -649,8 +650,8 @@ async fn the_overview_reports_a_lagging_member() {
         let page = Page::open(&cluster.members[leader].endpoint()).await;
         let client = cluster.members[leader].client();
         let value = "x".repeat(2000);
-        // The warning needs a lag of 10,000 entries. The link carries about 12 per second, and a busy machine writes
-        // barely more, so keep writing until the warning appears.
+        // The warning needs a lag of 10,000 entries. The link carries about 12 entries per second, and on a busy
+        // machine the lag grows slowly, so keep writing until the warning appears.
         let warning = format!("Replication is lagging: m{slow}.");
         while !page.text().await.contains(&warning) {
             for _ in 0..5 {

@@ -1,5 +1,5 @@
 //! A rolling upgrade and downgrade under load. `make e2e-upgrade` sets `METASTORE_OLD_BIN` to the old build. Without
-//! it, both builds are the same, and this is a rolling restart.
+//! that variable, both builds are the same, and this is a rolling restart.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -42,8 +42,8 @@ async fn upgrade_and_downgrade(engine: &str) {
     for build in [new, old] {
         for member in 0..MEMBERS {
             println!("{engine}: member {member} switches to {}", build.display());
-            // Until the last step, the next member runs the other build. Make it the leader, so that it sends the
-            // snapshot.
+            // Make the next member the leader. It has not switched yet (unless `member` is the last), so one build
+            // sends the snapshot and the other build receives it.
             let next = (member + 1) % MEMBERS;
             move_leader(&cluster, next).await;
             switch_build(&mut cluster, &workload, member, build.clone()).await;

@@ -27,7 +27,8 @@ fn column(rows: &Value, field: &str) -> Value {
 async fn assert_usage_is_reported(binary: Binary) {
     let member = Member::start(binary).await;
     let client = member.client();
-    // These small values make `usage` raise its page limit, so that the first page of large values is too big.
+    // These small values make `usage` raise its page limit, so that the first page of large values exceeds the response
+    // size limit and must be retried with fewer keys.
     let puts = (0..63).map(|number| client.put(format!("/registry/events/dev/{number:02}"), "x"));
     futures::future::try_join_all(puts).await.unwrap();
     for number in 0..25 {
@@ -44,7 +45,8 @@ async fn assert_usage_is_reported(binary: Binary) {
     let text = usage(&member, &["--sample=0", "/registry/events/"]).await;
     assert!(text.contains("  /registry/events/dev/\n") && !text.contains("shop"), "{text}");
 
-    // `nodes` is the smallest resource, but is shown because of its write rate. Retry until a sample has writes.
+    // `nodes` (stored under `minions`) is the smallest resource, but is shown because of its write rate. Retry until a
+    // sample has writes.
     let write = async {
         loop {
             client.put("/registry/minions/a", "").await.unwrap();

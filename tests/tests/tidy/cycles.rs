@@ -1,7 +1,7 @@
 //! Finds dependency cycles between the modules of a crate.
 //!
-//! To understand one module of a cycle, a reader has to read all of them. The usual fix is to move the shared part
-//! into its own module. A module and its own children may use each other.
+//! To understand one module of a cycle, a reader has to read every module in the cycle. The usual fix is to move the
+//! shared part into its own module. A module and its own children may use each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -30,8 +30,8 @@ async fn debug_vars_and_profiles_are_served() {
     assert_eq!(profile.status, 200, "{}", profile.text());
     // The profile's string table names the sample unit.
     assert!(profile.text().contains("nanoseconds"));
-    // The member has allocated enough for a heap profile sample. Keep it busy, so that symbolization runs concurrently
-    // with sampling.
+    // The heap profile already has samples from startup. Keep the member allocating, so that it takes new samples while
+    // it symbolizes the profile.
     let client = member.client();
     let load = tokio::spawn(async move {
         loop {

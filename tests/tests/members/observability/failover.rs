@@ -263,7 +263,7 @@ async fn a_member_without_a_quorum_is_skipped() {
     .await;
     let endpoints = format!("{},{}", survivor.address(), healthy.address());
     for line in ["put a 1", "get a", "lease grant 10", "member list", "del a"] {
-        // The first member would block a request beyond the command timeout.
+        // Success shows that the leaderless member was skipped: it would block beyond the command timeout.
         let output = run(&endpoints, line);
         assert!(output.status.success(), "{line}: {output:?}");
     }
@@ -328,7 +328,8 @@ async fn a_lock_is_lost_when_its_lease_expires() {
     assert_eq!(last, format!("lease {lease} expired or revoked."));
 }
 
-/// When the waiting command reopens its watch, the start revision has been compacted.
+/// A `lock` command waits by watching the holder's key. When the command reopens that watch after a member restart, the
+/// start revision has been compacted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_is_acquired_despite_a_compaction() {
     let mut member = Member::start(Binary::MetaStore).await;

@@ -251,7 +251,8 @@ async fn metric_names_types_and_labels_match_etcd() {
 }
 
 /// Families whose samples must change by exactly as much as etcd's. For histograms, the counts are compared. Range
-/// durations are excluded: when a stream hits its limit, etcd counts the remaining keys in a separate read.
+/// durations are excluded: when a RangeStream hits its limit, etcd records an extra read for counting the remaining
+/// keys.
 const COMPARED_FAMILIES: &[&str] = &[
     "etcd_mvcc_range_total",
     "etcd_mvcc_put_total",

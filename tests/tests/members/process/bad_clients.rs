@@ -288,7 +288,7 @@ fn open_files(member: &Member) -> usize {
 }
 
 /// An idle client connection holds a file descriptor for five minutes, and the member exits if the store cannot open a
-/// file.
+/// file. So the member must stop accepting connections before they use up all descriptors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_do_not_exhaust_file_descriptors() {
     const FILES_MAX: u32 = 400;

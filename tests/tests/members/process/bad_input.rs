@@ -267,7 +267,7 @@ async fn ten_thousand_idle_connections_are_cheap() {
             }
             idle.push(stream);
         }
-        // The member accepts this connection after all the others.
+        // Connections are accepted in order, so this put waits until all idle connections have been accepted.
         member.client().put("a", "2").await.unwrap();
         let start = Instant::now();
         let (pair, _) = client.get("a").await.unwrap();

@@ -366,7 +366,7 @@ async fn a_member_on_a_full_disk_restarts_deletes_and_compacts() {
     .await;
 }
 
-/// A mirror copies users from a snapshot of the source, which is as large as the whole database.
+/// A member that mirrors a source cluster copies its users by downloading a snapshot of the whole source database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirroring_users_does_not_fill_the_disk() {
     const SOURCE_BYTES: usize = 15_000_000;
@@ -388,7 +388,7 @@ async fn mirroring_users_does_not_fill_the_disk() {
         client.put("before", "1").await.unwrap();
 
         let other = disk.dir().join("other");
-        // Retry, since the member may be allocating its disk reserve file concurrently.
+        // Retry, since the free space may shrink: the member preallocates a reserve file in the background.
         eventually("the disk is nearly full", Duration::from_secs(30), || async {
             std::fs::write(&other, []).unwrap();
             let free = rustix::fs::statvfs(disk.dir()).unwrap();

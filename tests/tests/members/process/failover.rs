@@ -15,7 +15,7 @@ use super::with_test_timeout;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for members to open their standby connections, which they keep ready for a failover.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
-/// A write this large is forwarded on a separate connection.
+/// A follower forwards a write this large to the leader on a separate connection.
 const LARGE_BYTES: usize = 100_000;
 
 async fn start_behind_relays(binary: Binary, flags: &[&str]) -> Cluster {
@@ -81,7 +81,7 @@ async fn a_new_leader_mirrors_without_a_new_connection() {
         let flag = format!("--mirror-endpoints={}", endpoints.join(","));
         let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&flag]).await;
         let (second, _) = cluster.add_member(false).await;
-        // Lost connections must be replaced before they are needed.
+        // Break the connections to the second endpoint. The members must reopen them before a failover needs them.
         for refuses_connections in [true, false] {
             relays[1].set(Link { refuses_connections, ..Link::default() });
             tokio::time::sleep(SETTLING_TIME).await;
@@ -117,7 +117,7 @@ async fn a_leader_whose_entries_reach_no_follower_steps_down() {
         }
         let client = cluster.members[leader].client();
         client.put("large", vec![b'x'; LARGE_BYTES]).await.unwrap_err();
-        // Small writes would queue behind the large one for as long as that member stays leader.
+        // These small writes succeed only if the leader steps down. Until then, they queue behind the large write.
         for member in &cluster.members {
             write_through(member, 1).await;
         }

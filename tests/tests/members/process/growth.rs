@@ -13,8 +13,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A follower that is more than a few dozen entries behind gets a snapshot.
 const FLAGS: [&str; 2] = ["--snapshot-count=30", "--snapshot-catchup-entries=5"];
 
-/// At least every half second, a leader retries replication to a member that is down. During each attempt, it retains
-/// the entries that the member needs.
+/// At least every half second, a leader retries replication to a member that is down. During each attempt, the leader
+/// retains the entries that the member needs, so a test writes for at least this long to get them purged.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes until the leader has purged every entry currently in its Raft log.

@@ -712,7 +712,8 @@ async fn a_call_may_outlast_the_keepalive_interval() {
         let held = direct.lock(lock.clone()).await.unwrap().into_inner();
         let mut proxied = LockClient::new(proxy.client().channel);
         let waiting = tokio::spawn(async move { proxied.lock(lock).await });
-        // A member closes the connection after three pings that violate its minimum interval of five seconds.
+        // A member closes the connection after three pings that violate its minimum interval of five seconds. Wait long
+        // enough for that to happen if the proxy pings every second.
         tokio::time::sleep(Duration::from_secs(6)).await;
         let key = held.key;
         direct.unlock(UnlockRequest { key }).await.unwrap();

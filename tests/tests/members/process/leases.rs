@@ -246,7 +246,8 @@ async fn put_many(client: &Client, keys: usize, lease: i64) {
     }
 }
 
-/// A leader with a long apply backlog rejects a renewal. That must not be reported as an expired lease.
+/// A leader with a long apply backlog rejects a renewal. The follower that forwarded the renewal must not report the
+/// lease as expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_busy_leader_is_not_mistaken_for_an_expired_lease() {
     with_test_timeout(async {

@@ -163,7 +163,7 @@ async fn dropped_oversized_response_reports_the_write_as_executed() {
                     Err(status) => assert_eq!(status.message(), "etcdserver: too many requests"),
                 }
             }
-            // The member may release a response's bytes only after the client has received it.
+            // Retry, because a response can still count against the limit just after the client has received it.
             let found = eventually("the read is admitted", TIMEOUT, || async {
                 client.get("a").await.map_err(|status| status.to_string())
             });

@@ -59,7 +59,8 @@ async fn wait_for_log(member: &Member, text: &str) {
     .await;
 }
 
-/// The files under `directory` whose names contain `part`, sorted. Skips quarantined files.
+/// The files under `directory` whose names contain `part`, sorted. Skips the `damaged-*` directories, where a repair
+/// keeps the corrupt files.
 fn files(directory: &Path, part: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -199,7 +200,8 @@ async fn assert_heals(member: &Member, what: &str) {
     assert!(!member.log().contains("panicked"), "{what}");
 }
 
-/// A test case: its name, whether it needs a repair, and a function that corrupts `<data-dir>/member`.
+/// A test case: its name, whether it increments `metastore_storage_repairs_total`, and a function that corrupts
+/// `<data-dir>/member`.
 type Case = (&'static str, bool, fn(&Path));
 
 /// Stops and corrupts each member in turn, under a load that is checked for linearizability.
@@ -627,7 +629,7 @@ async fn a_corrupt_single_member_keeps_its_store_and_serves_intact_keys() {
         assert!(!found.status.success());
         assert!(String::from_utf8_lossy(&found.stderr).contains("checksum"), "{found:?}");
 
-        // Simulate a transient error, or a restored file.
+        // Flip the bit back, to simulate a transient error or a restored file.
         toggle();
         assert!(scrub(&member).status.success());
         assert_heals(&member, "after a clean scrub").await;
@@ -720,8 +722,8 @@ async fn members_that_all_fail_to_start_keep_their_files() {
     .await;
 }
 
-/// The member still has its vote and last log position in memory, so it can repair its Raft log without waiting for a
-/// quorum of the other members to confirm the leader.
+/// A member that starts with a corrupt Raft log must wait for a quorum of the other members to confirm the leader. A
+/// running member need not wait, because it still has its vote and last log position in memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_member_repairs_its_log_while_another_is_down() {
     with_test_timeout(async {

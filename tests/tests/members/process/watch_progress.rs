@@ -28,7 +28,8 @@ pub(super) async fn watch(
     (requests, watch)
 }
 
-/// After a client reads the prefix that it watches, it gets a progress notification at least as new as the response.
+/// After a client reads the prefix that it watches, it gets a progress notification at or above the revision of the
+/// read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reading_a_watched_prefix_triggers_progress() {
     with_test_timeout(async {

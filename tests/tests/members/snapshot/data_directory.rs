@@ -95,7 +95,8 @@ async fn etcd_rejects_the_directory_and_leaves_it_usable() {
             assert_eq!(value_after_start(&builder).await, "new");
             assert_placeholders(data);
 
-            // etcd also rejects a directory that metastoreutl has just restored, and one that MetaStore has imported.
+            // etcd also rejects a directory that metastoreutl has just restored, and an etcd directory that MetaStore
+            // has imported.
             for (binary, is_imported) in [(metastoreutl(), false), (tool("etcdutl"), true)] {
                 fs::remove_dir_all(data).unwrap();
                 let _ = fs::remove_dir_all(&log);

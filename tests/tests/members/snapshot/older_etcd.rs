@@ -113,7 +113,7 @@ impl Fixture {
             member.ready().await;
             members.push(member);
             self.compare(&members, &listed).await;
-            // The others also form a quorum without the first member.
+            // The late member can vote: the cluster keeps its quorum without the first member.
             members[0].kill();
             let client = members[1].client();
             eventually("two members accept a write", CONVERGENCE_TIMEOUT, || async {
@@ -283,8 +283,8 @@ async fn a_cluster_upgraded_through_several_versions_is_imported() {
     .await;
 }
 
-/// A crash can leave a torn WAL record. It can also leave a snapshot database from the leader next to the old one, if
-/// etcd had not renamed it yet.
+/// A crash can leave a torn WAL record. A crash can also leave a database received from the leader (`*.snap.db`) that
+/// etcd has not yet renamed over the old `db`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_torn_wal_and_a_pending_snapshot_database_are_imported() {
