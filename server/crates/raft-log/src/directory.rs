@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::disk::{Disk, DiskFile};
 use crate::error::LogError;
 use crate::segment::{
-    HEAD_BYTES, SPARE_NAME, Segment, SegmentHeader, UNFINISHED_SPARE_NAME, segment_name,
+    FIRST_WRITE_BYTES, SPARE_NAME, Segment, SegmentHeader, UNFINISHED_SPARE_NAME, segment_name,
 };
 use crate::types::LogIdentity;
 
@@ -89,11 +89,14 @@ impl LogDirectory {
             self.preallocate_spare(header.segment_bytes, None)?;
         }
         let file = self.disk.open(&spare).map_err(LogError::io("open", &spare))?;
-        let mut head = Vec::with_capacity(HEAD_BYTES);
+        let mut head = Vec::with_capacity(FIRST_WRITE_BYTES);
         head.extend_from_slice(&header.encode());
         head.extend_from_slice(records);
-        assert!(head.len() <= HEAD_BYTES, "the segment header and state records exceed HEAD_BYTES");
-        head.resize(HEAD_BYTES, 0);
+        assert!(
+            head.len() <= FIRST_WRITE_BYTES,
+            "the segment header and state records exceed FIRST_WRITE_BYTES"
+        );
+        head.resize(FIRST_WRITE_BYTES, 0);
         let path = self.segment_path(header.sequence);
         file.write_at(&head, 0).map_err(LogError::io("write the header of", &spare))?;
         file.sync_data().map_err(LogError::io("sync", &spare))?;

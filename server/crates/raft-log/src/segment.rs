@@ -49,16 +49,16 @@ const NO_INDEX: u64 = u64::MAX;
 ///
 /// If a crash undoes the rename from `spare` to the segment's name, the file is reused with the same sequence number,
 /// so the records written before the crash still have valid checksums. The padding erases them.
-pub(crate) const HEAD_BYTES: usize = 8192;
+pub(crate) const FIRST_WRITE_BYTES: usize = 8192;
 
-/// Maximum vote size. A vote is two numbers and a flag, and the limit lets it fit into `HEAD_BYTES`.
+/// Maximum vote size. A vote is two numbers and a flag, and the limit lets it fit into `FIRST_WRITE_BYTES`.
 pub(crate) const VOTE_BYTES_MAX: usize = 4096;
 
 const _: () = assert!(
     HEADER_BYTES as usize
         + (RECORD_HEADER_BYTES + VOTE_BYTES_MAX)
         + 2 * (RECORD_HEADER_BYTES + record::ENTRY_PREFIX_BYTES)
-        <= HEAD_BYTES,
+        <= FIRST_WRITE_BYTES,
     "the state at the head of a segment must fit into the bytes that are always rewritten"
 );
 

@@ -20,7 +20,7 @@ use crate::error::LogError;
 use crate::index::{IndexPoint, PointSpacing};
 use crate::record::{RecordFraming, RecordKind, entry_record_bytes, record_bytes};
 use crate::recovery::{Recovered, active_segment};
-use crate::segment::{HEAD_BYTES, HEADER_BYTES, Segment, SegmentHeader};
+use crate::segment::{FIRST_WRITE_BYTES, HEADER_BYTES, Segment, SegmentHeader};
 use crate::shared::{Failure, Operation, Request, Shared};
 use crate::synced_end::SyncedEnd;
 use crate::types::{Completion, LogEntry, LogPosition, next_index};
@@ -472,7 +472,7 @@ impl Writer {
         // Do not overwrite a recycled file until its rename is durable.
         let has_recycled = self.removal.as_ref().is_some_and(|removal| removal.has_recycled);
         self.finish_removal(has_recycled)?;
-        let needed = (HEAD_BYTES as u64 + record_bytes).next_multiple_of(4096);
+        let needed = (FIRST_WRITE_BYTES as u64 + record_bytes).next_multiple_of(4096);
         let header = SegmentHeader {
             identity: self.directory.identity,
             sequence: self.segment.sequence + 1,
