@@ -220,12 +220,12 @@ struct Candidate {
     by: Option<String>,
     /// The links to look up, each with its maximum gap.
     lookup_links: Vec<(Link, i64)>,
-    published_links: Vec<Link>,
+    anchor_links: Vec<Link>,
 }
 
 impl Candidate {
     fn link(&mut self, link: Link, gap_ms: i64) {
-        self.published_links.extend((!self.change.is_routine).then(|| link.clone()));
+        self.anchor_links.extend((!self.change.is_routine).then(|| link.clone()));
         self.lookup_links.push((link, gap_ms));
     }
 }
@@ -332,9 +332,9 @@ impl Detector {
             is_recreated: false,
             deleted_value_hash: event.previous.as_ref().map_or(0, |pair| hash(&pair.value)),
         };
-        let (lookup_links, published_links) = Default::default();
-        let mut candidate = Candidate { key, change, by: None, lookup_links, published_links };
-        if is_edit && !self.classify_edit(&mut candidate, event, before.as_ref(), after.as_ref()) {
+        let (lookup_links, anchor_links) = Default::default();
+        let mut candidate = Candidate { key, change, by: None, lookup_links, anchor_links };
+        if is_edit && !self.try_mark_edit(&mut candidate, event, before.as_ref(), after.as_ref()) {
             return;
         }
         let version = event.previous.as_ref().map_or(0, |pair| pair.version);
@@ -346,7 +346,7 @@ impl Detector {
             // The API server changes only one key per revision, so a batch must come from another client.
             Some(_) if is_batch => candidate.by = Some("a direct write to the store".into()),
             Some(name)
-                if !is_edit && self.classify_deletion(&mut candidate, name, object, version) => {}
+                if !is_edit && self.mark_if_automatic(&mut candidate, name, object, version) => {}
             Some(name) => link_object(&mut candidate, name, object, gap_ms),
             None => {
                 let key = &event.pair.key;
@@ -360,9 +360,9 @@ impl Detector {
         }
         if let Some(name) = name.filter(|_| !is_edit) {
             candidate
-                .published_links
+                .anchor_links
                 .extend(object.and_then(Object::uid).map(|uid| Link::Uid(uid.to_owned())));
-            candidate.published_links.extend(
+            candidate.anchor_links.extend(
                 name.is_namespace_or_crd().then(|| Link::NamespaceOrCrd(candidate.key.clone())),
             );
         }
@@ -370,7 +370,7 @@ impl Detector {
     }
 
     /// Returns whether an update is an edit by a user, as opposed to a controller's bookkeeping.
-    fn classify_edit(
+    fn try_mark_edit(
         &mut self,
         candidate: &mut Candidate,
         event: &Event,
@@ -440,7 +440,7 @@ impl Detector {
     }
 
     /// Finds the cause of a deletion. Returns true for cascades and controller churn, which are not grouped by time.
-    fn classify_deletion(
+    fn mark_if_automatic(
         &mut self,
         candidate: &mut Candidate,
         name: ObjectKey,
@@ -490,7 +490,7 @@ impl Detector {
                 candidate.link(namespace_link, SERIES_GAP_MS);
                 return false;
             }
-            candidate.published_links.extend((!name.is_generated()).then_some(namespace_link));
+            candidate.anchor_links.extend((!name.is_generated()).then_some(namespace_link));
         }
         if candidate.change.cause.is_some() {
             return true;
@@ -540,7 +540,7 @@ impl Detector {
 
     /// Merges the incidents linked to a change and adds the change. Starts a new incident if none is linked.
     fn assign(&mut self, candidate: Candidate, is_edit: bool) {
-        let Candidate { key, change, by, lookup_links, published_links } = candidate;
+        let Candidate { key, change, by, lookup_links, anchor_links } = candidate;
         let when = change.when;
         let anchors = lookup_links
             .iter()
@@ -588,7 +588,7 @@ impl Detector {
             incident.by.extend(by);
         }
         incident.changes.entry(key.clone()).or_insert(change).is_recreated = false;
-        for link in published_links {
+        for link in anchor_links {
             self.anchors
                 .insert((is_edit, link), Anchor { incident: index, when, key: key.clone() });
         }
@@ -617,7 +617,7 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
     if let Some(command) = command {
         candidate.link(Link::Command(command), BURST_GAP_MS / 5);
     }
-    candidate.published_links.push(Link::AnyObject);
+    candidate.anchor_links.push(Link::AnyObject);
     // A Helm release record can be in a different namespace than the release's objects.
     if let Some((release, _)) =
         name.name.strip_prefix(HELM_RELEASE).and_then(|rest| rest.rsplit_once('.'))

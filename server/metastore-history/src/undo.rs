@@ -36,8 +36,8 @@ use crate::{bucket, diff, saved};
 
 /// Limits of one transaction, below a member's default limits. The keys are split into groups, each a nested transaction.
 const BATCH_BYTES: usize = 1 << 20;
-const GROUP_KEYS: usize = 60;
-const BATCH_KEYS: usize = GROUP_KEYS * GROUP_KEYS;
+const NESTED_KEYS: usize = 60;
+const BATCH_KEYS: usize = NESTED_KEYS * NESTED_KEYS;
 /// Encoding overhead per write, in addition to the key and the value.
 const OVERHEAD_BYTES: usize = 64;
 /// Pause between waves of writes (see [`Write::wave`]), which lets the garbage collector catch up.
@@ -572,7 +572,7 @@ impl<'a> Undo<'a> {
                 let current = self.cluster.current_state(&self.past.selection).await?;
                 let stalled = self.stalled_replica_sets(&current, terminating);
                 self.save(&stalled)?;
-                for batch in stalled.chunks(GROUP_KEYS) {
+                for batch in stalled.chunks(NESTED_KEYS) {
                     self.send(batch).await?;
                 }
                 let new = self.plan(&self.flags.options).await?.0;
@@ -1009,7 +1009,7 @@ impl<'a> Undo<'a> {
         // A single unit is sent without nesting, because nesting counts toward the server's transaction limits.
         let request = match units[..] {
             [unit] => conditional_txn(unit),
-            _ => nested(units.chunks(GROUP_KEYS).map(group).collect()),
+            _ => nested(units.chunks(NESTED_KEYS).map(group).collect()),
         };
         let mut attempts = 1;
         let response: TxnResponse = loop {

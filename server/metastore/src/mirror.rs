@@ -98,20 +98,20 @@ pub async fn serve_on_source_address(
         "waiting for the source cluster to release the address"
     );
     let mut free_since = None;
-    let mut has_restarted = false;
+    let mut was_source_down = false;
     loop {
         tokio::time::sleep(BIND_RETRY_INTERVAL).await;
         if keyspace.is_mirroring() && !all_running(&members).await {
-            has_restarted = true;
+            was_source_down = true;
             continue;
         }
         if !socket.try_bind()? {
             free_since = None;
-            has_restarted = false;
+            was_source_down = false;
             continue;
         }
         let free_for = free_since.get_or_insert_with(Instant::now).elapsed();
-        if has_restarted || free_for > SHUTDOWN_TIME_MAX || !keyspace.is_mirroring() {
+        if was_source_down || free_for > SHUTDOWN_TIME_MAX || !keyspace.is_mirroring() {
             fs::write(marker, "")?;
             return socket.serve(&threads);
         }

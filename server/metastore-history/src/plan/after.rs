@@ -337,9 +337,9 @@ impl Planner<'_> {
         names.retain(|name| !held.contains(name));
         let is_service = object.name.resource == SERVICES;
         // Two PVs that shared a CSI volume handle at the restore point are not in conflict.
-        let is_other =
+        let conflicts =
             |key: &Bytes| *key != write.key && (is_service || !self.past.state.contains_key(key));
-        if names.iter().filter_map(|name| allocations.by_value.get(name)).flatten().any(is_other) {
+        if names.iter().filter_map(|name| allocations.by_value.get(name)).flatten().any(conflicts) {
             return Some(if is_service { ADDRESS_TAKEN } else { DISK_IN_USE });
         }
         self.unchecked_reason().filter(|_| allocations.is_partial && !names.is_empty())

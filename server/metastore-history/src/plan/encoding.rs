@@ -58,10 +58,10 @@ impl Planner<'_> {
         // Only alpha and beta versions get removed. Custom resources are checked against their CRD instead, and CRDs
         // themselves are stored as v1beta1.
         let version = &object.api_version;
-        let may_be_removed =
+        let is_prerelease =
             !name.is_extension() && (version.contains("alpha") || version.contains("beta"));
         let has_version =
-            |usage: &EncodingsInUse| !may_be_removed || usage.api_versions.contains(version);
+            |usage: &EncodingsInUse| !is_prerelease || usage.api_versions.contains(version);
         // A KMS v1 value does not identify its encryption key. A key rotation rewrites all values, so the encryption
         // key still works if the cluster holds a value that was written no later than the value being restored.
         let newest = if encoding.lacks_key_id() { pair.mod_revision } else { i64::MAX };
