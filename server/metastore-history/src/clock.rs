@@ -1,4 +1,4 @@
-//! Maps revisions to commit times. Without an archive, they are estimated from timestamps in Kubernetes objects.
+//! Maps revisions to commit times. Without an archive, the times are estimated from timestamps in Kubernetes objects.
 
 use crate::format::Event;
 use crate::kubernetes::Registry;

@@ -323,7 +323,7 @@ impl Cluster {
         Ok(self.position(position.revision).await? == Some(position))
     }
 
-    /// Whether any revision of this file differs from the cluster's. Compacted revisions are skipped.
+    /// Whether any revision in `archived` differs from the cluster's. Compacted revisions are skipped.
     pub async fn diverges_from(&self, archived: &History) -> anyhow::Result<bool> {
         let (all, last) = (KeyRange::all(), archived.last_revision());
         let mut next = archived.base.revision + 1;

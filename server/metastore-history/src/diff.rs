@@ -57,7 +57,7 @@ fn render(registry: &Registry, pair: &KeyValue, show_secrets: bool) -> Option<Ve
     for (name, field) in json.as_object_mut().into_iter().flatten().filter(|_| is_masked) {
         match &name[..] {
             "apiVersion" | "kind" | "type" | "immutable" => {}
-            // Mask annotations too, because kubectl and other tools keep a copy of the Secret in one.
+            // Mask annotations too, because kubectl and other tools copy the whole Secret into an annotation.
             "metadata" => field
                 .get_mut("annotations")
                 .and_then(Value::as_object_mut)

@@ -70,7 +70,7 @@ pub async fn run(
     bucket: &Bucket,
     scratch_dir: &Path,
 ) -> anyhow::Result<ExportSummary> {
-    // The file is replaced by a rename, which would destroy a link or a device.
+    // The output is renamed into place, which would destroy a symlink or a device node at that path.
     ensure!(
         flags.file.symlink_metadata().map_or(true, |metadata| metadata.is_file()),
         "{} is not a regular file; use another name",
@@ -164,7 +164,7 @@ pub async fn run(
     Ok(ExportSummary { revision, timeline: timeline.number, bytes, text })
 }
 
-/// Appends the events of a file as rows: the row's key and the pair, both length-prefixed.
+/// Appends a change file's events as bbolt rows: the encoded revision and the key-value pair, both length-prefixed.
 fn write_rows(history: &History, output: &mut impl Write) -> std::io::Result<()> {
     let mut revision = Revision::NONE;
     for event in history.events() {

@@ -1,4 +1,4 @@
-//! The format of a change file. `history.proto` documents the fields.
+//! The format of a change file, which holds consecutive revisions in an archive. `history.proto` documents the fields.
 
 use metastore_proto::KeyValue;
 use prost::Message;
@@ -143,7 +143,7 @@ impl History {
         is_in_file.then(|| Position::from_events(self.base.cluster_id, revision, self.events()))
     }
 
-    /// Removes the changes up to and including `revision`. Does nothing if it is outside this file.
+    /// Removes the changes up to and including `revision`. Does nothing if `revision` is outside this file.
     pub fn truncate_through(&mut self, revision: i64) {
         let Some(position) = self.position(revision) else { return };
         self.base = position;

@@ -39,7 +39,7 @@ pub struct Change {
     pub when: RevisionTime,
     /// The Kubernetes kind; empty for other keys.
     pub kind: String,
-    /// Whether this is normal churn. A routine change can join an incident, but cannot start or extend one.
+    /// Whether this is normal churn. A routine change can join an incident, but cannot start or prolong an incident.
     pub is_routine: bool,
     /// The key from which this deletion cascaded: an owner, a Namespace, a CRD or a PVC.
     pub cause: Option<Bytes>,
@@ -160,7 +160,7 @@ fn parent(key: &[u8]) -> &[u8] {
     &key[..key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]
 }
 
-/// A correlation key: changes that share one and are close in time belong to the same incident.
+/// A correlation key: changes that have the same link and are close in time belong to the same incident.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Link {
     Revision(i64),
@@ -218,7 +218,7 @@ struct Candidate {
     key: Bytes,
     change: Change,
     by: Option<String>,
-    /// The links to look up, each with its maximum gap.
+    /// The links through which this change can join an earlier incident, each with its maximum gap in milliseconds.
     lookup_links: Vec<(Link, i64)>,
     anchor_links: Vec<Link>,
 }
@@ -369,7 +369,7 @@ impl Detector {
         self.assign(candidate, is_edit);
     }
 
-    /// Returns whether an update is an edit by a user, as opposed to a controller's bookkeeping.
+    /// Records an update and returns true if it is a user's edit, as opposed to a controller's bookkeeping.
     fn try_mark_edit(
         &mut self,
         candidate: &mut Candidate,
@@ -439,7 +439,7 @@ impl Detector {
             .map_or(0, |change| change.deleted_value_hash)
     }
 
-    /// Finds the cause of a deletion. Returns true for cascades and controller churn, which are not grouped by time.
+    /// Sets a deletion's `cause` and `is_routine`. Returns true for cascades and controller churn: do not link by time.
     fn mark_if_automatic(
         &mut self,
         candidate: &mut Candidate,

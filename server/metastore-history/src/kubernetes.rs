@@ -91,7 +91,7 @@ impl Registry {
         Self(format!("{}/", prefix.trim_end_matches('/')))
     }
 
-    /// Rejects a Kubernetes object outside this prefix. It would be treated as a plain key and skip the safety checks.
+    /// Rejects a Kubernetes object outside this prefix, because an undo would treat it as a plain key, without checks.
     pub fn check_prefix(&self, pair: &KeyValue) -> anyhow::Result<()> {
         anyhow::ensure!(
             pair.key.starts_with(self.0.as_bytes()) || !has_magic(&pair.value),
@@ -148,7 +148,7 @@ impl Registry {
         self.object(pair).is_some_and(|object| object.deletion_ms().is_some())
     }
 
-    /// Returns a hash of a value, without the fields that controllers update routinely. It is valid only in this process.
+    /// Hashes a value, ignoring the fields that controllers update routinely. The hash is valid only in this process.
     pub fn fingerprint(&self, pair: &KeyValue) -> u64 {
         let mut hasher = DefaultHasher::new();
         match self.object(pair).filter(Object::is_readable) {
@@ -239,7 +239,7 @@ impl<'a> ObjectKey<'a> {
             .strip_prefix(word)
             .is_some_and(|end| ["", "s", "es"].contains(&end))
             || word.strip_suffix('y').is_some_and(|stem| plural.strip_prefix(stem) == Some("ies"));
-        // Keys do not show the group of a built-in resource.
+        // The key of a built-in resource does not contain its API group.
         let is_in_group = |group: &str| match resource_group {
             Some((actual, _)) => actual == group,
             None => !group.contains('.') || group.ends_with(".k8s.io"),

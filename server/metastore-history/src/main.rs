@@ -274,7 +274,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     let files = files
         .into_iter()
         .filter_map(|(flag, file)| Some(format!("--{flag}={}", file.as_ref()?.display())));
-    // Collect flags for the revert command that `undo` prints. Omit the password, and a user set by ETCDCTL_USER.
+    // Flags for the revert command that `undo` prints. Omit the password; omit the user if ETCDCTL_USER sets it.
     let user = user.as_ref().filter(|user| std::env::var("ETCDCTL_USER").as_ref() != Ok(user));
     let user = user.and_then(|user| user.split(':').next()).map(|name| format!("--user={name}"));
     let revert_flags = [format!("--endpoints={}", endpoints.join(","))]

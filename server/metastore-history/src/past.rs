@@ -21,7 +21,7 @@ use crate::text::{HOUR_MS, RestorePoint, SECOND_MS, now_ms, printable};
 
 /// A search begins this many revisions before an incident, to include the incident's first change.
 pub const LOOKBACK_REVISIONS: i64 = 10_000;
-/// Incidents this close to the latest one make it ambiguous which one to undo.
+/// If another incident is this close to the latest incident, the user may have to choose which to undo.
 const AMBIGUITY_WINDOW_MS: i64 = HOUR_MS;
 /// An incident whose last change is within this window may still be in progress.
 const IN_PROGRESS_WINDOW_MS: i64 = 5 * SECOND_MS;
@@ -256,7 +256,7 @@ impl RestorePointSearch<'_> {
             .into()
     }
 
-    /// Finds a key's last deletion (or any write, with `reverts_edits`). The state holds only its previous value.
+    /// Finds a key's last deletion (or any write, with `reverts_edits`). Returns only the key's value before that.
     pub async fn last_change_of_key(&self) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
         let mut revisions = LOOKBACK_REVISIONS;
@@ -509,7 +509,7 @@ impl RestorePointSearch<'_> {
         Ok(PastState { cause: Some(cause), time_ms: incident.first.time_ms, ..past })
     }
 
-    /// Reads the values that an undo has overwritten: from its file, or from the revisions that it wrote.
+    /// Reads the values that an undo has overwritten. `writes` is that undo's saved file, or a list of its revisions.
     async fn before_undo(&self, writes: &str) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
         let revisions: Result<BTreeSet<i64>, _> = writes.split(',').map(str::parse).collect();
@@ -605,7 +605,7 @@ impl RestorePointSearch<'_> {
     }
 
     /// Checks the history for API server starts since the restore point. Normally the current identity Leases show such
-    /// starts. This check covers the case where all those Leases are gone, for example with `kube-system`.
+    /// starts. This check covers the case where all identity Leases are gone, e.g. because `kube-system` was deleted.
     async fn detect_api_server_restarts(&self, past: &mut PastState) -> anyhow::Result<()> {
         let registry = &self.selection.registry;
         let known: HashSet<_> =

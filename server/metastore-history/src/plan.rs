@@ -144,7 +144,7 @@ pub struct Write {
     pub current: Option<KeyValue>,
     /// The new state. `None` deletes the key.
     pub pair: Option<KeyValue>,
-    /// Writes are grouped in waves. A pause between two waves lets the garbage collector process the earlier one.
+    /// Writes are sent in waves. A pause after a wave lets Kubernetes' garbage collector observe that wave's objects.
     pub wave: usize,
     /// The key of the root owner. Writes with the same root owner share one transaction if they fit.
     pub root_owner: Bytes,
@@ -152,7 +152,7 @@ pub struct Write {
     pub is_atomic_with_previous: bool,
     /// Other keys that must still have these mod revisions, such as the PVC that a PV is bound to.
     pub guards: Vec<(Bytes, i64)>,
-    /// The owners, the Namespace and the CRD, if the plan writes them. If one of those writes fails, so does this one.
+    /// The owners, Namespace and CRD, if the plan writes them. This write fails if writing a prerequisite fails.
     pub prerequisites: Vec<Bytes>,
     /// The key and UID of a PVC's owner, if the plan creates it. Without the owner, garbage collection could destroy the data.
     pub owner: Option<(Bytes, Option<String>)>,

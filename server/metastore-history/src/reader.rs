@@ -40,11 +40,11 @@ enum Continuity {
 /// The revisions that a search covered.
 #[derive(Default)]
 pub struct Coverage {
-    /// The first revision that the search visited.
+    /// The first revision that had events in the searched key range.
     pub first: RevisionTime,
     /// The search began at this revision.
     pub oldest: i64,
-    /// Descriptions of the later revisions that were unavailable.
+    /// Descriptions of the revisions after `oldest` that were unavailable.
     pub gaps: Vec<String>,
 }
 

@@ -30,7 +30,7 @@ pub fn deep_copy(pair: &KeyValue) -> KeyValue {
     KeyValue { key, value, ..*pair }
 }
 
-/// The parsed positional argument of a command.
+/// A command's *subject*: its parsed positional argument, which names the keys to work on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
     /// `key=KEY` or `prefix=PREFIX`.
@@ -54,7 +54,7 @@ pub struct Selection {
     pub subject: Subject,
     /// The value of `--namespace`.
     pub namespace: Option<String>,
-    /// Whether the subject's own keys are selected. If not, only the following fields select keys.
+    /// Whether the keys that match `subject` are selected. If false, only `roots`, `keys` and `prefixes` select keys.
     pub has_subject: bool,
     /// Namespaces and CRDs that are selected with all their objects.
     pub roots: BTreeSet<Bytes>,

@@ -81,7 +81,7 @@ impl Status {
         let mut status = Self::from_timelines(&timelines);
         for (index, timeline) in timelines.iter().enumerate() {
             let (mut end, damage) = timeline.end().await?;
-            // A recent snapshot can be newer than the last change file.
+            // A new timeline's first snapshot can be newer than its last change file.
             end.complete_ms =
                 end.complete_ms.max(timeline.snapshots.first().map_or(0, |file| file.time_ms));
             status.set_end(end);

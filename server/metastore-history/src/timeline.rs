@@ -142,7 +142,7 @@ impl Timeline {
         let mut end =
             TimelineEnd { position: self.start.position, complete_ms: self.start.time_ms };
         let mut damage = None;
-        // An unmerged file can overlap the last merged one.
+        // The archiver merges small files into large files. An unmerged file can overlap the last merged file.
         for is_merged in [true, false] {
             for file in self.changes.iter().rev().filter(|file| file.is_merged == is_merged) {
                 let history = match self.bucket.read(&file.name).await {

@@ -34,7 +34,7 @@ use crate::source::{self, Source};
 use crate::text::{self, DAY_MS, RestorePoint, count, now_ms, shell_quote};
 use crate::{bucket, diff, saved};
 
-/// Limits of one transaction, below a member's default limits. The keys are split into groups, each a nested transaction.
+/// Limits of one transaction, below a member's defaults. Each nested transaction has about `NESTED_KEYS` keys.
 const BATCH_BYTES: usize = 1 << 20;
 const NESTED_KEYS: usize = 60;
 const BATCH_KEYS: usize = NESTED_KEYS * NESTED_KEYS;
@@ -113,7 +113,7 @@ pub struct Report {
     delete: usize,
     leave: usize,
     written: usize,
-    /// The keys that were requested, but were omitted or could not be written.
+    /// The number of requested keys that were not restored: the plan skipped them as a loss, or their writes failed.
     pub not_written: usize,
     /// The revisions that the undo has written.
     revisions: BTreeSet<i64>,
@@ -134,7 +134,7 @@ pub struct Undo<'a> {
     print: fn(&str),
     /// The writes so far, with the values that they overwrite.
     saved: History,
-    /// The keys that were reported as omitted or failed.
+    /// The keys that are already counted in `report.not_written`.
     reported: HashSet<Item>,
     report: Report,
 }
@@ -814,8 +814,8 @@ impl<'a> Undo<'a> {
         Ok(())
     }
 
-    /// Returns the write that restores a Namespace's finalizer. The namespace controller removes it at the end of its pass, even if
-    /// the Namespace is no longer marked for deletion. Without it, a later deletion would leave the objects behind.
+    /// Returns the write that restores a Namespace's finalizer, which the namespace controller removes after its pass,
+    /// even if the deletion was cancelled. Without the finalizer, a later deletion would leave the objects behind.
     fn finalizer_repair(&self, current: &State, key: &Bytes) -> Option<Write> {
         let (old, live) = (self.past.state.get(key)?, current.get(key)?);
         let [before, after] = [old, live].map(|pair| self.past.selection.registry.object(pair));
@@ -834,7 +834,7 @@ impl<'a> Undo<'a> {
         }
     }
 
-    /// Reports the keys that were omitted after replanning, unless they have already been reported.
+    /// Reports the requested keys that a new plan cannot restore, unless they have already been reported.
     fn report_new_losses(&mut self, skipped: BTreeMap<Reason, Vec<Item>>) {
         for (reason, mut items) in skipped.into_iter().filter(|(reason, _)| reason.is_loss) {
             items.retain(|item| !self.reported.contains(item));

@@ -67,7 +67,7 @@ pub fn consensus_options(
     options.election_timeout = config.election_timeout;
     options.pre_vote = config.pre_vote;
     let memory = MemoryBudget::from_option(config.memory_budget_bytes);
-    // A single large request must not look like a backlog on the log disk.
+    // The limit must fit the largest request, or that request alone would look like a backlog on the log disk.
     options.in_flight_bytes_max =
         memory.proposals.max(receive_bytes_max(config)).min(options.in_flight_bytes_max);
     if let Some(entries) = config.snapshot_count {
@@ -98,7 +98,7 @@ pub fn bootstrap_command(identity: &Identity) -> Option<Bootstrap> {
             .iter()
             .map(|seed| MemberRecord {
                 id: seed.id.0,
-                // A member only counts as started once it has published its own name.
+                // A member with a name counts as started, so each member sets its own name through Raft later.
                 name: String::new(),
                 peer_urls: seed.peer_urls.clone(),
                 client_urls: Vec::new(),

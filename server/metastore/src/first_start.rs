@@ -327,7 +327,7 @@ fn configured_name<'a>(
     )))
 }
 
-/// Checks that the cluster's version is compatible with this binary. At least one member must report it.
+/// Checks that the cluster version is compatible with this binary. Fails if no other member reports that version.
 async fn check_versions(
     dialer: &PeerDialer,
     local_id: MemberId,
@@ -460,7 +460,6 @@ async fn fetch_members(
     Ok((cluster_id, members))
 }
 
-/// Sends a GET request to a peer URL.
 async fn fetch(
     dialer: &PeerDialer,
     peer_url: &str,

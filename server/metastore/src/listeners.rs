@@ -27,7 +27,7 @@ use crate::run_error::RunError;
 
 /// Timeout for the headers of an HTTP request on the peer port.
 const PEER_HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Only the newest HTTP connections to the peer port are kept, because they use file descriptors reserved for peers.
+/// Limits HTTP connections to the peer port, which use file descriptors reserved for peers. The oldest is closed first.
 const PEER_HTTP_CONNECTIONS_MAX: usize = 16;
 
 /// Generates the certificates for `--auto-tls` and `--peer-auto-tls` in the data directory, or reuses existing ones.

@@ -49,7 +49,7 @@ impl MemoryBudget {
             |divisor: u64, mebibytes_max: u64| (bytes / divisor).min(mebibytes_max * MEBIBYTE);
         let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
         Self {
-            // Beyond the default, only the caches benefit from more memory.
+            // Beyond `DEFAULT_BYTES`, only the caches benefit from more memory.
             engine: size(
                 share(if is_low_memory { 8 } else { 4 }, 80)
                     + bytes.saturating_sub(DEFAULT_BYTES) / 2,

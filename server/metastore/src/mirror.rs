@@ -69,7 +69,7 @@ pub fn address_marker(data_directory: &Path, socket: &ClientSocket) -> PathBuf {
 /// Serves clients on an address of the source cluster once the source has permanently released it.
 ///
 /// A restarting etcd member frees its addresses only temporarily. So the address counts as released if it is free while
-/// all local source members are up, and either one of them has just restarted or [`SHUTDOWN_TIME_MAX`] has passed. The
+/// all local source members are up, and either a source member just restarted or [`SHUTDOWN_TIME_MAX`] has passed. The
 /// `marker` file records the takeover, so that later starts do not depend on the source.
 ///
 /// # Errors

@@ -162,7 +162,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
 fn restart_if_corrupt(config: &Config, health: &Health, error: RunError) -> RunError {
     // The repair was rejected or could not be started.
     let is_permanent = matches!(error, RunError::Storage(_));
-    // Restarting with --force-new-cluster would remove the other members again.
+    // Do not restart with --force-new-cluster: the restart keeps the flag, and would remove the other members again.
     if is_permanent || !health.schedule_repair() || config.force_new_cluster {
         return error;
     }

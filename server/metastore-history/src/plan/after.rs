@@ -400,7 +400,7 @@ impl Planner<'_> {
                 owners.extend(visited.insert(key).then_some(&uid[..]));
             }
         }
-        // Custom resources often own encrypted Secrets. Any written since the owner's creation may be dependents.
+        // Custom resources often own encrypted Secrets. Any Secret written since `object` was created may depend on it.
         let created = write.current.as_ref().map_or(0, |pair| pair.create_revision);
         let may_depend = |(key, revision): &(Bytes, i64)| {
             let namespace = registry.parse_key(key).and_then(|name| name.namespace);

@@ -144,7 +144,7 @@ impl Planner<'_> {
         Ok(usage.clone())
     }
 
-    /// Returns the identities of the API servers at the restore point and now. Each restart creates a new one.
+    /// Returns the API servers' identities at the restore point and now. An API server gets a new identity on restart.
     async fn api_servers(&mut self) -> anyhow::Result<(BTreeSet<String>, BTreeSet<String>)> {
         let registry = self.registry;
         let identity = |pair: &KeyValue| registry.lease_holder(pair);

@@ -56,7 +56,7 @@ impl Planner<'_> {
         Ok(false)
     }
 
-    /// Puts owners into earlier waves than their dependents. Returns the objects whose owners will not exist.
+    /// Assigns writes to waves (sent with pauses between them), owners first. Returns the objects left without owners.
     ///
     /// The garbage collector caches the UIDs of deleted owners. Take a chain: A owns B, and B owns C. If the collector
     /// receives C before B, it checks B, finds A in that cache, and deletes B. So C is written one wave after B. A and

@@ -164,7 +164,6 @@ async fn status(context: Context) -> Result<(), Failure> {
     context.printer.auth_status(&response)
 }
 
-/// Reads a new password from a prompt or from stdin.
 async fn new_password(user: &str, interactive: bool) -> Result<String, Failure> {
     let user = user.to_owned();
     tokio::task::spawn_blocking(move || {

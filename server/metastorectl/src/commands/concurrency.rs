@@ -275,7 +275,6 @@ async fn hold(
     session.run_while_alive(delete(client, &acquired_key(&held))).await
 }
 
-/// The key that [`acquire`] returned.
 fn acquired_key(held: &pb::RangeResponse) -> Bytes {
     let pair = held.kvs.first().map(crate::output::decode_pair);
     pair.unwrap_or_default().key

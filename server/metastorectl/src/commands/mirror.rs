@@ -204,7 +204,7 @@ async fn wait_for_rollback_target(name: &str, member: &Client) -> Result<(), Fai
         if response.source_revision > 0 {
             return Ok(());
         }
-        // Of the problems that block a cutover, only this one also blocks a rollback.
+        // Of the problems that block a cutover, only `NO_MIRROR_SOURCE` also blocks a rollback.
         if let Some(problem) =
             response.blockers.iter().find(|text| text.as_str() == NO_MIRROR_SOURCE)
         {
