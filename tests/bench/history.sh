@@ -73,9 +73,9 @@ is_cache_loaded() { put --rate 100 --seconds 1 && grep 'previous values' "$work/
 # Prints the CPU time of each member so far.
 ticks() { for member in "${members[@]}"; do awk '{ print $14 + $15 }' "/proc/$member/stat"; done | jq --slurp --compact-output .; }
 
-# measure_overhead OTHER-WATCHES CACHE-BYTES LOAD-OPTION…: prints a row. The other watches mimic API servers, one per member.
-# The archiver watches one follower, and its cost is that follower's extra CPU time compared with the other
-# follower. Separate runs with and without an archiver would be too noisy.
+# measure_overhead OTHER-WATCHES CACHE-BYTES LOAD-OPTION…: prints a table row. If OTHER-WATCHES is `yes`, each member
+# also serves a watch that mimics an API server. The archiver watches one follower, and its cost is that follower's
+# extra CPU time compared with the other follower. Separate runs with and without an archiver would be too noisy.
 measure_overhead() {
     local other=$1 cache=$2 number round watched before
     shift 2

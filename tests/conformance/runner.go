@@ -129,7 +129,8 @@ func (r *runner) run(ctx context.Context, t *test) {
 	start := time.Now()
 	check(command.Start())
 	err := command.Wait()
-	// Leftover servers of etcd's tests are not in this process group, but get SIGHUP from their terminal.
+	// Kill leftover processes. Servers that etcd's tests start are in other process groups, but get SIGHUP when their
+	// pseudo-terminal closes.
 	_ = syscall.Kill(-command.Process.Pid, syscall.SIGKILL)
 
 	t.elapsed = time.Since(start)

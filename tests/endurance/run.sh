@@ -43,7 +43,7 @@ if [ "${1:-}" != check ]; then
     : "${SEED:=$RANDOM$RANDOM}" "${DURATION:=90m}"
     echo "endurance: SEED=$SEED DURATION=$DURATION SERVER=$server" | tee "$output/run.log"
     # The namespaces isolate the ports and firewall rules, and no process outlives the driver.
-    # The faster scrub shortens repairs, which leaves time for more faults.
+    # A faster background scrub finds damaged files sooner, so repairs end earlier and more faults fit into the run.
     PATH=${server%/*}:$tools:$PATH unshare --net --pid --mount-proc --kill-child sh -c 'ip link set lo up && exec "$@"' - \
         "$output/driver" --endurance-seed "$SEED" --duration "$DURATION" --members 3 --data "$output" \
         --metastore "$server" --metastore-flags --scrub-bytes-per-second=$((64 << 20)) 2>&1 | tee --append "$output/run.log" || status=1

@@ -124,7 +124,7 @@ func authentication(ctx context.Context, c *check) {
 	c.fails("get as a deleted user", err, rpctypes.ErrAuthFailed)
 }
 
-// relogin writes as root while the caller restarts members, which lose their tokens.
+// relogin writes as root while the test that runs this program restarts members. A restart discards auth tokens.
 func relogin(ctx context.Context, c *check) {
 	root, err := c.login("root", "rootpw")
 	c.ok("login as root", err)

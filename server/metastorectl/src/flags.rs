@@ -262,7 +262,7 @@ impl Arguments {
         Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or_default())
     }
 
-    /// Returns the values of a list flag without surrounding spaces and quotes, which `docker --env-file` does not strip.
+    /// Returns the values of a list flag. Strips spaces and quotes, because `docker --env-file` keeps them in a value.
     pub fn list(&self, name: &str) -> Vec<String> {
         self.text(name)
             .split([',', '"'])

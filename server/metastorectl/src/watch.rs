@@ -75,7 +75,8 @@ impl Watch {
         responses.next().await
     }
 
-    /// Records the revision to resume from. Returns false for the `created` response of a resumed watch.
+    /// Records the revision to resume from. Returns whether to pass the response to the caller, who must not get a
+    /// second `created` response when the watch resumes.
     fn track_revision(&mut self, response: &pb::WatchResponse) -> bool {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.created && !response.canceled {

@@ -38,7 +38,7 @@ pub(super) struct OpenDirectory {
 }
 
 impl OpenDirectory {
-    /// Like [`Self::open`], but also opens a read-only directory.
+    /// Like [`Self::open`], but falls back to a temporary copy if the directory is read-only.
     pub fn open_for_reading(path: &Path, wal_directory: Option<&Path>) -> Result<Self, Failure> {
         if overlay::is_read_only(&path.join("member")) {
             Self::open_overlay(path, wal_directory)

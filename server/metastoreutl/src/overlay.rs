@@ -13,7 +13,7 @@ pub(super) fn is_read_only(directory: &Path) -> bool {
 }
 
 /// Copies a directory tree. RocksDB never modifies its table and blob files, which hold most of the data, so these
-/// become symbolic links.
+/// files are symlinked instead of copied.
 pub(super) fn create(source: &Path, target: &Path) -> io::Result<()> {
     fs::create_dir_all(target)?;
     for entry in fs::read_dir(source)? {

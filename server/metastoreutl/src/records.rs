@@ -25,7 +25,6 @@ pub(super) fn compact_revision(file: &BoltFile) -> Result<i64, Failure> {
 /// Called with the revision, the tombstone flag and the value of each record.
 type RecordVisitor<'a> = dyn FnMut(Revision, bool, &[u8]) -> Result<(), prost::DecodeError> + 'a;
 
-/// Visits the records of a file.
 pub(super) fn scan(file: &BoltFile, visit: &mut RecordVisitor<'_>) -> Result<(), Failure> {
     let Some(bucket) = file.bucket(BUCKET) else {
         return Err(Failure {

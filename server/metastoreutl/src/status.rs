@@ -26,7 +26,6 @@ pub(super) struct SnapshotStatus {
     pub version: String,
 }
 
-/// Prints the status of a snapshot.
 pub(super) fn run(path: &Path, format: Format) -> Result<(), Failure> {
     let status = progress::spin("Reading the snapshot", || read(path))?;
     print(

@@ -56,7 +56,6 @@ impl Findings {
     }
 }
 
-/// Verifies a file or a data directory.
 pub(super) fn run(path: &Path, wal_directory: Option<&Path>) -> Result<(), Failure> {
     let mut findings = Findings::default();
     if path.is_dir() {
@@ -319,7 +318,7 @@ fn check_counts(
     Ok(())
 }
 
-/// Checks that every key attached to a lease refers to that lease.
+/// Checks that each key in the lease-to-key index exists and has the indexed lease ID, and that the lease exists.
 fn check_lease_keys(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), Failure> {
     let engine = directory.reader.engine();
     let leases: BTreeSet<i64> =

@@ -115,7 +115,7 @@ async fn serve(options: Options) -> io::Result<()> {
     let gateway = Arc::new(Gateway::new(endpoints, options.retry_delay));
     tokio::spawn(Arc::clone(&gateway).reactivate_endpoints());
     loop {
-        // Wait for free file descriptors: each client needs one for its own connection and one for the upstream one.
+        // Wait for free file descriptors: each client needs two, for its own connection and the upstream connection.
         ListenerKind::Clients.wait_for_capacity(&listener).await;
         match listener.accept().await {
             Ok((client, _)) => {

@@ -92,7 +92,7 @@ func measure(binary string, flags ...string) (rows []row) {
 	stopWrites := startWrites(ctx, otherClient)
 	defer stopWrites()
 
-	// sample times a request from its call of begin, which pauses first.
+	// sample records a request's median latency. The request calls begin, which pauses and then starts the clock.
 	sample := func(name string, request func(begin func())) {
 		for _, pause := range pauses {
 			latencies := make([]time.Duration, *samples)

@@ -30,7 +30,7 @@ const QUIET_DURATION: Duration = Duration::from_secs(10);
 
 /// The timeout before a write is retried during a failover.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum duration of a failover or a consistent list.
+/// The timeout for a failover or a consistent list.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
 /// The median latency of a consistent list from an API server's watch cache. The API server reads the current

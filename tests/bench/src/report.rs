@@ -57,7 +57,7 @@ impl Results {
         text
     }
 
-    /// The number of requirements checked, and those that were missed.
+    /// Returns the number of performance requirements checked, and a description of each unmet requirement.
     pub fn verdict(&self) -> (usize, Vec<String>) {
         let mut checked = 0;
         let mut missed = Vec::new();

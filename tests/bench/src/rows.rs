@@ -43,7 +43,7 @@ const MAINTENANCE_DURATION_MIN: Duration = Duration::from_secs(3);
 /// How long to keep measuring after a maintenance call returns, to include the puts that it blocked.
 const MAINTENANCE_DRAIN_TIME: Duration = Duration::from_secs(1);
 
-/// Rows that share a cluster.
+/// A set of rows that are measured on the same cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Group {
     /// One member, 100 000 keys.
@@ -300,7 +300,6 @@ const KUBERNETES_ROWS: &[(&str, &str)] = &[
     ("failover", "first write after the leader was killed"),
 ];
 
-/// The rows of the group with many connections, with their titles.
 const CONNECTION_ROWS: &[(&str, &str)] = &[
     ("connection-memory", "memory per connection"),
     ("connection-idle-cpu", "idle CPU usage"),
@@ -335,13 +334,11 @@ const LARGE_ROWS: &[(&str, &str)] = &[
     ("disk-after", "disk space after compaction and defragmentation"),
 ];
 
-/// The rows of the group with objects, with their titles.
 const OBJECT_ROWS: &[(&str, &str)] = &[
     ("pods-json", "disk space of Pods as JSON"),
     ("pods-protobuf", "disk space of Pods as protobuf"),
 ];
 
-/// The rows of the huge group, with their titles.
 const HUGE_ROWS: &[(&str, &str)] = &[
     ("huge-load", "loading the Pods in transactions of 100 puts"),
     ("huge-disk", "disk space"),
@@ -623,7 +620,8 @@ async fn measure_objects(
     Ok(())
 }
 
-/// The row names for a maintenance operation under put load.
+/// The names of the rows that [`measure_under_load`] emits: the operation's duration, the p99 put latency before and
+/// during the operation, the slowest put, and the ratio of the two p99 values (`growth`).
 pub(crate) struct MaintenanceRows {
     pub(crate) seconds: &'static str,
     pub(crate) before: &'static str,

@@ -32,8 +32,8 @@ func (r revisions) add(revision int64, changes []change) error {
 	return nil
 }
 
-// committedHistory rebuilds what the validators otherwise read from etcd's WAL: one transaction for each revision. Its sources
-// are the watches of all keys, one on each member, and the acknowledged writes. It fails if they disagree or leave a gap.
+// committedHistory rebuilds the history that etcd's suite reads from the WAL: one transaction per revision. The sources
+// are each member's watch of all keys, and the acknowledged writes. It fails if the sources disagree or leave a gap.
 func committedHistory(reports []report.ClientReport) ([]model.EtcdRequest, error) {
 	seen := revisions{}
 	var compactions []model.EtcdRequest
@@ -111,9 +111,9 @@ func acknowledgedChanges(request model.EtcdRequest, response model.MaybeEtcdResp
 
 // withAmbiguousDeletes keeps the validator from mistaking a lease revocation for a client's delete.
 //
-// A watch event does not say why a key was deleted, so committedHistory records both as deletes. If only one request
-// deletes a key, the validator attributes every such record to that request, and rejects valid histories. This adds a
-// no-op transaction whose unused branch deletes every leased key, so that none of these deletes is unique.
+// A watch event does not say why a key was deleted, so committedHistory records a revocation as a delete. If only one
+// request deletes a key, the validator attributes every deletion of the key to that request, and rejects valid
+// histories. This function adds a no-op transaction whose unused branch also deletes every leased key.
 func withAmbiguousDeletes(reports []report.ClientReport) []report.ClientReport {
 	txn := &model.TxnRequest{}
 	noop := porcupine.Operation{Input: model.EtcdRequest{Type: model.Txn, Txn: txn}, Output: model.MaybeEtcdResponse{Error: "not sent"}}

@@ -130,7 +130,7 @@ func run(t *testing.T, requests traffic.Traffic, profile traffic.Profile, inject
 		path := filepath.Join(resultDirectory, filepath.Base(t.Name())+".html")
 		assert.NoError(t, porcupine.VisualizePath(result.Linearization.Model, result.Linearization.Info, path))
 	}
-	// A validator that did not run reports no error.
+	// Check the statuses too, because result.Error is nil for a validator that did not run.
 	assert.Equal(t, validate.Success, result.Watch.Status)
 	assert.Equal(t, validate.Success, result.Serializable.Status)
 }

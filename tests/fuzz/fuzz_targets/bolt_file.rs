@@ -1,5 +1,5 @@
-//! etcd's bbolt databases and WAL files, selected by the first byte. Checksums are fixed up, because almost no input
-//! would pass them, and the code behind them would never run.
+//! Fuzzes the readers of etcd's bbolt databases and WAL files. The first byte selects the reader. Checksums are
+//! recomputed, because almost every input would otherwise be rejected before it is parsed.
 #![no_main]
 
 use std::ops::ControlFlow;

@@ -1,4 +1,4 @@
-//! Command lines with environment variables, and configuration files, selected by the first byte.
+//! Fuzzes option parsing. The first byte selects a command line with environment variables, or a configuration file.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {

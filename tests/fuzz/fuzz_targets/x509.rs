@@ -1,7 +1,7 @@
 //! The X.509 verifier. An input is a sequence of DER certificates: the trusted CA, the leaf, then intermediates.
 //!
 //! A one-byte signature is an index into `KEYS`. The fuzz target signs the certificate with that key, so that mutated
-//! certificates get past the signature check. The seeds `issued-*` have real signatures of all supported kinds.
+//! certificates get past the signature check. The corpus files `issued-*` have real signatures of all supported kinds.
 //!
 //! The verifier may accept a leaf only if a simple model finds a path to the CA. Errors are logged, so an anonymous
 //! peer must not be able to make them long.
@@ -26,7 +26,8 @@ static KEYS: LazyLock<[Ed25519KeyPair; 4]> = LazyLock::new(|| {
     [0, 1, 2, 3].map(|seed| Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).expect("a seed"))
 });
 
-/// The concatenated `issued-*` seeds. Their private keys were discarded, so those keys have signed nothing else.
+/// The concatenated `issued-*` seeds. Their private keys were discarded, so a certificate with a valid signature from
+/// one of those keys must occur in these bytes.
 static ISSUED: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let seeds = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/x509"));
     let seeds = seeds.expect("the seeds").map(|seed| seed.expect("a seed"));

@@ -45,7 +45,8 @@ pub struct Command {
 }
 
 impl Command {
-    /// Whether the command runs without a server. If so, setting both a flag and its environment variable is allowed.
+    /// Whether the command runs without a server. Only such commands allow a flag and its environment variable to both
+    /// be set.
     fn is_offline(&self) -> bool {
         ["version", "completion", "options"].contains(&self.path[0])
     }

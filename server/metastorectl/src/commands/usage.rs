@@ -1,4 +1,5 @@
-//! The `usage` command: storage usage and write rate per group of keys.
+//! The `usage` command: storage usage and write rate per group of keys. The keys of a group share a path prefix, a
+//! Kubernetes resource or a namespace.
 //!
 //! It needs only `Range` and `Watch`, so it works against etcd, too. Memory use is bounded: reads are paginated, and
 //! the number of groups is capped.
@@ -136,7 +137,7 @@ impl Usage {
     }
 }
 
-/// Returns a key's first `start` bytes and up to `depth` path segments after them, without its last segment.
+/// Returns a key's first `start` bytes and up to `depth` path segments after them, but never the key's last segment.
 fn group_prefix(key: &[u8], start: usize, depth: usize) -> &[u8] {
     let slashes = (start + 1..key.len()).filter(|index| key[*index] == b'/');
     let end = slashes.take(depth).last().map_or(start, |index| index + 1);

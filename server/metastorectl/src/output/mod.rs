@@ -485,7 +485,7 @@ impl Printer {
         )
     }
 
-    /// Prints `summary` if the format is `simple`, and otherwise the response header.
+    /// Prints `summary` in the `simple` format. The other formats print the response header instead.
     pub fn summary(&self, summary: impl AsRef<[u8]>, response: &impl HeaderOnly) -> PrintResult {
         self.print(
             response,

@@ -193,8 +193,8 @@ impl KeyValueProxy {
     }
 }
 
-/// A write in flight, which invalidates the cache when dropped. That includes failed and cancelled writes, since they
-/// may have been executed.
+/// A write in flight, which invalidates the cache when dropped. Failed and cancelled writes invalidate the cache too,
+/// since the cluster may have executed them.
 struct PendingWrite<'a> {
     cache: &'a Cache,
     changed: &'a [Interval],
@@ -222,8 +222,8 @@ fn cache_key(request: &RangeRequest) -> CacheKey {
     }
 }
 
-/// Collects the keys that a transaction may write in either branch, and those it compares, since a client that
-/// compares a key may have seen a newer version than the cached one.
+/// Collects the keys to invalidate in the cache: the keys that either branch of a transaction writes, and the compared
+/// keys, because the client may have seen a newer version of a compared key than the cache holds.
 fn collect_changes(request: &TxnRequest, changed: &mut Vec<Interval>) {
     changed.extend(request.compare.iter().map(|compare| Interval {
         key: compare.key.clone(),

@@ -374,7 +374,7 @@ impl Proxy {
         })
     }
 
-    /// Handles a call whose messages are not compressed.
+    /// Handles a gRPC call. The caller takes care of compression, so the messages here are uncompressed.
     async fn call_grpc(
         self: Arc<Self>,
         request: Request<RequestBody>,

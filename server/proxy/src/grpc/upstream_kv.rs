@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::namespace::Namespace;
 
-/// Attempts per endpoint to read at a revision no lower than the highest one returned so far, as in clientv3.
+/// How many times per endpoint a monotonic read is retried while the responses are stale, as in clientv3.
 const ATTEMPTS_PER_ENDPOINT: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The same error message as clientv3's.
@@ -31,7 +31,7 @@ pub struct UpstreamKv {
 /// Decodes a message.
 ///
 /// # Errors
-/// `Internal` if it is malformed. Return it to the client.
+/// `Internal` if the message is malformed. Return the status to the client.
 pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     M::decode(message)
         .map_err(|error| Status::internal(format!("grpc: error unmarshalling request: {error}")))

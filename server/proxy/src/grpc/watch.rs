@@ -12,7 +12,7 @@
 //! receiver tracks its next revision, so it gets every event exactly once.
 //!
 //! A lost upstream watch is transparently resumed after its last event. Only clients with the same credentials share a
-//! watch, so that none sees events through another's permissions.
+//! watch, so that no client receives events that it lacks the permission to read.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ pub const RECEIVE_BYTES_MAX: usize = 4 << 20;
 const QUEUED_RESPONSES_MAX: usize = 1024;
 /// Delay before an upstream watch is reopened.
 const REOPEN_DELAY: Duration = Duration::from_millis(100);
-/// Responses above this size are fragmented for clients that ask for it: etcd's maximum request size plus overhead.
+/// Larger responses are split if the client requested fragments. This is etcd's maximum request size plus overhead.
 const FRAGMENT_BYTES: usize = (3 << 19) + (512 << 10);
 /// The id of a watch that was never created.
 const NO_WATCH_ID: i64 = -1;
@@ -116,8 +116,8 @@ struct Broadcast {
     /// The first revision not yet sent. 0 until the start revision is known.
     next_revision: i64,
     is_created: bool,
-    /// Whether the upstream watch has caught up. Until then, it may be canceled because its start revision is
-    /// compacted.
+    /// Whether the upstream watch has caught up. Until then, the cluster may cancel it as compacted, so broadcasts at
+    /// later revisions must not be merged into this broadcast.
     is_synced: bool,
     receivers: HashMap<u64, Receiver>,
     _task: UpstreamTask,
@@ -527,7 +527,8 @@ impl BroadcastGroup {
             return false;
         };
         if response.canceled {
-            // A reopened watch uses its original auth token, which may have expired. Make the clients reconnect.
+            // A reopened watch uses its original auth token, which may have expired. Fail the clients' streams, so that
+            // they reconnect with a fresh token.
             let reason = Status::unavailable(strip_status_code(&response.cancel_reason));
             if self.broadcasts[position].is_created && needs_login(&reason) {
                 for receiver in self.broadcasts.swap_remove(position).receivers.values() {
@@ -544,7 +545,8 @@ impl BroadcastGroup {
         self.try_merge(id)
     }
 
-    /// Tries to merge broadcast `id` into one at the same or an earlier revision. Returns false if it was merged.
+    /// Tries to merge broadcast `id` into another broadcast at the same or an earlier revision. Returns whether the
+    /// upstream watch of `id` is still needed, which is false after a merge.
     fn try_merge(&mut self, id: u64) -> bool {
         let Some(position) = self.position(id) else {
             return false;

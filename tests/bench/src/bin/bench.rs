@@ -34,7 +34,7 @@ struct Arguments {
     /// Rows of the results table to measure, as names or name prefixes (such as `put`), comma-separated.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Groups of rows, comma-separated.
+    /// Groups to measure, comma-separated. A group is a set of rows that are measured on the same cluster.
     #[arg(
         long,
         value_delimiter = ',',

@@ -298,8 +298,8 @@ impl Schedule {
         Self { due: started + offset, interval: between_calls.map(|between| between * clients) }
     }
 
-    /// Waits until the next call is due, and returns the instant from which its latency counts. That is the due time
-    /// if the previous call made it late. Otherwise it is the wake-up time, which excludes timer granularity.
+    /// Waits until the next call is due, and returns the instant from which its latency counts. An overdue call counts
+    /// from its due time. A call that had to wait counts from the wake-up, so that timer granularity is excluded.
     async fn next(&mut self) -> Instant {
         let now = Instant::now();
         let Some(interval) = self.interval else {

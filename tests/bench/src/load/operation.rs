@@ -19,7 +19,7 @@ use super::wire::{self, header_revision};
 use super::{KeyOrder, LoadOptions, Operation};
 use crate::client::{CallError, Connection, frame};
 
-/// The number of private keys that each [`Operation::TxnCas`] client cycles through.
+/// The number of keys that each [`Operation::TxnCas`] client cycles through. Clients do not share keys.
 const CAS_KEYS_PER_CLIENT: usize = 16;
 
 /// Share of reads in [`Operation::Mixed`].
@@ -291,7 +291,7 @@ impl Worker {
         }
     }
 
-    /// Checks that a response is at least as large as the expected values.
+    /// Checks that a response is large enough to hold the expected number of values.
     fn expect_bytes(&self, values: u64, bytes: usize) -> Result<(), CallError> {
         let min_bytes =
             usize::try_from(values).unwrap_or(usize::MAX).saturating_mul(self.value_bytes);
