@@ -34,17 +34,17 @@ eventually() {
     done
 }
 
-# start_members COUNT: sets `members` to their process ids.
+# start_members COUNT: sets `member_pids` to the process ids of the members.
 start_members() {
     local number peers
     mkdir -p "$work"
     peers=$(for number in $(seq "$1"); do echo "$number=http://127.0.0.1:2390$number"; done | paste --serial --delimiters=,)
-    members=()
+    member_pids=()
     for number in $(seq "$1"); do
         metastore --name "$number" --data-dir "$work/data-$number" --initial-cluster "$peers" --quota-backend-bytes $((64 << 30)) \
             --{listen,advertise}-client-urls="http://127.0.0.1:2389$number" \
             --{listen,initial-advertise}-peer-urls="http://127.0.0.1:2390$number" >>"$work/member-$number.log" 2>&1 &
-        members+=($!)
+        member_pids+=($!)
     done
     eventually metastorectl endpoint health
 }
@@ -71,7 +71,7 @@ put() { load put --endpoints "$ETCDCTL_ENDPOINTS" --warm-up 0 "$@"; }
 # An archiver reads all keys into its cache at startup.
 is_cache_loaded() { put --rate 100 --seconds 1 && grep 'previous values' "$work/archiver.log"; }
 # Prints the CPU time of each member so far.
-ticks() { for member in "${members[@]}"; do awk '{ print $14 + $15 }' "/proc/$member/stat"; done | jq --slurp --compact-output .; }
+ticks() { for member in "${member_pids[@]}"; do awk '{ print $14 + $15 }' "/proc/$member/stat"; done | jq --slurp --compact-output .; }
 
 # measure_overhead OTHER-WATCHES CACHE-BYTES LOAD-OPTION…: prints a table row. If OTHER-WATCHES is `yes`, each member
 # also serves a watch that mimics an API server. The archiver watches one follower, and its cost is that follower's
@@ -139,7 +139,7 @@ outage() {
     put --rate 500 --seconds 60 >/dev/null 2>&1 &
     sleep $((10 + RANDOM % 5))
     last_revision=$(revision)
-    kill -KILL "$archiver" "${members[@]}"
+    kill -KILL "$archiver" "${member_pids[@]}"
     archived=$(metastore-history status --from="$bucket" -w json | jq '.timelines[-1].revision')
     metastore-history export --from="$bucket" --scratch-dir="$work" "$work/exported.db"
     echo "all members and the archiver were killed: the last $(((last_revision - archived) * 2)) ms of puts are missing"
@@ -156,7 +156,7 @@ restore() {
     restore_point=$(revision)
     metastorectl del --prefix bench/000000000000000000 >/dev/null
     eventually is_archived
-    stop "$archiver" "${members[@]}"
+    stop "$archiver" "${member_pids[@]}"
     rm -r "$work/data-1"
     echo "the archive takes $(du -sh "$work/archive" | cut -f1)"
 

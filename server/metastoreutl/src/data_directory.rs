@@ -134,9 +134,9 @@ impl OpenDirectory {
 }
 
 fn detect_engine(member_directory: &Path) -> EngineKind {
-    let has_generation = fs::read_dir(member_directory.join("store"))
+    let has_database_directory = fs::read_dir(member_directory.join("store"))
         .is_ok_and(|entries| entries.flatten().any(|entry| entry.path().is_dir()));
-    if has_generation { EngineKind::RocksDb } else { EngineKind::Memory }
+    if has_database_directory { EngineKind::RocksDb } else { EngineKind::Memory }
 }
 
 /// Prints the IDs, members and Raft log position of a data directory or snapshot.

@@ -102,7 +102,7 @@ pub(super) fn read(path: &Path) -> Result<SnapshotStatus, Failure> {
             status.hash = crc32c::crc32c_append(status.hash, key);
             status.hash = crc32c::crc32c_append(status.hash, value);
             if is_history {
-                match count_key(&mut keys, key, value) {
+                match update_live_keys(&mut keys, key, value) {
                     Ok(revision) => status.revision = revision,
                     Err(text) => {
                         problem = Some(text);
@@ -120,7 +120,7 @@ pub(super) fn read(path: &Path) -> Result<SnapshotStatus, Failure> {
     Ok(status)
 }
 
-fn count_key(keys: &mut HashSet<Vec<u8>>, key: &[u8], value: &[u8]) -> Result<i64, String> {
+fn update_live_keys(keys: &mut HashSet<Vec<u8>>, key: &[u8], value: &[u8]) -> Result<i64, String> {
     let Some((revision, tombstone)) = Revision::from_key(key) else {
         return Err(format!("cannot parse revision key: {key:02x?}"));
     };

@@ -24,7 +24,7 @@ use crate::servers::{Cluster, Server, ServerError};
 const FILL_BATCH: u64 = 100;
 
 /// Puts per measured transaction: etcd's maximum.
-const BATCH: u64 = 128;
+const PUTS_PER_TXN: u64 = 128;
 
 const FILL_CLIENTS: usize = 64;
 
@@ -501,7 +501,7 @@ async fn measure_loads(
             Operation::List | Operation::Count => options.keys = list.clone(),
             Operation::TxnPuts => {
                 options.keys.prefix = "batch/".to_owned();
-                options.batch = BATCH;
+                options.batch = PUTS_PER_TXN;
             }
             // Use separate keys, so that the gets keep reading unmodified data.
             Operation::TxnCas => options.keys.prefix = "swap/".to_owned(),

@@ -28,8 +28,8 @@ use crate::http2::{FrameStream, PingEnforcer};
 use crate::protocol::PREFACE;
 
 const HEADER_BYTES: usize = 9;
-const HEADERS: u8 = 1;
-const GO_AWAY: u8 = 7;
+const HEADERS_TYPE: u8 = 1;
+const GOAWAY_TYPE: u8 = 7;
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 /// How much the frame layer may buffer for a client that does not read, in both directions combined.
 const BUFFERED_BYTES_MAX: usize = 256 * 1024;
@@ -101,7 +101,7 @@ async fn echo(sent: &[u8], chunks: [usize; 4]) -> Vec<u8> {
 
     let mut rest = &received[..];
     for (frame, is_complete) in split_frames(&sent[PREFACE.len()..]) {
-        let is_headers = frame.get(3) == Some(&HEADERS);
+        let is_headers = frame.get(3) == Some(&HEADERS_TYPE);
         if !is_complete && rest.is_empty() {
             assert!(frame.len() < HEADER_BYTES + if is_headers { PAYLOAD_BYTES_MAX } else { 0 });
             break;
@@ -167,7 +167,7 @@ async fn serve_slow_client(frames: &[u8], chunks: [usize; 4], body_bytes: usize)
     }
     let (last, is_complete) = split_frames(&received).last().expect("a SETTINGS frame");
     assert!(is_complete, "truncated frame");
-    assert!(result.is_ok() || last[3] == GO_AWAY && last.ends_with(b"too_many_pings"));
+    assert!(result.is_ok() || last[3] == GOAWAY_TYPE && last.ends_with(b"too_many_pings"));
 }
 
 /// Serves a hyper connection that records requests and responds with a body of this size.

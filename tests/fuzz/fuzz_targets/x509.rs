@@ -108,14 +108,14 @@ fn has_path(chain: &[InputCertificate]) -> bool {
     };
     let has_signed = |issuer: usize, child: usize| {
         let key = &*parsed[issuer].public_key().subject_public_key.data;
-        let is_issued = |bytes: &[u8]| {
+        let is_in_seeds = |bytes: &[u8]| {
             !bytes.is_empty() && ISSUED.windows(bytes.len()).any(|window| window == bytes)
         };
         match chain[child].signer {
             Some(signer) => signer.public_key().as_ref() == key,
             None if KEYS.iter().any(|ours| ours.public_key().as_ref() == key) => false,
             // A mutated key may be so weak that any signature verifies.
-            None => is_issued(parsed[child].tbs_certificate.as_ref()) || !is_issued(key),
+            None => is_in_seeds(parsed[child].tbs_certificate.as_ref()) || !is_in_seeds(key),
         }
     };
     let mut reached = vec![(1, 0)];

@@ -156,7 +156,7 @@ impl KeyValueProxy {
     pub async fn txn(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: TxnRequest = decode(message.clone())?;
         let mut changed = Vec::new();
-        collect_changes(&request, &mut changed);
+        collect_invalidations(&request, &mut changed);
         let forward = async {
             if self.kv.namespace.is_empty() {
                 let path = rpc::TXN.path();
@@ -224,7 +224,7 @@ fn cache_key(request: &RangeRequest) -> CacheKey {
 
 /// Collects the keys to invalidate in the cache: the keys that either branch of a transaction writes, and the compared
 /// keys, because the client may have seen a newer version of a compared key than the cache holds.
-fn collect_changes(request: &TxnRequest, changed: &mut Vec<Interval>) {
+fn collect_invalidations(request: &TxnRequest, changed: &mut Vec<Interval>) {
     changed.extend(request.compare.iter().map(|compare| Interval {
         key: compare.key.clone(),
         range_end: compare.range_end.clone(),
@@ -234,7 +234,7 @@ fn collect_changes(request: &TxnRequest, changed: &mut Vec<Interval>) {
             Some(Request::RequestPut(put)) => changed.push(Interval::of_key(&put.key)),
             Some(Request::RequestDeleteRange(delete)) => changed
                 .push(Interval { key: delete.key.clone(), range_end: delete.range_end.clone() }),
-            Some(Request::RequestTxn(txn)) => collect_changes(txn, changed),
+            Some(Request::RequestTxn(txn)) => collect_invalidations(txn, changed),
             Some(Request::RequestRange(_)) | None => {}
         }
     }
@@ -263,7 +263,7 @@ mod tests {
             ..Default::default()
         };
         let mut changed = Vec::new();
-        collect_changes(&request, &mut changed);
+        collect_invalidations(&request, &mut changed);
         let keys: Vec<_> = changed.iter().map(|interval| &interval.key[..]).collect();
         assert_eq!(keys, [&b"a"[..], b"b"]);
     }
