@@ -41,11 +41,11 @@ fi
 
 work=$(mktemp -d)
 netns=packages-$$
-declare -A nspawn
-stop() { kill "${nspawn[$1]}" && wait "${nspawn[$1]}" || true; }
+declare -A pids
+stop() { kill "${pids[$1]}" && wait "${pids[$1]}" || true; }
 clean_up() {
     local status=$? machine
-    for machine in "${!nspawn[@]}"; do
+    for machine in "${!pids[@]}"; do
         [ $status = 0 ] || { on "$machine" journalctl --unit metastore --lines 20 || tail -n 20 "$work/$machine.log"; }
         stop "$machine" 2>/dev/null
     done
@@ -64,7 +64,7 @@ done
 container=(systemd-nspawn --quiet --register=no --keep-unit --link-journal=no --resolv-conf=off --timezone=off --console=pipe)
 # on MACHINE COMMAND…
 on() {
-    nsenter --all --target "$(pgrep --newest --parent "${nspawn[$1]}")" env --chdir=/srv - HOME=/srv \
+    nsenter --all --target "$(pgrep --newest --parent "${pids[$1]}")" env --chdir=/srv - HOME=/srv \
         PATH=/usr/local/bin:/usr/sbin:/usr/bin "${@:2}"
 }
 # guide MACHINE HEADING: runs the first block of commands below this heading.
@@ -85,7 +85,7 @@ for machine in a b; do
     cp "$dist"/*.deb "$dist"/*.tar.gz "$work/$machine/srv"
     echo "127.0.0.1 localhost $machine" >"$work/$machine/etc/hosts"
     "${container[@]}" --boot --directory "$work/$machine" --network-namespace-path "/run/netns/$netns-$machine" >"$work/$machine.log" 2>&1 &
-    nspawn[$machine]=$!
+    pids[$machine]=$!
     eventually on $machine systemctl is-active multi-user.target
 done
 
@@ -136,7 +136,7 @@ on b sh -c 'dpkg --force-depends --install etcd-server_*.deb' >/dev/null 2>&1
 eventually on b metastorectl put key from-etcd
 guide b "Replace etcd on this machine"
 expect from-etcd on b metastorectl get key --print-value-only
-for machine in a b; do stop $machine && unset "nspawn[$machine]"; done
+for machine in a b; do stop $machine && unset "pids[$machine]"; done
 
 mkdir "$work/image" "$work/images"
 tar --extract --file "$dist"/*-images.tar --directory "$work/images"
@@ -149,21 +149,21 @@ in_image() {
     exec ip netns exec "$netns-a" env -i "$(config 'Env[]')" "$(command -v unshare)" --mount --pid --kill-child --mount-proc \
         --root "$work/image" --wd "$(config WorkingDir)" --setuid "$(config User)" "$@"
 }
-# serve COMMAND…: starts a server from the image, and waits until a typical Docker Compose health check passes.
-serve() {
+# check_server_starts COMMAND…: starts a server from the image, and waits until a typical Docker Compose health check passes.
+check_server_starts() {
     say "image: $*"
     in_image "$@" >"$work/image.log" 2>&1 &
-    nspawn[image]=$!
+    pids[image]=$!
     eventually eval "(in_image etcdctl ${tls:-} endpoint health)"
-    kill -KILL "${nspawn[image]}" && wait "${nspawn[image]}" 2>/dev/null || true
-    unset 'nspawn[image]'
+    kill -KILL "${pids[image]}" && wait "${pids[image]}" 2>/dev/null || true
+    unset 'pids[image]'
     eventually eval "! (in_image etcdctl ${tls:-} --command-timeout=1s endpoint health)"
 }
 mkdir "$work/image/proc"
-serve "$(config 'Cmd[]')"
+check_server_starts "$(config 'Cmd[]')"
 test -d "$work/image/var/lib/etcd/default.etcd"
 # The command line that Testcontainers uses.
-serve etcd --name=default --data-dir=/data.etcd --listen-client-urls=http://0.0.0.0:2379 --advertise-client-urls=http://default:2379
+check_server_starts etcd --name=default --data-dir=/data.etcd --listen-client-urls=http://0.0.0.0:2379 --advertise-client-urls=http://default:2379
 (in_image etcdutl version)
 
 if [ -n "${KUBEADM:-}" ]; then
@@ -180,6 +180,6 @@ if [ -n "${KUBEADM:-}" ]; then
     mapfile -t command < <(sed -n '/- command:/,/image:/s/^ *- //p' "$work/a/etc/kubernetes/manifests/etcd.yaml" | tail -n +2)
     pki=/etc/kubernetes/pki/etcd
     tls="--endpoints=https://127.0.0.1:2379 --cacert=$pki/ca.crt --cert=$pki/healthcheck-client.crt --key=$pki/healthcheck-client.key"
-    serve "${command[@]}"
+    check_server_starts "${command[@]}"
 fi
 say "passed"

@@ -140,7 +140,7 @@ func history(ctx context.Context, c *check) {
 		workers.Add(1)
 		go func() {
 			defer workers.Done()
-			w := worker{id: i, client: clients[i%historyClients], prefix: c.prefix, values: &values, clock: clk, known: map[string]int64{}}
+			w := worker{id: i, client: clients[i%historyClients], prefix: c.prefix, values: &values, clock: clk, lastSeen: map[string]int64{}}
 			for runCtx.Err() == nil {
 				record.writeLine(w.runRandomOperation(ctx))
 				time.Sleep(historyInterval)
@@ -237,8 +237,8 @@ type worker struct {
 	prefix string
 	values *atomic.Uint64
 	clock  clock
-	// known holds the mod revision that the last get of each key returned.
-	known map[string]int64
+	// lastSeen holds the mod revision that the last get of each key returned.
+	lastSeen map[string]int64
 }
 
 func (w *worker) runRandomOperation(ctx context.Context) operation {
@@ -258,7 +258,7 @@ func (w *worker) runRandomOperation(ctx context.Context) operation {
 			o.Revision = resp.Header.Revision
 		}
 	case choice < 65:
-		o.Action, o.Value, o.Expected = "swap", w.values.Add(1), w.known[key]
+		o.Action, o.Value, o.Expected = "swap", w.values.Add(1), w.lastSeen[key]
 		var resp *clientv3.TxnResponse
 		resp, err = w.client.Txn(callCtx).
 			If(clientv3.Compare(clientv3.ModRevision(key), "=", o.Expected)).
@@ -277,11 +277,11 @@ func (w *worker) runRandomOperation(ctx context.Context) operation {
 		var resp *clientv3.GetResponse
 		if resp, err = w.client.Get(callCtx, key); err == nil {
 			o.Revision = resp.Header.Revision
-			w.known[key] = 0
+			w.lastSeen[key] = 0
 			if len(resp.Kvs) == 1 {
 				o.Seen, _ = strconv.ParseUint(string(resp.Kvs[0].Value), 10, 64)
 				o.SeenRevision = resp.Kvs[0].ModRevision
-				w.known[key] = o.SeenRevision
+				w.lastSeen[key] = o.SeenRevision
 			}
 		}
 	}

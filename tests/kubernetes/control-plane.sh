@@ -93,10 +93,10 @@ fi
 client_url() { echo "$scheme://127.0.0.1:$((23790 + $1))"; }
 peer_url() { echo "$scheme://127.0.0.1:$((23800 + $1))"; }
 named_peer() { echo "member-$1=$(peer_url "$1")"; }
-# join_members FUNCTION: calls FUNCTION for each member, and joins the outputs with commas.
-join_members() { for member in $(seq "$members"); do "$1" "$member"; done | paste --serial --delimiters=,; }
-clients=$(join_members client_url)
-peers=$(join_members named_peer)
+# comma_separated FUNCTION: calls FUNCTION for each member, and joins the outputs with commas.
+comma_separated() { for member in $(seq "$members"); do "$1" "$member"; done | paste --serial --delimiters=,; }
+clients=$(comma_separated client_url)
+peers=$(comma_separated named_peer)
 
 # start_member NUMBER [OPTION…]
 start_member() {
@@ -132,7 +132,7 @@ start_etcd() {
     local member=$1 extra_urls=${2:-}
     "$etcd_bin/etcd" --name "etcd-$member" --data-dir "$work/etcd-$member" --listen-peer-urls "$(etcd_peer "$member")" \
         --initial-advertise-peer-urls "$(etcd_peer "$member")" --listen-client-urls "$extra_urls$(etcd_mirror_url "$member")" \
-        --advertise-client-urls "$(etcd_mirror_url "$member")" --log-level warn --initial-cluster "$(join_members named_etcd)" \
+        --advertise-client-urls "$(etcd_mirror_url "$member")" --log-level warn --initial-cluster "$(comma_separated named_etcd)" \
         "${member_tls[@]}" >>"$work/etcd-$member.log" 2>&1 &
     echo $! >"$work/etcd-$member.pid"
     processes+=($!)
@@ -140,7 +140,7 @@ start_etcd() {
 
 if [ "$mode" = live-migration ]; then
     for member in 1 2 3; do start_etcd "$member" "$(etcd_client_url "$member"),"; done
-    apiserver_store=$(join_members etcd_client_url)
+    apiserver_store=$(comma_separated etcd_client_url)
 else
     for member in $(seq "$members"); do start_member "$member"; done
     apiserver_store=$clients
@@ -313,7 +313,7 @@ cut_over() {
         [ "$member" = 1 ] || eventually "member $member is added" ctl member add "member-$member" --peer-urls "$(peer_url "$member")"
         start_member "$member" --initial-cluster-state "$([ "$member" = 1 ] && echo new || echo existing)" \
             --listen-client-urls "$(client_url "$member"),$(etcd_client_url "$member")" \
-            --mirror-endpoints "$(join_members etcd_mirror_url)" "${mirror_tls[@]}"
+            --mirror-endpoints "$(comma_separated etcd_mirror_url)" "${mirror_tls[@]}"
         eventually "member $member serves" etcdctl "$(client_url "$member")" endpoint health
     done
     eventually "the mirror has caught up" ctl cutover --dry-run --accept-direct-writers
@@ -375,7 +375,7 @@ revision() {
         grep -o '"revision":[0-9]*' | head -n 1 | cut -d: -f2
 }
 current_revision=""
-has_revision() { current_revision=$(revision) && [ -n "$current_revision" ]; }
-members_agree() { has_revision && same_hash "$current_revision"; }
+read_revision() { current_revision=$(revision) && [ -n "$current_revision" ]; }
+members_agree() { read_revision && same_hash "$current_revision"; }
 eventually "all members have the same history" members_agree
 say "$rounds rounds, $(cat "$work/kills" 2>/dev/null | wc -l) kills; all members have the same history"

@@ -33,7 +33,7 @@ application() {
     for name in one two three; do object v1/ConfigMap "$1" "$name" "data: {stage: $2}"; done
     object v1/Secret "$1" password "stringData: {password: secret-of-$2}"
     object v1/Service "$1" front "spec: {type: NodePort, selector: {app: front, stage: $2}, ports: [{port: 80}]}"
-    object apps/v1/Deployment "$1" front "spec: {minReadySeconds: ${#2}, $(pods front)}"
+    object apps/v1/Deployment "$1" front "spec: {minReadySeconds: ${#2}, $(workload_spec front)}"
 }
 # crd KIND VERSIONS…: the last version is the storage version.
 crd() {
@@ -142,7 +142,7 @@ incident_operator() {
     local owner
     { object v1/Namespace "" seventh && object shop.example/v1/Parcel seventh db && volume seventh-data-db-0 Retain && claim seventh data-db-0; } | apply_stdin
     owner="{apiVersion: shop.example/v1, kind: Parcel, name: db, uid: $(kubectl -n seventh get parcel db -o jsonpath='{.metadata.uid}')}"
-    object apps/v1/StatefulSet seventh db "spec: {$(pods db), persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete},
+    object apps/v1/StatefulSet seventh db "spec: {$(workload_spec db), persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete},
         volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]}" "ownerReferences: [$owner]" | apply_stdin
     is_owned() { is db kubectl -n seventh get pvc data-db-0 -o jsonpath='{.metadata.ownerReferences[0].name}'; }
     eventually "the StatefulSet owns its PVC" is_owned

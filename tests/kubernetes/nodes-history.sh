@@ -8,12 +8,12 @@ health_is() { local health; health=$(backup_health) && echo "$health" && grep -q
 ledger() { in_shell ledger metastorectl "$@"; }
 # put_marker KEY: writes KEY and prints the revision.
 put_marker() { ledger put "$1" 1 -w json | jq -e .header.revision; }
-has_revision() { [ "$(field msc ledger '{.status.history.revision}')" -ge "$1" ]; }
+is_archived() { [ "$(field msc ledger '{.status.history.revision}')" -ge "$1" ]; }
 # archiving_continues KEY: writes KEY, and checks that it is archived and that the archive has no gaps.
 archiving_continues() {
     local revision
     revision=$(put_marker "$1")
-    eventually "the archive has revision $revision" has_revision "$revision"
+    eventually "the archive has revision $revision" is_archived "$revision"
     eventually "the archive is healthy" health_is '^True'
     is 0 field msc ledger '{.status.history.gaps}'
 }
@@ -37,11 +37,11 @@ YAML
     eventually "the history is archived" health_is '^True'
 }
 step "a cluster archives its history" enable_archiving
-is_verified() {
+wait_for_verification() {
     eventually "the archive is verified" is_not "" field msc ledger '{.status.history.lastVerified}'
     kubectl logs job/ledger-history-test | grep "matches the live data"
 }
-step "a Job test-restores the archive" is_verified
+step "a Job test-restores the archive" wait_for_verification
 secure_ledger() {
     patch_cluster ledger 3 '{"spec":{"tls":{"issuer":{"operatorCA":{}},"client":{"mode":"Permissive"}},"auth":{"enabled":true}}}'
     patch_cluster ledger 3 '{"spec":{"tls":{"client":{"mode":"Required"}}}}'
@@ -140,11 +140,11 @@ restore_to_point_in_time() {
     restore_in_place_at point-in-time "$(cat "$work/restore-point")" Succeeded
     is "order 3" value ledger orders/3
     is "" value ledger later
-    eventually "writes to the restored cluster are archived" has_revision "$(put_marker restored)"
+    eventually "writes to the restored cluster are archived" is_archived "$(put_marker restored)"
     eventually "the restore is reported as a gap" health_is '^False HistoryGap'
     kubectl delete job ledger-history-test --ignore-not-found
     kubectl patch msc ledger --subresource=status --type=merge -p '{"status":{"history":{"lastVerified":null}}}'
-    is_verified
+    wait_for_verification
 }
 step "the cluster is restored to a point in time, and archiving continues" restore_to_point_in_time
 

@@ -43,13 +43,13 @@ YAML
     done
     wait_for_all_members
 }
-# serves NODE: writes a key, using the same endpoint and certificate as the node's kube-apiserver.
-serves() {
+# can_write NODE: writes a key, using the same endpoint and certificate as the node's kube-apiserver.
+can_write() {
     local pki=/etc/kubernetes/pki
     on_node "$1" "$tools/etcdctl" --endpoints https://127.0.0.1:2379 --cacert $pki/etcd/ca.crt \
         --cert $pki/apiserver-etcd-client.crt --key $pki/apiserver-etcd-client.key put "node-$1" serves
 }
-wait_for_all_members() { for node in 1 2 3; do eventually "the store of node $node serves" serves "$node"; done; }
+wait_for_all_members() { for node in 1 2 3; do eventually "the store of node $node serves" can_write "$node"; done; }
 step "kubeadm creates an etcd on three nodes" create_kubeadm_etcd
 
 # write_manifest NODE STATE MEMBERS

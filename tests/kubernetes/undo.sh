@@ -27,8 +27,8 @@ create() {
         sed '1i ---' >"$work/object.yaml"
     apply "$work/object.yaml"
 }
-# pods NAME: the selector and the template of a workload.
-pods() { echo "selector: {matchLabels: {app: $1}}, template: {metadata: {labels: {app: $1}}, spec: {tolerations: [{operator: Exists}], containers: [{name: none, image: none}]}}"; }
+# workload_spec NAME: prints the selector and the Pod template of a workload.
+workload_spec() { echo "selector: {matchLabels: {app: $1}}, template: {metadata: {labels: {app: $1}}, spec: {tolerations: [{operator: Exists}], containers: [{name: none, image: none}]}}"; }
 
 fill_namespace() {
     kubectl create namespace shop >/dev/null
@@ -36,8 +36,8 @@ fill_namespace() {
     kubectl create secret generic other --from-literal=a=b >/dev/null
     local claim='accessModes: [ReadWriteOnce], storageClassName: "", resources: {requests: {storage: 1Gi}}'
     create v1/PersistentVolume data '[]' 'spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], persistentVolumeReclaimPolicy: Retain, hostPath: {path: /data}}'
-    create apps/v1/StatefulSet db '[]' "spec: {$(pods db), volumeClaimTemplates: [{metadata: {name: data}, spec: {$claim}}]}"
-    create apps/v1/Deployment front '[]' "spec: {replicas: 2, $(pods front)}"
+    create apps/v1/StatefulSet db '[]' "spec: {$(workload_spec db), volumeClaimTemplates: [{metadata: {name: data}, spec: {$claim}}]}"
+    create apps/v1/Deployment front '[]' "spec: {replicas: 2, $(workload_spec front)}"
     create v1/Service front '[]' 'spec: {selector: {app: front}, ports: [{port: 80}]}'
     create v1/Secret password '[]' 'stringData: {password: open-sesame}'
     create shop.example/v1/Parcel top '[]' 'spec: {}'

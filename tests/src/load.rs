@@ -65,7 +65,7 @@ struct Shared {
     watch_endpoints: Vec<String>,
     start: Instant,
     stop: AtomicBool,
-    last_revision: AtomicU64,
+    final_revision: AtomicU64,
     next_value: AtomicU64,
     acknowledged: AtomicU64,
 }
@@ -98,7 +98,7 @@ impl Load {
             watch_endpoints,
             start: Instant::now(),
             stop: AtomicBool::new(false),
-            last_revision: AtomicU64::new(u64::MAX),
+            final_revision: AtomicU64::new(u64::MAX),
             next_value: AtomicU64::new(1),
             acknowledged: AtomicU64::new(0),
         });
@@ -154,7 +154,7 @@ impl Load {
             }
         }
         operations.extend(attempts);
-        self.shared.last_revision.store(last.unsigned_abs(), Ordering::Relaxed);
+        self.shared.final_revision.store(last.unsigned_abs(), Ordering::Relaxed);
         let mut watches = Vec::new();
         for watcher in self.watchers {
             let records = tokio::time::timeout(crate::scaled_timeout(RECOVERY_TIMEOUT), watcher)
@@ -194,7 +194,7 @@ async fn run_client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<R
         .iter()
         .map(|endpoint| Client::with_timeout(endpoint, CALL_TIMEOUT))
         .collect();
-    let mut index = usize::try_from(id).expect("few clients");
+    let mut endpoint = usize::try_from(id).expect("few clients");
     let mut mod_revisions: Vec<i64> = vec![0; usize::try_from(options.keys).expect("few keys")];
     let mut recorded = Vec::new();
     let mut ticker = tokio::time::interval(options.pause);
@@ -203,7 +203,7 @@ async fn run_client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<R
         let key_index = random.random_range(0..mod_revisions.len());
         let key = format!("{PREFIX}{key_index}");
         let value = shared.next_value.fetch_add(1, Ordering::Relaxed);
-        let client = &clients[index % clients.len()];
+        let client = &clients[endpoint % clients.len()];
         let call = shared.now();
         let response = match random.random_range(0..20) {
             0..8 => put(client, &key, value).await,
@@ -221,7 +221,7 @@ async fn run_client(shared: Arc<Shared>, id: u32, options: LoadOptions) -> Vec<R
             }
             Err((status, action)) => {
                 // Fail over to the next member.
-                index += 1;
+                endpoint += 1;
                 tokio::time::sleep(RETRY_DELAY).await;
                 match action {
                     Some(action) if !is_definite_failure(&status) => action,
@@ -386,7 +386,7 @@ async fn record_watch(
         let header = revision(response.header);
         let delivered = changes.last().map_or(header, |change| change.revision);
         record.responses.push(WatchBatch { revision: header, changes });
-        if delivered.unsigned_abs() >= shared.last_revision.load(Ordering::Relaxed) {
+        if delivered.unsigned_abs() >= shared.final_revision.load(Ordering::Relaxed) {
             return Ok(record);
         }
     }

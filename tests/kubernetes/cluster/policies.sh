@@ -49,8 +49,8 @@ applied=
 while sleep "$POLL_INTERVAL_SECONDS"; do
   lists=$(api /api/v1/pods && api /apis/networking.k8s.io/v1/networkpolicies && api /api/v1/namespaces) || continue
   ruleset=$(render_ruleset <<<"$lists") || continue
-  nodes=$(cat "$CLUSTER_DIR"/node-*/pids/holder 2>/dev/null) || continue
-  [ "$applied" != "$nodes $ruleset" ] || continue
-  for node in $nodes; do nsenter -t "$node" -n "$(command -v nft)" -f - <<<"$ruleset" || continue 2; done
-  applied="$nodes $ruleset"
+  holder_pids=$(cat "$CLUSTER_DIR"/node-*/pids/holder 2>/dev/null) || continue
+  [ "$applied" != "$holder_pids $ruleset" ] || continue
+  for pid in $holder_pids; do nsenter -t "$pid" -n "$(command -v nft)" -f - <<<"$ruleset" || continue 2; done
+  applied="$holder_pids $ruleset"
 done

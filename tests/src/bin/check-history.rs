@@ -24,8 +24,8 @@ const OPERATIONS_MIN: usize = 100;
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let result = match arguments.as_slice() {
-        [record] => check(record, None),
-        [record, phases] => check(record, Some(phases)),
+        [path] => check(path, None),
+        [path, phases] => check(path, Some(phases)),
         _ => Err("usage: check-history HISTORY [PHASES]".to_owned()),
     };
     match result {
@@ -38,8 +38,8 @@ fn main() -> ExitCode {
     }
 }
 
-fn check(record: &str, phases: Option<&String>) -> Result<(), String> {
-    let history = read_history(&read_file(record)?)?;
+fn check(path: &str, phases: Option<&String>) -> Result<(), String> {
+    let history = read_history(&read_file(path)?)?;
     let writes = history.operations.iter().filter(|o| is_write(o)).count();
     let indeterminate = history.operations.iter().filter(|o| !has_response(o)).count();
     if let Some(phases) = phases {

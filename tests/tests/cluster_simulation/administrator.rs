@@ -200,7 +200,7 @@ impl Administrator {
                 if is_first && duplicate_errors.contains(&error) =>
             {
                 let failure = format!("{change:?} was requested only once, but rejected: {error}");
-                self.shared.fail(Some(failure));
+                self.shared.fail(failure);
             }
             // The change was legitimately rejected, or its outcome is unknown.
             Some(Err(_)) | None => {}

@@ -106,9 +106,9 @@ impl Shared {
         }
     }
 
-    /// Fails the simulation if `failure` is set.
-    pub(crate) fn fail(&self, failure: Option<String>) {
-        self.failures.lock().extend(failure);
+    /// Fails the simulation.
+    pub(crate) fn fail(&self, failure: String) {
+        self.failures.lock().push(failure);
     }
 
     pub(crate) fn timestamp(&self) -> i64 {

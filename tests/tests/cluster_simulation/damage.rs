@@ -87,7 +87,7 @@ impl Member {
     }
 
     fn damage(&mut self, damage: Damage, salt: usize) {
-        self.restart_machine();
+        self.apply_last_crash();
         let mut segments = self.log_files();
         segments.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
         let used = |path: &Path| {
@@ -138,7 +138,7 @@ impl Member {
     }
 
     fn backup(&mut self) -> Backup {
-        self.restart_machine();
+        self.apply_last_crash();
         let log = self.log_files().into_iter().map(|path| {
             let content = self.disk.content(&path).unwrap();
             (path, content)
@@ -147,7 +147,7 @@ impl Member {
     }
 
     fn restore(&mut self, backup: Backup) {
-        self.restart_machine();
+        self.apply_last_crash();
         self.remove_log_files(&self.log_files());
         for (path, content) in backup.log {
             self.disk.write_file(&path, content);

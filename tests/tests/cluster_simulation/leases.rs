@@ -17,7 +17,7 @@ const TTL_SECONDS_MAX: i64 = 3;
 const RENEWALS_MAX: u32 = 20;
 /// Maximum delay between renewals, in milliseconds.
 const RENEW_DELAY_MAX: u64 = 600;
-const LEASE_DELAY: Duration = Duration::from_millis(50);
+const DELAY_BETWEEN_LEASES: Duration = Duration::from_millis(50);
 
 /// When leases expired, in simulation ticks (milliseconds).
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl LeaseExpiries {
     }
 
     /// Returns a violation if the lease, just reported as not found, should not have expired yet.
-    fn check_missing(&self, id: i64) -> Option<String> {
+    fn early_expiry_violation(&self, id: i64) -> Option<String> {
         let (now, promised_expiries) = (self.now(), self.promised_expiries.lock());
         let promised = promised_expiries.get(&id).copied().unwrap_or_default();
         (now < promised)
@@ -96,7 +96,7 @@ pub(crate) async fn lease_client(shared: Arc<Shared>, number: u32, seed: u64) {
                 check_ttl(&shared, &mut random, id).await;
             }
         }
-        tokio::time::sleep(LEASE_DELAY).await;
+        tokio::time::sleep(DELAY_BETWEEN_LEASES).await;
     }
 }
 
@@ -127,7 +127,9 @@ async fn renew(shared: &Shared, random: &mut StdRng, id: i64) -> bool {
     });
     match call.await {
         Some(Ok(0)) => {
-            shared.fail(shared.lease_expiries.check_missing(id));
+            if let Some(violation) = shared.lease_expiries.early_expiry_violation(id) {
+                shared.fail(violation);
+            }
             false
         }
         Some(Ok(ttl)) => {
@@ -147,7 +149,8 @@ async fn check_ttl(shared: &Shared, random: &mut StdRng, id: i64) {
     });
     if let Some(Ok(response)) = call.await
         && response.ttl < 0
+        && let Some(violation) = shared.lease_expiries.early_expiry_violation(id)
     {
-        shared.fail(shared.lease_expiries.check_missing(id));
+        shared.fail(violation);
     }
 }

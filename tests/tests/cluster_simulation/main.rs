@@ -191,7 +191,7 @@ struct Simulation {
     /// Members whose storage may be corrupted, listed once per remaining injection.
     corruption_targets: Vec<u64>,
     /// Number of fault, recovery and lifecycle events logged so far.
-    faults: u64,
+    logged_events: u64,
 }
 
 impl Simulation {
@@ -259,7 +259,7 @@ impl Simulation {
             invariants,
             upgrades: 0,
             corruption_targets: Vec::new(),
-            faults: 0,
+            logged_events: 0,
         }
     }
 
@@ -414,7 +414,7 @@ impl Simulation {
     fn record(&mut self, description: String) {
         println!("{:>6} {description}", self.tick);
         replay::record(description);
-        self.faults += 1;
+        self.logged_events += 1;
     }
 
     fn handle_event(&mut self, event: Event) {
@@ -906,7 +906,7 @@ impl Simulation {
                 .map(|response| response.changes.len())
                 .sum::<usize>(),
             watches.len(),
-            self.faults,
+            self.logged_events,
             self.shared.changes.acknowledged.lock().len(),
             self.shared.lease_expiries.expired_count(),
             self.snapshots.installed.load(Ordering::Relaxed),

@@ -247,7 +247,7 @@ impl Member {
     }
 
     /// Applies the last crash to the log's disk: a power failure may discard unsynced writes. Idempotent.
-    pub(crate) fn restart_machine(&mut self) {
+    pub(crate) fn apply_last_crash(&mut self) {
         match self.last_crash.take() {
             Some(Crash::PowerLost) => {
                 let random = &mut self.random;
@@ -263,7 +263,7 @@ impl Member {
     /// Starts the member from its disk. With an empty disk, an initial member bootstraps the cluster, and any other
     /// waits for a leader to contact it.
     pub(crate) fn start(&mut self, tick: u64) {
-        self.restart_machine();
+        self.apply_last_crash();
         self.crash_pending = Arc::default();
         let clock = VirtualTimeRuntime::new(tick);
         let (sender, receiver) = mpsc::unbounded_channel();

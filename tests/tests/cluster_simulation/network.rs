@@ -43,7 +43,7 @@ struct State {
     powered_off: BTreeSet<u64>,
     listeners: BTreeMap<u64, mpsc::UnboundedSender<Stream>>,
     pipes: BTreeMap<u64, Pipe>,
-    next_connection: u64,
+    next_pipe: u64,
 }
 
 /// One direction of a connection.
@@ -102,7 +102,7 @@ impl Network {
                 powered_off: BTreeSet::new(),
                 listeners: BTreeMap::new(),
                 pipes: BTreeMap::new(),
-                next_connection: 0,
+                next_pipe: 0,
             })),
         }
     }
@@ -200,14 +200,14 @@ impl Network {
         let Some(listener) = state.listeners.get(&to).cloned() else {
             return Some(Err(refused()));
         };
-        let outbound = state.next_connection;
+        let outbound = state.next_pipe;
         let inbound = outbound + 1;
-        state.next_connection += 2;
+        state.next_pipe += 2;
         state.pipes.insert(outbound, Pipe::new(from, to));
         state.pipes.insert(inbound, Pipe::new(to, from));
         drop(state);
-        let client = Stream { network: self.clone(), reads: inbound, writes: outbound };
-        let server = Stream { network: self.clone(), reads: outbound, writes: inbound };
+        let client = Stream { network: self.clone(), read_pipe: inbound, write_pipe: outbound };
+        let server = Stream { network: self.clone(), read_pipe: outbound, write_pipe: inbound };
         Some(listener.send(server).map(|()| client).map_err(|_| refused()))
     }
 }
@@ -256,8 +256,8 @@ impl Listener for Acceptor {
 /// One end of a connection.
 struct Stream {
     network: Network,
-    reads: u64,
-    writes: u64,
+    read_pipe: u64,
+    write_pipe: u64,
 }
 
 fn reset() -> io::Error {
@@ -272,7 +272,7 @@ impl AsyncRead for Stream {
     ) -> Poll<io::Result<()>> {
         let mut state = self.network.state.lock();
         let State { now, partitions, pipes, .. } = &mut *state;
-        let pipe = pipes.get_mut(&self.reads).expect("a pipe outlives its streams");
+        let pipe = pipes.get_mut(&self.read_pipe).expect("a pipe outlives its streams");
         if pipe.broken {
             return Poll::Ready(Err(reset()));
         }
@@ -317,7 +317,7 @@ impl AsyncWrite for Stream {
     ) -> Poll<io::Result<usize>> {
         let mut state = self.network.state.lock();
         let State { random, now, conditions, free_at, pipes, .. } = &mut *state;
-        let pipe = pipes.get_mut(&self.writes).expect("a pipe outlives its streams");
+        let pipe = pipes.get_mut(&self.write_pipe).expect("a pipe outlives its streams");
         if pipe.broken || pipe.closed || pipe.reader_dropped {
             return Poll::Ready(Err(reset()));
         }
@@ -341,7 +341,7 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Some(pipe) = self.network.state.lock().pipes.get_mut(&self.writes) {
+        if let Some(pipe) = self.network.state.lock().pipes.get_mut(&self.write_pipe) {
             pipe.closed = true;
         }
         Poll::Ready(Ok(()))
@@ -352,11 +352,11 @@ impl Drop for Stream {
     fn drop(&mut self) {
         let mut state = self.network.state.lock();
         let State { powered_off, pipes, .. } = &mut *state;
-        for id in [self.writes, self.reads] {
+        for id in [self.write_pipe, self.read_pipe] {
             let Some(pipe) = pipes.get_mut(&id) else {
                 continue;
             };
-            let (local, closed) = if id == self.writes {
+            let (local, closed) = if id == self.write_pipe {
                 pipe.writer = None;
                 (pipe.from, &mut pipe.closed)
             } else {
