@@ -149,7 +149,8 @@ in_image() {
     exec ip netns exec "$netns-a" env -i "$(config 'Env[]')" "$(command -v unshare)" --mount --pid --kill-child --mount-proc \
         --root "$work/image" --wd "$(config WorkingDir)" --setuid "$(config User)" "$@"
 }
-# check_server_starts COMMAND…: starts a server from the image, and waits until a typical Docker Compose health check passes.
+# check_server_starts COMMAND…: starts a server from the image, waits until a typical Docker Compose health check
+# passes, and kills the server.
 check_server_starts() {
     say "image: $*"
     in_image "$@" >"$work/image.log" 2>&1 &

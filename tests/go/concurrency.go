@@ -167,7 +167,7 @@ func softwareTransactions(ctx context.Context, c *check) {
 					for {
 						_, err = concurrency.NewSTM(c.client, transfer,
 							concurrency.WithIsolation(isolation), concurrency.WithAbortContext(ctx))
-						// The second key is read serializably at the first one's revision, and
+						// The second key is read serializably at the revision of the first read, and
 						// the serving member may not have applied that revision yet. etcd behaves the same.
 						if err == nil || err.Error() != rpctypes.ErrFutureRev.Error() {
 							break

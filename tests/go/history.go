@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// Two workers share each client. If one client hangs, the others keep recording operations.
+	// Two workers share each client. If one client hangs, the workers of the other clients keep recording operations.
 	historyWorkers = 6
 	historyClients = 3
 	// historyKeys is the number of keys in use. New keys are chosen every historyEpoch, to keep the linearizability search short.
@@ -109,7 +109,7 @@ func history(ctx context.Context, c *check) {
 	runCtx, cancel := context.WithTimeout(runCtx, c.duration)
 	defer cancel()
 
-	// Like kube-apiserver. Without keepalive pings, a client whose node is gone would hang for minutes.
+	// Send keepalive pings, as kube-apiserver does. Without them, a client hangs for minutes if its server's node is lost.
 	c.config.DialKeepAliveTime, c.config.DialKeepAliveTimeout = keepAliveTime, keepAliveTimeout
 	clients := make([]*clientv3.Client, historyClients)
 	for i := range clients {

@@ -158,6 +158,7 @@ CONFIG
 kubectl() { "$bin/kubectl" --kubeconfig="$work/kubeconfig" --request-timeout=30s "$@"; }
 # apply FILE: retries as a controller would, because requests fail during an election.
 apply() { eventually "$1 is applied" kubectl apply -f "$1"; }
+# is VALUE COMMAND…: whether COMMAND prints VALUE.
 is() {
     local actual
     actual=$("${@:2}" 2>/dev/null) || true
@@ -218,7 +219,7 @@ if [ "$mode" = 3 ]; then
     processes+=($!)
 fi
 
-# The API server times watches out, and kubectl only restarts them after an error.
+# The API server times watches out, and kubectl then exits, so run it in a loop.
 watch_forever() { while true; do kubectl get configmaps -A --watch -o name --request-timeout=0 2>/dev/null || true; sleep 0.2; done; }
 watch_forever >"$work/watched" &
 processes+=($!)

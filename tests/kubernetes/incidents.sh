@@ -64,7 +64,8 @@ is_missing() { [[ $(kubectl get "$@" 2>&1) == *NotFound* ]]; }
 # There is no kubelet to terminate the Pods.
 is_deleted() { kubectl -n "$1" delete pods --all --grace-period=0 --force && is_missing namespace "$1"; }
 files() { find "$disks" -type f | sort; }
-# record_state NAMESPACE: records the state that the undo must restore. The pause separates the incident from its setup.
+# record_state NAMESPACE: records the state that the undo must restore.
+# Pauses first, so that `metastore-history incidents` does not count the setup as part of the incident.
 record_state() {
     eventually "the PVCs are bound" are_bound "$1"
     sleep 7
@@ -75,7 +76,8 @@ has_files() { ! files | comm -13 - "$work/files" | grep . >&2; }
 # newest_incident [FLAG…]: prints the ID of the newest incident.
 newest_incident() { "$history" incidents "$@" | tee "$work/incidents" | awk 'NR == 2 { print $1 }'; }
 
-# recover NAMESPACE PATTERN [CHECK]: the first line of `incidents` must match PATTERN, and one undo must restore the recorded state.
+# recover NAMESPACE PATTERN [CHECK]: the first incident that `metastore-history incidents` lists must match PATTERN,
+# and one undo must restore the recorded state.
 recover() {
     local id
     sleep 3
@@ -225,7 +227,7 @@ random_incident() {
     # shellcheck disable=SC2086 # Word splitting is intended.
     "$history" undo $picked --yes --recheck-after=0s >"$work/undone" || status=$?
     cat "$work/undone"
-    # The exit status is 3 if and only if the undo plan omits an object.
+    # The exit status is 3 if and only if the undo refuses to write an object, which it reports as `omit`.
     [ $status = "$(grep -q '^  omit' "$work/undone" && echo 3 || echo 0)" ]
     check_invariants
     if name=$(grep -o 'revert=[^ ]*' "$work/undone"); then

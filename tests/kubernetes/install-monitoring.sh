@@ -23,7 +23,8 @@ if [ ! -e "$cache/complete" ]; then
     sha256sum --check --quiet <<<"$PROMETHEUS_SHA256  package"
     tar -xjf package bin/prometheus
     mixin=$("$go" mod download -json "go.etcd.io/etcd/v3@$MIXIN_VERSION" | jq -r .Dir)/contrib/mixin
-    # The dashboard for Grafana 7 needs no jsonnet library. The instance labels are those that the mixin recommends for Kubernetes.
+    # Render the Grafana 7 variant of the dashboard, because it needs no jsonnet library.
+    # The instance labels are those that the mixin recommends for Kubernetes.
     config="(import 'config.libsonnet') + {_config+:: {grafana7x: true, etcd_instance_labels: 'instance, pod'}}"
     jsonnet -J "$mixin" -o etcd-rules.json -e "($config + import 'alerts/alerts.libsonnet').prometheusAlerts"
     jsonnet -J "$mixin" -o etcd-dashboard.json -e "($config + import 'dashboards/etcd-grafana7x.libsonnet').grafanaDashboards"

@@ -1,5 +1,5 @@
-# Sourced by nodes.sh: cert-manager issues, renews and rotates a cluster's certificates under client load. Its
-# controllers run on the host, without its validating webhook.
+# Sourced by nodes.sh: cert-manager issues, renews and rotates a cluster's certificates under client load.
+# cert-manager's controllers run on the host, without its validating webhook.
 # shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 
 cert_manager_directory=$("$here/install-cert-manager.sh" | tail -n 1)

@@ -1,4 +1,4 @@
-# Sourced by nodes.sh: Helm's wait and rollback, and objects that reappear from a backup or from Git.
+# Sourced by nodes.sh: tests Helm's wait and rollback, and objects that reappear from a backup or from Git.
 # shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 
 start_object_store

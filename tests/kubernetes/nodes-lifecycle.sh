@@ -43,7 +43,7 @@ spread_members() {
     kubectl patch msc example --type=merge -p '{"spec":{"scheduling":{"rebalanceAfter":"5s"}}}'
     eventually "the members are spread" is True condition example MembersSpread
     eventually "the replacement is complete" is True condition example Ready
-    # Disable rebalancing. Later steps also leave two members on one node, and must not race with a replacement.
+    # Disable rebalancing. Later steps put two members on one node again, and rebalancing would interfere with them.
     patch_cluster example 3 '{"spec":{"scheduling":{"rebalanceAfter":"0s"}}}'
 }
 step_under_load plain-clients "moving a member back to that node" rebalance

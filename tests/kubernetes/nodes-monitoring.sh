@@ -52,7 +52,7 @@ dashboard_has_data() {
 }
 
 create_monitored_clusters() {
-    # The queries below count the leaders and alerts of all clusters.
+    # Delete the other clusters, because the queries below count the leaders and alerts of all clusters.
     kubectl delete msc --all --timeout="${timeout_seconds}s"
     kubectl apply --server-side -f "$("$here/install-crds.sh" | tail -n 1)"
     helm upgrade metastore-operator "$root/charts/metastore-operator" --namespace metastore-system --reuse-values --wait \

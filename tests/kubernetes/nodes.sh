@@ -96,6 +96,7 @@ eventually() {
     return 1
 }
 
+# is VALUE COMMAND…: whether COMMAND succeeds and prints VALUE.
 is() { local actual; actual=$("${@:2}") && [ "$1" = "$actual" ]; }
 is_not() { local actual; actual=$("${@:2}") && [ "$1" != "$actual" ]; }
 field() { kubectl get "$1" "$2" -o jsonpath="$3"; }
@@ -140,7 +141,8 @@ apply_example() {
 members() { field msc "$1" '{.status.members[*].name}'; }
 condition() { field msc "$1" "{.status.conditions[?(@.type==\"$2\")].status}"; }
 
-# has_converged CLUSTER N: the cluster has converged, according to both the operator and the kubelets.
+# has_converged CLUSTER N: whether the cluster has N ready, up-to-date members, according to both the operator and the
+# kubelets.
 has_converged() {
     kubectl get msc "$1" -o json | jq -e --argjson count "$2" '
         (.metadata.generation == .status.observedGeneration) and (.status.voters == $count) and
@@ -185,7 +187,7 @@ follower() { field msc "$1" '{.status.members[?(@.role=="Follower")].name}' | cu
 certificate_serial() {
     local address
     address=$(field pod "$1" '{.status.podIP}')
-    # The handshake may fail without a client certificate, but the server has sent its own by then.
+    # The handshake may fail without a client certificate, but the server has sent its certificate by then.
     { openssl s_client -connect "$address:2379" </dev/null 2>/dev/null || true; } | openssl x509 -noout -serial
 }
 # A local S3 server with the bucket `backups`.
@@ -208,7 +210,8 @@ done
 if ip link show "${BRIDGE:-mst0}" >/dev/null 2>&1; then
     die "another test cluster is running on this machine: stop it with cluster/down.sh"
 fi
-# Audit every API call by the operator, to find any that its role forbids. The size limit prevents log rotation.
+# Audit every API call by the operator, to find any that its role forbids.
+# --audit-log-maxsize is set so high that the audit log is never rotated.
 cat >"$work/audit-policy.yaml" <<'YAML'
 apiVersion: audit.k8s.io/v1
 kind: Policy
@@ -309,7 +312,7 @@ stop_clients() {
 }
 show_verdict() { cat "$work/$1.verdict" >&2; [ -z "${REPORT:-}" ] || { echo "## $1" && cat "$work/$1.verdict"; } >>"$REPORT"; }
 
-# Frees the ResourceQuota, CPU and disk for the next part. Several parts use the cluster `example`.
+# Frees the ResourceQuota, CPU and disk for the next part. Keeps the cluster `example`, which several parts use.
 delete_leftovers() {
     kubectl delete msc --field-selector 'metadata.name!=example' --timeout="${timeout_seconds}s"
     kubectl delete pvc,secret,configmap -l 'metastore.io/cluster,metastore.io/cluster!=example' --wait=false
@@ -340,7 +343,7 @@ say "$(wc -l <"$audit") API calls by the operator, none forbidden"
 mkdir -p "$work/objects"
 count_backups() { find "$work/objects" -name '*.manifest.json' | wc -l; }
 # Uninstall only after the audit log check, because Helm removes the operator's RBAC role before its Pods have
-# terminated. The commands are in the same order as in the operator guide.
+# terminated, so their last calls are forbidden. The commands are in the same order as in the operator guide.
 uninstall() {
     local before
     before=$(count_backups)

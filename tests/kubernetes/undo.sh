@@ -106,7 +106,7 @@ undo_deletions() {
     grep -q 'the deletion is still in progress' "$work/middle"
     check "in the middle of the deletion"
 
-    # Pods take time to terminate, and the namespace controller deletes no other object until they have.
+    # Pods take time to terminate, and the namespace controller deletes no other object until the Pods are gone.
     kubectl delete namespace shop --wait=false
     is_terminating() { [ -n "$(shop get pods -o jsonpath='{.items[*].metadata.deletionTimestamp}')" ]; }
     eventually "the Pods are being deleted" is_terminating

@@ -13,7 +13,7 @@ rm -rf "$work/tree"
 mkdir -p "$work/tree"
 git ls-files -z --cached --others --exclude-standard | tar --null --ignore-failed-read -cT - | tar -xC "$work/tree"
 cd "$work/tree"
-# An interrupted run may have left a buggy build that is newer than the sources.
+# An interrupted run may have left a buggy build that is newer than the sources. Force a rebuild.
 sed -n 's|^+++ b/||p' "$patches"/*.patch | xargs touch
 export CARGO_TARGET_DIR=$work/target
 

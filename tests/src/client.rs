@@ -163,8 +163,8 @@ pub fn decode(pair: &metastore_proto::EncodedKeyValue) -> KeyValue {
     pair.decode().expect("the server sends valid protobuf")
 }
 
-/// Returns whether the request was rejected and so definitely had no effect. After any other error, it may have been
-/// applied, or may still be.
+/// Returns whether the request was rejected and so definitely had no effect. If this returns false, the request may
+/// have been applied, or may be applied later.
 pub fn is_definite_failure(status: &Status) -> bool {
     matches!(
         status.code(),

@@ -2,8 +2,8 @@
 //!
 //! Each element is a key, `list/LIST/ELEMENT`, and lists are ordered by `mod_revision`. An append therefore needs no
 //! compare, and a duplicated append shows up as version 2. Some transactions are guarded by a compare, as in
-//! Kubernetes. If one of those is resent, its compare fails, and the client sees a failure for a write that was
-//! applied.
+//! Kubernetes. If a server wrongly resends a guarded transaction, the second compare fails. The checker then finds a
+//! write that was applied although its client saw a failure.
 
 mod checker;
 
@@ -27,7 +27,8 @@ use crate::client::{Client, decode, is_definite_failure, revision};
 use crate::{Cluster, eventually, scaled_timeout};
 
 const CLIENTS_PER_ENDPOINT: usize = 3;
-/// Longer than the server's request timeout. Otherwise clients would cancel before a member re-proposes a write.
+/// Longer than the server's request timeout. With a shorter timeout, clients would cancel before a member
+/// re-proposes a write, and re-proposals would go untested.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between a client's transactions, except under [full load](Workload::at_full_load).
@@ -77,7 +78,7 @@ pub struct Summary {
     pub acknowledged: usize,
     /// The client got a failed compare, or an error that rules out any effect.
     pub failed: usize,
-    /// The client got any other error, so the write may or may not have been applied.
+    /// The client got an error, such as a timeout, after which the write may or may not have been applied.
     pub indeterminate: usize,
 }
 

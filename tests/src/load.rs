@@ -65,6 +65,7 @@ struct Shared {
     watch_endpoints: Vec<String>,
     start: Instant,
     stop: AtomicBool,
+    /// The revision at which the watchers stop. `u64::MAX` until the workload's final write is acknowledged.
     final_revision: AtomicU64,
     next_value: AtomicU64,
     acknowledged: AtomicU64,

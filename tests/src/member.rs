@@ -71,7 +71,7 @@ pub struct MemberBuilder {
     client_port: u16,
     peer_scheme: &'static str,
     peer_port: u16,
-    /// `host:port` of the relay through which peers connect.
+    /// `host:port` of the fault-injecting TCP proxy through which peers connect.
     relay: Option<String>,
     /// Latency added to each fsync.
     sync_delay: Option<Duration>,
@@ -202,7 +202,8 @@ impl MemberBuilder {
         self
     }
 
-    /// Whether the member forms an empty single-member cluster. A mirror starts from a snapshot of its source instead.
+    /// Whether the member forms an empty single-member cluster. A member that mirrors another cluster is not empty: it
+    /// starts from a snapshot of that cluster.
     fn bootstraps_standalone(&self) -> bool {
         let is_mirror = self.arguments.iter().any(|flag| flag.starts_with("--mirror-endpoints"));
         self.initial_cluster.len() <= 1 && !self.existing && !self.uses_discovery && !is_mirror
@@ -402,7 +403,8 @@ impl Member {
         self.child = Some(child);
     }
 
-    /// Waits until the member serves clients. A new single-member cluster must also have set its versions.
+    /// Waits until the member serves clients. For a new single-member cluster, also waits until the cluster and
+    /// storage versions are set.
     pub async fn ready(&mut self) {
         self.wait_for_ready_log().await;
         if self.is_new && self.builder.bootstraps_standalone() {
@@ -418,7 +420,7 @@ impl Member {
     /// Waits until a new member has set the cluster and storage versions. That happens up to four seconds after it
     /// starts serving, and changes its status, metrics and downgrade responses.
     pub async fn wait_for_versions(&mut self) {
-        // An older etcd has another storage version, or none.
+        // METASTORE_TEST_ETCD may name an older etcd, which never logs storage version 3.7.0.
         if std::env::var_os("METASTORE_TEST_ETCD").is_none() {
             self.wait_for_log_line(&["updated storage version", "3.7.0"]).await;
         }

@@ -90,7 +90,7 @@ impl Generator<'_> {
             }
         }
         if text.contains("ignore_value") && self.chance(80) {
-            // `ignore_value` with a value would just be rejected.
+            // Clear the value, because the server rejects `ignore_value` with a non-empty value.
             let words: Vec<_> = text.split(' ').map(str::to_owned).collect();
             text = text.replacen(&words[2], "''", 1);
         }

@@ -434,7 +434,7 @@ impl WatchStream {
     }
 
     fn send(&self, request: RequestUnion) {
-        // Sending fails if the server has closed the stream, which is already recorded.
+        // Sending fails if the server has closed the stream, and the reader task records that closure.
         let _ = self.requests.send(pb::WatchRequest { request_union: Some(request) });
         self.received.lock().last = Instant::now();
     }

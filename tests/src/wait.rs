@@ -45,8 +45,8 @@ where
     panic!("timed out after {timeout:?} waiting until {reason}: {last_error}");
 }
 
-/// Runs a test with a timeout, scaled by [`scaled_timeout`]. The test's state is dropped during unwinding, so that members
-/// print their logs.
+/// Runs a test with a timeout, scaled by [`scaled_timeout`]. On a timeout, this panics before dropping `test`,
+/// because a member prints its log only if it is dropped during a panic.
 ///
 /// # Panics
 ///

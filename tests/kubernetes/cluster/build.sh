@@ -3,7 +3,7 @@
 #
 #   build.sh [TARGET ...]      TARGET: control-plane, node, dns, kubeadm, etcd, helm, all (default: control-plane)
 #
-# A target whose version stamp is present is not built again.
+# A target is built once per version: a stamp file in $BIN_DIR records the build.
 . "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 export CGO_ENABLED=0
@@ -25,7 +25,7 @@ compile() {
 }
 
 # kubernetes NAME COMMAND ...: k8s.io/kubernetes requires its staging modules at v0.0.0 and relies on replace
-# directives, which dependent modules do not inherit. This function recreates them from Kubernetes' go.mod.
+# directives, which dependent modules do not inherit. This function recreates the directives from Kubernetes' go.mod.
 kubernetes() {
   local name=$1 dir src staging command pkg=() ver=${K8S_VERSION#v} ld=; shift
   dir=$(fresh_module "$name")

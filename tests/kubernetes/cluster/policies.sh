@@ -49,6 +49,7 @@ applied=
 while sleep "$POLL_INTERVAL_SECONDS"; do
   lists=$(api /api/v1/pods && api /apis/networking.k8s.io/v1/networkpolicies && api /api/v1/namespaces) || continue
   ruleset=$(render_ruleset <<<"$lists") || continue
+  # Each node has a "holder" process that keeps its Linux namespaces open.
   holder_pids=$(cat "$CLUSTER_DIR"/node-*/pids/holder 2>/dev/null) || continue
   [ "$applied" != "$holder_pids $ruleset" ] || continue
   for pid in $holder_pids; do nsenter -t "$pid" -n "$(command -v nft)" -f - <<<"$ruleset" || continue 2; done

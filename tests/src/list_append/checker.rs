@@ -76,7 +76,7 @@ pub enum Anomaly {
     Dependency,
     /// A transaction was applied although its compare did not hold.
     LostUpdate,
-    /// A transaction is ordered before one that completed before it started.
+    /// Transaction A is ordered before B, although B completed before A started.
     RealTime,
 }
 

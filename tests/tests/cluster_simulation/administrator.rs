@@ -54,7 +54,7 @@ struct Administrator {
     requested: Vec<Change>,
 }
 
-/// Makes random changes until stopped, and then grows the healed cluster.
+/// Makes random changes until stopped, and then adds members to the cluster, whose faults are healed by then.
 pub(crate) async fn administrator(shared: Arc<Shared>, plan: SimulationPlan, seed: u64) {
     let mut administrator = Administrator {
         shared: shared.clone(),
@@ -184,8 +184,8 @@ impl Administrator {
         self.change(Change::Remove(id), &[EtcdError::MemberNotFound]).await;
     }
 
-    /// Sends a membership change to one member. Only a repeated request may get one of `duplicate_errors`, so
-    /// the simulation fails if the first request for a change gets one.
+    /// Sends a membership change to one member. `duplicate_errors` are the errors that mean "already applied". The
+    /// simulation fails if the first request for a change returns such an error.
     async fn change(&mut self, change: Change, duplicate_errors: &[EtcdError]) {
         let is_first = !self.requested.contains(&change);
         self.requested.push(change.clone());

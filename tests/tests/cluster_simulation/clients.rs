@@ -33,9 +33,9 @@ const KEYS: u32 = 4;
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The first client's write timeout. It outlasts most partitions, so that members get to resend writes.
 const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(4);
-/// Clients with this ID or higher keep using a member while it responds. The other clients pick a random member for
-/// each request, so they soon block on a partitioned member. The sticky clients keep writing meanwhile, which makes the
-/// partitioned member fall far behind.
+/// Clients with this ID or higher are sticky: they keep using a member while it responds. The other clients pick a
+/// random member for each request, so they soon block on a partitioned member. The sticky clients keep writing
+/// meanwhile, which makes the partitioned member fall far behind.
 const FIRST_STICKY_CLIENT: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// Maximum delay between operations, in milliseconds.
@@ -340,7 +340,8 @@ pub(crate) async fn watcher(shared: Arc<Shared>, id: u32, seed: u64) {
     }
 }
 
-/// Watches one member from revision `next`, for `duration` or until it exits. Returns the revision to resume from.
+/// Watches one member from revision `next`, for `duration` or until the member exits. Returns the revision to resume
+/// from.
 pub(crate) async fn watch_member(
     shared: Arc<Shared>,
     member: u64,

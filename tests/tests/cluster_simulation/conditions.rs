@@ -6,7 +6,7 @@
 use rand::Rng;
 use rand::rngs::StdRng;
 
-/// Maximum one-way latency between nearby members, in ticks.
+/// Maximum one-way latency between members at the same site, in ticks.
 const JITTER_TICKS_MAX: u64 = 2;
 /// The TCP retransmission timeout, in ticks.
 const RETRANSMISSION_TICKS: u64 = 60;
@@ -17,7 +17,7 @@ const BASE_LATENCY_MAX: u64 = 120;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Conditions {
-    /// One-way latency between members whose IDs differ by an odd number, in ticks.
+    /// One-way latency between the two sites, in ticks. One site has the odd member IDs, and the other the even IDs.
     base_latency: u64,
     /// One in this many socket writes loses a packet. 0 disables packet loss.
     loss_one_in: u32,

@@ -212,6 +212,8 @@ pub(crate) fn damage_with_faults(seed: u64) -> Result<String, String> {
 
 /// A write is committed on the leader and one follower. The follower loses the write, the leader crashes, and the third
 /// member restarts. The two followers must not elect a leader that lacks the write.
+///
+/// If `damage` is `None`, the follower loses the write by being restored from a stale backup.
 pub(crate) fn follower_loses_committed_write(
     seed: u64,
     damage: Option<Damage>,

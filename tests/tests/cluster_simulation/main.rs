@@ -63,7 +63,8 @@ use replay::Scenario;
 
 /// Number of seeds that `make test` runs by default.
 const RUNS: u64 = 1;
-/// Every seed that has ever failed. Code changes alter what a seed does, so each bug also has its own test.
+/// Every seed that has ever failed. After a code change, a seed may no longer trigger its bug, so each bug also has
+/// its own test.
 const REGRESSION_SEEDS: &[u64] = &[
     // A leader that had missed the commit of its own removal never exited.
     1573,
@@ -313,7 +314,7 @@ impl Simulation {
         }
     }
 
-    /// Upgrades and restarts members that have exited on a command from the newer version.
+    /// Upgrades and restarts members that exited because they could not apply a command from a newer server version.
     fn upgrade_stopped_members(&mut self) {
         for id in 1..=MEMBER_ID_MAX {
             let Member { version, crash_pending, .. } = &self.members[&id];
@@ -336,7 +337,7 @@ impl Simulation {
                 && !crash_pending.swap(true, Ordering::Relaxed)
             {
                 self.record(format!("{id} restarts to repair its storage"));
-                // Restarting an unfinished repair discards the partially recovered vote.
+                // A repair recovers the member's Raft vote. Restarting an unfinished repair may lose the vote again.
                 if self.members[&id].health.part_under_repair().is_some() {
                     self.invariants.vote_may_be_lost(id);
                 }
@@ -1076,7 +1077,7 @@ fn check_with(
     println!("{passed} seeds passed");
 }
 
-/// The test behind `make simulate`, which documents `SEED`, `SEEDS` and `DURATION`.
+/// The test behind `make simulate`. The Makefile documents `SEED`, `SEEDS` and `DURATION`.
 #[test]
 #[ignore = "run by `make simulate`"]
 fn explore() {

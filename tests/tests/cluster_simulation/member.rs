@@ -48,8 +48,8 @@ const OPEN_FAILED: &str = "cannot open the storage";
 /// The Raft timeouts are shorter than in production, so that more happens in a simulated second.
 const HEARTBEAT_MS: u64 = 30;
 pub(crate) const ELECTION_TIMEOUT_MS: u64 = 300;
-/// The range of `--snapshot-count` for initial members. The values are low, so that lagging members need a snapshot, as
-/// do new members in most runs.
+/// The range of `--snapshot-count` for initial members. The values are low, so that the log is purged early. Lagging
+/// members, and usually new members too, then need a snapshot.
 const SNAPSHOT_ENTRIES: std::ops::RangeInclusive<u64> = 40..=400;
 /// The `--snapshot-count` of members that join later. The value is high, so that such a member becomes leader before it
 /// builds a snapshot, and has to send the snapshot that it received.
@@ -260,8 +260,8 @@ impl Member {
         identity.log_exists |= has_segments(&self.disk, Path::new(LOG_DIRECTORY)).unwrap();
     }
 
-    /// Starts the member from its disk. With an empty disk, an initial member bootstraps the cluster, and any other
-    /// waits for a leader to contact it.
+    /// Starts the member from its disk. With an empty disk, an initial member bootstraps the cluster, and a joining
+    /// member waits for a leader to contact it.
     pub(crate) fn start(&mut self, tick: u64) {
         self.apply_last_crash();
         self.crash_pending = Arc::default();
@@ -453,7 +453,7 @@ impl Process {
 /// Bootstraps the log, as the server does before starting consensus.
 fn bootstrap(log: &RaftLog, identity: &Identity) -> io::Result<()> {
     let voters = identity.seeds.iter().map(|seed| seed.id).collect();
-    // Bootstrapping blocks on the log, which must be stepped from another thread.
+    // Bootstrapping blocks until `log.step()` has performed its writes, so the two need separate threads.
     thread::scope(|scope| {
         let bootstrap = scope.spawn(|| bootstrap_cluster(log, identity.member_id, voters));
         while !bootstrap.is_finished() {
@@ -465,7 +465,7 @@ fn bootstrap(log: &RaftLog, identity: &Identity) -> io::Result<()> {
     })
 }
 
-/// Steps the log with simulated latency. Calls `on_flush` after each flush.
+/// Performs the log's pending disk I/O, with simulated latency. Calls `on_flush` after each flush.
 async fn drive_disk(log: RaftLog, delay: Arc<AtomicU64>, seed: u64, on_flush: impl Fn()) {
     let mut random = StdRng::seed_from_u64(seed);
     loop {
@@ -491,7 +491,7 @@ async fn report_leadership(member: Arc<Server>, invariants: Arc<Invariants>) {
     }
 }
 
-/// Does the work of the watch hub's threads.
+/// Delivers events to watchers. In the real server, the watch hub's threads do this.
 async fn drive_hub(hub: Hub, seed: u64) {
     let mut random = StdRng::seed_from_u64(!seed);
     loop {

@@ -123,8 +123,8 @@ impl Permissions {
         futures::future::join_all((0..PROBES).map(|_| self.access_as_guest(key, access))).await;
     }
 
-    /// Reads or writes the key as the guest. Writes that must be denied are left out of the history, so the history
-    /// check fails if a member applies one.
+    /// Reads or writes the key as the guest. Writes that were denied, or sent after the revocation, are not recorded
+    /// in the history, so the history check fails if a member applies such a write.
     async fn access_as_guest(&self, key: &str, access: Access) {
         let guest = Credentials::CommonName(GUEST.into());
         let endpoint = self.shared.random_endpoint(&mut self.random.lock());
