@@ -317,19 +317,21 @@ func resumeWatches(c *cluster, revisions int) {
 }
 
 func largeValues(c *cluster, puts int) {
+	// With 50 keys, etcd sometimes exceeds the quota.
+	const keys = 40
 	ticks := time.Tick(20 * time.Millisecond)
 	c.peak("peak of all files", c.diskBytes, func() {
 		c.peak("peak of the store files, quota 128 MiB", c.storeBytes, func() {
 			c.measureCPU("put of 1 MiB", puts, 1, func(i int) {
 				<-ticks
-				must(c.Put(c.ctx, key("/large/", i%50), randomValue(mebibyte)))
-				if i%50 == 49 {
+				must(c.Put(c.ctx, key("/large/", i%keys), randomValue(mebibyte)))
+				if i%keys == keys-1 {
 					c.compact()
 				}
 			})
 		})
 	})
-	c.measureCPU("get of 1 MiB", 200, 1, func(i int) { c.get(key("/large/", i%min(puts, 50))) })
+	c.measureCPU("get of 1 MiB", 200, 1, func(i int) { c.get(key("/large/", i%min(puts, keys))) })
 }
 
 func leaseKeys(c *cluster, keys int) {
