@@ -14,9 +14,9 @@ use openraft::Precondition;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::RaftPayload;
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::raft::{ClientWriteResponse, ClientWriteResult, VoteRequest};
+use openraft::raft::{ClientWriteResponse, VoteRequest};
 use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::apply::{AppliedTerm, AppliedWatermark, FatalReporter, RaftNode};
@@ -28,13 +28,14 @@ use crate::error::{
     ChangeError, MembershipChange, PeerError, ProposeError, ReadIndexError, StartError,
     TransferError,
 };
+use crate::group_commit::Proposal;
 use crate::leadership::{Leadership, Role};
 use crate::node::{Node, NodeDependencies};
 use crate::options::ConsensusOptions;
 use crate::peers::{PeerHandler, PeerResolver};
 use crate::raft_types::{
-    Command, CommittedLeaderId, Membership, Payload, RaftVote, StoredMembership, TypeConfig,
-    membership, position_to_log_id,
+    Command, Membership, Payload, RaftVote, StoredMembership, TypeConfig, membership,
+    position_to_log_id,
 };
 use crate::read_index::ReadIndexRounds;
 use crate::recovery::RecoveryGate;
@@ -74,6 +75,7 @@ struct Inner {
     fatal: Arc<FatalReporter>,
     status: watch::Receiver<ConsensusStatus>,
     limiter: ProposalLimiter,
+    proposals: mpsc::UnboundedSender<Proposal>,
     recovery: Arc<RecoveryGate>,
     log: Arc<dyn EntryLog>,
     /// Set once this leader has changed the membership. See [`Consensus::sole_voter_read_index`].
@@ -199,6 +201,7 @@ impl Consensus {
                 fatal: node.fatal,
                 status: node.status,
                 limiter,
+                proposals: node.proposals,
                 recovery: node.recovery,
                 log: node.log,
                 has_changed_membership: AtomicBool::new(false),
@@ -247,16 +250,7 @@ impl Consensus {
     /// [`ProposeError::NotLeader`] if nothing was proposed, so it is safe to retry on the leader. After
     /// [`ProposeError::Unknown`] or [`ProposeError::Stopped`], the command may still be committed.
     pub async fn propose(&self, command: Bytes) -> Result<LogPosition, ProposeError> {
-        let inner = &*self.inner;
-        self.wait_for_lease().await.map_err(|leader| ProposeError::NotLeader { leader })?;
-        let permit = inner.limiter.acquire(command.len()).await;
-        let (responder, response) = completion::channel_with_permit(Some(permit));
-        inner
-            .raft
-            .client_write_ff(Command(command), Some(responder))
-            .await
-            .map_err(|_| ProposeError::Stopped)?;
-        self.propose_outcome(response.await)
+        self.submit(command, None).await
     }
 
     /// Like [`Self::propose`], but only if this member is the leader of `term`.
@@ -269,25 +263,22 @@ impl Consensus {
         command: Bytes,
         term: Term,
     ) -> Result<LogPosition, ProposeError> {
+        self.submit(command, Some(term)).await
+    }
+
+    async fn submit(
+        &self,
+        command: Bytes,
+        term: Option<Term>,
+    ) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
         self.wait_for_lease().await.map_err(|leader| ProposeError::NotLeader { leader })?;
         let permit = inner.limiter.acquire(command.len()).await;
         let (responder, response) = completion::channel_with_permit(Some(permit));
-        inner
-            .raft
-            .write(Command(command))
-            .with_leader(CommittedLeaderId::new(term.0))
-            .responder(responder)
-            .await
-            .map_err(|_| ProposeError::Stopped)?;
-        self.propose_outcome(response.await)
-    }
-
-    fn propose_outcome(
-        &self,
-        response: Result<ClientWriteResult<TypeConfig>, completion::Dropped>,
-    ) -> Result<LogPosition, ProposeError> {
-        match response {
+        let term = term.unwrap_or_else(|| self.term());
+        let proposal = Proposal { command: Command(command), term, responder };
+        inner.proposals.send(proposal).map_err(|_| ProposeError::Stopped)?;
+        match response.await {
             Ok(result) => self.propose_result(result.map_err(RaftError::APIError)),
             // The core is shutting down.
             Err(completion::Dropped) => Err(ProposeError::Stopped),

@@ -9,6 +9,11 @@ use metastore_proto::MemberId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+/// A peer is nearby if a round trip within the last [`NEARBY_WINDOW`] took at most this long. The fastest round trip
+/// measures the network, whereas the average includes syncs and queueing.
+const NEARBY_ROUND_TRIP_MAX: Duration = Duration::from_micros(500);
+const NEARBY_WINDOW: Duration = Duration::from_secs(10);
+
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) entries_appended: AtomicU64,
@@ -35,6 +40,7 @@ pub(crate) struct PeerCounters {
     pub(crate) connects: AtomicU64,
     pub(crate) connect_failures: AtomicU64,
     round_trip_micros: AtomicU64,
+    nearby_until: Mutex<Option<Instant>>,
     pub(crate) snapshots_sent: SnapshotTransferCounters,
     pub(crate) snapshots_received: SnapshotTransferCounters,
 }
@@ -103,6 +109,9 @@ impl PeerCounters {
         let old = self.round_trip_micros.load(Ordering::Relaxed);
         let new = if old == 0 { sample } else { old - old / 8 + sample / 8 };
         self.round_trip_micros.store(new.max(1), Ordering::Relaxed);
+        if round_trip <= NEARBY_ROUND_TRIP_MAX {
+            *self.nearby_until.lock() = Some(Instant::now() + NEARBY_WINDOW);
+        }
     }
 
     /// Raises the smoothed round-trip time to at least `waited`, after a request has timed out.
@@ -121,6 +130,11 @@ impl PeerCounters {
 impl Counters {
     pub(crate) fn peer(&self, member: u64) -> Arc<PeerCounters> {
         self.peers.lock().entry(member).or_default().clone()
+    }
+
+    pub(crate) fn has_nearby_peer(&self) -> bool {
+        let now = Instant::now();
+        self.peers.lock().values().any(|peer| *peer.nearby_until.lock() > Some(now))
     }
 
     pub(crate) fn is_sending_snapshot(&self) -> bool {
@@ -231,4 +245,22 @@ pub struct SnapshotTransferStats {
 impl SnapshotTransferStats {
     /// Upper bounds of the buckets, the same as etcd's.
     pub const BOUNDS_SECONDS: [f64; 10] = [0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6, 51.2];
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_is_nearby_after_a_recent_fast_round_trip() {
+        let counters = Counters::default();
+        let (peer, slow) = (counters.peer(1), Duration::from_millis(2));
+        peer.observe_round_trip(slow);
+        assert!(!counters.has_nearby_peer());
+        peer.observe_round_trip(Duration::from_micros(200));
+        peer.observe_round_trip(slow);
+        assert!(counters.has_nearby_peer());
+        tokio::time::advance(NEARBY_WINDOW).await;
+        assert!(!counters.has_nearby_peer());
+    }
 }

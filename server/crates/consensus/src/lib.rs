@@ -26,6 +26,7 @@ mod counters;
 mod entry_log;
 mod error;
 mod force;
+mod group_commit;
 mod invariants;
 mod leadership;
 mod log_adapter;

@@ -11,7 +11,7 @@ use openraft::type_config::alias::InstantOf;
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use openraft_rt::AsyncRuntime;
 use rand::RngExt;
-use tokio::sync::{Mutex, Notify, watch};
+use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::apply::{AppliedWatermark, FatalReporter, RaftNode, StateMachineAdapter};
@@ -20,6 +20,7 @@ use crate::counters::Counters;
 use crate::entry_log::EntryLog;
 use crate::error::StartError;
 use crate::force::{fast_forward_log, last_stored};
+use crate::group_commit::{self, Proposal};
 use crate::invariants::Invariants;
 use crate::leadership::{ContactTracker, Leadership, Role, lease_duration};
 use crate::log_adapter::LogAdapter;
@@ -78,6 +79,7 @@ pub(crate) struct Node {
     pub(crate) applied: Arc<AppliedWatermark>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) rounds: ReadIndexRounds,
+    pub(crate) proposals: mpsc::UnboundedSender<Proposal>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) fatal: Arc<FatalReporter>,
     pub(crate) status: watch::Receiver<ConsensusStatus>,
@@ -301,6 +303,10 @@ impl Node {
             timeout: options.election_timeout,
         };
         fatal.spawn("the read index task", read_index_round::run(Arc::new(context), waiters));
+        let (proposals, queue) = mpsc::unbounded_channel();
+        let group_commit =
+            group_commit::run(queue, raft.clone(), log.clone(), applied.clone(), counters.clone());
+        fatal.spawn("the group commit task", group_commit);
         let standby = maintain_standby_connections(dialer.clone(), leadership.clone());
         fatal.spawn("the standby connections", standby);
         let server = Arc::new(PeerServer {
@@ -384,6 +390,7 @@ impl Node {
             applied,
             peers,
             rounds,
+            proposals,
             counters,
             fatal,
             status,
