@@ -20,6 +20,9 @@ use crate::selector::Selector;
 /// changes could arrive during every batch, and the watcher would never become synced.
 const LOCKED_REVISIONS_MAX: usize = 64;
 
+/// The lock is released anyway if those revisions need more than this many previous values from the store.
+const LOCKED_LOADS_MAX: usize = 1024;
+
 /// The maximum number of revisions scanned per turn, so that a watcher on rarely changing keys cannot starve others.
 const TURN_REVISIONS_MAX: i64 = 64 << 10;
 
@@ -90,9 +93,7 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
         return Ok(false);
     };
     loop {
-        let is_short = matches!(&plan.source,
-            ChangeSource::Ring { revisions, .. } if revisions.len() <= LOCKED_REVISIONS_MAX);
-        let read = if is_short && !plan.reads_store() {
+        let read = if plan.is_batch_short() {
             plan.read_batch()
         } else {
             MutexGuard::unlocked(&mut core, || plan.read_batch())
@@ -198,15 +199,16 @@ impl CatchUpPlan {
         self.next <= self.to && !self.full && self.groups.iter().any(needs_more)
     }
 
-    /// Whether the next batch needs the store, for its events or for their previous values.
-    fn reads_store(&self) -> bool {
+    /// Whether the next batch is cheap enough to read under the hub's lock.
+    fn is_batch_short(&self) -> bool {
         let ChangeSource::Ring { revisions, .. } = &self.source else {
-            return true;
+            return false;
         };
-        let mut events = revisions.iter().flat_map(|revision| &revision.events);
-        events.any(|event| {
+        let events = revisions.iter().flat_map(|revision| &revision.events);
+        let loads = events.filter(|event| {
             must_load_previous(event, &self.index, |group| &self.groups[group].selector)
-        })
+        });
+        revisions.len() <= LOCKED_REVISIONS_MAX && loads.count() <= LOCKED_LOADS_MAX
     }
 
     /// Reads the next batch and adds its events to the matching groups.

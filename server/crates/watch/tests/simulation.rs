@@ -610,10 +610,15 @@ fn previous_values_are_loaded_without_the_lock() {
         });
         let _ = interruptions.hub.set(store.hub.clone());
         let (mut early, mut late) = (store.client(), store.client());
-        store.apply(txn(&[("a", Some("1")), ("b", Some("2"))]));
+        // Catch-up releases the lock only for more than `LOCKED_LOADS_MAX` values.
+        let keys: Vec<_> = (0..1025).map(|number| format!("a{number:04}")).collect();
+        let mut puts: Vec<_> = keys.iter().map(|key| (key.as_str(), Some("1"))).collect();
+        puts.push(("b", Some("2")));
+        store.apply(txn(&puts));
         // Without any watcher, the hub would drop the events.
         early.create(&watch("other"));
-        store.commit([txn(&[("a", None), ("b", None)])]);
+        let deletes: Vec<_> = puts.iter().map(|&(key, _)| (key, None)).collect();
+        store.commit([txn(&deletes)]);
         for event in &mut store.unpublished[0].events {
             event.previous_key_value = None;
         }
@@ -623,7 +628,7 @@ fn previous_values_are_loaded_without_the_lock() {
         }
         let request =
             |key: &str| WatchCreateRequest { prev_kv: true, start_revision: 3, ..watch(key) };
-        early.create(&request("a"));
+        early.create(&WatchCreateRequest { range_end: "b".into(), ..request("a") });
         let (control, reader) = (late.stream.control(), store.reader.clone());
         let interruption: Interruption = Box::new(move |hub| {
             control.create(&request("b"));
@@ -633,7 +638,8 @@ fn previous_values_are_loaded_without_the_lock() {
         });
         *interruptions.during_load.lock().unwrap() = Some(interruption);
         store.run_until_idle();
-        assert_eq!(early.all(), ["1 @3: DELETE a (3) prev 1"]);
+        let events: Vec<_> = keys.iter().map(|key| format!("DELETE {key} (3) prev 1")).collect();
+        assert_eq!(early.all(), [format!("1 @3: {}", events.join(" "))]);
         assert_eq!(late.all(), ["0 @3: created", "0 @3: DELETE b (3) prev 2"]);
     }
 }
