@@ -436,8 +436,13 @@ impl Core {
                 core.dispatched_revision = number - 1;
                 (first, bytes) = (number, 0);
                 let history = Arc::clone(&core.history);
-                let loaded =
-                    MutexGuard::unlocked(core, || load_previous(history.as_ref(), missing));
+                let wakers = std::mem::take(&mut core.wakers);
+                let loaded = MutexGuard::unlocked(core, || {
+                    for waker in wakers {
+                        waker.wake();
+                    }
+                    load_previous(history.as_ref(), missing)
+                });
                 if core.dispatched_revision >= number {
                     // While unlocked, the hub moved past these revisions: a snapshot was installed, or all watchers
                     // were removed and a new watcher was created. An error may come from the replaced history, so it is
