@@ -16,7 +16,7 @@ use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
-    request_op,
+    request_op, response_op,
 };
 use metastore_store::Reader;
 use metastore_store::validate::{self, RangeStreamError};
@@ -109,8 +109,9 @@ async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, Requ
         }
         // Even a page with few keys can be large. It is exempt from the list budget (the memory limit for large range
         // reads) only if it is small enough to read inline.
-        if !keyspace.read_latency().is_high()
-            && let Some(response) = keyspace.reader().try_range(request)?
+        let (reader, request) = (keyspace.reader(), request.clone());
+        if let Some(response) =
+            run_small_read(keyspace, move || Ok(reader.try_range(&request)?)).await?
         {
             return Ok(response);
         }
@@ -161,6 +162,14 @@ async fn read_bounded(
     .await
 }
 
+/// Runs `read` inline, or on the blocking pool if recent reads have been slow.
+async fn run_small_read<T: Send + 'static>(
+    keyspace: &Keyspace,
+    read: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
+) -> Result<T, RequestError> {
+    if keyspace.read_latency().is_high() { Box::pin(run_blocking(read)).await } else { read() }
+}
+
 async fn count_keys(
     keyspace: &Arc<Keyspace>,
     key: Bytes,
@@ -183,6 +192,8 @@ async fn reserve_list_memory<'a>(
             continue;
         }
         let count = count_keys(keyspace, range.key.clone(), range.range_end.clone()).await?;
+        // A range that is empty now may have had keys at an earlier revision.
+        let count = count.max(u64::from(range.revision > 0));
         let limit = u64::try_from(range.limit).ok().filter(|limit| *limit > 0);
         keys = keys.saturating_add(count.min(limit.unwrap_or(count)));
     }
@@ -274,19 +285,9 @@ async fn read_only_txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, 
     }
     let reader = keyspace.reader();
     let identity = authorize_txn(call, &request, &reader).await?;
-    if let Some(budget) = keyspace.list_budget() {
-        Box::pin(reserve_list_memory(call, budget, range_ops(&request))).await?;
-    }
     let request = Arc::new(request);
     let read_started = Instant::now();
-    let may_run_inline = is_bounded_txn(&request) && !keyspace.read_latency().is_high();
-    let inline = may_run_inline.then(|| reader.try_read_only_txn(&request));
-    let result = if let Some(result) = inline.and_then(Result::transpose) {
-        result.map_err(RequestError::from)
-    } else {
-        let shared = Arc::clone(&request);
-        Box::pin(run_blocking(move || Ok(reader.read_only_txn(&shared)?))).await
-    };
+    let result = read_txn(call, reader, Arc::clone(&request)).await;
     METRICS.request_duration.observe(
         RequestKind::ReadonlyTxn,
         result.is_ok(),
@@ -297,6 +298,38 @@ async fn read_only_txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, 
     let (elapsed, threshold) = (started.elapsed(), keyspace.options().warning_apply_duration);
     if elapsed > threshold {
         slow_requests::warn_slow_read_only_txn(elapsed, threshold, &request, &response);
+    }
+    Ok(response)
+}
+
+/// Like [`read`], for a read-only transaction.
+async fn read_txn(
+    call: &Call,
+    reader: Reader,
+    request: Arc<TxnRequest>,
+) -> Result<TxnResponse, RequestError> {
+    let keyspace = call.keyspace();
+    let budget = keyspace.list_budget().filter(|_| range_ops(&request).any(is_list));
+    if is_bounded_txn(&request) && (budget.is_some() || !keyspace.read_latency().is_high()) {
+        let (reader, request) = (reader.clone(), Arc::clone(&request));
+        if let Some(response) =
+            run_small_read(keyspace, move || Ok(reader.try_read_only_txn(&request)?)).await?
+        {
+            return Ok(response);
+        }
+    }
+    if let Some(budget) = budget {
+        Box::pin(reserve_list_memory(call, budget, range_ops(&request))).await?;
+    }
+    let response = Box::pin(run_blocking(move || Ok(reader.read_only_txn(&request)?))).await?;
+    if let Some(budget) = budget
+        && let Some(reservation) = &mut *call.list_reservation.lock()
+    {
+        let keys = response.responses.iter().map(|operation| match &operation.response {
+            Some(response_op::Response::ResponseRange(range)) => range.kvs.len() as u64,
+            _ => 0,
+        });
+        budget.adjust(reservation, keys.sum(), response.encoded_len() as u64);
     }
     Ok(response)
 }

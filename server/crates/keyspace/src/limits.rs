@@ -169,11 +169,11 @@ impl ListBudget {
     }
 
     /// Waits until the budget has room for `keys` key-value pairs. A read that is larger than the budget reserves all
-    /// of it.
+    /// of it. A read of no keys never waits.
     pub async fn reserve(&self, keys: u64, bytes_per_key: u64) -> Option<ListReservation> {
         let estimate = self.bytes_per_key.load(Ordering::Relaxed);
         let bytes = keys.saturating_mul(estimate.max(bytes_per_key));
-        let permits = kib(bytes).clamp(1, self.max_kib);
+        let permits = kib(bytes).min(self.max_kib);
         // The semaphore is never closed.
         Arc::clone(&self.free_kib).acquire_many_owned(permits).await.ok()
     }
@@ -233,6 +233,9 @@ mod tests {
         let waiting = budget.reserve(60, 1024);
         tokio::pin!(waiting);
         assert!(futures::poll!(&mut waiting).is_pending());
+        let empty = budget.reserve(0, 1024);
+        tokio::pin!(empty);
+        assert!(futures::poll!(&mut empty).is_ready());
         budget.adjust(&mut first, 60, 60 * 512);
         assert_eq!(budget.bytes_per_key.load(Ordering::Relaxed), 320);
         assert_eq!(first.num_permits(), 30);

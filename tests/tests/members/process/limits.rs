@@ -237,6 +237,24 @@ async fn large_lists_are_queued_and_complete() {
             let response = response.unwrap().into_inner();
             assert_eq!(response.kvs.len(), 40);
         }
+        for (limit, keys) in [(0, 40), (2, 2), (0, 40)] {
+            let range = pb::RangeRequest {
+                key: "k/".into(),
+                range_end: "k0".into(),
+                limit,
+                ..Default::default()
+            };
+            let request = Some(pb::request_op::Request::RequestRange(range));
+            let txn =
+                pb::TxnRequest { success: vec![pb::RequestOp { request }], ..Default::default() };
+            let response = client.kv.clone().txn(txn).await.unwrap().into_inner();
+            let Some(pb::response_op::Response::ResponseRange(page)) =
+                &response.responses[0].response
+            else {
+                panic!("expected a range response");
+            };
+            assert_eq!(page.kvs.len(), keys);
+        }
         member.assert_log_is_clean();
     })
     .await;
