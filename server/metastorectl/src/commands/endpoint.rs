@@ -9,7 +9,7 @@ use metastore_proto::format_duration;
 
 use super::{Command, Context, command};
 use crate::client::{Client, ClientOptions};
-use crate::failure::{Failure, status_text};
+use crate::failure::Failure;
 use crate::flags::{FlagSpec, Kind, flag};
 use crate::output::EndpointHealth;
 use crate::output::simple::alarm_name;
@@ -145,16 +145,21 @@ async fn hash_kv(context: Context) -> Result<(), Failure> {
     let mut last_failure = None;
     let revision = context.arguments.number("rev");
     for endpoint in endpoints(&context).await? {
-        let client = Client::connect(&context.options.with_endpoint(&endpoint)).await?;
-        let request = pb::HashKvRequest { revision };
-        let spinner = progress::spinner(format!("Hashing {endpoint}"));
-        let result = client.maintenance().hash_kv(request).await;
-        drop(spinner);
+        let hash = async {
+            let client = Client::connect(&context.options.with_endpoint(&endpoint)).await?;
+            let _spinner = progress::spinner(format!("Hashing {endpoint}"));
+            client
+                .maintenance()
+                .hash_kv(pb::HashKvRequest { revision })
+                .await
+                .map_err(Failure::from)
+        };
+        let result = hash.await;
         match result {
             Ok(response) => responses.push((endpoint, response.into_inner())),
-            Err(status) => {
-                eprintln!("cannot get the hash of {endpoint}: {}", status_text(&status));
-                last_failure = Some(Failure::from(status));
+            Err(failure) => {
+                eprintln!("cannot get the hash of {endpoint}: {}", failure.message);
+                last_failure = Some(failure);
             }
         }
     }

@@ -115,13 +115,15 @@ async fn alarms(context: Context, action: pb::alarm_request::AlarmAction) -> Res
 async fn defrag(context: Context) -> Result<(), Failure> {
     let mut failed = false;
     for endpoint in endpoints(&context).await? {
-        let client = Client::connect(&context.options.with_endpoint(&endpoint)).await?;
         let started = Instant::now();
-        let spinner = progress::spinner(format!("Defragmenting {endpoint}"));
-        let response = client
-            .with_timeout(client.maintenance().defragment(pb::DefragmentRequest::default()))
-            .await;
-        drop(spinner);
+        let defragment = async {
+            let client = Client::connect(&context.options.with_endpoint(&endpoint)).await?;
+            let _spinner = progress::spinner(format!("Defragmenting {endpoint}"));
+            client
+                .with_timeout(client.maintenance().defragment(pb::DefragmentRequest::default()))
+                .await
+        };
+        let response = defragment.await;
         let took = format_duration(i64::try_from(started.elapsed().as_nanos()).unwrap_or(i64::MAX));
         match response {
             Ok(_) => {
