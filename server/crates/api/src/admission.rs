@@ -83,11 +83,11 @@ impl Services {
     fn check(
         &self,
         headers: &HeaderMap,
-        serves_as_learner: bool,
+        learner_may_serve: bool,
         call_type: CallType,
     ) -> Result<bool, EtcdError> {
         let member = self.member();
-        if !serves_as_learner && member.is_learner() {
+        if !learner_may_serve && member.is_learner() {
             return Err(EtcdError::NotSupportedForLearner);
         }
         let version = headers
@@ -343,10 +343,10 @@ impl StreamCall {
         services: Services,
         headers: HeaderMap,
         extensions: Extensions,
-        serves_as_learner: bool,
+        learner_may_serve: bool,
         clients: AllowedClients,
     ) -> Result<Self, EtcdError> {
-        let requires_leader = services.check(&headers, serves_as_learner, CallType::BidiStream)?;
+        let requires_leader = services.check(&headers, learner_may_serve, CallType::BidiStream)?;
         let credentials = credentials(&headers, &extensions);
         services.check_client(clients, &credentials).await?;
         Ok(Self { services, credentials, headers, extensions, requires_leader })
@@ -410,8 +410,8 @@ where
         async move {
             let (metadata, extensions, request) = request.into_parts();
             let headers = metadata.into_headers();
-            let serves_as_learner = learner_policy(&request);
-            let call = StreamCall::begin(services, headers, extensions, serves_as_learner, clients)
+            let learner_may_serve = learner_policy(&request);
+            let call = StreamCall::begin(services, headers, extensions, learner_may_serve, clients)
                 .await?;
             open(call, request).await.map(tonic::Response::new)
         }

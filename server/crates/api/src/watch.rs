@@ -79,15 +79,15 @@ pub async fn serve(
         }
     };
     let hub = call.keyspace().hub();
-    let outputs = if is_batched { hub.open_batched_stream() } else { hub.open_stream() };
+    let hub_stream = if is_batched { hub.open_batched_stream() } else { hub.open_stream() };
     let early_progress = call.services.early_progress();
     let tracked = early_progress
         .zip(remote)
-        .map(|(progress, remote)| progress.track(remote, outputs.control()));
+        .map(|(progress, remote)| progress.track(remote, hub_stream.control()));
     let decoder = SmallBufferCodec::<WatchResponse, WatchRequest>::default().decoder();
     let requests = Streaming::new_request(decoder, body, None, Some(bytes_max));
     let body = WatchBody {
-        outputs,
+        hub_stream,
         shared_events: None,
         tracked,
         interrupted: call.interrupted(),
@@ -109,7 +109,7 @@ struct WatchBody {
     credentials: Credentials,
     /// The create request that is being authorized. Later requests wait for it.
     authorization: Option<BoxFuture<'static, PermissionCheck>>,
-    outputs: metastore_watch::Stream,
+    hub_stream: metastore_watch::Stream,
     /// The events of the previous frame's last response. They are sent next, in their own frame, to avoid a copy.
     shared_events: Option<Bytes>,
     /// Set if this stream gets progress notifications before it requests them. See the `early_progress` module.
@@ -166,8 +166,8 @@ impl WatchBody {
         self.counted.received(1, request.encoded_len());
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create),
-            Some(RequestUnion::CancelRequest(cancel)) => self.outputs.cancel(cancel.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => self.outputs.request_progress(),
+            Some(RequestUnion::CancelRequest(cancel)) => self.hub_stream.cancel(cancel.watch_id),
+            Some(RequestUnion::ProgressRequest(_)) => self.hub_stream.request_progress(),
             // etcd ignores unknown requests.
             None => {}
         }
@@ -179,7 +179,7 @@ impl WatchBody {
             && create.start_revision >= 0
             && reservations.watches.grow(1).is_err()
         {
-            return self.outputs.reject(&create, TOO_MANY_WATCHES);
+            return self.hub_stream.reject(&create, TOO_MANY_WATCHES);
         }
         // As in etcd, a negative start revision is rejected before the client is authenticated.
         if !self.keyspace.auth().is_enabled() || create.start_revision < 0 {
@@ -209,7 +209,7 @@ impl WatchBody {
         {
             tracked.add(&create.key);
         }
-        self.outputs.create(create);
+        self.hub_stream.create(create);
     }
 
     /// Polls the pending authorization, if any. Returns false while it is still pending.
@@ -223,7 +223,7 @@ impl WatchBody {
         self.authorization = None;
         match permitted {
             Ok(()) => self.start(&create),
-            Err(error) => self.outputs.reject(&create, cancel_reason(error)),
+            Err(error) => self.hub_stream.reject(&create, cancel_reason(error)),
         }
         true
     }
@@ -232,7 +232,7 @@ impl WatchBody {
     fn poll_requests(&mut self, context: &mut Context<'_>) {
         // Backpressure: stop reading requests from a client that is not reading its responses.
         while self.poll_authorization(context)
-            && self.outputs.accepts_requests()
+            && self.hub_stream.accepts_requests()
             && let Some(requests) = &mut self.requests
         {
             match requests.poll_next_unpin(context) {
@@ -301,7 +301,7 @@ impl HttpBody for WatchBody {
         let mut is_full = false;
         let started = Instant::now();
         while matches!(this.state, StreamState::Open) && !is_full {
-            match this.outputs.poll_next(context) {
+            match this.hub_stream.poll_next(context) {
                 Poll::Ready(Some(output)) => {
                     if let Some(reservations) = &mut this.reservations {
                         reservations.release_if_canceled(&output);

@@ -98,9 +98,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let counters = &self.link.counters;
-        let failures = u64::from(self.is_replication);
+        let increment = u64::from(self.is_replication);
         let count = move |_: &RPCError<TypeConfig>| {
-            counters.replication_failures.fetch_add(failures, Ordering::Relaxed);
+            counters.replication_failures.fetch_add(increment, Ordering::Relaxed);
         };
         let responses = self.append.stream(input);
         Box::pin(async move { Ok(responses.await.inspect_err(count)?.inspect_err(count).boxed()) })
