@@ -62,7 +62,7 @@ fn scratch_volume(scratch: Option<&ScratchSpec>) -> Volume {
     Volume { ephemeral: Some(EphemeralVolumeSource { volume_claim_template }), ..volume("scratch") }
 }
 
-/// Builds Pod metadata. The labels that the operator and its Services select on override those in the spec.
+/// Builds Pod metadata. The operator's `own_labels` override the spec's `labels`, because selectors depend on them.
 pub(crate) fn pod_metadata(
     labels: &StringMap,
     own_labels: StringMap,

@@ -1,9 +1,9 @@
 //! The handlers of all etcd RPCs, and the plain HTTP endpoints.
 //!
 //! ```text
-//! connection ─┐                 ┌─ key_value, lease, watch, auth …   ─► keyspace
-//! gateway ────┼─► methods ─► admission
-//! lock, …  ───┘   (the table)   └─ cluster, maintenance              ─► member
+//! connection ─────┐                 ┌─ key_value, lease, watch, auth …   ─► keyspace
+//! gateway ────────┼─► methods ─► admission
+//! lock, election ─┘  (RPC table)    └─ cluster, maintenance              ─► member
 //! ```
 //!
 //! Each row of `methods` lists an RPC's admission checks and handler. Handlers are stateless: they validate

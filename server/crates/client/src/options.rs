@@ -11,7 +11,7 @@ use crate::credentials::Credentials;
 pub struct DialOptions {
     /// TLS for all endpoints except `http://` ones. `None`: only `https://` endpoints use TLS.
     pub tls: Option<ClientTls>,
-    /// The client's credentials. The resulting token overrides any token in a forwarded request.
+    /// The client's credentials. The resulting token overrides any token in a request that a proxy forwards.
     pub credentials: Option<Credentials>,
     /// Timeout for establishing a connection.
     pub dial_timeout: Duration,
@@ -21,9 +21,9 @@ pub struct DialOptions {
     pub keepalive_timeout: Duration,
     /// Whether to also ping while no request is in flight.
     pub keepalive_while_idle: bool,
-    /// Maximum size of a forwarded request.
+    /// Maximum size of a request passed to [`crate::Cluster::unary`].
     pub send_bytes_max: usize,
-    /// Maximum size of a forwarded response.
+    /// Maximum size of a response returned by [`crate::Cluster::unary`].
     pub receive_bytes_max: usize,
     /// Fail over to another endpoint after this long, if that is safe. `None` disables the timeout.
     pub failover_timeout: Option<Duration>,

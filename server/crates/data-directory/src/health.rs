@@ -280,9 +280,9 @@ impl Health {
         });
     }
 
-    /// Postpones a scheduled store repair, and returns the peer URLs to probe, because this member's store may be
-    /// quarantined only if a peer has intact storage. Until the repair is [scheduled](Health::schedule_repair) again,
-    /// the next start retries the existing store.
+    /// Postpones a scheduled store repair, which needs a peer with intact storage. Returns the peer URLs, so that the
+    /// caller can wait for such a peer and then [schedule](Health::schedule_repair) the repair again. If the member
+    /// restarts before then, it tries to open its existing store, unless the store had a hash mismatch.
     pub fn postpone_store_repair(&self) -> Option<Vec<String>> {
         let record = self.record();
         let corruption = record.corruption.as_ref()?;

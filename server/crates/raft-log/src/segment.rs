@@ -12,7 +12,7 @@
 //!        32  sequence        u64      also in the file name
 //!        40  first_index     u64      next log index when the segment was created, or u64::MAX if there was none
 //!        48  previous_end    u64      end offset of the previous segment's records, or 0 in the first segment
-//!        56  first_group     u64      number of the segment's first group
+//!        56  first_group     u64      number of the segment's first group (the set of records that one sync covers)
 //!        64  segment_bytes   u64      length of the file
 //!        72  zero
 //!       124  crc32c          u32      of the 124 bytes before it
@@ -20,7 +20,7 @@
 //!
 //! The header is followed by records that repeat the current vote, purge and commit positions, so that older segments
 //! can be deleted once their entries are purged. All of this is synced before the file is renamed into place, so a
-//! damaged header means corruption, not a torn write. A *group* is the set of records that one sync covers.
+//! damaged header means corruption, not a torn write.
 //!
 //! The file `spare` is the next segment: either zeroed, or recycled with old records that fail their checksums.
 //! `spare.tmp` is a spare being zeroed. `lock` is the lock file. `end` records how far the log was synced.

@@ -225,7 +225,7 @@ impl Session {
         }
     }
 
-    /// `login [SAVE-AS@]NAME PASSWORD`
+    /// Runs `login [TAG@]NAME PASSWORD`. Saves the token under the whole first argument, including the tag.
     async fn login(&mut self, words: &[String]) -> Outcome {
         let save_as = text(words, 0);
         let name = save_as.rsplit('@').next().unwrap_or_default().to_owned();
