@@ -48,6 +48,7 @@ pub struct Corruption {
     /// The error that revealed the corruption.
     pub reason: String,
     /// Whether a repair is scheduled for the next start. If not, the member starts and serves the readable data.
+    #[serde(alias = "is_due")]
     pub(crate) is_repair_scheduled: bool,
     /// The previous process's in-memory log state, which is accurate even if the files are corrupt.
     #[serde(default)]
@@ -100,6 +101,7 @@ pub(crate) struct HealthRecord {
     /// The other voters' peer URLs, copied here because a repair needs them when the store is unreadable.
     pub peer_urls: Vec<String>,
     /// Whether the member was last started with `--wal-dir`.
+    #[serde(alias = "is_log_elsewhere")]
     pub has_dedicated_wal_dir: bool,
     pub corruption: Option<Corruption>,
     pub repair: Option<Repair>,
@@ -341,7 +343,7 @@ impl Health {
         let record = self.record.lock();
         if let Some(Corruption { reason, .. }) = &record.corruption {
             let advice = if record.peer_urls.is_empty() {
-                "no other member can repair it, and it may not start again: stop all writers and save a snapshot now; \
+                "no other member can repair it, and it might not start again: stop all writers and save a snapshot now; \
                  then restore a snapshot, or salvage the data as docs/self-healing.md describes"
             } else if record.is_rate_limited() {
                 FAILING_DISK_ADVICE
