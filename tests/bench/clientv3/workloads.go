@@ -412,9 +412,8 @@ func million(c *cluster, keys int) {
 		if _, err := c.Delete(c.ctx, "/million/", prefix); !errors.Is(err, rpctypes.ErrTimeout) {
 			check(err)
 		}
-		left := retry(c, func(ctx context.Context) (*clientv3.GetResponse, error) {
-			return c.Get(ctx, "/million/", prefix, clientv3.WithCountOnly())
-		})
-		expect("keys left", int(left.Count), 0)
+		// A read need not wait for an unacknowledged write, but the next write does.
+		retry(c, func(ctx context.Context) (any, error) { return c.Put(ctx, "/other", "") })
+		expect("keys left", int(must(c.Get(c.ctx, "/million/", prefix, clientv3.WithCountOnly())).Count), 0)
 	})
 }
