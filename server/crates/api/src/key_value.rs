@@ -305,7 +305,7 @@ async fn read_only_txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, 
 /// Like [`read`], for a read-only transaction.
 async fn read_txn(
     call: &Call,
-    reader: Reader,
+    reader: Arc<Reader>,
     request: Arc<TxnRequest>,
 ) -> Result<TxnResponse, RequestError> {
     let keyspace = call.keyspace();
