@@ -75,7 +75,7 @@ struct Inner {
     fatal: Arc<FatalReporter>,
     status: watch::Receiver<ConsensusStatus>,
     limiter: ProposalLimiter,
-    proposals: mpsc::UnboundedSender<Proposal>,
+    proposals: mpsc::Sender<Proposal>,
     recovery: Arc<RecoveryGate>,
     log: Arc<dyn EntryLog>,
     /// Set once this leader has changed the membership. See [`Consensus::sole_voter_read_index`].
@@ -277,7 +277,7 @@ impl Consensus {
         let (responder, response) = completion::channel_with_permit(Some(permit));
         let term = term.unwrap_or_else(|| self.term());
         let proposal = Proposal { command: Command(command), term, responder };
-        inner.proposals.send(proposal).map_err(|_| ProposeError::Stopped)?;
+        inner.proposals.send(proposal).await.map_err(|_| ProposeError::Stopped)?;
         match response.await {
             Ok(result) => self.propose_result(result.map_err(RaftError::APIError)),
             // The core is shutting down.

@@ -19,6 +19,8 @@ use crate::counters::Counters;
 use crate::entry_log::EntryLog;
 use crate::raft_types::{Command, CommittedLeaderId, TypeConfig};
 
+/// Proposers wait while the queue is full. The `ProposalLimiter` bounds its size in bytes.
+pub(crate) const QUEUED_PROPOSALS_MAX: usize = 1 << 16;
 /// Proposals wait only while at least this many entries are in flight, so light loads see no added latency.
 const IN_FLIGHT_ENTRIES_MIN: u64 = 4;
 /// The longest time between two batches. A slow disk or a slow command adds no more delay than this.
@@ -32,9 +34,9 @@ pub(crate) struct Proposal {
     pub(crate) responder: completion::Sender<ClientWriteResult<TypeConfig>>,
 }
 
-/// Passes proposals to the Raft core in order, until the core stops. The `ProposalLimiter` bounds the queue.
+/// Passes proposals to the Raft core in order, until the core stops.
 pub(crate) async fn run(
-    mut proposals: mpsc::UnboundedReceiver<Proposal>,
+    mut proposals: mpsc::Receiver<Proposal>,
     raft: RaftNode,
     log: Arc<dyn EntryLog>,
     applied: Arc<AppliedWatermark>,
@@ -42,7 +44,7 @@ pub(crate) async fn run(
 ) {
     let mut submitted_at = Instant::now();
     let mut batch = Vec::new();
-    while proposals.recv_many(&mut batch, usize::MAX).await > 0 {
+    while proposals.recv_many(&mut batch, QUEUED_PROPOSALS_MAX).await > 0 {
         let last = log.state().last.map_or(0, |last| last.index);
         if last >= applied.index().unwrap_or(0) + IN_FLIGHT_ENTRIES_MIN
             && counters.has_nearby_peer()

@@ -79,7 +79,7 @@ pub(crate) struct Node {
     pub(crate) applied: Arc<AppliedWatermark>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) rounds: ReadIndexRounds,
-    pub(crate) proposals: mpsc::UnboundedSender<Proposal>,
+    pub(crate) proposals: mpsc::Sender<Proposal>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) fatal: Arc<FatalReporter>,
     pub(crate) status: watch::Receiver<ConsensusStatus>,
@@ -303,7 +303,7 @@ impl Node {
             timeout: options.election_timeout,
         };
         fatal.spawn("the read index task", read_index_round::run(Arc::new(context), waiters));
-        let (proposals, queue) = mpsc::unbounded_channel();
+        let (proposals, queue) = mpsc::channel(group_commit::QUEUED_PROPOSALS_MAX);
         let group_commit =
             group_commit::run(queue, raft.clone(), log.clone(), applied.clone(), counters.clone());
         fatal.spawn("the group commit task", group_commit);
