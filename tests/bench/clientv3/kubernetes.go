@@ -85,7 +85,7 @@ func (b *buckets) drain() (p99, maximum float64) {
 func compareLargeCluster(servers []server) {
 	// The clients share the cores with the servers, so trade memory for fewer garbage collections.
 	debug.SetGCPercent(400)
-	fmt.Println("| Server | Members | Nodes | p99, max ms | Watch lag p99, max ms | Cores | Memory MiB | Disk MiB | Result |\n|---|--:|--:|--:|--:|--:|--:|--:|---|")
+	fmt.Println("| Server | Members | Nodes | p99, max ms | Watch lag p99, max ms | Cores | Memory MiB | Disk MiB | Steal median, max (%) | Result |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|---|")
 	for _, s := range servers {
 		withCluster(s, "the large cluster", nil, func(c *cluster) {
 			(&largeCluster{cluster: c, clients: c.connections(apiServers)}).run()
@@ -176,7 +176,7 @@ func (l *largeCluster) run() {
 	l.settle()
 	log.Printf("%s: loaded %d nodes and %d Pods", l.server.name, *nodes, len(pods))
 	l.begin = time.Now()
-	var memory, disk, cores []float64
+	var memory, disk, cores, steal []float64
 	tasks := []func(){
 		func() {
 			l.schedule(renewInterval, 2000, func(i int, due time.Time) {
@@ -212,7 +212,7 @@ func (l *largeCluster) run() {
 		},
 		l.compactPeriodically,
 		l.injectDisruptions,
-		func() { memory, disk, cores = l.sample() },
+		func() { memory, disk, cores, steal = l.sample() },
 	}
 	l.parallel(len(tasks), len(tasks), func(i int) { tasks[i]() })
 	retry(l.cluster, func(context.Context) (any, error) {
@@ -221,7 +221,7 @@ func (l *largeCluster) run() {
 		}
 		return nil, nil
 	})
-	l.printResult(memory, disk, cores)
+	l.printResult(memory, disk, cores, steal)
 }
 
 func (l *largeCluster) startWatches() {
@@ -302,25 +302,28 @@ func (l *largeCluster) injectDisruptions() {
 	log.Print("replaced a member")
 }
 
-func (l *largeCluster) sample() (memory, disk, cores []float64) {
-	lines := "seconds,p99_ms,max_ms,lag_p99_ms,cores,memory_mib,disk_mib\n"
+func (l *largeCluster) sample() (memory, disk, cores, steal []float64) {
+	lines := "seconds,p99_ms,max_ms,lag_p99_ms,cores,memory_mib,disk_mib,steal_percent\n"
 	for i := range intervals * samplesPerInterval {
 		start, before := time.Now(), l.cpuTime()
+		stolenBefore, totalBefore := machineTicks()
 		peak := 0.0
 		l.withBackground(100*time.Millisecond, func() { peak = max(peak, l.memoryBytes()) }, func() { l.waitUntilInterval(float64(i+1) / samplesPerInterval) })
 		cores = append(cores, max(0, float64(l.cpuTime()-before)/float64(time.Since(start))))
+		stolen, total := machineTicks()
+		steal = append(steal, 100*(stolen-stolenBefore)/max(1, total-totalBefore))
 		memory, disk = append(memory, peak/mebibyte), append(disk, l.diskBytes()/mebibyte)
 		p99, slowest := l.latency.sample.drain()
 		lag, _ := l.lag.sample.drain()
-		lines += fmt.Sprintf("%.1f,%.1f,%.1f,%.1f,%.2f,%.0f,%.0f\n", time.Since(l.begin).Seconds(), p99, slowest, lag, cores[i], memory[i], disk[i])
+		lines += fmt.Sprintf("%.1f,%.1f,%.1f,%.1f,%.2f,%.0f,%.0f,%.0f\n", time.Since(l.begin).Seconds(), p99, slowest, lag, cores[i], memory[i], disk[i], steal[i])
 		if *samplesDir != "" {
 			check(os.WriteFile(filepath.Join(*samplesDir, l.server.name+".csv"), []byte(lines), 0o644))
 		}
 	}
-	return memory, disk, cores
+	return memory, disk, cores, steal
 }
 
-func (l *largeCluster) printResult(memory, disk, cores []float64) {
+func (l *largeCluster) printResult(memory, disk, cores, steal []float64) {
 	p99, slowest := l.latency.run.drain()
 	lag, lagMax := l.lag.run.drain()
 	levelsOff := func(samples []float64) bool {
@@ -339,6 +342,7 @@ func (l *largeCluster) printResult(memory, disk, cores []float64) {
 	if slices.Sort(missed); len(missed) > 0 {
 		result, failed = "fail: "+strings.Join(missed, ", "), true
 	}
-	fmt.Printf("| %s | %d | %d | %s, %s | %s, %s | %s | %.0f | %.0f | %s |\n", l.server.name, len(l.members), *nodes,
-		formatNumber(p99), formatNumber(slowest), formatNumber(lag), formatNumber(lagMax), formatNumber(quantile(cores, 0.5)), slices.Max(memory), slices.Max(disk), result)
+	fmt.Printf("| %s | %d | %d | %s, %s | %s, %s | %s | %.0f | %.0f | %.0f, %.0f | %s |\n", l.server.name, len(l.members), *nodes,
+		formatNumber(p99), formatNumber(slowest), formatNumber(lag), formatNumber(lagMax), formatNumber(quantile(cores, 0.5)), slices.Max(memory), slices.Max(disk),
+		quantile(steal, 0.5), slices.Max(steal), result)
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -41,6 +42,17 @@ func (c *cluster) cpuTime() (total time.Duration) {
 		}
 	}
 	return total
+}
+
+// machineTicks returns the machine's steal time and total CPU time, in clock ticks. Steal time is when the hypervisor
+// ran something else although a virtual CPU was runnable.
+func machineTicks() (stolen, total float64) {
+	// The first line is "cpu user nice system idle iowait irq softirq steal ...".
+	fields := strings.Fields(string(must(os.ReadFile("/proc/stat"))))
+	for _, field := range fields[1:9] {
+		total += must(strconv.ParseFloat(field, 64))
+	}
+	return must(strconv.ParseFloat(fields[8], 64)), total
 }
 
 // memoryBytes is the anonymous resident memory of the member that uses the most. It excludes etcd's mapped database file.
