@@ -491,7 +491,7 @@ impl Mirror {
             granted_leases.extend(self.fetch_lease(*id).await?);
         }
         // A lagging source member may lack the newest leases, so confirm each missing lease with LeaseTimeToLive, which
-        // the source's leader answers.
+        // the source's leader serves.
         let missing: Vec<i64> = local.difference(&remote).copied().collect();
         let mut revoked_leases = Vec::new();
         for ids in missing.chunks(LEASE_CONCURRENCY) {
