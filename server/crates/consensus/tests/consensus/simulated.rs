@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::cluster::{CLUSTER, ECHO, RecordingHandler, Resolver, eventually};
+use super::cluster::{CLUSTER, ECHO, RecordingHandler, Resolver, eventually, with_timeout};
 use super::network::Network;
 use super::state_machine::TestStateMachine;
 
@@ -867,4 +867,29 @@ async fn followers_apply_and_read_without_waiting_for_a_heartbeat() {
         slowest.iter().all(|delay| *delay < IMMEDIATE),
         "slowest [write, apply, read]: {slowest:?}; random_seed = {seed}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_leader_batches_proposals_only_on_fast_links() {
+    // On fast links, the first four proposals are appended immediately, and the others every 8 ms.
+    for (latency, expected) in [(Duration::ZERO, 7..=10), (Duration::from_millis(5), 40..=40)] {
+        let seed = metastore_mutations::seed();
+        let directory = tempfile::tempdir().unwrap();
+        let pipes = Arc::new(PipeNetwork { latency, ..PipeNetwork::default() });
+        let options = ConsensusOptions::new(CLUSTER, MemberId(0));
+        let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
+        let (consensus, _) = &members[&leader];
+        // Keep all entries in flight.
+        *pipes.paused.lock() = Some((leader, Instant::now() + Duration::from_millis(100)));
+        let mut writes = tokio::task::JoinSet::new();
+        let mut appends = 0;
+        for _ in 0..40 {
+            let (proposer, last) = (consensus.clone(), consensus.log_state().last);
+            writes.spawn(async move { proposer.propose("write".into()).await.unwrap() });
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            appends += usize::from(consensus.log_state().last != last);
+        }
+        assert!(expected.contains(&appends), "{appends} at {latency:?}; random_seed = {seed}");
+        with_timeout("the writes", writes.join_all()).await;
+    }
 }
