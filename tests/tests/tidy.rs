@@ -427,7 +427,7 @@ fn production_lines<'a>(
     text.lines()
         .enumerate()
         .map(|(position, line)| (position + 1, line))
-        .take_while(move |(_, line)| !is_test && line.trim() != "#[cfg(test)]")
+        .take_while(move |(_, line)| !is_test && *line != "mod tests {")
         .filter(|(_, line)| !line.trim_start().starts_with("//"))
 }
 
