@@ -287,10 +287,14 @@ async fn download(settings: &AgentSettings, target: &Path) -> anyhow::Result<Bac
         return history::export(settings, &[], target).await;
     }
     let store = open_store(&settings.store)?;
-    let manifest = store
-        .get(&manifest_path(&settings.artifact))
-        .await
-        .with_context(|| format!("{} has no manifest, so it is incomplete", settings.artifact))?;
+    let manifest = match store.get(&manifest_path(&settings.artifact)).await {
+        Err(error @ object_store::Error::NotFound { .. }) => {
+            bail!("{} has no manifest, so it is incomplete: {error}", settings.artifact)
+        }
+        other => {
+            other.with_context(|| format!("cannot read the manifest of {}", settings.artifact))?
+        }
+    };
     let report: BackupReport = serde_json::from_slice(&manifest.bytes().await?)?;
     let (name, sha256) = (settings.artifact.clone(), Some(report.sha256.clone()));
     let file = std::fs::File::create(target)?;

@@ -149,4 +149,12 @@ async fn latest_or_empty_does_not_restore_a_backup_that_fails_verification() {
 
     std::fs::write(&manifest, intact).unwrap();
     assert_eq!(agent("restore", "n/c").await.unwrap(), "restored revision 2 of n/c/1/a.db");
+
+    std::fs::remove_file(&manifest).unwrap();
+    let error = agent("verify", "n/c/1/a.db").await.unwrap_err();
+    assert!(error.contains("incomplete"), "{error}");
+    // A symlink loop makes the read fail even for root.
+    std::os::unix::fs::symlink(&manifest, &manifest).unwrap();
+    let error = agent("verify", "n/c/1/a.db").await.unwrap_err();
+    assert!(error.contains("cannot read the manifest"), "{error}");
 }
