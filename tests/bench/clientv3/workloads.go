@@ -25,6 +25,8 @@ type workload struct {
 var workloads = []workload{
 	{"requests", 20_000, requests, nil},
 	{"tls", 20_000, putAndGet, []string{"--auto-tls"}},
+	{"connections", 300, connectAndList, nil},
+	{"tls-connections", 300, connectAndList, []string{"--auto-tls"}},
 	{"fan-out", 3, fanOut, nil},
 	{"deleted", 200_000, deleted, nil},
 	{"watched-delete", 100_000, watchedDelete, nil},
@@ -33,10 +35,13 @@ var workloads = []workload{
 	{"rewritten", 60, rewritten, nil},
 	{"mixed", 1000, mixed, nil},
 	{"pods", 50_000, pods, nil},
+	{"gigabyte", 250_000, gigabyte, nil},
+	{"churn", 120, churn, nil},
 	{"watch", 100_000, resumeWatches, nil},
 	{"large-values", 1000, largeValues, []string{"--quota-backend-bytes=134217728"}},
 	{"lease-keys", 100_000, leaseKeys, nil},
 	{"auth", 100_000, auth, nil},
+	{"users", 500, users, []string{"--bcrypt-cost=4"}},
 	{"expiry", 3000, expiry, nil},
 	{"hot-key", 20_000, hotKey, nil},
 	{"idle", 3, idle, nil},
@@ -170,6 +175,17 @@ func requests(c *cluster, requests int) {
 	})
 }
 
+func connectAndList(c *cluster, connections int) {
+	const keys = 10_000
+	c.load("/listed/", keys, 256)
+	c.measureCPU("connect and get", connections, 1, func(i int) {
+		client := c.connect()
+		defer client.Close()
+		expect("keys", len(must(client.Get(c.ctx, key("/listed/", i%keys))).Kvs), 1)
+	})
+	c.read("list of 10,000 keys", 10, "/listed/", keys)
+}
+
 func fanOut(c *cluster, seconds int) {
 	clients := c.connections(10)
 	for _, load := range []struct{ watchers, rate int }{{100, 100}, {1000, 20}} {
@@ -285,8 +301,7 @@ func pods(c *cluster, keys int) {
 	c.read("newest 10, sorted by revision", 2, "/pods/", min(keys, 10), clientv3.WithLimit(10), clientv3.WithSort(clientv3.SortByModRevision, clientv3.SortDescend))
 	c.read("keys only", 2, "/pods/", keys, clientv3.WithKeysOnly())
 	c.measureCPU("get of a random key, 32 clients", 1+keys/5, 32, func(int) { c.get(key("/pods/", rand.IntN(keys))) })
-	c.measureCPU("HashKV", 2, 1, func(int) { must(c.HashKV(c.ctx, c.members[0].clientURL, 0)) })
-	c.measureCPU("snapshot", 1, 1, func(int) { must(io.Copy(io.Discard, must(c.SnapshotWithVersion(c.ctx)).Snapshot)) })
+	hashAndSnapshot(c)
 	c.parallel(keys/10, 32, func(int) { must(c.Put(c.ctx, key("/pods/", rand.IntN(keys)), randomValue(4096))) })
 	pages("pages of 500, after writes to a tenth of the keys", 500)
 	c.measureCPU("rewrite with compactions, per put", keys, 32, func(i int) {
@@ -299,6 +314,50 @@ func pods(c *cluster, keys int) {
 	c.report(row{"store files after the rewrite", "MiB"}, c.storeBytes()/mebibyte)
 	c.watch(c.Client, "/unrelated", clientv3.WithPrevKV())
 	c.deleteAll("delete all, with an unrelated prev_kv watch", "/pods/", keys)
+}
+
+func hashAndSnapshot(c *cluster) {
+	c.measureCPU("HashKV", 2, 1, func(int) { must(c.HashKV(c.ctx, c.members[0].clientURL, 0)) })
+	c.measureCPU("snapshot", 1, 1, func(int) { must(io.Copy(io.Discard, must(c.SnapshotWithVersion(c.ctx)).Snapshot)) })
+}
+
+func gigabyte(c *cluster, keys int) {
+	revision := c.load("/gigabyte/", keys, 4096)
+	hashAndSnapshot(c)
+	addresses := freeAddresses(2)
+	learner := &member{name: "learner", clientURL: "http://" + addresses[0], peerURL: "http://" + addresses[1]}
+	must(c.MemberAddAsLearner(c.ctx, []string{learner.peerURL}))
+	c.mutex.Lock()
+	c.members = append(c.members, learner)
+	c.mutex.Unlock()
+	c.measureCPU("a new member catches up", 1, 1, func(int) {
+		c.start(learner, "existing")
+		client := c.connectTo(learner)
+		retry(c, func(ctx context.Context) (any, error) {
+			return client.Get(ctx, "none", clientv3.WithSerializable(), clientv3.WithRev(revision))
+		})
+	})
+}
+
+// churn ages a store as Kubernetes does. Each round rewrites all Leases, replaces the oldest Events, and compacts the
+// previous round.
+func churn(c *cluster, rounds int) {
+	const nodes, eventsPerRound, eventLifetime = 2000, 500, 10
+	var live []clientv3.LeaseID
+	c.measureCPU("one round", rounds, 1, func(round int) {
+		previous := c.revision()
+		c.load("/leases/", nodes, 500)
+		lease := must(c.Grant(c.ctx, 3600)).ID
+		c.load(key("/events/", round*7919%100_000), eventsPerRound, 500, clientv3.WithLease(lease))
+		if live = append(live, lease); len(live) > eventLifetime {
+			must(c.Revoke(c.ctx, live[0]))
+			live = live[1:]
+		}
+		must(c.Compact(c.ctx, previous, clientv3.WithCompactPhysical()))
+	})
+	c.read("list of the Events at the end", 20, "/events/", len(live)*eventsPerRound)
+	c.read("list of the Leases at the end", 20, "/leases/", nodes)
+	c.report(row{"all files at the end", "MiB"}, c.diskBytes()/mebibyte)
 }
 
 func resumeWatches(c *cluster, revisions int) {
@@ -343,14 +402,23 @@ func leaseKeys(c *cluster, keys int) {
 	c.measureCPU("revoke", 1, 1, func(int) { must(c.Revoke(c.ctx, lease)) })
 }
 
+// addUser adds a user and grants it a new role of the same name.
+func (c *cluster) addUser(name string) {
+	must(c.RoleAdd(c.ctx, name))
+	must(c.UserAdd(c.ctx, name, "password"))
+	must(c.UserGrantRole(c.ctx, name, name))
+}
+
+func users(c *cluster, count int) {
+	c.measureCPU("add a user with a role", count, 1, func(i int) { c.addUser(key("user-", i)) })
+}
+
 // auth measures requests that check a non-root user's permission for every key of a lease.
 func auth(c *cluster, keys int) {
 	lease := must(c.Grant(c.ctx, 3600)).ID
 	c.load("/leased/", keys, 100, clientv3.WithLease(lease))
 	for _, name := range []string{"root", "user"} {
-		must(c.RoleAdd(c.ctx, name))
-		must(c.UserAdd(c.ctx, name, "password"))
-		must(c.UserGrantRole(c.ctx, name, name))
+		c.addUser(name)
 	}
 	must(c.RoleGrantPermission(c.ctx, "user", "/leased/", clientv3.GetPrefixRangeEnd("/leased/"), clientv3.PermissionType(clientv3.PermReadWrite)))
 	must(c.AuthEnable(c.ctx))
