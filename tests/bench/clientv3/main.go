@@ -60,7 +60,12 @@ func main() {
 	case *enduranceSeed >= 0:
 		runEndurance()
 	case *nodes > 0:
+		if *samplesDir != "" {
+			check(os.MkdirAll(*samplesDir, 0o755))
+		}
 		compareLargeCluster(servers)
+	case *samplesDir != "":
+		log.Fatal("-samples requires -nodes")
 	default:
 		compareWorkloads(servers, selected)
 	}
