@@ -55,7 +55,18 @@ fn main() -> ExitCode {
         notice.log();
     }
     config.log_effective();
-    if MemoryBudget::from_option(config.memory_budget_bytes).is_low_memory {
+    let requested = config.memory_budget_bytes;
+    let memory = MemoryBudget::from_option(requested);
+    if requested == 0 || requested == memory.total {
+        tracing::info!(bytes = memory.total, "memory budget");
+    } else {
+        tracing::warn!(
+            requested,
+            bytes = memory.total,
+            "adjusted --memory-budget-bytes to the range from 64 MiB to the available memory"
+        );
+    }
+    if memory.is_low_memory {
         release_memory_eagerly();
     }
     // The umask can only be read by setting it. The member changes it, but a restart must inherit the original.

@@ -14,6 +14,8 @@ const LOW_MEMORY_BYTES_MAX: u64 = 256 * MEBIBYTE;
 /// The shares of the budget, in bytes. The rest is for requests in flight, the Raft log, and allocator overhead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
+    /// The effective budget, after defaults and limits.
+    pub total: u64,
     /// RocksDB's memtables and block cache.
     pub engine: usize,
     /// The apply thread's cache of key metadata.
@@ -49,6 +51,7 @@ impl MemoryBudget {
             |divisor: u64, mebibytes_max: u64| (bytes / divisor).min(mebibytes_max * MEBIBYTE);
         let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
         Self {
+            total: bytes,
             // Beyond `DEFAULT_BYTES`, only the caches benefit from more memory.
             engine: size(
                 share(if is_low_memory { 8 } else { 4 }, 80)

@@ -27,7 +27,10 @@ async fn put_long_keys(client: &Client, prefix: &str) {
 async fn large_deletion_is_watchable_and_durable() {
     with_test_timeout(async {
         let mut cluster =
-            Cluster::start_with(Binary::MetaStore, 3, &["--memory-budget-bytes=67108864"]).await;
+            Cluster::start_with(Binary::MetaStore, 3, &["--memory-budget-bytes=256"]).await;
+        let log = cluster.members[0].log();
+        let warning = log.lines().find(|line| line.contains("adjusted --memory-budget-bytes"));
+        assert!(warning.unwrap().contains("67108864"), "the minimum budget applies");
         let client = cluster.clients().remove(cluster.leader().await);
         put_long_keys(&client, "/pods/").await;
         let (_requests, mut watch) = watch(&client).await;
