@@ -180,94 +180,97 @@ impl Listener for PipeListener {
     }
 }
 
-async fn start(
-    member: u64,
-    directory: &std::path::Path,
-    pipes: &Arc<PipeNetwork>,
-    network: &Arc<Network>,
-    options: &ConsensusOptions,
-    seed: u64,
-) -> (Consensus, Arc<TestStateMachine>) {
-    let port = member as u16;
-    let (sender, receiver) = mpsc::unbounded_channel();
-    pipes.listeners.lock().insert(port, sender);
-    let address = PeerAddress::Tcp { host: "pipe".to_owned(), port, encrypted: false };
-    network.set_address(member, address);
-    let directory = directory.join(member.to_string());
-    let identity = LogIdentity { cluster_id: CLUSTER, member_id: member };
-    let log_options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
-    let log =
-        RaftLog::open_inline(Arc::new(RealDisk), &directory.join("log"), identity, log_options)
-            .unwrap();
-    bootstrap_cluster(&log, MemberId(member), [1, 2, 3].map(MemberId).into()).unwrap();
-    let state_machine = Arc::new(TestStateMachine::open(&directory.join("state_machine")));
-    let options = ConsensusOptions {
-        member_id: MemberId(member),
-        random_seed: Some(seed),
-        ..options.clone()
-    };
-    let consensus = Consensus::start_in_current_runtime(
-        options,
-        log,
-        state_machine.clone(),
-        Arc::new(Resolver { network: network.clone(), state_machine: state_machine.clone() }),
-        Arc::new(PipeConnector(pipes.clone(), member)),
-        vec![Box::new(PipeListener(receiver))],
-        Arc::new(RecordingHandler::default()),
-    )
-    .await
-    .unwrap();
-    (consensus, state_machine)
+fn default_options() -> ConsensusOptions {
+    ConsensusOptions::new(CLUSTER, MemberId(0))
 }
 
-async fn start_three(
-    directory: &std::path::Path,
-    pipes: &Arc<PipeNetwork>,
-    network: &Arc<Network>,
-    seed: u64,
-) -> BTreeMap<u64, (Consensus, Arc<TestStateMachine>)> {
-    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
-    start_three_with(directory, pipes, network, &options, seed).await
+fn frequent_snapshots() -> ConsensusOptions {
+    ConsensusOptions { snapshot_entries: 40, snapshot_catchup_entries: 10, ..default_options() }
 }
 
-async fn start_three_with(
-    directory: &std::path::Path,
-    pipes: &Arc<PipeNetwork>,
-    network: &Arc<Network>,
-    options: &ConsensusOptions,
-    seed: u64,
-) -> BTreeMap<u64, (Consensus, Arc<TestStateMachine>)> {
-    let mut members = BTreeMap::new();
-    for member in 1..=3 {
-        let started = start(member, directory, pipes, network, options, seed).await;
-        members.insert(member, started);
+struct SimulatedCluster {
+    members: BTreeMap<u64, Consensus>,
+    state_machines: BTreeMap<u64, Arc<TestStateMachine>>,
+    pipes: Arc<PipeNetwork>,
+    directory: tempfile::TempDir,
+}
+
+impl SimulatedCluster {
+    /// Starts members 1 to 3 with this one-way latency.
+    async fn start(options: ConsensusOptions, latency: Duration, seed: u64) -> Self {
+        let mut cluster = Self {
+            members: BTreeMap::new(),
+            state_machines: BTreeMap::new(),
+            pipes: Arc::new(PipeNetwork { latency, ..PipeNetwork::default() }),
+            directory: tempfile::tempdir().unwrap(),
+        };
+        let network = Arc::<Network>::default();
+        for member_id in [1, 2, 3].map(MemberId) {
+            let options =
+                ConsensusOptions { member_id, random_seed: Some(seed), ..options.clone() };
+            cluster.start_member(options, &network).await;
+        }
+        cluster
     }
-    members
-}
 
-async fn wait_for_leader(members: &BTreeMap<u64, (Consensus, Arc<TestStateMachine>)>) -> u64 {
-    eventually("a leader", || {
-        let leader = members[&1].0.leader()?;
-        let mut all = members.values();
-        all.all(|(node, _)| node.leader() == Some(leader)).then_some(leader.0)
-    })
-    .await
+    async fn start_member(&mut self, options: ConsensusOptions, network: &Arc<Network>) {
+        let member = options.member_id.0;
+        let port = member as u16;
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.pipes.listeners.lock().insert(port, sender);
+        let address = PeerAddress::Tcp { host: "pipe".to_owned(), port, encrypted: false };
+        network.set_address(member, address);
+        let directory = self.directory.path().join(member.to_string());
+        let identity = LogIdentity { cluster_id: CLUSTER, member_id: member };
+        let log_options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
+        let log =
+            RaftLog::open_inline(Arc::new(RealDisk), &directory.join("log"), identity, log_options)
+                .unwrap();
+        bootstrap_cluster(&log, MemberId(member), [1, 2, 3].map(MemberId).into()).unwrap();
+        let state_machine = Arc::new(TestStateMachine::open(&directory.join("state_machine")));
+        let consensus = Consensus::start_in_current_runtime(
+            options,
+            log,
+            state_machine.clone(),
+            Arc::new(Resolver { network: network.clone(), state_machine: state_machine.clone() }),
+            Arc::new(PipeConnector(self.pipes.clone(), member)),
+            vec![Box::new(PipeListener(receiver))],
+            Arc::new(RecordingHandler::default()),
+        )
+        .await
+        .unwrap();
+        self.members.insert(member, consensus);
+        self.state_machines.insert(member, state_machine);
+    }
+
+    /// Waits until all members agree on a leader.
+    async fn leader(&self) -> u64 {
+        eventually("a leader", || {
+            let leader = self.members[&1].leader()?;
+            self.members.values().all(|node| node.leader() == Some(leader)).then_some(leader.0)
+        })
+        .await
+    }
+
+    async fn leader_after_first_write(&self) -> u64 {
+        let leader = self.leader().await;
+        self.members[&leader].propose("first".into()).await.unwrap();
+        leader
+    }
 }
 
 /// Asserts that three members with this latency keep their leader for 20 seconds, and that each write and linearizable
 /// read takes little more than a round trip.
 async fn assert_stable_leader(latency: Duration, heartbeat: Duration, election: Duration) {
     let seed = metastore_mutations::seed();
-    let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::new(PipeNetwork { latency, ..PipeNetwork::default() });
     let options = ConsensusOptions {
         heartbeat_interval: heartbeat,
         election_timeout: election,
-        ..ConsensusOptions::new(CLUSTER, MemberId(0))
+        ..default_options()
     };
-    let members = start_three_with(directory.path(), &pipes, &Arc::default(), &options, seed).await;
-    let leader = wait_for_leader(&members).await;
-    let (consensus, _) = &members[&leader];
+    let cluster = SimulatedCluster::start(options, latency, seed).await;
+    let leader = cluster.leader().await;
+    let consensus = &cluster.members[&leader];
     // The first write also opens connections, which takes a few round trips.
     while let Err(error) = consensus.propose("first".into()).await {
         println!("round trip {:?}: {error}", 2 * latency);
@@ -318,39 +321,26 @@ async fn the_leader_is_stable_with_timers_tuned_to_the_round_trip() {
 async fn a_distant_leader_accepts_writes_after_being_idle() {
     for round_trip in [450, 600, 800].map(Duration::from_millis) {
         let seed = metastore_mutations::seed();
-        let directory = tempfile::tempdir().unwrap();
-        let pipes = Arc::new(PipeNetwork { latency: round_trip / 2, ..PipeNetwork::default() });
-        let members = start_three(directory.path(), &pipes, &Arc::default(), seed).await;
-        let leader = wait_for_leader(&members).await;
-        let (consensus, _) = &members[&leader];
-        let (follower, _) = &members[&(leader % 3 + 1)];
+        let cluster = SimulatedCluster::start(default_options(), round_trip / 2, seed).await;
+        let leader = cluster.leader().await;
+        let consensus = &cluster.members[&leader];
+        let follower = &cluster.members[&(leader % 3 + 1)];
+        let context = format!("round trip {round_trip:?}, random_seed = {seed}");
         let mut term = 0;
         // The first calls also open connections.
         for limit in [20 * round_trip, 2 * round_trip, 2 * round_trip] {
             let started = Instant::now();
             while let Err(error) = consensus.propose("write".into()).await {
-                assert!(
-                    started.elapsed() < limit,
-                    "{error}; round trip {round_trip:?}, random_seed = {seed}"
-                );
+                assert!(started.elapsed() < limit, "{error}; {context}");
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             while let Err(error) = follower.read_index().await {
-                assert!(
-                    started.elapsed() < limit,
-                    "{error}; round trip {round_trip:?}, random_seed = {seed}"
-                );
+                assert!(started.elapsed() < limit, "{error}; {context}");
             }
             let elapsed = started.elapsed();
-            assert!(
-                elapsed < limit + 2 * round_trip + IMMEDIATE,
-                "{elapsed:?}; round trip {round_trip:?}, random_seed = {seed}"
-            );
+            assert!(elapsed < limit + 2 * round_trip + IMMEDIATE, "{elapsed:?}; {context}");
             let new_term = consensus.status().term.0;
-            assert!(
-                [0, new_term].contains(&term),
-                "the leader changed; round trip {round_trip:?}, random_seed = {seed}"
-            );
+            assert!([0, new_term].contains(&term), "the leader changed; {context}");
             term = new_term;
             tokio::time::sleep(Duration::from_secs(3)).await;
         }
@@ -361,13 +351,11 @@ async fn a_distant_leader_accepts_writes_after_being_idle() {
 #[tokio::test(start_paused = true)]
 async fn distant_members_do_not_keep_splitting_the_vote() {
     for seed in 0..20 {
-        let directory = tempfile::tempdir().unwrap();
-        let pipes =
-            Arc::new(PipeNetwork { latency: Duration::from_millis(400), ..PipeNetwork::default() });
-        let members = start_three(directory.path(), &pipes, &Arc::default(), seed).await;
-        let term = members[&wait_for_leader(&members).await].0.term();
+        let cluster =
+            SimulatedCluster::start(default_options(), Duration::from_millis(400), seed).await;
+        let term = cluster.members[&cluster.leader().await].term();
         assert!(term.0 < 8, "term {term}; random_seed = {seed}");
-        for (consensus, _) in members.values() {
+        for consensus in cluster.members.values() {
             consensus.shutdown().await;
         }
     }
@@ -376,32 +364,26 @@ async fn distant_members_do_not_keep_splitting_the_vote() {
 /// Measures how long the cluster is leaderless after its leader stops. `is_refusing` makes the leader's address refuse
 /// connections, as after a crash.
 async fn measure_outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
-    let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::new(PipeNetwork { latency, ..PipeNetwork::default() });
-    let network = Arc::default();
-    let mut members = start_three(directory.path(), &pipes, &network, seed).await;
-    let leader = eventually("a leader", || members[&1].0.leader()).await.0;
-    let reply = members[&leader].0.propose("simulated".into()).await;
+    let mut cluster = SimulatedCluster::start(default_options(), latency, seed).await;
+    let leader = eventually("a leader", || cluster.members[&1].leader()).await.0;
+    let reply = cluster.members[&leader].propose("simulated".into()).await;
     reply.unwrap();
     if is_refusing {
-        pipes.listeners.lock().remove(&(leader as u16));
+        cluster.pipes.listeners.lock().remove(&(leader as u16));
     }
     let stopped_at = Instant::now();
-    let (dead, _) = members.remove(&leader).unwrap();
+    let dead = cluster.members.remove(&leader).unwrap();
     dead.shutdown().await;
-    let survivors: Vec<Consensus> = members.values().map(|(node, _)| node.clone()).collect();
     eventually("another leader", || {
-        let mut leaders = survivors.iter().map(Consensus::leader);
+        let mut leaders = cluster.members.values().map(Consensus::leader);
         let first = leaders.next()??;
         (first.0 != leader && leaders.all(|other| other == Some(first))).then_some(())
     })
     .await;
     let outage = stopped_at.elapsed();
     eventually("the survivors have applied the command", || {
-        members
-            .values()
-            .all(|(_, state_machine)| state_machine.commands() == ["simulated"])
-            .then_some(())
+        let has_applied = |id: &u64| cluster.state_machines[id].commands() == ["simulated"];
+        cluster.members.keys().all(has_applied).then_some(())
     })
     .await;
     outage
@@ -450,27 +432,23 @@ async fn a_crashed_leader_is_replaced_immediately() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_with_an_open_connection_is_not_replaced() {
     let seed = metastore_mutations::seed();
-    let directory = tempfile::tempdir().unwrap();
-    let (pipes, network) = (Arc::<PipeNetwork>::default(), Arc::default());
-    let members = start_three(directory.path(), &pipes, &network, seed).await;
-    let members: BTreeMap<u64, Consensus> =
-        members.into_iter().map(|(id, (consensus, _))| (id, consensus)).collect();
-    let leader = eventually("a leader", || members[&1].leader()).await.0;
-    members[&leader].propose("first".into()).await.unwrap();
-    let term = members[&leader].status().term;
-    pipes.listeners.lock().remove(&(leader as u16));
+    let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
+    let leader = eventually("a leader", || cluster.members[&1].leader()).await.0;
+    cluster.members[&leader].propose("first".into()).await.unwrap();
+    let term = cluster.members[&leader].status().term;
+    cluster.pipes.listeners.lock().remove(&(leader as u16));
     for _ in 0..3 {
-        let connections = std::mem::take(&mut *pipes.connections.lock());
+        let connections = std::mem::take(&mut *cluster.pipes.connections.lock());
         for (to, connection) in connections {
             if u64::from(to) == leader {
                 continue;
             }
             connection.abort();
             tokio::time::sleep(Duration::from_millis(300)).await;
-            members[&leader].propose("more".into()).await.unwrap();
+            cluster.members[&leader].propose("more".into()).await.unwrap();
         }
     }
-    for consensus in members.values() {
+    for consensus in cluster.members.values() {
         let status = consensus.status();
         assert_eq!(
             (status.leader, status.term),
@@ -484,15 +462,13 @@ async fn a_leader_with_an_open_connection_is_not_replaced() {
 #[tokio::test(start_paused = true)]
 async fn a_pause_below_the_election_timeout_causes_no_election() {
     let seed = metastore_mutations::seed();
-    let directory = tempfile::tempdir().unwrap();
-    let (pipes, network) = (Arc::<PipeNetwork>::default(), Arc::default());
-    let members = start_three(directory.path(), &pipes, &network, seed).await;
-    let leader = eventually("a leader", || members[&1].0.leader()).await.0;
-    let (consensus, _) = &members[&leader];
+    let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
+    let leader = eventually("a leader", || cluster.members[&1].leader()).await.0;
+    let consensus = &cluster.members[&leader];
     consensus.propose("first".into()).await.unwrap();
     let term = consensus.status().term;
     for _ in 0..10 {
-        *pipes.paused.lock() = Some((leader, Instant::now() + Duration::from_millis(900)));
+        *cluster.pipes.paused.lock() = Some((leader, Instant::now() + Duration::from_millis(900)));
         tokio::time::sleep(Duration::from_secs(3)).await;
         consensus.propose("more".into()).await.unwrap();
     }
@@ -502,17 +478,11 @@ async fn a_pause_below_the_election_timeout_causes_no_election() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_cannot_receive_is_replaced() {
     let seed = metastore_mutations::seed();
-    let directory = tempfile::tempdir().unwrap();
-    let (pipes, network) = (Arc::<PipeNetwork>::default(), Arc::default());
-    let members = start_three(directory.path(), &pipes, &network, seed).await;
-    let leader = eventually("a leader", || members[&1].0.leader()).await.0;
-    members[&leader].0.propose("first".into()).await.unwrap();
-    *pipes.inbound_blocked.lock() = Some(leader);
-    let others: Vec<&Consensus> = members
-        .iter()
-        .filter(|(id, _)| **id != leader)
-        .map(|(_, (consensus, _))| consensus)
-        .collect();
+    let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
+    let leader = eventually("a leader", || cluster.members[&1].leader()).await.0;
+    cluster.members[&leader].propose("first".into()).await.unwrap();
+    *cluster.pipes.inbound_blocked.lock() = Some(leader);
+    let others = [leader % 3 + 1, (leader + 1) % 3 + 1].map(|id| &cluster.members[&id]);
     eventually("another leader", || {
         let next = others[0].leader().filter(|next| next.0 != leader)?;
         (others[1].leader() == Some(next)).then_some(())
@@ -523,57 +493,37 @@ async fn a_leader_that_cannot_receive_is_replaced() {
 /// The leader's heartbeats keep arriving over new connections, so followers time out only once CheckQuorum fails.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
-    let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<PipeNetwork>::default();
-    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
-    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, 1).await;
-    *pipes.blocked_after_handshake.lock() = Some(leader);
-    let (follower, _) = &members[&(leader % 3 + 1)];
+    let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, 1).await;
+    let leader = cluster.leader_after_first_write().await;
+    *cluster.pipes.blocked_after_handshake.lock() = Some(leader);
+    let follower = &cluster.members[&(leader % 3 + 1)];
     eventually("another leader", || follower.leader().filter(|next| next.0 != leader)).await;
 }
 
 /// The leader must step down even though followers acknowledge its extra heartbeats on the control connection.
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_append_connections_steps_down() {
-    let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<PipeNetwork>::default();
-    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
-    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, 1).await;
-    *pipes.appends_blocked.lock() = Some(leader);
-    let (former, _) = &members[&leader];
+    let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, 1).await;
+    let leader = cluster.leader_after_first_write().await;
+    *cluster.pipes.appends_blocked.lock() = Some(leader);
+    let former = &cluster.members[&leader];
     let next = eventually("another leader", || former.leader().filter(|next| next.0 != leader));
-    members[&next.await.0].0.propose("second".into()).await.unwrap();
+    cluster.members[&next.await.0].propose("second".into()).await.unwrap();
 }
 
 /// If the leader kept only one heartbeat in flight, the last acknowledged one would be up to two round trips old, which
 /// exceeds the election timeout here.
 #[tokio::test(start_paused = true)]
 async fn an_idle_leader_on_a_high_latency_link_never_reports_quorum_loss() {
-    let directory = tempfile::tempdir().unwrap();
-    let pipes =
-        Arc::new(PipeNetwork { latency: Duration::from_millis(300), ..PipeNetwork::default() });
-    let members = start_three(directory.path(), &pipes, &Arc::default(), 1).await;
-    wait_for_leader(&members).await;
+    let cluster = SimulatedCluster::start(default_options(), Duration::from_millis(300), 1).await;
+    cluster.leader().await;
     // Opening the connections takes a few round trips.
     tokio::time::sleep(Duration::from_secs(10)).await;
-    let (leader, _) = &members[&wait_for_leader(&members).await];
+    let leader = &cluster.members[&cluster.leader().await];
     for _ in 0..100 {
         assert!(leader.is_leader());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-}
-
-/// Starts three members, and returns them and their leader after one successful write.
-async fn start_with_leader(
-    directory: &std::path::Path,
-    pipes: &Arc<PipeNetwork>,
-    options: &ConsensusOptions,
-    seed: u64,
-) -> (BTreeMap<u64, (Consensus, Arc<TestStateMachine>)>, u64) {
-    let members = start_three_with(directory, pipes, &Arc::default(), options, seed).await;
-    let leader = wait_for_leader(&members).await;
-    members[&leader].0.propose("first".into()).await.unwrap();
-    (members, leader)
 }
 
 /// On these links, sending a request near etcd's default size limit can outlast the peer timeouts.
@@ -582,14 +532,12 @@ async fn a_large_write_on_a_slow_link_is_limited_only_by_bandwidth() {
     const BYTES: usize = 1_400_000;
     for bytes_per_second in [2_000_000, 200_000] {
         let seed = metastore_mutations::seed();
-        let directory = tempfile::tempdir().unwrap();
-        let pipes = Arc::<PipeNetwork>::default();
-        let options = ConsensusOptions::new(CLUSTER, MemberId(0));
-        let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
+        let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
+        let leader = cluster.leader_after_first_write().await;
         for member in 1..=3 {
-            pipes.limit_bandwidth(member, bytes_per_second);
+            cluster.pipes.limit_bandwidth(member, bytes_per_second);
         }
-        let (consensus, _) = &members[&leader];
+        let consensus = &cluster.members[&leader];
         let term = consensus.status().term;
         let started = Instant::now();
         consensus.propose(vec![7; BYTES].into()).await.unwrap();
@@ -608,15 +556,13 @@ async fn a_large_write_on_a_slow_link_is_limited_only_by_bandwidth() {
 async fn a_small_call_does_not_wait_for_large_ones() {
     const LARGE_CALLS: usize = 20;
     let seed = metastore_mutations::seed();
-    let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<PipeNetwork>::default();
-    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
-    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
-    let (follower, _) = &members[&(leader % 3 + 1)];
+    let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
+    let leader = cluster.leader_after_first_write().await;
+    let follower = &cluster.members[&(leader % 3 + 1)];
     let limit = Duration::from_secs(60);
     let call = |bytes| follower.call_peer(MemberId(leader), ECHO, vec![7; bytes].into(), limit);
     call(1).await.unwrap();
-    pipes.limit_bandwidth(leader, 2_000_000);
+    cluster.pipes.limit_bandwidth(leader, 2_000_000);
     let started = Instant::now();
     let large_calls = futures::future::join_all((0..LARGE_CALLS).map(|_| call(1_000_000)));
     let small_call = async {
@@ -646,26 +592,21 @@ fn write_continuously(consensus: &Consensus) -> tokio::task::JoinHandle<()> {
 #[tokio::test(start_paused = true)]
 async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     let seed = metastore_mutations::seed();
-    let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<PipeNetwork>::default();
-    let options = ConsensusOptions {
-        snapshot_entries: 40,
-        snapshot_catchup_entries: 10,
-        ..ConsensusOptions::new(CLUSTER, MemberId(0))
-    };
-    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
-    let (consensus, _) = &members[&leader];
+    let cluster = SimulatedCluster::start(frequent_snapshots(), Duration::ZERO, seed).await;
+    let leader = cluster.leader_after_first_write().await;
+    let consensus = &cluster.members[&leader];
     let lagging_id = leader % 3 + 1;
-    let (lagging, state_machine) = &members[&lagging_id];
-    *pipes.inbound_blocked.lock() = Some(lagging_id);
+    let lagging = &cluster.members[&lagging_id];
+    let state_machine = &cluster.state_machines[&lagging_id];
+    *cluster.pipes.inbound_blocked.lock() = Some(lagging_id);
     let writing = write_continuously(consensus);
     let applied = lagging.applied_index().0;
     eventually("the follower's next entry is purged", || {
         consensus.log_state().purged.filter(|purged| purged.index > applied)
     })
     .await;
-    pipes.limit_bandwidth(lagging_id, 200_000);
-    *pipes.inbound_blocked.lock() = None;
+    cluster.pipes.limit_bandwidth(lagging_id, 200_000);
+    *cluster.pipes.inbound_blocked.lock() = None;
     eventually("the follower catches up", || {
         let installed = state_machine.installed.load(Ordering::Relaxed) > 0;
         (installed && lagging.applied_index().0 + 20 > consensus.applied_index().0).then_some(())
@@ -679,30 +620,22 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
 
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_needs_no_new_connection() {
-    let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<PipeNetwork>::default();
-    let options = ConsensusOptions {
-        snapshot_entries: 40,
-        snapshot_catchup_entries: 10,
-        ..ConsensusOptions::new(CLUSTER, MemberId(0))
-    };
-    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, 1).await;
+    let cluster = SimulatedCluster::start(frequent_snapshots(), Duration::ZERO, 1).await;
+    let leader = cluster.leader_after_first_write().await;
     let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    let (lagging, state_machine) = &members[&lagging_id];
+    let lagging = &cluster.members[&lagging_id];
+    let state_machine = &cluster.state_machines[&lagging_id];
     tokio::time::sleep(Duration::from_secs(1)).await;
-    pipes.established_only.store(true, Ordering::Relaxed);
-    *pipes.one_way_partition.lock() = Some((leader, lagging_id));
-    let writing = write_continuously(&members[&leader].0);
+    cluster.pipes.established_only.store(true, Ordering::Relaxed);
+    *cluster.pipes.one_way_partition.lock() = Some((leader, lagging_id));
+    let writing = write_continuously(&cluster.members[&leader]);
     eventually("the follower's next entry is purged", || {
-        members[&next]
-            .0
-            .log_state()
-            .purged
-            .filter(|purged| purged.index > lagging.applied_index().0)
+        let purged = cluster.members[&next].log_state().purged;
+        purged.filter(|purged| purged.index > lagging.applied_index().0)
     })
     .await;
     writing.abort();
-    members[&leader].0.transfer_leader(MemberId(next), Duration::from_secs(2)).await.unwrap();
+    cluster.members[&leader].transfer_leader(MemberId(next), Duration::from_secs(2)).await.unwrap();
     eventually("a snapshot", || {
         (state_machine.installed.load(Ordering::Relaxed) > 0).then_some(())
     })
@@ -713,37 +646,31 @@ async fn a_snapshot_needs_no_new_connection() {
 #[tokio::test(start_paused = true)]
 async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let seed = metastore_mutations::seed();
-    let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<PipeNetwork>::default();
-    let options = ConsensusOptions {
-        snapshot_entries: 40,
-        snapshot_catchup_entries: 10,
-        ..ConsensusOptions::new(CLUSTER, MemberId(0))
-    };
-    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
-    let (consensus, _) = &members[&leader];
+    let cluster = SimulatedCluster::start(frequent_snapshots(), Duration::ZERO, seed).await;
+    let leader = cluster.leader_after_first_write().await;
+    let consensus = &cluster.members[&leader];
     let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    *pipes.inbound_blocked.lock() = Some(lagging_id);
+    *cluster.pipes.inbound_blocked.lock() = Some(lagging_id);
     let writing = write_continuously(consensus);
-    let applied = members[&lagging_id].0.applied_index().0;
+    let applied = cluster.members[&lagging_id].applied_index().0;
     eventually("the follower's next entry is purged", || {
         consensus.log_state().purged.filter(|purged| purged.index > applied)
     })
     .await;
     writing.abort();
-    pipes.limit_bandwidth(lagging_id, 1_000);
-    *pipes.inbound_blocked.lock() = None;
+    cluster.pipes.limit_bandwidth(lagging_id, 1_000);
+    *cluster.pipes.inbound_blocked.lock() = None;
     eventually("the member receives a snapshot", || {
-        let counters = members[&lagging_id].0.counters();
+        let counters = cluster.members[&lagging_id].counters();
         let from_leader = counters.peers.get(&MemberId(leader))?;
         (from_leader.snapshots_received.in_flight > 0).then_some(())
     })
     .await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    *pipes.paused.lock() = Some((leader, Instant::now() + Duration::from_secs(3600)));
-    pipes.bandwidths.lock().clear();
+    *cluster.pipes.paused.lock() = Some((leader, Instant::now() + Duration::from_secs(3600)));
+    cluster.pipes.bandwidths.lock().clear();
     let lost = Instant::now();
-    let (consensus, _) = &members[&next];
+    let consensus = &cluster.members[&next];
     while consensus.propose("after".into()).await.is_err() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -756,16 +683,12 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
 async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
     const LOG_BYTES_MAX: u64 = 1 << 20;
     let seed = metastore_mutations::seed();
-    let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<PipeNetwork>::default();
-    let options = ConsensusOptions {
-        log_bytes_max: LOG_BYTES_MAX,
-        ..ConsensusOptions::new(CLUSTER, MemberId(0))
-    };
-    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
-    let (consensus, _) = &members[&leader];
-    pipes.limit_bandwidth(leader % 3 + 1, 5_000);
-    let log = directory.path().join(leader.to_string()).join("log");
+    let options = ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..default_options() };
+    let cluster = SimulatedCluster::start(options, Duration::ZERO, seed).await;
+    let leader = cluster.leader_after_first_write().await;
+    let consensus = &cluster.members[&leader];
+    cluster.pipes.limit_bandwidth(leader % 3 + 1, 5_000);
+    let log = cluster.directory.path().join(leader.to_string()).join("log");
     let log_bytes = || {
         let files = std::fs::read_dir(&log).unwrap();
         let sizes = files.map(|file| file.unwrap().metadata().map_or(0, |file| file.len()));
@@ -783,13 +706,11 @@ async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
 #[tokio::test(start_paused = true)]
 async fn writes_resume_immediately_after_a_failed_transfer() {
     let seed = metastore_mutations::seed();
-    let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<PipeNetwork>::default();
-    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
-    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
-    let (consensus, _) = &members[&leader];
+    let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
+    let leader = cluster.leader_after_first_write().await;
+    let consensus = &cluster.members[&leader];
     let target = leader % 3 + 1;
-    *pipes.inbound_blocked.lock() = Some(target);
+    *cluster.pipes.inbound_blocked.lock() = Some(target);
     let timeout = Duration::from_millis(300);
     let transferred = consensus.transfer_leader(MemberId(target), timeout).await;
     transferred.unwrap_err();
@@ -805,15 +726,13 @@ async fn writes_resume_immediately_after_a_failed_transfer() {
 #[tokio::test(start_paused = true)]
 async fn a_false_leader_loss_does_not_shorten_the_election_timeout() {
     let seed = metastore_mutations::seed();
-    let directory = tempfile::tempdir().unwrap();
-    let pipes = Arc::<PipeNetwork>::default();
-    let options = ConsensusOptions::new(CLUSTER, MemberId(0));
-    let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
-    let (consensus, _) = &members[&leader];
+    let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
+    let leader = cluster.leader_after_first_write().await;
+    let consensus = &cluster.members[&leader];
     let term = consensus.status().term;
     let follower = leader % 3 + 1;
-    pipes.listeners.lock().remove(&(leader as u16));
-    let connections = std::mem::take(&mut *pipes.connections.lock());
+    cluster.pipes.listeners.lock().remove(&(leader as u16));
+    let connections = std::mem::take(&mut *cluster.pipes.connections.lock());
     for (to, connection) in connections {
         if u64::from(to) == follower {
             connection.abort();
@@ -821,7 +740,7 @@ async fn a_false_leader_loss_does_not_shorten_the_election_timeout() {
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
     for _ in 0..10 {
-        *pipes.paused.lock() = Some((leader, Instant::now() + Duration::from_millis(900)));
+        *cluster.pipes.paused.lock() = Some((leader, Instant::now() + Duration::from_millis(900)));
         tokio::time::sleep(Duration::from_secs(3)).await;
     }
     consensus.propose("after".into()).await.unwrap();
@@ -834,28 +753,20 @@ const IMMEDIATE: Duration = Duration::from_millis(5);
 #[tokio::test(start_paused = true)]
 async fn followers_apply_and_read_without_waiting_for_a_heartbeat() {
     let seed = metastore_mutations::seed();
-    let directory = tempfile::tempdir().unwrap();
-    let (pipes, network) = (Arc::default(), Arc::default());
-    let members = start_three(directory.path(), &pipes, &network, seed).await;
-    let members: BTreeMap<u64, Consensus> =
-        members.into_iter().map(|(id, (consensus, _))| (id, consensus)).collect();
-    let leader = eventually("a leader", || {
-        let leader = members[&1].leader()?;
-        members.values().all(|node| node.leader() == Some(leader)).then_some(leader.0)
-    })
-    .await;
+    let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
+    let leader = cluster.leader().await;
     let mut slowest = [Duration::ZERO; 3];
     for number in 0..30_u64 {
         let started = Instant::now();
-        members[&leader].propose("write".into()).await.unwrap();
+        cluster.members[&leader].propose("write".into()).await.unwrap();
         slowest[0] = slowest[0].max(started.elapsed());
-        let written = members[&leader].status().applied;
-        for consensus in members.values() {
+        let written = cluster.members[&leader].status().applied;
+        for consensus in cluster.members.values() {
             consensus.wait_applied(written).await;
         }
         slowest[1] = slowest[1].max(started.elapsed());
         let started = Instant::now();
-        for consensus in members.values() {
+        for consensus in cluster.members.values() {
             let read = consensus.read_index().await.unwrap();
             consensus.wait_applied(read.index).await;
         }
@@ -874,13 +785,11 @@ async fn a_busy_leader_batches_proposals_only_on_fast_links() {
     // On fast links, the first four proposals are appended immediately, and the others every 8 ms.
     for (latency, expected) in [(Duration::ZERO, 7..=10), (Duration::from_millis(5), 40..=40)] {
         let seed = metastore_mutations::seed();
-        let directory = tempfile::tempdir().unwrap();
-        let pipes = Arc::new(PipeNetwork { latency, ..PipeNetwork::default() });
-        let options = ConsensusOptions::new(CLUSTER, MemberId(0));
-        let (members, leader) = start_with_leader(directory.path(), &pipes, &options, seed).await;
-        let (consensus, _) = &members[&leader];
+        let cluster = SimulatedCluster::start(default_options(), latency, seed).await;
+        let leader = cluster.leader_after_first_write().await;
+        let consensus = &cluster.members[&leader];
         // Keep all entries in flight.
-        *pipes.paused.lock() = Some((leader, Instant::now() + Duration::from_millis(100)));
+        *cluster.pipes.paused.lock() = Some((leader, Instant::now() + Duration::from_millis(100)));
         let mut writes = tokio::task::JoinSet::new();
         let mut appends = 0;
         for _ in 0..40 {
