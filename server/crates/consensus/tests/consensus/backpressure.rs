@@ -10,8 +10,7 @@ use metastore_raft_log::{Disk, DiskFile, DiskLock, LogIdentity, LogOptions, Raft
 use parking_lot::{Condvar, Mutex};
 
 use super::cluster::{
-    CLUSTER, Cluster, SLOW, TIMEOUT, eventually, stable_options, start_member_with, test_options,
-    with_timeout,
+    CLUSTER, Cluster, SLOW, TIMEOUT, eventually, stable_options, test_options, with_timeout,
 };
 
 /// The size limit of the log's write queue. Exceeding it is fatal.
@@ -104,11 +103,10 @@ impl DiskFile for BlockableFile {
 
 async fn start_with_blockable_disks() -> (Cluster, Vec<BlockableDisk>) {
     let options = ConsensusOptions { in_flight_bytes_max: IN_FLIGHT_BYTES_MAX, ..test_options() };
-    let mut cluster = Cluster::new(options.clone());
+    let mut cluster = Cluster::new(options);
     let mut disks = Vec::new();
     for member in 1..=3 {
         let disk = BlockableDisk::default();
-        let directory = cluster.directory.path().join(member.to_string());
         let log_options = LogOptions {
             segment_bytes: 1 << 20,
             queue_bytes_max: QUEUE_BYTES_MAX,
@@ -116,11 +114,10 @@ async fn start_with_blockable_disks() -> (Cluster, Vec<BlockableDisk>) {
         };
         let identity = LogIdentity { cluster_id: CLUSTER, member_id: member };
         let log_disk = Arc::new(disk.clone());
-        let log = RaftLog::open(log_disk, &directory.join("log"), identity, log_options).unwrap();
+        let log =
+            RaftLog::open(log_disk, &cluster.log_directory(member), identity, log_options).unwrap();
         bootstrap_cluster(&log, MemberId(member), [1, 2, 3].map(MemberId).into()).unwrap();
-        let network = &cluster.network;
-        let started = start_member_with(&options, member, &directory, network, log).unwrap();
-        cluster.members.insert(member, started);
+        cluster.start_with_log(member, log).unwrap();
         disks.push(disk);
     }
     (cluster, disks)
@@ -164,7 +161,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
         assert!(is_running, "the member has stopped");
     }
     cluster.converge().await;
-    assert_eq!(*cluster.member(leader).handler_calls.fatal.lock(), None);
+    assert_eq!(cluster.fatal_error(leader), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -176,10 +173,10 @@ async fn a_follower_with_a_blocked_disk_does_not_block_writes() {
     for proposal in propose_concurrently(&cluster, leader) {
         with_timeout("a write completes", proposal).await.unwrap().unwrap();
     }
-    assert_eq!(*cluster.member(follower).handler_calls.fatal.lock(), None);
+    assert_eq!(cluster.fatal_error(follower), None);
     disks[follower as usize - 1].set_blocked(false);
     cluster.converge().await;
-    assert_eq!(*cluster.member(follower).handler_calls.fatal.lock(), None);
+    assert_eq!(cluster.fatal_error(follower), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]

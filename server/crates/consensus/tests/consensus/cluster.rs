@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -181,8 +181,7 @@ impl Cluster {
     pub async fn with_voters(size: u64, options: ConsensusOptions) -> Self {
         let mut cluster = Self::new(options);
         for member in 1..=size {
-            let directory = cluster.directory.path().join(member.to_string());
-            new_log(&directory.join("log"), member, (1..=size).collect()).close();
+            new_log(&cluster.log_directory(member), member, (1..=size).collect()).close();
             cluster.start(member);
         }
         cluster.consensus(1).campaign().await;
@@ -195,8 +194,12 @@ impl Cluster {
     }
 
     pub fn try_start(&mut self, member: u64) -> Result<(), StartError> {
+        self.start_with_log(member, open_log(&self.log_directory(member), member))
+    }
+
+    pub fn start_with_log(&mut self, member: u64, log: impl EntryLog) -> Result<(), StartError> {
         let directory = self.directory.path().join(member.to_string());
-        let started = start_member(&self.options, member, &directory, &self.network)?;
+        let started = start_member_with(&self.options, member, &directory, &self.network, log)?;
         self.members.insert(member, started);
         Ok(())
     }
@@ -206,6 +209,14 @@ impl Cluster {
         with_timeout("a member stops", stopped.consensus.shutdown()).await;
         stopped.state_machine.stop();
         assert_eq!(*stopped.handler_calls.fatal.lock(), None);
+    }
+
+    pub fn log_directory(&self, member: u64) -> PathBuf {
+        self.directory.path().join(member.to_string()).join("log")
+    }
+
+    pub fn fatal_error(&self, member: u64) -> Option<String> {
+        self.member(member).handler_calls.fatal.lock().clone()
     }
 
     pub fn wipe(&self, member: u64) {
@@ -343,16 +354,6 @@ pub fn new_log(directory: &Path, member: u64, voters: BTreeSet<u64>) -> RaftLog 
     let log = open_log(directory, member);
     bootstrap_cluster(&log, MemberId(member), voters.into_iter().map(MemberId).collect()).unwrap();
     log
-}
-
-fn start_member(
-    options: &ConsensusOptions,
-    member: u64,
-    directory: &Path,
-    network: &Arc<Network>,
-) -> Result<Member, StartError> {
-    let log = open_log(&directory.join("log"), member);
-    start_member_with(options, member, directory, network, log)
 }
 
 pub fn start_member_with(

@@ -231,9 +231,10 @@ async fn recovery_of_a_wiped_follower_requires_a_quorum_of_the_others() {
     cluster.propose("after").await;
     cluster.converge().await;
     assert_eq!(cluster.member(follower).state_machine.commands().len(), 51);
-    assert_eq!(*cluster.member(leader).handler_calls.fatal.lock(), None);
+    assert_eq!(cluster.fatal_error(leader), None);
 }
 
+#[derive(Clone)]
 struct FailingLog {
     log: RaftLog,
     failed: Arc<AtomicBool>,
@@ -300,80 +301,57 @@ impl EntryLog for FailingLog {
     }
 }
 
+fn start_with_failing_log() -> (Cluster, FailingLog) {
+    let mut cluster = Cluster::new(test_options());
+    let log = FailingLog {
+        log: new_log(&cluster.log_directory(1), 1, [1].into()),
+        failed: Arc::default(),
+        read_lock: Arc::default(),
+        panics_in: Arc::default(),
+    };
+    cluster.start_with_log(1, log.clone()).unwrap();
+    (cluster, log)
+}
+
 /// openraft's core calls `append`, the apply task calls `read`, and the heartbeat timer calls `write_commit_hints`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_a_consensus_task_is_fatal() {
     for method in ["append", "read", "write_commit_hints"] {
-        let mut cluster = Cluster::new(test_options());
-        let directory = cluster.directory.path().join("1");
-        let log = FailingLog {
-            log: new_log(&directory.join("log"), 1, [1].into()),
-            failed: Arc::default(),
-            read_lock: Arc::default(),
-            panics_in: Arc::default(),
-        };
-        let panics_in = log.panics_in.clone();
-        let member = start_member_with(&test_options(), 1, &directory, &cluster.network, log);
-        cluster.members.insert(1, member.unwrap());
+        let (cluster, log) = start_with_failing_log();
         cluster.consensus(1).campaign().await;
         cluster.propose("before").await;
-        *panics_in.lock() = method;
+        *log.panics_in.lock() = method;
         let _ = with_timeout("a response", cluster.consensus(1).propose("after".into())).await;
-        eventually(method, || cluster.member(1).handler_calls.fatal.lock().clone()).await;
+        eventually(method, || cluster.fatal_error(1)).await;
         with_timeout("the member stops", cluster.consensus(1).shutdown()).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_log_is_fatal_and_acknowledges_nothing() {
-    let mut cluster = Cluster::new(test_options());
-    let directory = cluster.directory.path().join("1");
-    let failed = Arc::new(AtomicBool::new(false));
-    let log = FailingLog {
-        log: new_log(&directory.join("log"), 1, [1].into()),
-        failed: failed.clone(),
-        read_lock: Arc::default(),
-        panics_in: Arc::default(),
-    };
-    let network = &cluster.network;
-    let member = start_member_with(&test_options(), 1, &directory, network, log).unwrap();
-    cluster.members.insert(1, member);
+    let (cluster, log) = start_with_failing_log();
     cluster.propose("before").await;
-    failed.store(true, Ordering::Relaxed);
+    log.failed.store(true, Ordering::Relaxed);
     let proposed = cluster.consensus(1).propose(Bytes::from_static(b"after"));
     assert!(with_timeout("a response", proposed).await.is_err());
-    let message = eventually("the fatal error is reported", || {
-        cluster.member(1).handler_calls.fatal.lock().clone()
-    })
-    .await;
+    let message = eventually("the fatal error is reported", || cluster.fatal_error(1)).await;
     assert!(message.contains("the disk is gone"), "{message}");
     assert_eq!(cluster.member(1).state_machine.commands(), ["before"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disk_reads_of_old_entries_do_not_block_the_leader() {
-    let mut cluster = Cluster::new(test_options());
-    let directory = cluster.directory.path().join("1");
-    let read_lock = Arc::new(tokio::sync::Mutex::new(()));
-    let real = new_log(&directory.join("log"), 1, [1].into());
-    let log = FailingLog {
-        log: real.clone(),
-        failed: Arc::default(),
-        read_lock: read_lock.clone(),
-        panics_in: Arc::default(),
-    };
-    let member = start_member_with(&test_options(), 1, &directory, &cluster.network, log).unwrap();
-    cluster.members.insert(1, member);
+    let (mut cluster, log) = start_with_failing_log();
     let old = cluster.propose("old").await.index;
-    while !real.is_only_on_disk(old) {
+    while !log.is_only_on_disk(old) {
         cluster.propose(vec![b'x'; 500_000]).await;
     }
-    let references = Arc::strong_count(&read_lock);
-    let slow_disk = read_lock.lock().await;
+    let references = Arc::strong_count(&log.read_lock);
+    let slow_disk = log.read_lock.lock().await;
     let learner = MembershipChange::AddLearner(MemberId(2));
     cluster.change(1, learner).await.unwrap();
     cluster.start(2);
-    let reads = || (Arc::strong_count(&read_lock) > references).then_some(());
+    let reads = || (Arc::strong_count(&log.read_lock) > references).then_some(());
     eventually("the leader reads old entries from disk", reads).await;
     cluster.propose("meanwhile").await;
     drop(slow_disk);

@@ -179,15 +179,14 @@ async fn a_member_stops_when_its_leader_has_diverged() {
     }
     for member in [1, 2] {
         cluster.wipe(member);
-        let path = cluster.directory.path().join(format!("{member}/log"));
-        let log = new_log(&path, member, [1, 2, 3].into());
+        let log = new_log(&cluster.log_directory(member), member, [1, 2, 3].into());
         vote(&log, term.0 + 10, member, false);
         log.close();
         cluster.start(member);
     }
     cluster.propose("another history").await;
     cluster.start(3);
-    let stopped = || cluster.member(3).handler_calls.fatal.lock().clone();
+    let stopped = || cluster.fatal_error(3);
     let reason = eventually("the member stops", stopped).await;
     assert!(reason.contains("contradicts the committed"), "{reason}");
     assert_eq!(cluster.member(3).state_machine.commands(), history);
@@ -201,7 +200,7 @@ async fn a_forced_new_cluster_violates_no_invariant() {
     for member in 1..=3 {
         cluster.stop(member).await;
     }
-    let log = open_log(&cluster.directory.path().join("1/log"), 1);
+    let log = open_log(&cluster.log_directory(1), 1);
     force_single_member(&log, MemberId(1), Bytes::new()).unwrap();
     log.close();
     cluster.start(1);

@@ -9,6 +9,11 @@ use metastore_proto::MemberId;
 
 use super::cluster::{Cluster, ECHO, TIMEOUT, eventually, test_options, with_timeout};
 
+async fn wait_for_removal_notice(cluster: &Cluster, member: u64) {
+    let calls = &cluster.member(member).handler_calls;
+    eventually("the removed member is notified", || calls.removed.lock().then_some(())).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_member_grows_to_three_by_promoting_learners() {
     let mut cluster = Cluster::with_voters(1, test_options()).await;
@@ -89,10 +94,7 @@ async fn a_removed_voter_is_notified() {
     let leader = cluster.leader().await;
     let removed = leader % 3 + 1;
     cluster.change(leader, MembershipChange::Remove(MemberId(removed))).await.unwrap();
-    eventually("the removed member is notified", || {
-        (*cluster.member(removed).handler_calls.removed.lock()).then_some(())
-    })
-    .await;
+    wait_for_removal_notice(&cluster, removed).await;
     cluster.consensus(leader).propose(Bytes::from_static(b"on")).await.unwrap();
     assert!(!*cluster.member(leader).handler_calls.removed.lock());
 }
@@ -120,10 +122,7 @@ async fn a_removed_learner_is_notified() {
     })
     .await;
     cluster.change(1, MembershipChange::Remove(MemberId(2))).await.unwrap();
-    eventually("the removed learner is notified", || {
-        (*cluster.member(2).handler_calls.removed.lock()).then_some(())
-    })
-    .await;
+    wait_for_removal_notice(&cluster, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,10 +146,7 @@ async fn a_leader_that_removes_itself_steps_down() {
     with_timeout("a proposal", cluster.consensus(next).propose(Bytes::from_static(b"on")))
         .await
         .unwrap();
-    eventually("the removed leader is notified", || {
-        (*cluster.member(leader).handler_calls.removed.lock()).then_some(())
-    })
-    .await;
+    wait_for_removal_notice(&cluster, leader).await;
 }
 
 /// The removed voter may have acknowledged a write that the leader has not applied yet.

@@ -27,7 +27,7 @@ async fn a_sole_member_elects_itself_proposes_and_reads() {
     assert!(consensus.progress().is_empty());
     // Bootstrapping is idempotent.
     cluster.stop(1).await;
-    let log = open_log(&cluster.directory.path().join("1/log"), 1);
+    let log = open_log(&cluster.log_directory(1), 1);
     let before = log.state();
     bootstrap_cluster(&log, MemberId(1), [1].map(MemberId).into()).unwrap();
     assert_eq!(log.state(), before);
@@ -93,10 +93,7 @@ async fn a_failing_state_machine_is_fatal() {
     let consensus = cluster.consensus(1);
     let failed = with_timeout("a response", consensus.propose(Bytes::from_static(b"fail"))).await;
     assert!(matches!(failed.err(), Some(ProposeError::Unknown | ProposeError::Stopped)));
-    let message = eventually("the fatal error is reported", || {
-        cluster.member(1).handler_calls.fatal.lock().clone()
-    })
-    .await;
+    let message = eventually("the fatal error is reported", || cluster.fatal_error(1)).await;
     assert!(message.contains("injected failure"), "{message}");
 }
 

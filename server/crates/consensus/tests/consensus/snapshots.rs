@@ -71,7 +71,7 @@ async fn a_member_that_restarts_often_does_not_fill_the_disk() {
 }
 
 async fn assert_log_shrinks(cluster: &Cluster, bytes_max: u64) {
-    let log = cluster.directory.path().join("1/log");
+    let log = cluster.log_directory(1);
     eventually("the log shrinks below its limit", || {
         let files = std::fs::read_dir(&log).unwrap();
         let sizes = files.map(|file| file.unwrap().metadata().map_or(0, |file| file.len()));
