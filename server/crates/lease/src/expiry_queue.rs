@@ -548,6 +548,10 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
+    fn stored_lease(id: i64, granted_ttl: i64) -> LeaseState {
+        LeaseState { id: LeaseId(id), granted_ttl, remaining_ttl: 0 }
+    }
+
     fn primary(options: ExpiryOptions) -> ExpiryQueue {
         let mut queue = ExpiryQueue::new(options);
         queue.promote(Duration::ZERO, EXTEND);
@@ -614,11 +618,7 @@ mod tests {
     #[test]
     fn a_new_leader_spreads_clustered_deadlines() {
         let mut queue = ExpiryQueue::new(ExpiryOptions::default());
-        queue.load((0..10_000).map(|id| LeaseState {
-            id: LeaseId(id),
-            granted_ttl: 60,
-            remaining_ttl: 0,
-        }));
+        queue.load((0..10_000).map(|id| stored_lease(id, 60)));
         queue.promote(Duration::ZERO, EXTEND);
         let deadlines: Vec<Duration> =
             queue.ids_by_expiry().into_iter().map(|id| queue.leases[&id].deadline).collect();
@@ -713,11 +713,7 @@ mod tests {
     fn expired_leases_stay_expired_when_deadlines_are_spread() {
         let mut queue =
             ExpiryQueue::new(ExpiryOptions { pending_revokes: 10_000, ..ExpiryOptions::default() });
-        queue.load((0..10_000).map(|id| LeaseState {
-            id: LeaseId(id),
-            granted_ttl: 60,
-            remaining_ttl: 0,
-        }));
+        queue.load((0..10_000).map(|id| stored_lease(id, 60)));
         queue.promote(Duration::ZERO, EXTEND);
         let expired: Vec<LeaseId> =
             (100..105).flat_map(|at| queue.due(seconds(at), 10_000)).collect();
@@ -769,11 +765,7 @@ mod tests {
     #[test]
     fn the_queue_scales_to_a_million_leases() {
         let mut queue = ExpiryQueue::new(ExpiryOptions::default());
-        queue.load((0..1_000_000).map(|id| LeaseState {
-            id: LeaseId(id),
-            granted_ttl: 60 + id % 977,
-            remaining_ttl: 0,
-        }));
+        queue.load((0..1_000_000).map(|id| stored_lease(id, 60 + id % 977)));
         queue.promote(Duration::ZERO, EXTEND);
         for id in (0..1_000_000).map(LeaseId) {
             queue.renew(id, seconds(30)).expect("the lease is active");

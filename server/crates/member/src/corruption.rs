@@ -483,29 +483,15 @@ mod tests {
 
     #[test]
     fn members_outside_the_quorum_are_reported() {
-        let local = hash(1, 5);
-        let equal = [peer(2, local), peer(3, local)];
-        assert_eq!(compare_hashes(LEADER, &local, &equal), HashComparison::Equal);
-        let one_differs = [peer(2, local), peer(3, hash(9, 5))];
-        assert_eq!(
-            compare_hashes(LEADER, &local, &one_differs),
-            HashComparison::Corrupt(vec![MemberId(3)])
-        );
-        let leader_differs = [peer(2, hash(9, 5)), peer(3, hash(9, 5))];
-        assert_eq!(
-            compare_hashes(LEADER, &local, &leader_differs),
-            HashComparison::Corrupt(vec![LEADER])
-        );
-        let all_differ = [peer(2, hash(8, 5)), peer(3, hash(9, 5))];
-        assert_eq!(
-            compare_hashes(LEADER, &local, &all_differ),
-            HashComparison::Corrupt(vec![MemberId(0)])
-        );
-        let two_members = [peer(2, hash(9, 5))];
-        assert_eq!(
-            compare_hashes(LEADER, &local, &two_members),
-            HashComparison::Corrupt(vec![MemberId(0)])
-        );
+        let (local, other) = (hash(1, 5), hash(9, 5));
+        let compare = |peers: &[PeerHash]| compare_hashes(LEADER, &local, peers);
+        let corrupt = |member| HashComparison::Corrupt(vec![member]);
+        assert_eq!(compare(&[peer(2, local), peer(3, local)]), HashComparison::Equal);
+        assert_eq!(compare(&[peer(2, local), peer(3, other)]), corrupt(MemberId(3)));
+        assert_eq!(compare(&[peer(2, other), peer(3, other)]), corrupt(LEADER));
+        // No quorum agrees.
+        assert_eq!(compare(&[peer(2, hash(8, 5)), peer(3, other)]), corrupt(MemberId(0)));
+        assert_eq!(compare(&[peer(2, other)]), corrupt(MemberId(0)));
     }
 
     #[test]

@@ -40,39 +40,20 @@ impl Observer for LogObserver {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{self, Write};
-    use std::sync::Arc;
-
-    use parking_lot::Mutex;
-
     use super::*;
-
-    #[derive(Clone, Default)]
-    struct Lines(Arc<Mutex<Vec<u8>>>);
-
-    impl Write for Lines {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().extend_from_slice(bytes);
-            Ok(bytes.len())
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
 
     #[test]
     fn a_slow_sync_logs_a_warning() {
-        let lines = Lines::default();
-        let writer = lines.clone();
-        let subscriber =
-            tracing_subscriber::fmt().json().with_writer(move || writer.clone()).finish();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let logged = || std::fs::read_to_string(file.path()).unwrap();
+        let writer = file.reopen().unwrap();
+        let subscriber = tracing_subscriber::fmt().json().with_writer(writer).finish();
         tracing::subscriber::with_default(subscriber, || {
             LogObserver.on_sync(SLOW_SYNC_THRESHOLD);
-            assert!(lines.0.lock().is_empty(), "no warning at the threshold");
+            assert!(logged().is_empty(), "no warning at the threshold");
             LogObserver.on_sync(Duration::from_millis(1500));
         });
-        let line = String::from_utf8(lines.0.lock().clone()).expect("text");
+        let line = logged();
         for part in ["WARN", "slow fdatasync", "\"took\":\"1.5s\"", "\"1s\""] {
             assert!(line.contains(part), "{part}: {line}");
         }

@@ -16,7 +16,7 @@ use metastore_raft_log::{
     RealDisk,
 };
 use rand::Rng;
-use support::{IDENTITY, Model, log_directory, with_seeds};
+use support::{IDENTITY, Model, complete, log_directory, with_seeds};
 
 fn options() -> LogOptions {
     LogOptions {
@@ -46,15 +46,6 @@ fn error_message(result: Result<RaftLog, LogError>) -> String {
 
 fn ignore() -> Completion {
     Box::new(|_| {})
-}
-
-/// Submits a request and waits for its completion.
-fn complete(request: impl FnOnce(Completion)) -> io::Result<()> {
-    let (sender, receiver) = mpsc::channel();
-    request(Box::new(move |result| {
-        sender.send(result).unwrap();
-    }));
-    receiver.recv_timeout(Duration::from_secs(60)).expect("the completion runs")
 }
 
 fn entry(index: u64, bytes: usize) -> LogEntry {
@@ -492,9 +483,7 @@ fn a_panic_in_a_completion_fails_the_log() {
     log.append(vec![entry(0, 1)], Box::new(|_| panic!("injected panic")));
     // The request must complete, with an error.
     let result = complete(|done| log.append(vec![entry(1, 1)], done));
-    if result.is_ok() {
-        panic!("a request after the panic succeeded");
-    }
+    assert!(result.is_err(), "a request after the panic succeeded");
 }
 
 /// After arbitrary damage, the log either fails to open or returns only what was written.

@@ -13,7 +13,7 @@ use metastore_raft_log::{
     Completion, Disk, DiskFile, DiskLock, LogEntry, LogOptions, LogPosition, RaftLog, RealDisk,
 };
 use rand::Rng;
-use support::{Driver, IDENTITY, Model, small_options, with_seeds};
+use support::{Driver, IDENTITY, Model, complete, small_options, with_seeds};
 
 fn completion_channel() -> (Completion, mpsc::Receiver<std::io::Result<()>>) {
     let (sender, receiver) = mpsc::channel();
@@ -43,15 +43,9 @@ fn writes_survive_reopening() {
             receiver.recv().unwrap().unwrap();
         }
     }
-    let (completion, receiver) = completion_channel();
-    log.save_vote(Bytes::from_static(b"vote"), completion);
-    receiver.recv().unwrap().unwrap();
-    let (completion, receiver) = completion_channel();
-    log.purge(LogPosition { term: 3, index: 499 }, completion);
-    receiver.recv().unwrap().unwrap();
-    let (completion, receiver) = completion_channel();
-    log.truncate_after(Some(LogPosition { term: 3, index: 949 }), completion);
-    receiver.recv().unwrap().unwrap();
+    complete(|done| log.save_vote(Bytes::from_static(b"vote"), done)).unwrap();
+    complete(|done| log.purge(LogPosition { term: 3, index: 499 }, done)).unwrap();
+    complete(|done| log.truncate_after(Some(LogPosition { term: 3, index: 949 }), done)).unwrap();
     let state = log.state();
     log.close();
     let log = open();
@@ -181,14 +175,10 @@ fn writes_do_not_wait_for_removed_segments() {
     let options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
     let open = || RaftLog::open(disk.clone(), directory.path(), IDENTITY, options.clone()).unwrap();
     let log = open();
-    let (completion, receiver) = completion_channel();
-    log.append((0..1000).map(entry).collect(), completion);
-    receiver.recv().unwrap().unwrap();
+    complete(|done| log.append((0..1000).map(entry).collect(), done)).unwrap();
     // Each purge frees whole segments.
     for index in [400, 800] {
-        let (completion, receiver) = completion_channel();
-        log.purge(LogPosition { term: 3, index }, completion);
-        receiver.recv().unwrap().unwrap();
+        complete(|done| log.purge(LogPosition { term: 3, index }, done)).unwrap();
     }
     let (completion, receiver) = completion_channel();
     log.append(vec![entry(1000)], completion);
@@ -197,9 +187,7 @@ fn writes_do_not_wait_for_removed_segments() {
     written.expect("the append does not wait for the removal").unwrap();
     // Write enough to start new segments, so that the writer finishes the first removal and runs the deferred one.
     for index in 1001..2000 {
-        let (completion, receiver) = completion_channel();
-        log.append(vec![entry(index)], completion);
-        receiver.recv().unwrap().unwrap();
+        complete(|done| log.append(vec![entry(index)], done)).unwrap();
     }
     log.close();
     let segments = RealDisk.list(directory.path()).unwrap();

@@ -286,10 +286,15 @@ pub async fn monitor_downgrade(member: Arc<Member>) {
 
 #[cfg(test)]
 mod tests {
+    use super::VersionDecision::{InvalidTarget, Keep, Set};
     use super::*;
 
     fn version(text: &str) -> Option<Version> {
         Some(text.parse().expect("a version"))
+    }
+
+    fn decide(cluster: &str, lowest: &str, target: Option<Version>) -> VersionDecision {
+        decide_cluster_version(version(cluster), version(lowest), target)
     }
 
     #[test]
@@ -311,47 +316,23 @@ mod tests {
 
     #[test]
     fn the_cluster_version_is_the_lowest_of_the_members() {
-        assert_eq!(
-            decide_cluster_version(None, version("3.7.3"), None),
-            VersionDecision::Set(Version::new(3, 7))
-        );
-        assert_eq!(decide_cluster_version(None, None, None), VersionDecision::Set(Version::OLDEST));
-        assert_eq!(
-            decide_cluster_version(version("3.0.0"), version("3.7.3"), None),
-            VersionDecision::Set(Version::new(3, 7))
-        );
-        assert_eq!(decide_cluster_version(version("3.0.0"), None, None), VersionDecision::Keep);
-        assert_eq!(
-            decide_cluster_version(version("3.7.0"), version("3.7.3"), None),
-            VersionDecision::Keep
-        );
+        assert_eq!(decide_cluster_version(None, version("3.7.3"), None), Set(Version::new(3, 7)));
+        assert_eq!(decide_cluster_version(None, None, None), Set(Version::OLDEST));
+        assert_eq!(decide("3.0.0", "3.7.3", None), Set(Version::new(3, 7)));
+        assert_eq!(decide_cluster_version(version("3.0.0"), None, None), Keep);
+        assert_eq!(decide("3.7.0", "3.7.3", None), Keep);
         // The version never decreases without a downgrade.
-        assert_eq!(
-            decide_cluster_version(version("3.7.0"), version("3.6.9"), None),
-            VersionDecision::Keep
-        );
+        assert_eq!(decide("3.7.0", "3.6.9", None), Keep);
     }
 
     #[test]
     fn a_downgrade_moves_the_cluster_version_one_minor_down() {
         let target = version("3.6.0");
-        assert_eq!(
-            decide_cluster_version(version("3.7.0"), version("3.7.3"), target),
-            VersionDecision::Set(Version::new(3, 6))
-        );
-        assert_eq!(
-            decide_cluster_version(version("3.6.0"), version("3.7.3"), target),
-            VersionDecision::Keep
-        );
-        assert_eq!(
-            decide_cluster_version(version("3.8.0"), version("3.7.3"), target),
-            VersionDecision::InvalidTarget
-        );
+        assert_eq!(decide("3.7.0", "3.7.3", target), Set(Version::new(3, 6)));
+        assert_eq!(decide("3.6.0", "3.7.3", target), Keep);
+        assert_eq!(decide("3.8.0", "3.7.3", target), InvalidTarget);
         // After a cancelled downgrade, the version rises again.
-        assert_eq!(
-            decide_cluster_version(version("3.6.0"), version("3.7.3"), None),
-            VersionDecision::Set(Version::new(3, 7))
-        );
+        assert_eq!(decide("3.6.0", "3.7.3", None), Set(Version::new(3, 7)));
     }
 
     #[test]

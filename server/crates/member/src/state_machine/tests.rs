@@ -76,6 +76,14 @@ impl Member {
         Self { dir, kind, machine }
     }
 
+    /// A member with a snapshot of ten puts.
+    fn with_snapshot(kind: EngineKind) -> Self {
+        let member = Self::new(kind);
+        member.put(10);
+        member.machine.build_snapshot().unwrap();
+        member
+    }
+
     /// Reopens the state machine, as after a process restart.
     fn restart(self) -> Self {
         let Self { dir, kind, machine } = self;
@@ -204,6 +212,18 @@ fn a_command_for_another_keyspace_stops_the_member() {
     assert_eq!(member.machine.keyspace().reader().revision(), 1);
 }
 
+/// A put at revision 2, the first change to an empty store.
+fn first_event() -> Event {
+    let pair = KeyValue {
+        key: Bytes::from_static(b"a"),
+        create_revision: 2,
+        mod_revision: 2,
+        version: 1,
+        ..KeyValue::default()
+    };
+    Event { kv: Some((&pair).into()), ..Event::default() }
+}
+
 /// One command of each kind, encoded.
 fn commands() -> Vec<Vec<u8>> {
     let put = |key: &'static str| PutRequest {
@@ -224,13 +244,6 @@ fn commands() -> Vec<Vec<u8>> {
         name: "one".to_owned(),
         peer_urls: vec!["http://a:1".to_owned()],
         ..MemberRecord::default()
-    };
-    let pair = KeyValue {
-        key: Bytes::from_static(b"a"),
-        create_revision: 2,
-        mod_revision: 2,
-        version: 1,
-        ..KeyValue::default()
     };
     let requests = [
         Request::LeaseGrant(LeaseGrantRequest { ttl: 60, id: 7 }),
@@ -284,7 +297,7 @@ fn commands() -> Vec<Vec<u8>> {
             simple_token_prefix: "abc".to_owned(),
         }),
         Request::MirrorBatch(Box::new(MirrorBatch {
-            events: vec![Event { kv: Some((&pair).into()), ..Event::default() }],
+            events: vec![first_event()],
             revoked_leases: vec![7],
             compact_revision: 2,
             ..MirrorBatch::default()
@@ -364,17 +377,7 @@ fn waiters_for_the_last_mirrored_revision_wake_only_once_it_is_readable() {
     let state = member.machine.keyspace();
     assert!(state.mirror.is_mirroring());
 
-    let pair = KeyValue {
-        key: Bytes::from_static(b"a"),
-        create_revision: 2,
-        mod_revision: 2,
-        version: 1,
-        ..KeyValue::default()
-    };
-    let last_change = MirrorBatch {
-        events: vec![Event { kv: Some((&pair).into()), ..Event::default() }],
-        ..MirrorBatch::default()
-    };
+    let last_change = MirrorBatch { events: vec![first_event()], ..MirrorBatch::default() };
     let requests = [Request::MirrorBatch(Box::new(last_change)), step(Step::End, 2, 2)];
     let commands = requests.map(|request| Command { request: Some(request), ..Command::default() });
     let mut batch = state.begin(commands.iter()).unwrap();
@@ -395,10 +398,7 @@ fn waiters_for_the_last_mirrored_revision_wake_only_once_it_is_readable() {
 fn an_installed_snapshot_becomes_the_current_one() {
     for kind in ENGINES {
         for has_older_snapshot in [false, true] {
-            let first = Member::new(kind);
-            first.put(10);
-            first.machine.build_snapshot().unwrap();
-
+            let first = Member::with_snapshot(kind);
             let second = Member::new(kind);
             if has_older_snapshot {
                 second.put(5);
@@ -423,10 +423,7 @@ fn an_installed_snapshot_becomes_the_current_one() {
 #[test]
 fn a_concurrent_build_does_not_replace_a_newer_snapshot() {
     for kind in ENGINES {
-        let leader = Member::new(kind);
-        leader.put(10);
-        leader.machine.build_snapshot().unwrap();
-
+        let leader = Member::with_snapshot(kind);
         let follower = Member::new(kind);
         follower.put(5);
         let before = follower.machine.keyspace().reader().engine();
@@ -475,10 +472,7 @@ fn snapshot_can_be_replaced_at_the_same_index() {
 
 #[test]
 fn replaced_database_is_kept_until_readers_finish() {
-    let leader = Member::new(EngineKind::RocksDb);
-    leader.put(10);
-    leader.machine.build_snapshot().unwrap();
-
+    let leader = Member::with_snapshot(EngineKind::RocksDb);
     let follower = Member::new(EngineKind::RocksDb);
     follower.put(5);
     let reader = follower.machine.keyspace().reader();

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use bytes::Bytes;
 use metastore_raft_log::{
@@ -25,6 +26,15 @@ pub fn with_seeds(count: u64, test: impl Fn(&mut StdRng)) {
     for seed in metastore_mutations::seeds(count) {
         test(&mut StdRng::seed_from_u64(seed));
     }
+}
+
+/// Submits a request and waits for its completion.
+pub fn complete(request: impl FnOnce(Completion)) -> io::Result<()> {
+    let (sender, receiver) = mpsc::channel();
+    request(Box::new(move |result| {
+        sender.send(result).unwrap();
+    }));
+    receiver.recv_timeout(Duration::from_secs(60)).expect("the completion runs")
 }
 
 /// The effect of one record on the model.
