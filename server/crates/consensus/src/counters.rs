@@ -37,7 +37,6 @@ pub(crate) struct PeerCounters {
     pub(crate) append_failures: AtomicU64,
     /// Like `append_failures`, but excluding heartbeats.
     pub(crate) replication_failures: AtomicU64,
-    pub(crate) connects: AtomicU64,
     pub(crate) connect_failures: AtomicU64,
     round_trip_micros: AtomicU64,
     nearby_until: Mutex<Option<Instant>>,
@@ -166,7 +165,6 @@ impl Counters {
                         bytes_received: load(&peer.bytes_received),
                         append_streams: load(&peer.append_streams),
                         append_failures: load(&peer.append_failures),
-                        connects: load(&peer.connects),
                         connect_failures: load(&peer.connect_failures),
                         round_trip: peer.round_trip(),
                         snapshots_sent: peer.snapshots_sent.read(),
@@ -217,8 +215,6 @@ pub struct PeerCounterValues {
     pub append_streams: u64,
     /// Append streams that broke.
     pub append_failures: u64,
-    /// Successful connection attempts.
-    pub connects: u64,
     /// Failed connection attempts.
     pub connect_failures: u64,
     /// Smoothed round-trip time of appends and heartbeats, or `None` before the first sample.

@@ -338,7 +338,6 @@ impl Node {
                 state_machine: state_machine.clone(),
                 recovery: recovery.clone(),
                 counters: counters.clone(),
-                progress_timeout: options.snapshot_progress_timeout,
                 receiving: Mutex::new(()),
                 next_transfer: Notify::new(),
             },
@@ -428,7 +427,6 @@ fn timeouts(options: &ConsensusOptions) -> Timeouts {
         progress,
         round_trip_max: options.election_timeout,
         transfer: progress + options.election_timeout,
-        snapshot_progress: options.snapshot_progress_timeout,
     }
 }
 

@@ -19,9 +19,6 @@ const LOG_BYTES_MAX_DEFAULT: u64 = 512 << 20;
 /// of the Raft log's write queue at which the member exits.
 pub const IN_FLIGHT_BYTES_MAX_DEFAULT: usize = 64 << 20;
 
-/// Default of [`ConsensusOptions::snapshot_progress_timeout`].
-pub(crate) const SNAPSHOT_PROGRESS_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
-
 /// Options of [`crate::Consensus::start`].
 #[derive(Clone, Debug)]
 pub struct ConsensusOptions {
@@ -52,8 +49,6 @@ pub struct ConsensusOptions {
     /// How long a membership change may take before its outcome is reported as unknown. The default, `None`, is 5 s
     /// plus two election timeouts.
     pub change_timeout: Option<Duration>,
-    /// How long a snapshot transfer may stall before it is aborted; default 30 s. Its total time is unlimited.
-    pub snapshot_progress_timeout: Duration,
     /// Durable record of corruption and data loss. The default, `None`, keeps it in memory only.
     pub health: Option<Arc<dyn StorageHealth>>,
     /// For simulations only: seeds the election timeouts, and runs blocking work on the Raft thread
@@ -76,7 +71,6 @@ impl ConsensusOptions {
             log_bytes_max: LOG_BYTES_MAX_DEFAULT,
             in_flight_bytes_max: IN_FLIGHT_BYTES_MAX_DEFAULT,
             change_timeout: None,
-            snapshot_progress_timeout: SNAPSHOT_PROGRESS_TIMEOUT_DEFAULT,
             health: None,
             random_seed: None,
         }

@@ -27,8 +27,6 @@ const NANOS_PER_REVOKE: u64 = 1_000_000_000 / REVOKES_PER_SECOND as u64;
 pub struct ExpiryOptions {
     /// Whether remaining TTLs are checkpointed: etcd's `LeaseCheckpoint` feature gate, off by default.
     pub checkpoints: bool,
-    /// The interval between a lease's checkpoints. Default [`CHECKPOINT_INTERVAL`].
-    pub checkpoint_interval: Duration,
     /// The timeout after which an in-flight revocation is retried; see [`revoke_retry_interval`]. Default 7 s.
     pub revoke_retry: Duration,
     /// The maximum number of revocations in flight. Default [`PENDING_REVOKES_MAX`].
@@ -39,7 +37,6 @@ impl Default for ExpiryOptions {
     fn default() -> Self {
         Self {
             checkpoints: false,
-            checkpoint_interval: CHECKPOINT_INTERVAL,
             revoke_retry: revoke_retry_interval(Duration::from_secs(1)),
             pending_revokes: PENDING_REVOKES_MAX,
         }
@@ -479,12 +476,12 @@ impl ExpiryQueue {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
-        if lease.checkpoint_scheduled || lease.time_to_live() <= self.options.checkpoint_interval {
+        if lease.checkpoint_scheduled || lease.time_to_live() <= CHECKPOINT_INTERVAL {
             return;
         }
         lease.checkpoint_scheduled = true;
         self.checkpoints.push(Reverse(Entry {
-            at: now + self.options.checkpoint_interval,
+            at: now + CHECKPOINT_INTERVAL,
             id,
             generation: lease.generation,
         }));

@@ -33,7 +33,7 @@ impl Observer for LogObserver {
         }
     }
 
-    fn on_new_segment(&self, _sequence: u64) {
+    fn on_new_segment(&self) {
         METRICS.log_segments_started.inc();
     }
 }

@@ -106,9 +106,7 @@ pub trait Observer: Send + Sync {
     }
 
     /// Reports a segment rotation.
-    fn on_new_segment(&self, sequence: u64) {
-        let _ = sequence;
-    }
+    fn on_new_segment(&self) {}
 }
 
 /// Log options.

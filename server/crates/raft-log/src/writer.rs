@@ -492,7 +492,7 @@ impl Writer {
         inner.segments.insert(self.segment.sequence, self.segment.clone());
         drop(inner);
         if let Some(observer) = &self.shared.options.observer {
-            observer.on_new_segment(self.segment.sequence);
+            observer.on_new_segment();
         }
         Ok(())
     }

@@ -38,8 +38,6 @@ pub(crate) struct Timeouts {
     pub(crate) round_trip_max: Duration,
     /// Timeout of a leadership transfer request. The transferee syncs its log before responding.
     pub(crate) transfer: Duration,
-    /// Maximum time without progress in a snapshot transfer.
-    pub(crate) snapshot_progress: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -112,19 +110,9 @@ impl Dialer {
     ) -> Result<Connection, DialError> {
         let counters = self.counters.peer(member);
         let result = self.activate_or_connect(member, channel).await;
-        match &result {
-            Ok(_) => {
-                counters.connects.fetch_add(1, Ordering::Relaxed);
-            }
-            Err(error) => {
-                counters.connect_failures.fetch_add(1, Ordering::Relaxed);
-                tracing::debug!(
-                    peer = format_args!("{member:x}"),
-                    ?channel,
-                    %error,
-                    "cannot connect"
-                );
-            }
+        if let Err(error) = &result {
+            counters.connect_failures.fetch_add(1, Ordering::Relaxed);
+            tracing::debug!(peer = format_args!("{member:x}"), ?channel, %error, "cannot connect");
         }
         result
     }

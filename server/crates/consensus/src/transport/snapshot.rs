@@ -31,6 +31,8 @@ use crate::recovery::RecoveryGate;
 use crate::runtime::run_blocking;
 use crate::state_machine::{AppliedState, SnapshotFiles, StateMachine, StateMachineError};
 
+/// How long a transfer may stall before it is aborted. Its total time is unlimited.
+pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes of a file in one frame.
 const CHUNK_BYTES: usize = 512 * 1024;
 /// Sync a received file after this many bytes. A larger backlog would delay log syncs on the same disk.
@@ -89,7 +91,6 @@ async fn transfer(
     snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
 ) -> io::Result<RaftVote> {
     let Connection { mut reader, mut writer } = connection;
-    let timeout = link.dialer.timeouts.snapshot_progress;
     // Holding `snapshot` pins its files until this function returns.
     let directory = snapshot.snapshot.directory.clone();
     let listed = directory.clone();
@@ -104,7 +105,7 @@ async fn transfer(
             .map(|(name, size)| peer::SnapshotFile { name: name.clone(), size: *size })
             .collect(),
     })));
-    writer.flush_within(timeout).await?;
+    writer.flush_within(PROGRESS_TIMEOUT).await?;
 
     let mut checksums = Vec::with_capacity(files.len());
     for (name, size) in files {
@@ -129,15 +130,15 @@ async fn transfer(
             writer.put(&frame(peer::snapshot_frame::Frame::Chunk(peer::SnapshotChunk {
                 data: data.into(),
             })));
-            writer.flush_within(timeout).await?;
+            writer.flush_within(PROGRESS_TIMEOUT).await?;
         }
         checksums.push(checksum);
     }
     writer.put(&frame(peer::snapshot_frame::Frame::End(peer::SnapshotEnd { checksums })));
-    writer.flush_within(timeout).await?;
+    writer.flush_within(PROGRESS_TIMEOUT).await?;
 
     loop {
-        let response: peer::SnapshotResponse = reader.next_within(timeout).await?;
+        let response: peer::SnapshotResponse = reader.next_within(PROGRESS_TIMEOUT).await?;
         use peer::snapshot_response::Result as Outcome;
         match response.result {
             Some(Outcome::Working(_)) => {}
@@ -180,7 +181,6 @@ pub(crate) struct SnapshotService {
     pub(crate) state_machine: Arc<dyn StateMachine>,
     pub(crate) recovery: Arc<RecoveryGate>,
     pub(crate) counters: Arc<Counters>,
-    pub(crate) progress_timeout: Duration,
     /// Held while a snapshot is received.
     pub(crate) receiving: Mutex<()>,
     /// Cancels the transfer in progress when a new one arrives, which implies that the old sender has failed.
@@ -279,8 +279,7 @@ impl SnapshotService {
         &self,
         connection: &mut Connection,
     ) -> io::Result<(RaftVote, SnapshotOf<TypeConfig, SnapshotFiles>, IncomingDirectory)> {
-        let first: peer::SnapshotFrame =
-            connection.reader.next_within(self.progress_timeout).await?;
+        let first: peer::SnapshotFrame = connection.reader.next_within(PROGRESS_TIMEOUT).await?;
         let Some(peer::snapshot_frame::Frame::Start(start)) = first.frame else {
             return Err(io::Error::other("missing SnapshotStart frame"));
         };
@@ -356,8 +355,7 @@ impl SnapshotService {
             let _ = respond(connection, peer::snapshot_response::Result::Working(true)).await;
             checksums.push(checksum);
         }
-        let last: peer::SnapshotFrame =
-            connection.reader.next_within(self.progress_timeout).await?;
+        let last: peer::SnapshotFrame = connection.reader.next_within(PROGRESS_TIMEOUT).await?;
         let Some(peer::snapshot_frame::Frame::End(end)) = last.frame else {
             return Err(io::Error::other("missing SnapshotEnd frame"));
         };
@@ -369,8 +367,7 @@ impl SnapshotService {
     }
 
     async fn next_chunk(&self, connection: &mut Connection) -> io::Result<Bytes> {
-        let next: peer::SnapshotFrame =
-            connection.reader.next_within(self.progress_timeout).await?;
+        let next: peer::SnapshotFrame = connection.reader.next_within(PROGRESS_TIMEOUT).await?;
         match next.frame {
             Some(peer::snapshot_frame::Frame::Chunk(chunk)) if !chunk.data.is_empty() => {
                 Ok(chunk.data)

@@ -7,13 +7,12 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{Connector, Listener, Negotiation, negotiate};
-use crate::options::SNAPSHOT_PROGRESS_TIMEOUT_DEFAULT;
+use super::{Connector, Listener, Negotiation, negotiate, snapshot};
 use crate::peers::{BoxedStream, PeerAddress, PeerHandler};
 
 /// `TCP_USER_TIMEOUT`. Without it, connections to a dead host would linger for 15 minutes. It also covers time
 /// when the receiver is not reading, so it must be at least the snapshot progress timeout.
-const USER_TIMEOUT: Duration = SNAPSHOT_PROGRESS_TIMEOUT_DEFAULT;
+const USER_TIMEOUT: Duration = snapshot::PROGRESS_TIMEOUT;
 
 /// TCP keepalive interval. The probes keep standby connections in conntrack tables, and detect rebooted hosts.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
