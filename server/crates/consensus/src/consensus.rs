@@ -89,15 +89,11 @@ struct Inner {
 /// has caught up, which must not take longer than an election.
 const TRANSFER_LAG_MAX: u64 = 1000;
 
-/// Creates the listeners inside the Raft thread's runtime.
-type MakeListeners = Box<dyn FnOnce() -> io::Result<Vec<Box<dyn Listener>>> + Send>;
-
 impl Consensus {
     /// Starts the node on a dedicated thread. `listeners` is called inside the Raft thread's runtime.
     ///
     /// # Errors
     /// A [`StartError`] if the options or storage are invalid, or a thread or listener cannot be created. Do not retry.
-    #[allow(clippy::too_many_arguments)]
     pub fn start(
         options: ConsensusOptions,
         log: impl EntryLog,
@@ -116,41 +112,6 @@ impl Consensus {
             connector,
             apply_thread: true,
         };
-        Self::start_thread(options, dependencies, Box::new(listeners))
-    }
-
-    /// Starts the node without spawning threads, for simulations. The state machine runs in tasks of the current
-    /// runtime, and everything stops with that runtime.
-    ///
-    /// # Errors
-    /// [`StartError::Options`] or [`StartError::Storage`] if the options or the storage are invalid. Do not retry.
-    pub async fn start_in_current_runtime(
-        options: ConsensusOptions,
-        log: impl EntryLog,
-        state_machine: Arc<dyn StateMachine>,
-        peers: Arc<dyn PeerResolver>,
-        connector: Arc<dyn Connector>,
-        listeners: Vec<Box<dyn Listener>>,
-        handler: Arc<dyn PeerHandler>,
-    ) -> Result<Self, StartError> {
-        let dependencies = NodeDependencies {
-            options: options.clone(),
-            log: Arc::new(log),
-            state_machine,
-            resolver: peers,
-            handler,
-            connector,
-            apply_thread: false,
-        };
-        let node = Node::start(dependencies, listeners).await?;
-        Ok(Self::from_node(options, node, None, Vec::new()))
-    }
-
-    fn start_thread(
-        options: ConsensusOptions,
-        dependencies: NodeDependencies,
-        listeners: MakeListeners,
-    ) -> Result<Self, StartError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .thread_name("raft-blocking")
@@ -180,6 +141,33 @@ impl Consensus {
         let mut threads = vec![thread];
         threads.extend(node.apply_thread.take());
         Ok(Self::from_node(options, node, Some(stop), threads))
+    }
+
+    /// Starts the node without spawning threads, for simulations. The state machine runs in tasks of the current
+    /// runtime, and everything stops with that runtime.
+    ///
+    /// # Errors
+    /// [`StartError::Options`] or [`StartError::Storage`] if the options or the storage are invalid. Do not retry.
+    pub async fn start_in_current_runtime(
+        options: ConsensusOptions,
+        log: impl EntryLog,
+        state_machine: Arc<dyn StateMachine>,
+        peers: Arc<dyn PeerResolver>,
+        connector: Arc<dyn Connector>,
+        listeners: Vec<Box<dyn Listener>>,
+        handler: Arc<dyn PeerHandler>,
+    ) -> Result<Self, StartError> {
+        let dependencies = NodeDependencies {
+            options: options.clone(),
+            log: Arc::new(log),
+            state_machine,
+            resolver: peers,
+            handler,
+            connector,
+            apply_thread: false,
+        };
+        let node = Node::start(dependencies, listeners).await?;
+        Ok(Self::from_node(options, node, None, Vec::new()))
     }
 
     fn from_node(
@@ -272,7 +260,9 @@ impl Consensus {
         term: Option<Term>,
     ) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
-        self.wait_for_lease().await.map_err(|leader| ProposeError::NotLeader { leader })?;
+        self.wait_leader_ready(Leadership::has_lease)
+            .await
+            .map_err(|leader| ProposeError::NotLeader { leader })?;
         let permit = inner.limiter.acquire(command.len()).await;
         let (responder, response) = completion::channel_with_permit(Some(permit));
         let term = term.unwrap_or_else(|| self.term());
@@ -290,7 +280,7 @@ impl Consensus {
             Ok(response) => response.data.0.ok_or(ProposeError::Unknown),
             Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(self.not_leader())
+                Err(ProposeError::NotLeader { leader: self.other_leader() })
             }
             Err(RaftError::APIError(
                 ClientWriteError::LogEntryDiscarded(_)
@@ -300,17 +290,8 @@ impl Consensus {
         }
     }
 
-    fn not_leader(&self) -> ProposeError {
-        ProposeError::NotLeader { leader: self.other_leader() }
-    }
-
-    /// Checks, without calling the core, that this member is a leader with a valid lease. On failure, returns the
-    /// leader to redirect to.
-    async fn wait_for_lease(&self) -> Result<(), Option<MemberId>> {
-        self.wait_leader_ready(Leadership::has_lease).await
-    }
-
-    /// Checks that this member is the leader, and waits until it is `ready`.
+    /// Checks that this member is the leader, and waits until it is `ready`. On failure, returns the leader to
+    /// redirect to.
     ///
     /// openraft rejects requests on a leader without a recent quorum acknowledgement. A leader that is newly elected or
     /// far from its followers gets that acknowledgement within a round trip, so it is worth waiting.

@@ -402,19 +402,19 @@ impl Mirror {
             term = header.raft_term.max(term);
             bytes += response.events.iter().map(event_bytes).sum::<usize>();
             events.extend(response.events);
-            next = match response.fragment {
+            next = if response.fragment {
                 // A fragment's last revision may continue in the next response. Earlier revisions are complete.
-                true => {
-                    if bytes >= BATCH_BYTES {
-                        let last = events.split_off(start_of_last_revision(&events));
-                        bytes = last.iter().map(event_bytes).sum();
-                        self.propose_changes(std::mem::replace(&mut events, last), term).await?;
-                    }
-                    let next = queue.recv().await;
-                    Some(next.unwrap_or_else(|| Err(Status::unavailable("the watch ended"))))
+                if bytes >= BATCH_BYTES {
+                    let last = events.split_off(start_of_last_revision(&events));
+                    bytes = last.iter().map(event_bytes).sum();
+                    self.propose_changes(std::mem::replace(&mut events, last), term).await?;
                 }
-                false if bytes < BATCH_BYTES => queue.try_recv().ok(),
-                false => None,
+                let next = queue.recv().await;
+                Some(next.unwrap_or_else(|| Err(Status::unavailable("the watch ended"))))
+            } else if bytes < BATCH_BYTES {
+                queue.try_recv().ok()
+            } else {
+                None
             };
         }
         self.propose_changes(events, term).await

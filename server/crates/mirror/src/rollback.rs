@@ -120,8 +120,8 @@ impl Mirror {
     }
 }
 
-fn rejected(reason: String) -> IngestError {
-    IngestError::Rejected(reason)
+fn rejected(reason: impl Into<String>) -> IngestError {
+    IngestError::Rejected(reason.into())
 }
 
 impl<'a> Replay<'a> {
@@ -131,13 +131,13 @@ impl<'a> Replay<'a> {
         let status: StatusResponse = source.invoke(&rpc::STATUS, &StatusRequest::default()).await?;
         let header = source.header().await?;
         if status.is_mirroring || header.member_id == mirror.keyspace.replication().member_id.0 {
-            return Err(rejected("--mirror-endpoints point to this cluster itself".to_owned()));
+            return Err(rejected("--mirror-endpoints point to this cluster itself"));
         }
         let alarms = mirror.call_alarm(AlarmAction::Get, 0, AlarmType::None).await?;
         if !alarms.alarms.is_empty() {
             let reason =
                 "the other cluster has an alarm; recreate it from a snapshot of this cluster";
-            return Err(rejected(reason.to_owned()));
+            return Err(rejected(reason));
         }
         let leases: LeaseLeasesResponse =
             source.invoke(&rpc::LEASE_LEASES, &LeaseLeasesRequest {}).await?;
@@ -152,14 +152,11 @@ impl<'a> Replay<'a> {
     }
 
     async fn check_auth(&self) -> Result<(), IngestError> {
-        if self.mirror.is_auth_in_sync().await? {
-            Ok(())
-        } else {
-            Err(rejected(
-            "users and roles have changed since the snapshot that seeded the other cluster; recreate it"
-                .to_owned(),
-        ))
+        if !self.mirror.is_auth_in_sync().await? {
+            let reason = "users and roles have changed since the snapshot that seeded the other cluster; recreate it";
+            return Err(rejected(reason));
         }
+        Ok(())
     }
 
     /// Replays until the target has nearly caught up, and compares both histories.
@@ -192,7 +189,7 @@ impl<'a> Replay<'a> {
     /// Replays a batch of revisions and returns the remaining lag.
     async fn replay_batch(&mut self) -> Result<i64, IngestError> {
         if self.mirror.keyspace.is_mirroring() {
-            return Err(rejected("another cluster is already authoritative".to_owned()));
+            return Err(rejected("another cluster is already authoritative"));
         }
         let reader = self.mirror.keyspace.reader();
         let (from, newest) = (self.revision + 1, reader.revision());

@@ -135,19 +135,12 @@ impl Member {
         Ok(self.downgrade_response())
     }
 
-    async fn cancel_downgrade(&self) -> Result<DowngradeResponse, RequestError> {
+    async fn cancel_downgrade(&self) -> Result<(), RequestError> {
         self.replication.linearize().await?;
-        let member_list = self.member_list.current();
-        if member_list.downgrade_target.is_some() {
-            self.set_downgrade(None).await?;
-        } else {
-            // etcd only logs this, and reports success.
-            tracing::warn!(
-                error = EtcdError::NoInflightDowngrade.text(),
-                "failed to cancel downgrade"
-            );
+        if self.member_list.current().downgrade_target.is_none() {
+            return Err(EtcdError::NoInflightDowngrade.into());
         }
-        Ok(self.downgrade_response())
+        self.set_downgrade(None).await
     }
 
     async fn set_downgrade(&self, target: Option<Version>) -> Result<(), RequestError> {
