@@ -67,8 +67,10 @@ pub(crate) async fn log_in(
         ("root", applied_root, LoginState::OnlyRoot),
         ("root", &empty_password, LoginState::Rejected),
     ];
-    let mut outcome = (None, LoginState::Unknown);
-    for (user, password, login) in attempts {
+    let mut is_auth_enabled = None;
+    // `OnlyRoot` and `Rejected` trigger password resets, so a transient failure must not count as a rejection.
+    let mut all_rejected = true;
+    'attempts: for (user, password, login) in attempts {
         let Some(password) = password else { continue };
         for client in clients.values() {
             match client.log_in(user, password).await {
@@ -77,18 +79,20 @@ pub(crate) async fn log_in(
                     for client in clients.values_mut() {
                         *client = client.with_token(Some(token.clone()));
                     }
-                    return (Some(true), login);
+                    return (Some(true), if all_rejected { login } else { LoginState::Unknown });
                 }
                 Err(error) if error.is(EtcdError::AuthFailed) => {
-                    outcome = (Some(true), LoginState::Rejected);
+                    is_auth_enabled = Some(true);
                     // The other members would reject this password too.
-                    break;
+                    continue 'attempts;
                 }
                 Err(_) => {}
             }
         }
+        all_rejected = false;
     }
-    outcome
+    let is_locked_out = all_rejected && is_auth_enabled == Some(true);
+    (is_auth_enabled, if is_locked_out { LoginState::Rejected } else { LoginState::Unknown })
 }
 
 pub(crate) async fn probe(

@@ -64,6 +64,8 @@ struct World {
     hanging_rpc: Option<&'static str>,
     /// An RPC that fails on all members.
     failing_rpc: Option<&'static str>,
+    /// A user whose logins time out on all members.
+    failing_login: Option<&'static str>,
     /// A member that is repairing its storage, so only other members can return its status.
     repairing: Option<u64>,
     /// The reasons of the recorded Events.

@@ -347,7 +347,13 @@ impl World {
                 self.state.has_cut_over = true;
                 Ok(CutoverResponse::default().encode_to_vec())
             }
-            "Authenticate" => self.authenticate(&decode(body)),
+            "Authenticate" => {
+                let request = decode::<pb::AuthenticateRequest>(body);
+                if self.failing_login == Some(request.name.as_str()) {
+                    return Err((Code::Unavailable, "etcdserver: request timed out"));
+                }
+                self.authenticate(&request)
+            }
             // These tests have no MetaStoreUser objects.
             "RoleList" => Ok(Vec::new()),
             "UserAdd" => {

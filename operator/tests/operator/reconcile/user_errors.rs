@@ -98,6 +98,23 @@ async fn operator_regains_access_after_losing_its_user_or_a_password() {
     .await;
 }
 
+#[tokio::test]
+async fn transient_login_failure_resets_no_password() {
+    for is_root_rejected in [false, true] {
+        let harness = with_authentication().await;
+        {
+            let mut world = harness.server.world.lock();
+            world.failing_login = Some(names::OPERATOR_USER);
+            if is_root_rejected {
+                world.state.auth.users.insert("root".to_owned(), "changed".to_owned());
+            }
+            world.events.clear();
+        }
+        harness.pass().await;
+        assert_eq!(harness.server.world.lock().events, Vec::<String>::new());
+    }
+}
+
 /// Whether the passwords of root and of the operator's user match their Secrets, and no member still runs with the Pod
 /// template that resets the root password.
 fn passwords_match_secrets(world: &World) -> bool {
