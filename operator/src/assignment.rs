@@ -21,7 +21,7 @@ pub(crate) async fn sync(
     cluster: &str,
     now: Timestamp,
 ) -> kube::Result<Option<Assignment>> {
-    let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), namespace);
+    let maps: Api<ConfigMap> = context.api(namespace);
     let name = names::identity(cluster);
     let Some(map) = maps.get_opt(&name).await? else {
         return Ok(None);

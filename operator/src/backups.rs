@@ -110,20 +110,20 @@ pub async fn reconcile_task_once(
     context: &Context,
 ) -> anyhow::Result<Requeue> {
     let namespace = task.namespace().unwrap_or_default();
-    let api: Api<MetaStoreTask> = Api::namespaced(context.client.clone(), &namespace);
-    let clusters: Api<MetaStoreCluster> = Api::namespaced(context.client.clone(), &namespace);
+    let api: Api<MetaStoreTask> = context.api(&namespace);
+    let clusters: Api<MetaStoreCluster> = context.api(&namespace);
     let status = task.status.clone().unwrap_or_default();
     let Some(finished) = &status.finished_at else {
         let name = &task.spec.cluster_ref.name;
         let cluster = clusters.get_opt(name).await?.map(|object| object.status.unwrap_or_default());
-        let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &namespace);
+        let maps: Api<ConfigMap> = context.api(&namespace);
         let identity = maps.get_opt(&names::identity(name)).await?;
         let identity = identity.as_ref().map(identity::read).transpose()?;
         let new = pending_task_status(task, cluster.as_ref(), identity.as_ref(), Timestamp::now());
         if let Some(new) = new.filter(|new| *new != status) {
             // The cluster controller may have started the task by now. Don't reset it to Pending.
             let version = task.resource_version();
-            write_status_at(&api, &task.name_any(), version, "MetaStoreTask", &new).await?;
+            write_status_at(&api, &task.name_any(), version, &new).await?;
         }
         return Ok(Requeue::requeue(Duration::from_secs(60)));
     };
@@ -166,8 +166,8 @@ pub async fn reconcile_backup_once(
     }
     let name = backup.name_any();
     let namespace = backup.namespace().unwrap_or_default();
-    let api: Api<MetaStoreBackup> = Api::namespaced(context.client.clone(), &namespace);
-    let clusters: Api<MetaStoreCluster> = Api::namespaced(context.client.clone(), &namespace);
+    let api: Api<MetaStoreBackup> = context.api(&namespace);
+    let clusters: Api<MetaStoreCluster> = context.api(&namespace);
     let outcome = backup.annotations().get(names::OUTCOME_ANNOTATION);
     let recreated = || recreated_backup_status(outcome?, &namespace, &name, Timestamp::now());
     // Ignore the CRD's default status, which has an `observedGeneration` of -1.
@@ -267,7 +267,7 @@ pub async fn reconcile_backup_once(
             .await?;
     }
     if backup.status.as_ref() != Some(&decision.status) {
-        write_status(&api, &observed.name, "MetaStoreBackup", &decision.status).await?;
+        write_status(&api, &observed.name, &decision.status).await?;
     }
     let is_finished = matches!(observed.job, JobState::Succeeded(_) | JobState::Failed(_));
     if let Some(purpose) = awaited.filter(|_| is_finished) {
@@ -330,15 +330,15 @@ pub async fn reconcile_schedule_once(
     }
     let name = schedule.name_any();
     let namespace = schedule.namespace().unwrap_or_default();
-    let backups: Api<MetaStoreBackup> = Api::namespaced(context.client.clone(), &namespace);
+    let backups: Api<MetaStoreBackup> = context.api(&namespace);
     let selector = ListParams::default().labels(&format!("{}={name}", names::SCHEDULE_LABEL));
     let scheduled = backups.list(&selector).await?.items;
-    let tasks: Api<MetaStoreTask> = Api::namespaced(context.client.clone(), &namespace);
+    let tasks: Api<MetaStoreTask> = context.api(&namespace);
     let tasks = tasks.list(&ListParams::default()).await?;
     let restores = tasks.iter().filter(|task| !is_finished(task));
     let restores =
         restores.filter_map(|task| task.spec.restore_in_place.as_ref()?.backup_ref.as_ref());
-    let clusters: Api<MetaStoreCluster> = Api::namespaced(context.client.clone(), &namespace);
+    let clusters: Api<MetaStoreCluster> = context.api(&namespace);
     let clusters = clusters.list(&ListParams::default()).await?;
     let new_clusters = clusters.iter().filter(|cluster| !is_bootstrapped(cluster));
     let bootstraps = new_clusters.filter_map(|cluster| {
@@ -361,8 +361,8 @@ pub async fn reconcile_schedule_once(
     }
     // Skip no-op writes, which would needlessly wake this controller.
     if schedule.status.as_ref() != Some(&decision.status) {
-        let api: Api<MetaStoreBackupSchedule> = Api::namespaced(context.client.clone(), &namespace);
-        write_status(&api, &observed.name, "MetaStoreBackupSchedule", &decision.status).await?;
+        let api: Api<MetaStoreBackupSchedule> = context.api(&namespace);
+        write_status(&api, &observed.name, &decision.status).await?;
     }
     for name in &decision.expired {
         if !context.leadership.is_held() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use kube::runtime::controller::Action as Requeue;
 use kube::runtime::events::Recorder;
-use kube::{Client, Resource};
+use kube::{Api, Client, Resource};
 use metastore_operator_core::{Backoff, ClusterName, RolloutLimiter};
 use metastore_operator_resources::{Capabilities, PlatformSettings};
 use parking_lot::Mutex;
@@ -42,6 +42,13 @@ pub struct Context {
 }
 
 impl Context {
+    pub(crate) fn api<K>(&self, namespace: &str) -> Api<K>
+    where
+        K: Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>,
+    {
+        Api::namespaced(self.client.clone(), namespace)
+    }
+
     /// Drops the metrics and backoff state of a deleted cluster, and stops counting it toward
     /// `--max-concurrent-rollouts`.
     pub(crate) fn forget(&self, cluster: &ClusterName) {

@@ -23,13 +23,7 @@ const APPLIED_HASH_ANNOTATION: &str = "metastore.io/applied-hash";
 fn dynamic_api(client: &Client, object: &Value) -> Api<DynamicObject> {
     let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default();
     let (group, version) = text("/apiVersion").split_once('/').unwrap_or(("", text("/apiVersion")));
-    let kind = text("/kind");
-    let plural = match kind {
-        "NetworkPolicy" => "networkpolicies".to_owned(),
-        _ => format!("{}s", kind.to_lowercase()),
-    };
-    let resource =
-        ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), &plural);
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, text("/kind")));
     Api::namespaced_with(client.clone(), text("/metadata/namespace"), &resource)
 }
 
@@ -204,17 +198,12 @@ pub(crate) fn patch_with_deletions<K: Serialize>(desired: &K, stale: &K) -> Valu
 }
 
 /// Replaces the status using server-side apply, which removes omitted fields.
-pub(crate) async fn write_status<K, S>(
-    api: &Api<K>,
-    name: &str,
-    kind: &str,
-    status: &S,
-) -> kube::Result<()>
+pub(crate) async fn write_status<K, S>(api: &Api<K>, name: &str, status: &S) -> kube::Result<()>
 where
-    K: Clone + DeserializeOwned + Debug,
+    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
     S: Serialize,
 {
-    write_status_at(api, name, None, kind, status).await
+    write_status_at(api, name, None, status).await
 }
 
 /// Like [`write_status`], but fails with a conflict if the object no longer has `resource_version`.
@@ -222,17 +211,14 @@ pub(crate) async fn write_status_at<K, S>(
     api: &Api<K>,
     name: &str,
     resource_version: Option<String>,
-    kind: &str,
     status: &S,
 ) -> kube::Result<()>
 where
-    K: Clone + DeserializeOwned + Debug,
+    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
     S: Serialize,
 {
-    let api_version =
-        format!("{}/{}", metastore_operator_api::GROUP, metastore_operator_api::VERSION);
     let body = DynamicObject {
-        types: Some(TypeMeta { api_version, kind: kind.to_owned() }),
+        types: Some(TypeMeta::resource::<K>()),
         metadata: ObjectMeta {
             name: Some(name.to_owned()),
             resource_version,
@@ -241,11 +227,7 @@ where
         data: Value::from_iter([("status", to_json(status))]),
     };
     let parameters = PatchParams::apply(FIELD_MANAGER).force();
-    match api.patch_status(name, &parameters, &Patch::Apply(&body)).await {
-        Ok(_) => Ok(()),
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        Err(error) => Err(error),
-    }
+    ignore_not_found(api.patch_status(name, &parameters, &Patch::Apply(&body)).await)
 }
 
 /// Treats 404 Not Found as success.

@@ -73,15 +73,9 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     let listener = listen(settings.listen)
         .await
         .with_context(|| format!("listening on {}", settings.listen))?;
-    let health = serve_health(listener, context.telemetry.clone());
-    let background: Vec<BoxFuture<'static, ()>> = vec![
-        health.boxed(),
-        refresh_capabilities(context.clone()).boxed(),
-        report_leadership(context.clone()).boxed(),
-    ];
-    for task in background {
-        tokio::spawn(task);
-    }
+    tokio::spawn(serve_health(listener, context.telemetry.clone()));
+    tokio::spawn(refresh_capabilities(context.clone()));
+    tokio::spawn(report_leadership(context.clone()));
     let leases: Option<Api<Lease>> = match settings.lease_namespace.as_str() {
         "" => None,
         namespace => {
@@ -334,7 +328,7 @@ fn controllers_for(
     ]
 }
 
-fn owning_cluster<K: kube::Resource>(object: &K) -> Option<ObjectRef<MetaStoreCluster>> {
+fn owning_cluster<K: kube::Resource>(object: K) -> Option<ObjectRef<MetaStoreCluster>> {
     let meta = object.meta();
     let name = meta.labels.as_ref()?.get(names::CLUSTER_LABEL)?;
     Some(ObjectRef::new(name).within(meta.namespace.as_deref()?))
@@ -349,11 +343,9 @@ fn clusters_controller(
         scoped_api::<MetaStoreCluster>(client, namespace),
         watcher::Config::default(),
     )
-    .watches(scoped_api::<StatefulSet>(client, namespace), child_watch_config(), |set| {
-        owning_cluster(&set)
-    })
-    .watches(scoped_api::<Pod>(client, namespace), child_watch_config(), |pod| owning_cluster(&pod))
-    .watches(scoped_api::<Job>(client, namespace), child_watch_config(), |job| owning_cluster(&job))
+    .watches(scoped_api::<StatefulSet>(client, namespace), child_watch_config(), owning_cluster)
+    .watches(scoped_api::<Pod>(client, namespace), child_watch_config(), owning_cluster)
+    .watches(scoped_api::<Job>(client, namespace), child_watch_config(), owning_cluster)
     .watches(scoped_api::<MetaStoreTask>(client, namespace), watcher::Config::default(), |task| {
         let namespace = task.namespace()?;
         Some(ObjectRef::new(&task.spec.cluster_ref.name).within(&namespace))

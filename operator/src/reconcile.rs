@@ -59,7 +59,7 @@ pub async fn reconcile_once(
 ) -> anyhow::Result<Requeue> {
     let name = object.name_any();
     let namespace = object.namespace().unwrap_or_default();
-    let api: Api<MetaStoreCluster> = Api::namespaced(context.client.clone(), &namespace);
+    let api: Api<MetaStoreCluster> = context.api(&namespace);
     // The cache may be stale, so read the object from the API server.
     let latest = api.get_opt(&name).await?;
     let full_name = (namespace.clone(), name.clone());
@@ -161,7 +161,7 @@ pub async fn reconcile_once(
         StatusChange::Significant => true,
     };
     if !is_deleting && is_due {
-        write_status(&api, &name, "MetaStoreCluster", &status).await?;
+        write_status(&api, &name, &status).await?;
         // Publish after the status update, so that a failed write does not duplicate the Events.
         for StorageEvent { reason, note } in storage_events(&observed.observation, &status) {
             let is_repaired = reason == reasons::STORAGE_REPAIRED;
@@ -244,7 +244,7 @@ async fn report_observation_failure(
     let status = status_after_failed_observation(previous, &to_reconcile_failure(&error), now);
     // The status update will probably fail too. The original error is the more useful one.
     if status != *previous {
-        let _ = write_status(api, name, "MetaStoreCluster", &status).await;
+        let _ = write_status(api, name, &status).await;
     }
     error
 }

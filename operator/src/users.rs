@@ -65,7 +65,7 @@ async fn reconcile_user(
 
 async fn report_pending(context: &Context, user: &MetaStoreUser) -> kube::Result<()> {
     let namespace = user.namespace().unwrap_or_default();
-    let clusters: Api<MetaStoreCluster> = Api::namespaced(context.client.clone(), &namespace);
+    let clusters: Api<MetaStoreCluster> = context.api(&namespace);
     let name = &user.spec.cluster_ref.name;
     let cluster = clusters.get_opt(name).await?;
     let Some((reason, message)) = user_wait_reason(user, cluster.as_ref()) else {
@@ -112,7 +112,7 @@ pub async fn sync_users(
     now: Timestamp,
 ) -> anyhow::Result<()> {
     let (namespace, cluster_name, cluster_id) = cluster;
-    let api: Api<MetaStoreUser> = Api::namespaced(context.client.clone(), namespace);
+    let api: Api<MetaStoreUser> = context.api(namespace);
     let mut users = api.list(&ListParams::default()).await?.items;
     users.retain(|user| {
         user.spec.cluster_ref.name == cluster_name && user.metadata.deletion_timestamp.is_none()
@@ -195,7 +195,7 @@ async fn get_or_create_secret(
     name: &str,
 ) -> anyhow::Result<Secret> {
     let namespace = user.namespace().unwrap_or_default();
-    let api: Api<Secret> = Api::namespaced(context.client.clone(), &namespace);
+    let api: Api<Secret> = context.api(&namespace);
     let secret = names::user_secret(&user.name_any());
     if let Some(existing) = api.get_opt(&secret).await? {
         return Ok(existing);
@@ -242,6 +242,6 @@ async fn update_status(
         return Ok(());
     }
     let namespace = user.namespace().unwrap_or_default();
-    let api: Api<MetaStoreUser> = Api::namespaced(context.client.clone(), &namespace);
-    write_status(&api, &user.name_any(), "MetaStoreUser", &status).await
+    let api: Api<MetaStoreUser> = context.api(&namespace);
+    write_status(&api, &user.name_any(), &status).await
 }

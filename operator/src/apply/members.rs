@@ -3,7 +3,7 @@
 use anyhow::anyhow;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, PersistentVolumeClaimSpec};
-use kube::api::{DeleteParams, ObjectMeta, PropagationPolicy};
+use kube::api::{DeleteParams, ObjectMeta};
 use metastore_operator_api::{QuantityText, TlsMode, names};
 use metastore_operator_core::{
     FORCE_NEW_CLUSTER_HASH, MemberPhase, PASSWORD_HASH_PREFIX, StartMode,
@@ -158,10 +158,7 @@ impl Applier<'_> {
         // Handle the PVC first: after a crash, the remaining StatefulSet shows that cleanup is unfinished.
         self.retire_claim(name, deletes_claim).await?;
         ignore_not_found(self.api::<ConfigMap>().delete(name, &DeleteParams::default()).await)?;
-        let parameters = DeleteParams {
-            propagation_policy: Some(PropagationPolicy::Background),
-            ..DeleteParams::default()
-        };
+        let parameters = DeleteParams::background();
         ignore_not_found(self.api::<StatefulSet>().delete(name, &parameters).await)?;
         Ok(())
     }

@@ -136,7 +136,7 @@ impl Applier<'_> {
         if let Some(record) = task_failure_record(&task, step, status.phase, self.identity()?) {
             self.update_identity(&record).await?;
         }
-        write_status(&api, name, "MetaStoreTask", &status).await?;
+        write_status(&api, name, &status).await?;
         // Delete the test restore Job only after the task status has recorded its result.
         if *step == TaskStep::SafetyBackup {
             self.clean_up_test_restore(&uid_of(&task)).await?;

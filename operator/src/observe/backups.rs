@@ -18,9 +18,8 @@ pub(crate) async fn observe(
     cluster: &Cluster<'_>,
     now: Timestamp,
 ) -> kube::Result<BackupsObservation> {
-    let schedules: Api<MetaStoreBackupSchedule> =
-        Api::namespaced(context.client.clone(), cluster.namespace);
-    let backups: Api<MetaStoreBackup> = Api::namespaced(context.client.clone(), cluster.namespace);
+    let schedules: Api<MetaStoreBackupSchedule> = context.api(cluster.namespace);
+    let backups: Api<MetaStoreBackup> = context.api(cluster.namespace);
     let schedules: Vec<_> = list_if_crd_exists(&schedules)
         .await?
         .into_iter()
@@ -142,7 +141,7 @@ pub(crate) async fn resolve_source(
     let Some(LocalReference { name }) = backup else {
         return Ok(Err("no backup is specified".into()));
     };
-    let api: Api<MetaStoreBackup> = Api::namespaced(context.client.clone(), namespace);
+    let api: Api<MetaStoreBackup> = context.api(namespace);
     let Some(backup) = api.get_opt(name).await? else {
         return Ok(Err(format!("there is no MetaStoreBackup {name}")));
     };

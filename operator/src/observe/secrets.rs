@@ -23,7 +23,7 @@ pub(crate) struct Passwords {
 
 impl Passwords {
     pub(crate) async fn read(context: &Context, cluster: &Cluster<'_>) -> kube::Result<Self> {
-        let secrets: Api<Secret> = Api::namespaced(context.client.clone(), cluster.namespace);
+        let secrets: Api<Secret> = context.api(cluster.namespace);
         let operator_secret = secrets.get_opt(&names::operator_secret(cluster.name)).await?;
         let root = secrets.get_opt(&cluster.root_secret()).await?;
         Ok(Self {

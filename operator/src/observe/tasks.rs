@@ -19,7 +19,7 @@ pub(crate) async fn observe(
     cluster: &Cluster<'_>,
     identity: Option<&Identity>,
 ) -> kube::Result<Vec<TaskObservation>> {
-    let api: Api<MetaStoreTask> = Api::namespaced(context.client.clone(), cluster.namespace);
+    let api: Api<MetaStoreTask> = context.api(cluster.namespace);
     let mut tasks: Vec<_> = list_if_crd_exists(&api)
         .await?
         .into_iter()
@@ -93,7 +93,7 @@ pub(crate) async fn observe_restore(
         request.backup_ref.as_ref(),
         request.source.as_ref(),
     );
-    let backups: Api<MetaStoreBackup> = Api::namespaced(context.client.clone(), cluster.namespace);
+    let backups: Api<MetaStoreBackup> = context.api(cluster.namespace);
     let safety = backups.get_opt(&safety_backup_name(cluster.name, &task.uid)).await?;
     let job = test_restore_job_name(cluster.name, &task.uid);
     let client = &context.client;
