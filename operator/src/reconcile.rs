@@ -257,7 +257,8 @@ async fn report_action(
     error: Option<&anyhow::Error>,
 ) {
     let action = &decision.action;
-    context.telemetry.record_action(action_name(action), error.is_none());
+    let action_name: &'static str = action.into();
+    context.telemetry.record_action(action_name, error.is_none());
     let is_routine = matches!(
         action,
         Action::Wait(_)
@@ -276,7 +277,7 @@ async fn report_action(
             (EventType::Warning, format!("{}: {}", decision.why, format_error_chain(error)))
         }
     };
-    publish(context, object, kind, action_name(action), &note).await;
+    publish(context, object, kind, action_name, &note).await;
 }
 
 /// Returns the restore container's result if this action completes the first member's bootstrap. The result is
@@ -306,42 +307,6 @@ async fn publish(
     };
     if let Err(error) = context.recorder.publish(&event, &object.object_ref(&())).await {
         tracing::warn!(%error, "failed to publish an Event");
-    }
-}
-
-fn action_name(action: &Action) -> &'static str {
-    match action {
-        Action::Wait(_) => "Wait",
-        Action::CreateIdentity { .. } => "CreateIdentity",
-        Action::AdoptIdentity { .. } => "AdoptIdentity",
-        Action::UpdateIdentity(_) => "UpdateIdentity",
-        Action::ApplySharedObjects => "ApplySharedObjects",
-        Action::SignCertificates => "SignCertificates",
-        Action::CreateMember { .. } => "CreateMember",
-        Action::SetStartMode { .. } => "SetStartMode",
-        Action::Roll { .. } => "Roll",
-        Action::ForceNewCluster { .. } => "ForceNewCluster",
-        Action::Scale { .. } => "Scale",
-        Action::Fence { .. } => "Fence",
-        Action::DeleteMember { .. } => "DeleteMember",
-        Action::RetireClaim { .. } => "RetireClaim",
-        Action::ExpandVolume { .. } => "ExpandVolume",
-        Action::AddLearner { .. } => "AddLearner",
-        Action::Promote { .. } => "Promote",
-        Action::MoveLeader { .. } => "MoveLeader",
-        Action::RemoveMember { .. } => "RemoveMember",
-        Action::UpdatePeerUrl { .. } => "UpdatePeerUrl",
-        Action::CompactForSpace { .. } => "CompactForSpace",
-        Action::Defragment { .. } => "Defragment",
-        Action::Disarm(_) => "Disarm",
-        Action::EnableAuth => "EnableAuth",
-        Action::SetRootPassword => "SetRootPassword",
-        Action::ResetRootPassword { .. } => "ResetRootPassword",
-        Action::DisableAuth => "DisableAuth",
-        Action::Task { .. } => "Task",
-        Action::VerifyHistory => "VerifyHistory",
-        Action::SetFinalizer { .. } => "SetFinalizer",
-        Action::DeleteData => "DeleteData",
     }
 }
 

@@ -14,8 +14,8 @@ pub const FORCE_NEW_CLUSTER_HASH: &str = "recovering";
 /// No desired template has such a hash, so the member is restarted once more, without the reset.
 pub const PASSWORD_HASH_PREFIX: &str = "password-";
 
-/// A single idempotent step.
-#[derive(Clone, Debug, PartialEq)]
+/// A single idempotent step. The variant names appear in metric labels and Event reasons.
+#[derive(Clone, Debug, PartialEq, strum::IntoStaticStr)]
 pub enum Action {
     /// Do nothing, and requeue after this interval.
     Wait(Duration),
