@@ -407,20 +407,17 @@ fn new_backup(
 
 fn scheduled_backup(backup: &MetaStoreBackup) -> ScheduledBackup {
     let status = backup.status.clone().unwrap_or_default();
-    let has_condition = |kind: &str, expected: &str| {
-        let mut conditions = status.conditions.iter();
-        conditions.any(|condition| condition.type_ == kind && condition.status == expected)
-    };
-    let is_stored = has_condition(conditions::COMPLETE, "True");
+    let is_stored = status.has_condition(conditions::COMPLETE, "True");
     let taken_at = status.finished_at.as_ref().map(|time| time.0);
     let created_at = backup.creation_timestamp().map(|time| time.0);
     ScheduledBackup {
         record: RetentionCandidate {
             name: backup.name_any(),
             taken_at: taken_at.or(created_at).unwrap_or(Timestamp::UNIX_EPOCH),
-            is_complete: is_stored && !has_condition(conditions::VERIFIED, "False"),
-            has_failed_verification: is_stored && has_condition(conditions::VERIFIED, "False"),
-            is_verified: has_condition(conditions::VERIFIED, "True"),
+            is_complete: is_stored && !status.has_condition(conditions::VERIFIED, "False"),
+            has_failed_verification: is_stored
+                && status.has_condition(conditions::VERIFIED, "False"),
+            is_verified: status.has_condition(conditions::VERIFIED, "True"),
             cluster_id: status.cluster_id.clone().unwrap_or_default(),
         },
         phase: status.phase,

@@ -170,8 +170,13 @@ impl MemberClient {
     }
 
     fn request<T>(&self, message: T, timeout: Duration) -> Request<T> {
-        let mut request = Request::new(message);
+        let mut request = self.authenticated(message);
         request.set_timeout(timeout);
+        request
+    }
+
+    fn authenticated<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
         if let Some(token) =
             self.token.as_deref().and_then(|token| MetadataValue::try_from(token).ok())
         {
@@ -315,12 +320,8 @@ impl MemberClient {
     pub(crate) async fn compact(&self, revision: i64) -> Result<(), CallError> {
         let message = pb::CompactionRequest { revision, physical: true };
         let request = self.request(message, MAINTENANCE_TIMEOUT);
-        match with_timeout(
-            MAINTENANCE_TIMEOUT,
-            KvClient::new(self.channel.clone()).compact(request),
-        )
-        .await
-        {
+        let mut client = KvClient::new(self.channel.clone());
+        match with_timeout(MAINTENANCE_TIMEOUT, client.compact(request)).await {
             Err(error) if error.is(EtcdError::Compacted) => Ok(()),
             Err(error) => Err(error),
             Ok(_) => Ok(()),
@@ -379,14 +380,9 @@ impl MemberClient {
     pub(crate) async fn snapshot(
         &self,
     ) -> Result<tonic::Streaming<pb::SnapshotResponse>, CallError> {
-        let mut request = Request::new(pb::SnapshotRequest {});
-        if let Some(token) =
-            self.token.as_deref().and_then(|token| MetadataValue::try_from(token).ok())
-        {
-            request.metadata_mut().insert("token", token);
-        }
-        let client = self.maintenance().max_decoding_message_size(usize::MAX);
-        Ok({ client }.snapshot(request).await?.into_inner())
+        let request = self.authenticated(pb::SnapshotRequest {});
+        let mut client = self.maintenance().max_decoding_message_size(usize::MAX);
+        Ok(client.snapshot(request).await?.into_inner())
     }
 
     fn auth(&self) -> AuthClient<Channel> {
@@ -442,15 +438,20 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Creates a user with the root role. If the user already exists, as after a retry or restore, resets its password.
-    async fn ensure_admin_user(&self, name: &str, password: &str) -> Result<(), CallError> {
+    async fn add_user(&self, name: &str, password: &str) -> Result<(), CallError> {
         let add = pb::AuthUserAddRequest {
             name: name.to_owned(),
             password: password.to_owned(),
             ..pb::AuthUserAddRequest::default()
         };
         let request = self.request(add, CHANGE_TIMEOUT);
-        if already_exists(with_timeout(CHANGE_TIMEOUT, self.auth().user_add(request)).await)? {
+        with_timeout(CHANGE_TIMEOUT, self.auth().user_add(request)).await?;
+        Ok(())
+    }
+
+    /// Creates a user with the root role. If the user already exists, as after a retry or restore, resets its password.
+    async fn ensure_admin_user(&self, name: &str, password: &str) -> Result<(), CallError> {
+        if already_exists(self.add_user(name, password).await)? {
             self.set_password(name, password).await?;
         }
         self.grant_role(name, "root").await

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::ResourceExt;
 use kube::api::{Api, ObjectMeta};
-use kube::{Client, ResourceExt};
-use metastore_operator_api::names;
+use metastore_operator_api::{JobPhase, names};
 use metastore_operator_resources::{Cluster, string_map};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -22,45 +22,41 @@ struct ServiceTarget {
     ports: Vec<ServicePort>,
 }
 
-/// Redirects a Service to a cluster. Idempotent. The inner error explains why the Service cannot be redirected.
+/// Redirects a Service to a cluster. Idempotent. Returns the task's final phase and result message.
 pub(crate) async fn redirect(
-    client: &Client,
+    api: &Api<Service>,
     cluster: &Cluster<'_>,
     name: &str,
-) -> kube::Result<Result<(), String>> {
-    let api: Api<Service> = Api::namespaced(client.clone(), cluster.namespace);
+) -> kube::Result<(JobPhase, String)> {
     let Some(service) = api.get_opt(name).await? else {
-        return Ok(Err(format!("there is no Service {name}")));
+        return Ok((JobPhase::Failed, format!("there is no Service {name}")));
     };
     let before = match redirectable_target(&service) {
         Ok(before) => before,
-        Err(reason) => return Ok(Err(format!("the Service {name} {reason}"))),
+        Err(reason) => return Ok((JobPhase::Failed, format!("the Service {name} {reason}"))),
     };
+    let message = format!("{name} now routes new connections to this cluster");
     let selector = cluster.selector();
     // Detect an earlier redirect by the selector rather than by our annotation. Reapplying etcd's Helm chart resets the
     // selector but leaves the annotation in place.
     if before.selector == selector {
-        return Ok(Ok(()));
+        return Ok((JobPhase::Succeeded, message));
     }
     let annotation = serde_json::to_string(&before).map_err(kube::Error::SerdeError)?;
     let after =
         ServiceTarget { selector, ports: before.ports.iter().map(to_member_port).collect() };
-    merge(&api, name, &retarget_patch(&service, &before, &after, Some(&annotation))).await?;
-    Ok(Ok(()))
+    merge(api, name, &retarget_patch(&service, &before, &after, Some(&annotation))).await?;
+    Ok((JobPhase::Succeeded, message))
 }
 
 /// Restores the target that a Service had before [`redirect`]. Idempotent.
-pub(crate) async fn revert(
-    client: &Client,
-    cluster: &Cluster<'_>,
-    name: &str,
-) -> kube::Result<Result<(), String>> {
-    let api: Api<Service> = Api::namespaced(client.clone(), cluster.namespace);
+pub(crate) async fn revert(api: &Api<Service>, name: &str) -> kube::Result<(JobPhase, String)> {
     let Some(service) = api.get_opt(name).await? else {
-        return Ok(Err(format!("there is no Service {name}")));
+        return Ok((JobPhase::Failed, format!("there is no Service {name}")));
     };
+    let message = format!("{name} was reverted to its original target");
     let Some(annotation) = service.annotations().get(ORIGINAL_TARGET_ANNOTATION) else {
-        return Ok(Ok(()));
+        return Ok((JobPhase::Succeeded, message));
     };
     let original: ServiceTarget = match serde_json::from_str(annotation) {
         Ok(original) => original,
@@ -68,13 +64,13 @@ pub(crate) async fn revert(
             let why = format!(
                 "the annotation {ORIGINAL_TARGET_ANNOTATION} of the Service {name} is invalid: {error}"
             );
-            return Ok(Err(why));
+            return Ok((JobPhase::Failed, why));
         }
     };
     let current = service.spec.as_ref().and_then(|spec| spec.selector.clone());
     let current = ServiceTarget { selector: current.unwrap_or_default(), ports: Vec::new() };
-    merge(&api, name, &retarget_patch(&service, &current, &original, None)).await?;
-    Ok(Ok(()))
+    merge(api, name, &retarget_patch(&service, &current, &original, None)).await?;
+    Ok((JobPhase::Succeeded, message))
 }
 
 /// Returns the target of a Service, or the reason why it cannot be redirected.

@@ -20,7 +20,7 @@ use crate::kubernetes::{apply, merge_annotations, uid_of, write_status};
 use crate::long_calls::Outcome;
 use crate::member_client::{CallError, KvHash, MemberClient};
 use crate::observe::{safety_backup_name, test_restore_job_name, undo_job_name};
-use crate::redirect;
+use crate::redirect::{redirect, revert};
 
 /// Compares the members' data at one revision.
 async fn compare_hashes(clients: BTreeMap<String, MemberClient>, revision: i64) -> Outcome {
@@ -92,19 +92,9 @@ impl Applier<'_> {
                 result = Some(outcome?);
             }
             TaskStep::RedirectService(service) => {
-                let outcome = redirect::redirect(&self.context.client, self.cluster, service);
-                let outcome = outcome
-                    .await?
-                    .map(|()| format!("{service} now routes new connections to this cluster"));
-                result = Some(to_task_outcome(outcome));
+                result = Some(redirect(&self.api(), self.cluster, service).await?);
             }
-            TaskStep::RevertService(service) => {
-                let outcome = redirect::revert(&self.context.client, self.cluster, service);
-                let outcome = outcome
-                    .await?
-                    .map(|()| format!("{service} was reverted to its original target"));
-                result = Some(to_task_outcome(outcome));
-            }
+            TaskStep::RevertService(service) => result = Some(revert(&self.api(), service).await?),
             TaskStep::CutOver => {
                 let cutover = task.spec.cutover.clone().unwrap_or_default();
                 let leader = self.leader()?.clone();
@@ -208,12 +198,5 @@ impl Applier<'_> {
         let responses = self.observed.observation.responses();
         let revisions = responses.map(|response| response.revision);
         revisions.max().unwrap_or(0)
-    }
-}
-
-fn to_task_outcome(result: Result<String, String>) -> (JobPhase, String) {
-    match result {
-        Ok(text) => (JobPhase::Succeeded, text),
-        Err(text) => (JobPhase::Failed, text),
     }
 }

@@ -63,15 +63,7 @@ impl MemberClient {
                 let request = self.request(revoke, CHANGE_TIMEOUT);
                 with_timeout(CHANGE_TIMEOUT, self.auth().role_revoke_permission(request)).await?;
             }
-            UserChange::AddUser => {
-                let user = pb::AuthUserAddRequest {
-                    name: name.to_owned(),
-                    password: password.to_owned(),
-                    ..pb::AuthUserAddRequest::default()
-                };
-                let request = self.request(user, CHANGE_TIMEOUT);
-                with_timeout(CHANGE_TIMEOUT, self.auth().user_add(request)).await?;
-            }
+            UserChange::AddUser => self.add_user(name, password).await?,
             UserChange::SetPassword => self.set_password(name, password).await?,
             UserChange::GrantRole(role) => self.grant_role(name, &role).await?,
             UserChange::RevokeRole(role) => {

@@ -4,7 +4,8 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 use kube::api::Api;
 use metastore_operator_api::{
-    JobPhase, LocalReference, MetaStoreBackup, MetaStoreBackupSchedule, RestoreSource, names,
+    JobPhase, LocalReference, MetaStoreBackup, MetaStoreBackupSchedule, RestoreSource, conditions,
+    names,
 };
 use metastore_operator_core::BackupsObservation;
 use metastore_operator_core::schedule::Schedule;
@@ -76,13 +77,7 @@ fn summarize_sorted<'a>(
         let Some(status) = &backup.status else {
             continue;
         };
-        let has_condition = |kind: &str, expected: &str| {
-            status
-                .conditions
-                .iter()
-                .any(|condition| condition.type_ == kind && condition.status == expected)
-        };
-        if has_condition(metastore_operator_api::conditions::COMPLETE, "True") {
+        if status.has_condition(conditions::COMPLETE, "True") {
             let taken_at = status.finished_at.as_ref().map_or(now, |time| time.0);
             observed.last_complete =
                 Some((backup.name_any(), status.revision.unwrap_or(0), taken_at));
@@ -91,9 +86,9 @@ fn summarize_sorted<'a>(
         } else if status.phase == JobPhase::Failed {
             observed.last_failed = Some(backup.name_any());
         }
-        if has_condition(metastore_operator_api::conditions::VERIFIED, "True") {
+        if status.has_condition(conditions::VERIFIED, "True") {
             observed.last_verified = Some(backup.name_any());
-        } else if has_condition(metastore_operator_api::conditions::VERIFIED, "False")
+        } else if status.has_condition(conditions::VERIFIED, "False")
             && status.phase == JobPhase::Failed
         {
             observed.verification_failed = Some(backup.name_any());

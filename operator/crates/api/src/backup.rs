@@ -284,6 +284,13 @@ pub struct BackupStatus {
     pub conditions: Vec<Condition>,
 }
 
+impl BackupStatus {
+    /// Whether the condition of type `kind` has the given status.
+    pub fn has_condition(&self, kind: &str, status: &str) -> bool {
+        self.conditions.iter().any(|c| c.type_ == kind && c.status == status)
+    }
+}
+
 /// Phase of a backup or a task.
 #[derive(JsonSchema, Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub enum JobPhase {
