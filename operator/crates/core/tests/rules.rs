@@ -145,6 +145,38 @@ fn is_wait(decision: &Decision) -> bool {
     matches!(decision.action, Action::Wait(_))
 }
 
+fn next_action(spec: &ClusterSpec, observed: &Observation) -> Action {
+    decide(spec, observed, now()).action
+}
+
+#[track_caller]
+fn next_task_step(spec: &ClusterSpec, observed: &Observation) -> TaskStep {
+    let action = next_action(spec, observed);
+    let Action::Task { step, .. } = action else { panic!("{action:?}") };
+    step
+}
+
+#[track_caller]
+fn assert_waits(spec: &ClusterSpec, observed: &Observation) -> Decision {
+    let decision = decide(spec, observed, now());
+    assert!(is_wait(&decision), "{:?}: {}", decision.action, decision.why);
+    decision
+}
+
+#[track_caller]
+fn assert_condition(decision: &Decision, kind: &str, status: &str, reason: &str) {
+    assert_eq!(condition_of(decision, kind), (status.to_owned(), reason.to_owned()), "{kind}");
+}
+
+fn set_template_hash(member: &mut MemberObservation, hash: &str) {
+    member.template_hash = hash.into();
+    member.pod.as_mut().unwrap().template_hash = hash.into();
+}
+
+fn one_hour_window(schedule: &str) -> MaintenanceWindow {
+    MaintenanceWindow { schedule: schedule.into(), duration: "1h".into(), time_zone: "UTC".into() }
+}
+
 #[test]
 fn healthy_cluster_needs_no_action() {
     let (spec, observed) = healthy(3);
@@ -178,13 +210,13 @@ fn status_is_stable_across_passes() {
 fn deleted_cluster_keeps_its_data_unless_the_policy_is_delete() {
     let (mut spec, mut observed) = healthy(3);
     observed.is_deleting = true;
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
     spec.deletion.policy = RetainPolicy::Delete;
     observed.has_finalizer = true;
-    assert_eq!(decide(&spec, &observed, now()).action, Action::DeleteData);
+    assert_eq!(next_action(&spec, &observed), Action::DeleteData);
     observed.is_deleting = false;
     spec.deletion.policy = RetainPolicy::Retain;
-    assert_eq!(decide(&spec, &observed, now()).action, Action::SetFinalizer { present: false });
+    assert_eq!(next_action(&spec, &observed), Action::SetFinalizer { present: false });
 }
 
 #[test]
@@ -192,14 +224,12 @@ fn paused_and_rejected_clusters_are_only_observed() {
     let (mut spec, mut observed) = healthy(1);
     spec.replicas = 3;
     spec.paused = true;
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision));
-    assert_eq!(condition_of(&decision, "Paused"), ("True".into(), "Spec".into()));
+    let decision = assert_waits(&spec, &observed);
+    assert_condition(&decision, "Paused", "True", "Spec");
     spec.paused = false;
     observed.template_error = Some("no".into());
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision));
-    assert_eq!(condition_of(&decision, "Accepted"), ("False".into(), "InvalidOverlay".into()));
+    let decision = assert_waits(&spec, &observed);
+    assert_condition(&decision, "Accepted", "False", "InvalidOverlay");
     assert_eq!(
         condition_of(&decision, "Available").0,
         "True",
@@ -216,7 +246,7 @@ fn certificates_are_renewed_while_a_cluster_is_paused_or_rejected() {
     for (paused, template_error) in [(true, None), (false, Some("no".to_owned()))] {
         spec.paused = paused;
         observed.template_error = template_error;
-        let action = decide(&spec, &observed, now()).action;
+        let action = next_action(&spec, &observed);
         assert_eq!(action, Action::SignCertificates);
     }
     observed.members.clear();
@@ -257,11 +287,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
         ),
         (
             |spec, _| {
-                spec.maintenance.window = Some(MaintenanceWindow {
-                    schedule: "at night".into(),
-                    duration: "1h".into(),
-                    time_zone: "UTC".into(),
-                });
+                spec.maintenance.window = Some(one_hour_window("at night"));
             },
             "InvalidSpec",
             "at night",
@@ -294,8 +320,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
         let decision = decide(&spec, &observed, now());
         assert_eq!(condition_of(&decision, "Accepted").0, "True", "{reason}");
         change(&mut spec, &mut observed);
-        let decision = decide(&spec, &observed, now());
-        assert!(is_wait(&decision), "{:?}", decision.action);
+        let decision = assert_waits(&spec, &observed);
         let rejected = ("False".into(), (*reason).to_owned());
         assert_eq!(condition_of(&decision, "Accepted"), rejected);
         assert!(decision.why.contains(message_part), "{}", decision.why);
@@ -399,7 +424,7 @@ fn full_volumes_grow_without_a_quorum() {
     }
     observed.member_list = None;
     observed.desired_storage_bytes = 20 << 30;
-    assert!(matches!(decide(&spec, &observed, now()).action, Action::ExpandVolume { .. }));
+    assert!(matches!(next_action(&spec, &observed), Action::ExpandVolume { .. }));
 }
 
 #[test]
@@ -408,30 +433,29 @@ fn root_password_is_synced_from_its_secret() {
     spec.auth.enabled = true;
     observed.is_auth_enabled = Some(true);
     observed.login = LoginState::RootPasswordChanged;
-    assert_eq!(decide(&spec, &observed, now()).action, Action::SetRootPassword);
+    assert_eq!(next_action(&spec, &observed), Action::SetRootPassword);
     observed.login = LoginState::OnlyRoot;
-    assert_eq!(decide(&spec, &observed, now()).action, Action::EnableAuth);
+    assert_eq!(next_action(&spec, &observed), Action::EnableAuth);
     // The password Secrets of root and of the operator's user were lost and have been regenerated.
     observed.login = LoginState::Rejected;
     observed.member_list = None;
     observed.root_secret_version = "5".into();
     let name = "m2".to_owned();
     let reset = Action::ResetRootPassword { name };
-    assert_eq!(decide(&spec, &observed, now()).action, reset);
+    assert_eq!(next_action(&spec, &observed), reset);
     observed.members[1].template_hash = "password-5".into();
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision));
-    assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "PasswordRejected".into()));
+    let decision = assert_waits(&spec, &observed);
+    assert_condition(&decision, "Degraded", "True", "PasswordRejected");
     // The Secret's password has changed again.
     observed.root_secret_version = "6".into();
-    assert_eq!(decide(&spec, &observed, now()).action, reset);
+    assert_eq!(next_action(&spec, &observed), reset);
     // The member restarts once more, without the password file.
     let (_, healthy) = healthy(3);
     observed.member_list = healthy.member_list;
     observed.login = LoginState::Operator;
     observed.members[1].pod.as_mut().unwrap().template_hash = "password-5".into();
     let name = "m2".to_owned();
-    assert_eq!(decide(&spec, &observed, now()).action, Action::Roll { name });
+    assert_eq!(next_action(&spec, &observed), Action::Roll { name });
 }
 
 /// Rolling to the desired template too early would interrupt the password reset every time.
@@ -454,7 +478,7 @@ fn single_member_gets_time_to_reset_the_password() {
     assert!(is_wait(&decide(&spec, &observed, now())), "the Pod is starting");
     observed.members[0].template_applied_at = Some(ago(300));
     let name = "m1".to_owned();
-    assert_eq!(decide(&spec, &observed, now()).action, Action::Roll { name });
+    assert_eq!(next_action(&spec, &observed), Action::Roll { name });
 }
 
 /// The Pod is ready, but the operator cannot reach it.
@@ -463,7 +487,7 @@ fn ready_but_unreachable_member_is_not_replaced() {
     let (spec, mut observed) = healthy(3);
     observed.members[2].probe = Probe::Failed("no route".into());
     set_unhealthy_for(&mut observed, "m3", 86_400);
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
 }
 
 #[test]
@@ -471,12 +495,11 @@ fn cluster_id_mismatch_freezes_the_cluster() {
     let (mut spec, mut observed) = healthy(3);
     spec.replicas = 5;
     response_mut(&mut observed.members[2]).cluster_id = 8;
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision));
+    let decision = assert_waits(&spec, &observed);
     assert_eq!(condition_of(&decision, "ClusterIDConsistent").0, "False");
     assert_eq!(decision.status.phase, Phase::Frozen);
     observed.stale_objects = vec!["Service/c".into()];
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
 }
 
 #[test]
@@ -486,15 +509,13 @@ fn members_are_left_alone_while_the_operator_is_partitioned() {
         member.probe = Probe::Failed("no route".into());
     }
     observed.member_list = None;
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision));
-    assert_eq!(condition_of(&decision, "Available"), ("Unknown".into(), "Unreachable".into()));
+    let decision = assert_waits(&spec, &observed);
+    assert_condition(&decision, "Available", "Unknown", "Unreachable");
     // Nor does the operator restart a member that has an old template and appears to be down.
     fail(&mut observed, 3);
     let member = &mut observed.members[2];
-    member.template_hash = "old".into();
-    member.pod.as_mut().unwrap().template_hash = "old".into();
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    set_template_hash(member, "old");
+    assert_waits(&spec, &observed);
     // The user deleted all TLS Secrets to rotate them, so the operator must reissue its own client certificate.
     observed.stale_objects = vec!["Secret/c-client-tls".into()];
     let decision = decide(&spec, &observed, now());
@@ -510,14 +531,10 @@ fn cluster_does_not_bootstrap_over_existing_volumes() {
         desired_template_hash: HASH.into(),
         ..Observation::default()
     };
-    assert_eq!(
-        decide(&spec, &observed, now()).action,
-        Action::CreateIdentity { seed: "c-fresh".into() }
-    );
+    assert_eq!(next_action(&spec, &observed), Action::CreateIdentity { seed: "c-fresh".into() });
     observed.unlabelled_members = vec!["c-x7k2m".into(), "c-z4d9w".into()];
     let assert_hint = |observed: &Observation| {
-        let decision = decide(&spec, observed, now());
-        assert!(is_wait(&decision), "{:?}", decision.action);
+        let decision = assert_waits(&spec, observed);
         for claim in ["c-x7k2m-data", "c-z4d9w-data"] {
             let hint = format!("kubectl label pvc {claim} ");
             assert!(decision.why.contains(&hint), "{}", decision.why);
@@ -530,7 +547,7 @@ fn cluster_does_not_bootstrap_over_existing_volumes() {
     assert_hint(&observed);
     observed.members = vec![member(1)];
     let adopt = Action::AdoptIdentity { cluster_id: 7 };
-    assert_eq!(decide(&spec, &observed, now()).action, adopt);
+    assert_eq!(next_action(&spec, &observed), adopt);
 }
 
 /// The identity ConfigMap and all StatefulSets are lost.
@@ -544,7 +561,7 @@ fn members_are_started_to_recover_a_lost_identity() {
     for name in ["m1", "m2"] {
         let start = StartMode::Run;
         let name = name.to_owned();
-        assert_eq!(decide(&spec, &observed, now()).action, Action::CreateMember { name, start });
+        assert_eq!(next_action(&spec, &observed), Action::CreateMember { name, start });
         // Without a quorum, the member does not respond.
         observed.orphan_claims.remove(0);
         observed.members.push(members.remove(0));
@@ -552,16 +569,16 @@ fn members_are_started_to_recover_a_lost_identity() {
         fail(&mut observed, id);
     }
     observed.members[1] = member(2);
-    assert_eq!(decide(&spec, &observed, now()).action, Action::AdoptIdentity { cluster_id: 7 });
+    assert_eq!(next_action(&spec, &observed), Action::AdoptIdentity { cluster_id: 7 });
 }
 
 #[test]
 fn deleted_identity_is_rebuilt_from_member_responses() {
     let (spec, mut observed) = healthy(3);
     observed.identity = None;
-    assert_eq!(decide(&spec, &observed, now()).action, Action::AdoptIdentity { cluster_id: 7 });
+    assert_eq!(next_action(&spec, &observed), Action::AdoptIdentity { cluster_id: 7 });
     response_mut(&mut observed.members[2]).cluster_id = 8;
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
 }
 
 #[test]
@@ -578,7 +595,7 @@ fn cluster_never_bootstraps_twice() {
         observed.orphan_claims = vec!["m1".into()];
     }
     assert_eq!(
-        decide(&spec, &observed, now()).action,
+        next_action(&spec, &observed),
         Action::CreateMember { name: "m1".into(), start: StartMode::Run }
     );
 }
@@ -589,17 +606,16 @@ fn hibernation_stops_the_leader_last() {
     spec.hibernated = true;
     let mut stopped = Vec::new();
     for _ in 0..3 {
-        let Action::Scale { name, replicas: 0 } = decide(&spec, &observed, now()).action else {
+        let Action::Scale { name, replicas: 0 } = next_action(&spec, &observed) else {
             panic!("expected a member to be stopped");
         };
         observed.members.iter_mut().find(|m| m.name == name).unwrap().desired_replicas = 0;
         stopped.push(name);
     }
     assert_eq!(stopped.last().map(String::as_str), Some("m1"));
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision));
-    assert_eq!(condition_of(&decision, "Available"), ("False".into(), "Hibernated".into()));
-    assert_eq!(condition_of(&decision, "Degraded"), ("False".into(), "Hibernated".into()));
+    let decision = assert_waits(&spec, &observed);
+    assert_condition(&decision, "Available", "False", "Hibernated");
+    assert_condition(&decision, "Degraded", "False", "Hibernated");
 }
 
 #[test]
@@ -610,9 +626,8 @@ fn quorum_loss_triggers_no_automatic_recovery() {
     set_unhealthy_for(&mut observed, "m2", 100_000);
     set_unhealthy_for(&mut observed, "m3", 100_000);
     observed.member_list = None;
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision), "{:?}", decision.action);
-    assert_eq!(condition_of(&decision, "Available"), ("False".into(), "QuorumLost".into()));
+    let decision = assert_waits(&spec, &observed);
+    assert_condition(&decision, "Available", "False", "QuorumLost");
 }
 
 #[test]
@@ -640,16 +655,21 @@ fn task(spec: TaskSpec) -> TaskObservation {
     }
 }
 
+fn recovery_task(cluster_id: &str, survivor: &str) -> TaskObservation {
+    let request =
+        RecoverQuorumTask { accept_data_loss: cluster_id.into(), survivor: survivor.into() };
+    task(TaskSpec { recover_quorum: Some(request), ..TaskSpec::default() })
+}
+
 #[test]
 fn unneeded_quorum_recovery_is_rejected_while_an_older_task_waits() {
     let (spec, mut observed) = healthy(3);
     fail(&mut observed, 3);
-    let request = RecoverQuorumTask { accept_data_loss: "7".into(), survivor: "m1".into() };
-    let recover = task(TaskSpec { recover_quorum: Some(request), ..TaskSpec::default() });
+    let recover = recovery_task("7", "m1");
     let compact =
         task(TaskSpec { compact: Some(CompactTask { revision: 5 }), ..TaskSpec::default() });
     observed.tasks = vec![compact, TaskObservation { name: "recover".into(), ..recover }];
-    let action = decide(&spec, &observed, now()).action;
+    let action = next_action(&spec, &observed);
     let Action::Task { name, step: TaskStep::Finish { phase, .. } } = action else {
         panic!("{action:?}")
     };
@@ -663,13 +683,9 @@ fn quorum_recovery_rejects_a_learner_even_if_no_voter_responds() {
     fail(&mut observed, 3);
     observed.member_list = None;
     response_mut(&mut observed.members[0]).is_learner = true;
-    let request = RecoverQuorumTask { accept_data_loss: "7".into(), survivor: "m1".into() };
-    observed.tasks = vec![task(TaskSpec { recover_quorum: Some(request), ..TaskSpec::default() })];
-    let action = decide(&spec, &observed, now()).action;
-    let Action::Task { step: TaskStep::Finish { phase, .. }, .. } = action else {
-        panic!("{action:?}")
-    };
-    assert_eq!(phase, JobPhase::Rejected);
+    observed.tasks = vec![recovery_task("7", "m1")];
+    let step = next_task_step(&spec, &observed);
+    assert!(matches!(step, TaskStep::Finish { phase: JobPhase::Rejected, .. }), "{step:?}");
 }
 
 #[test]
@@ -678,15 +694,6 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
     fail(&mut observed, 2);
     fail(&mut observed, 3);
     observed.member_list = None;
-    let recover = |cluster_id: &str, survivor: &str| {
-        task(TaskSpec {
-            recover_quorum: Some(RecoverQuorumTask {
-                accept_data_loss: cluster_id.into(),
-                survivor: survivor.into(),
-            }),
-            ..TaskSpec::default()
-        })
-    };
     // m4 has lost its volume, and m5's log is behind the others.
     observed.members.push(MemberObservation { claim: None, probe: Probe::Skipped, ..member(4) });
     observed.members.push(member(5));
@@ -696,35 +703,22 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
         }
     }
     for (cluster_id, survivor) in [("8", "m1"), ("7", "m9"), ("7", "m4"), ("7", "m5")] {
-        observed.tasks = vec![recover(cluster_id, survivor)];
-        let decision = decide(&spec, &observed, now());
-        assert!(
-            matches!(
-                &decision.action,
-                Action::Task { step: TaskStep::Finish { phase: JobPhase::Rejected, .. }, .. }
-            ),
-            "{:?}",
-            decision.action
-        );
+        observed.tasks = vec![recovery_task(cluster_id, survivor)];
+        let step = next_task_step(&spec, &observed);
+        assert!(matches!(step, TaskStep::Finish { phase: JobPhase::Rejected, .. }), "{step:?}");
     }
-    let mut task = recover("7", "m1");
+    let mut task = recovery_task("7", "m1");
     observed.tasks = vec![task.clone()];
-    assert!(matches!(
-        decide(&spec, &observed, now()).action,
-        Action::Task { step: TaskStep::Begin, .. }
-    ));
+    assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
     task.status.phase = JobPhase::Running;
     observed.tasks = vec![task];
     assert_eq!(
-        decide(&spec, &observed, now()).action,
+        next_action(&spec, &observed),
         Action::UpdateIdentity(IdentityChange::SetSurvivor(Some("m1".into())))
     );
     // All other members are stopped before the survivor forces a new cluster.
     observed.identity.as_mut().unwrap().survivor = Some("m1".into());
-    assert_eq!(
-        decide(&spec, &observed, now()).action,
-        Action::Scale { name: "m2".into(), replicas: 0 }
-    );
+    assert_eq!(next_action(&spec, &observed), Action::Scale { name: "m2".into(), replicas: 0 });
     for id in 2..=observed.members.len() {
         observed.members[id - 1].desired_replicas = 0;
         observed.members[id - 1].pod = None;
@@ -732,12 +726,9 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
     }
     // Without a quorum, the survivor's Pod is not ready either.
     fail(&mut observed, 1);
-    assert_eq!(
-        decide(&spec, &observed, now()).action,
-        Action::ForceNewCluster { name: "m1".into() }
-    );
+    assert_eq!(next_action(&spec, &observed), Action::ForceNewCluster { name: "m1".into() });
     // The survivor's disk fails too. The others still have their volumes, so the user can pick another survivor.
-    let other = recover("7", "m2");
+    let other = recovery_task("7", "m2");
     observed.tasks.push(TaskObservation { name: "other".into(), ..other });
     let decision = decide(&spec, &observed, now());
     let Action::Task { name, step } = &decision.action else {
@@ -748,7 +739,7 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
     observed.tasks.remove(0);
     observed.tasks[0].status.phase = JobPhase::Running;
     assert_eq!(
-        decide(&spec, &observed, now()).action,
+        next_action(&spec, &observed),
         Action::UpdateIdentity(IdentityChange::SetSurvivor(Some("m2".into())))
     );
 }
@@ -761,12 +752,11 @@ fn full_store_is_compacted_and_disarmed_while_a_member_is_down() {
     observed.alarms = vec![alarm];
     fail(&mut observed, 3);
     let compaction = Action::CompactForSpace { revision: 100 };
-    assert_eq!(decide(&spec, &observed, now()).action, compaction);
+    assert_eq!(next_action(&spec, &observed), compaction);
     set_recently_compacted(&mut observed);
-    assert_eq!(decide(&spec, &observed, now()).action, Action::Disarm(alarm));
+    assert_eq!(next_action(&spec, &observed), Action::Disarm(alarm));
     response_mut(&mut observed.members[1]).db_in_use_bytes = 9 << 30;
-    let action = decide(&spec, &observed, now()).action;
-    assert!(matches!(action, Action::Wait(_)), "{action:?}");
+    assert_waits(&spec, &observed);
 }
 
 #[test]
@@ -777,17 +767,16 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
     set_recently_compacted(&mut observed);
     for member in &mut observed.members {
         member.defragmented_at = Some(now());
-        if let Probe::Responded(response) = &mut member.probe {
-            response.db_in_use_bytes = 9 << 30;
-            response.db_quota_bytes = 9 << 30;
-        }
+        let response = response_mut(member);
+        response.db_in_use_bytes = 9 << 30;
+        response.db_quota_bytes = 9 << 30;
     }
     let grow_m1 = |bytes: u64| Action::ExpandVolume { name: "m1".into(), bytes };
     // 10 Gi plus 15%, in whole mebibytes.
-    assert_eq!(decide(&spec, &observed, now()).action, grow_m1(11776 << 20));
+    assert_eq!(next_action(&spec, &observed), grow_m1(11776 << 20));
     // An explicit quota does not grow with the volumes, so expanding them would not help.
     spec.config.quota = Some("9Gi".into());
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
     spec.config.quota = None;
 
     // The next expansion waits until the previous one has raised every member's PVC size and storage quota.
@@ -801,45 +790,36 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
     };
     set_claim_size(&mut observed, 0, 11776, 11776);
     let expand_volume = |name: &str| Action::ExpandVolume { name: name.into(), bytes: 11776 << 20 };
-    assert_eq!(decide(&spec, &observed, now()).action, expand_volume("m2"));
+    assert_eq!(next_action(&spec, &observed), expand_volume("m2"));
     set_claim_size(&mut observed, 1, 11776, 11776);
-    assert_eq!(decide(&spec, &observed, now()).action, expand_volume("m3"));
+    assert_eq!(next_action(&spec, &observed), expand_volume("m3"));
     set_claim_size(&mut observed, 2, 11776, 10240);
     // A full store does not wait for the maintenance window.
-    spec.maintenance.window = Some(metastore_operator_api::MaintenanceWindow {
-        schedule: "0 2 * * *".into(),
-        duration: "1h".into(),
-        time_zone: "UTC".into(),
-    });
+    spec.maintenance.window = Some(one_hour_window("0 2 * * *"));
     let restart = Action::Roll { name: "m2".into() };
-    assert_eq!(decide(&spec, &observed, now()).action, restart);
+    assert_eq!(next_action(&spec, &observed), restart);
     for member in &mut observed.members {
-        member.template_hash = "larger quota".into();
-        member.pod.as_mut().unwrap().template_hash = "larger quota".into();
-        if let Probe::Responded(response) = &mut member.probe {
-            response.db_quota_bytes = i64::try_from(observed.quota_bytes).unwrap();
-            response.db_in_use_bytes = 11 << 30;
-        }
+        set_template_hash(member, "larger quota");
+        let response = response_mut(member);
+        response.db_quota_bytes = i64::try_from(observed.quota_bytes).unwrap();
+        response.db_in_use_bytes = 11 << 30;
     }
     let waiting = decide(&spec, &observed, now());
     assert!(is_wait(&waiting), "the volume of m3 has not grown yet: {:?}", waiting.action);
     set_claim_size(&mut observed, 2, 11776, 11776);
-    assert_eq!(decide(&spec, &observed, now()).action, grow_m1(12 << 30));
+    assert_eq!(next_action(&spec, &observed), grow_m1(12 << 30));
 
     // The volumes have reached their maximum size.
     observed.desired_storage_bytes = 12 << 30;
     for at in 0..3 {
         set_claim_size(&mut observed, at, 12 << 10, 12 << 10);
     }
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision), "{:?}", decision.action);
-    assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "NoSpace".into()));
-    for member in &mut observed.members {
-        if let Probe::Responded(response) = &mut member.probe {
-            response.db_in_use_bytes = 9 << 30;
-        }
+    let decision = assert_waits(&spec, &observed);
+    assert_condition(&decision, "Degraded", "True", "NoSpace");
+    for response in observed.members.iter_mut().map(response_mut) {
+        response.db_in_use_bytes = 9 << 30;
     }
-    assert!(matches!(decide(&spec, &observed, now()).action, Action::Disarm(_)));
+    assert!(matches!(next_action(&spec, &observed), Action::Disarm(_)));
 }
 
 /// The storage class rejects the expansion. Changing the class, deleting keys or running a task may still help.
@@ -851,23 +831,22 @@ fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
     set_recently_compacted(&mut observed);
     for member in &mut observed.members {
         member.defragmented_at = Some(now());
-        if let Probe::Responded(response) = &mut member.probe {
-            response.db_size_bytes = 9 << 30;
-            response.db_in_use_bytes = 9 << 30;
-        }
+        let response = response_mut(member);
+        response.db_size_bytes = 9 << 30;
+        response.db_in_use_bytes = 9 << 30;
     }
-    let expansion = decide(&spec, &observed, now()).action;
+    let expansion = next_action(&spec, &observed);
     assert!(matches!(expansion, Action::ExpandVolume { .. }), "{expansion:?}");
     observed.backed_off = vec![expansion];
     let decision = decide(&spec, &observed, now());
     assert!(is_wait(&decision) && decision.in_backoff, "{:?}", decision.action);
     observed.tasks = vec![task(TaskSpec { defrag: Some(DefragTask {}), ..TaskSpec::default() })];
-    let action = decide(&spec, &observed, now()).action;
+    let action = next_action(&spec, &observed);
     assert!(matches!(action, Action::Task { .. }), "{action:?}");
     // Clients have deleted keys since the last compaction.
     observed.identity.as_mut().unwrap().compacted_revision = 99;
     let again = Action::CompactForSpace { revision: 100 };
-    assert_eq!(decide(&spec, &observed, now()).action, again);
+    assert_eq!(next_action(&spec, &observed), again);
 }
 
 #[test]
@@ -878,25 +857,22 @@ fn corrupt_member_is_fenced_and_replaced() {
     for member in &mut observed.members {
         member.pod.as_mut().unwrap().is_ready = false;
     }
-    assert_eq!(decide(&spec, &observed, now()).action, Action::Fence { name: "m3".into() });
+    assert_eq!(next_action(&spec, &observed), Action::Fence { name: "m3".into() });
     observed.members[2].is_fenced = true;
     observed.members[2].desired_replicas = 0;
     observed.members[2].pod = None;
     observed.members[2].probe = Probe::Skipped;
-    assert_eq!(decide(&spec, &observed, now()).action, Action::Disarm(observed.alarms[0]));
+    assert_eq!(next_action(&spec, &observed), Action::Disarm(observed.alarms[0]));
     observed.alarms.clear();
     for member in &mut observed.members[..2] {
         member.pod.as_mut().unwrap().is_ready = true;
     }
     assert_eq!(
-        decide(&spec, &observed, now()).action,
+        next_action(&spec, &observed),
         Action::UpdateIdentity(IdentityChange::ReplacementStarted("m3".into()))
     );
     observed.identity.as_mut().unwrap().replacements = vec![("m3".into(), now())];
-    assert_eq!(
-        decide(&spec, &observed, now()).action,
-        Action::RemoveMember { id: 3, name: "m3".into() }
-    );
+    assert_eq!(next_action(&spec, &observed), Action::RemoveMember { id: 3, name: "m3".into() });
 }
 
 /// At cutover, a live migration raises this alarm in its source cluster to block writes.
@@ -904,8 +880,7 @@ fn corrupt_member_is_fenced_and_replaced() {
 fn alarm_for_an_unknown_member_is_not_disarmed() {
     let (spec, mut observed) = healthy(3);
     observed.alarms = vec![Alarm { member_id: 77, kind: AlarmKind::Corrupt }];
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision), "{:?}", decision.action);
+    assert_waits(&spec, &observed);
 }
 
 #[test]
@@ -914,12 +889,8 @@ fn replacements_are_rate_limited_per_hour() {
     fail(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 1000);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision), "{:?}", decision.action);
-    assert_eq!(
-        condition_of(&decision, "Degraded"),
-        ("True".into(), "ReplacementRateLimited".into())
-    );
+    let decision = assert_waits(&spec, &observed);
+    assert_condition(&decision, "Degraded", "True", "ReplacementRateLimited");
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(4000))];
     assert!(!is_wait(&decide(&spec, &observed, now())));
 }
@@ -930,8 +901,7 @@ fn with_new_template(waiting_reason: &str, seconds: u64) -> (ClusterSpec, Observ
     observed.generation = 4;
     observed.serialized_template = "new".into();
     for member in &mut observed.members[1..] {
-        member.template_hash = "old".into();
-        member.pod.as_mut().unwrap().template_hash = "old".into();
+        set_template_hash(member, "old");
     }
     fail(&mut observed, 1);
     let pod = observed.members[0].pod.as_mut().unwrap();
@@ -957,8 +927,7 @@ fn bad_template_of(decision: &Decision) -> Option<&BadTemplate> {
 fn template_with_a_bad_image_is_marked_bad_with_the_reason() {
     let image = "ImagePullBackOff: Back-off pulling image \"nowhere/metastore:1.0.0\"";
     let (spec, observed) = with_new_template(image, 100);
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision), "{decision:?}");
+    let decision = assert_waits(&spec, &observed);
     assert!(decision.why.contains(image), "{}", decision.why);
     let (spec, observed) = with_new_template(image, 121);
     let decision = decide(&spec, &observed, now());
@@ -976,15 +945,14 @@ fn status_reports_a_rollout_deferred_for_other_clusters() {
     for good_template in [Some(String::new()), None] {
         observed.identity.as_mut().unwrap().good_template = good_template;
         observed.must_defer_rollout = true;
-        let decision = decide(&spec, &observed, now());
-        assert!(is_wait(&decision), "{decision:?}");
+        let decision = assert_waits(&spec, &observed);
         let mut conditions = decision.status.conditions.iter();
         let updated = conditions.find(|c| c.type_ == conditions::ALL_MEMBERS_UPDATED);
         let reason = "the upgraded operator is restarting other clusters first";
         assert!(updated.unwrap().message.ends_with(reason), "{updated:?}");
         assert_eq!(decision.why, reason);
         observed.must_defer_rollout = false;
-        let action = decide(&spec, &observed, now()).action;
+        let action = next_action(&spec, &observed);
         assert!(matches!(action, Action::Roll { .. }), "{action:?}");
     }
 }
@@ -1018,8 +986,7 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
     }
     observed.members[2].pod = None;
     observed.members[2].pod_error = Some("pods \"m3-0\" is forbidden: exceeded quota".into());
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision), "{decision:?}");
+    let decision = assert_waits(&spec, &observed);
     let mut conditions = decision.status.conditions.iter();
     let degraded = conditions.find(|c| c.type_ == conditions::DEGRADED).unwrap();
     assert!(degraded.message.contains("exceeded quota"), "{degraded:?}");
@@ -1028,8 +995,7 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
     let decision = decide(&spec, &observed, now());
     assert_eq!(bad_template_of(&decision), None, "other members are serving with this template");
     for member in &mut observed.members[..2] {
-        member.template_hash = "old".into();
-        member.pod.as_mut().unwrap().template_hash = "old".into();
+        set_template_hash(member, "old");
     }
     assert!(bad_template_of(&decide(&spec, &observed, now())).is_some());
 }
@@ -1039,9 +1005,8 @@ fn briefly_unavailable_member_is_not_replaced() {
     let (spec, mut observed) = healthy(3);
     fail(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 60);
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision), "{:?}", decision.action);
-    assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "MemberDown".into()));
+    let decision = assert_waits(&spec, &observed);
+    assert_condition(&decision, "Degraded", "True", "MemberDown");
     assert_eq!(condition_of(&decision, "Available").0, "True");
 }
 
@@ -1052,17 +1017,16 @@ fn member_is_not_replaced_while_replacement_is_disabled_or_paused() {
     fail(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 86_400);
     let start_replacement = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m3".into()));
-    assert_eq!(decide(&spec, &observed, now()).action, start_replacement);
+    assert_eq!(next_action(&spec, &observed), start_replacement);
     spec.recovery.member_replacement.enabled = false;
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision), "{:?}", decision.action);
+    let decision = assert_waits(&spec, &observed);
     let mut conditions = decision.status.conditions.iter();
     let degraded = conditions.find(|condition| condition.type_ == "Degraded");
     let message = &degraded.unwrap().message;
     assert!(message.contains("memberReplacement.enabled"), "{message}");
     spec.recovery.member_replacement.enabled = true;
     observed.is_paused_by_annotation = true;
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
 }
 
 /// A cluster in which m3 has been slow for `seconds`.
@@ -1083,16 +1047,16 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
     let start_replacement = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m3".into()));
     let decision = decide(&spec, &observed, now());
     assert_eq!(decision.action, start_replacement);
-    assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "MemberSlow".into()));
+    assert_condition(&decision, "Degraded", "True", "MemberSlow");
     assert_eq!(decision.status.ready, "3/3", "a slow member is still ready");
     let identity = observed.identity.as_mut().unwrap();
     identity.replacements = vec![("m3".into(), now())];
     let mark_replacing =
         Action::UpdateIdentity(IdentityChange::SetReplacedMember(Some("m3".into())));
-    assert_eq!(decide(&spec, &observed, now()).action, mark_replacing);
+    assert_eq!(next_action(&spec, &observed), mark_replacing);
     observed.identity.as_mut().unwrap().member_to_replace = Some("m3".into());
     let add_member = IdentityChange::SetPendingMember(Some("c-fresh".into()));
-    assert_eq!(decide(&spec, &observed, now()).action, Action::UpdateIdentity(add_member));
+    assert_eq!(next_action(&spec, &observed), Action::UpdateIdentity(add_member));
 
     let (spec, mut observed) = healthy(3);
     set_state_for(&mut observed, "m2", MemberState::Slow, 1801);
@@ -1101,7 +1065,7 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
         (response.raft_index, response.raft_applied_index) = (index, index);
     }
     let start_replacement = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m2".into()));
-    assert_eq!(decide(&spec, &observed, now()).action, start_replacement, "the member is lagging");
+    assert_eq!(next_action(&spec, &observed), start_replacement, "the member is lagging");
 }
 
 /// A PVC is obsolete if it has the wrong storage class, which is immutable, or if it is being deleted.
@@ -1113,7 +1077,7 @@ fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
     };
     let (mut spec, mut observed) = healthy(3);
     observed.members[0].claim.as_mut().unwrap().is_deleting = true;
-    assert_eq!(decide(&spec, &observed, now()).action, replacing(Some("m1")));
+    assert_eq!(next_action(&spec, &observed), replacing(Some("m1")));
 
     let (_, mut observed) = healthy(3);
     spec.storage.storage_class_name = Some("fast".into());
@@ -1121,9 +1085,9 @@ fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
         member.claim.as_mut().unwrap().storage_class = Some("slow".into());
     }
     // The leader goes last.
-    assert_eq!(decide(&spec, &observed, now()).action, replacing(Some("m2")));
+    assert_eq!(next_action(&spec, &observed), replacing(Some("m2")));
     observed.identity.as_mut().unwrap().member_to_replace = Some("gone".into());
-    assert_eq!(decide(&spec, &observed, now()).action, replacing(None));
+    assert_eq!(next_action(&spec, &observed), replacing(None));
 }
 
 #[test]
@@ -1148,7 +1112,7 @@ fn pending_member_is_removed_when_its_storage_class_is_reverted() {
             ..member(4)
         });
         spec.storage.storage_class_name = desired.map(ToOwned::to_owned);
-        matches!(decide(&spec, &observed, now()).action, Action::RemoveMember { id: 4, .. })
+        matches!(next_action(&spec, &observed), Action::RemoveMember { id: 4, .. })
     };
     assert!(is_abandoned(None, false) && is_abandoned(Some("new"), false));
     assert!(!is_abandoned(Some("old"), false) && !is_abandoned(None, true));
@@ -1156,82 +1120,66 @@ fn pending_member_is_removed_when_its_storage_class_is_reverted() {
     // The member was removed while its StatefulSet was missing.
     observed.orphan_claims = vec!["m4".into()];
     let clear_pending = Action::UpdateIdentity(IdentityChange::SetPendingMember(None));
-    assert_eq!(decide(&spec, &observed, now()).action, clear_pending);
+    assert_eq!(next_action(&spec, &observed), clear_pending);
 }
 
 #[test]
 fn lost_passwords_are_reset_even_if_member_list_succeeds() {
     let (spec, mut observed) = healthy(3);
     observed.login = LoginState::Rejected;
-    assert!(matches!(decide(&spec, &observed, now()).action, Action::ResetRootPassword { .. }));
+    assert!(matches!(next_action(&spec, &observed), Action::ResetRootPassword { .. }));
 }
 
 #[test]
 fn slow_member_is_kept_unless_it_is_clearly_at_fault() {
-    let assert_waits = |spec: &ClusterSpec, observed: &Observation, why: &str| {
+    let assert_kept = |spec: &ClusterSpec, observed: &Observation, why: &str| {
         let decision = decide(spec, observed, now());
         assert!(is_wait(&decision), "{why}: {:?}", decision.action);
         decision
     };
     let (spec, observed) = with_slow_member(1799);
-    assert_waits(&spec, &observed, "not slow for long enough");
+    assert_kept(&spec, &observed, "not slow for long enough");
     let (spec, observed) = with_slow_member(200);
-    let decision = assert_waits(&spec, &observed, "only briefly slow");
+    let decision = assert_kept(&spec, &observed, "only briefly slow");
     assert_eq!(condition_of(&decision, "Degraded").0, "False");
 
     let (spec, mut observed) = with_slow_member(2000);
     make_slow(&mut observed, 1);
-    assert_waits(&spec, &observed, "another member is slow too");
+    assert_kept(&spec, &observed, "another member is slow too");
 
     let (spec, mut observed) = with_slow_member(2000);
     fail(&mut observed, 1);
-    assert_waits(&spec, &observed, "another member is down");
+    assert_kept(&spec, &observed, "another member is down");
 
     let (spec, mut observed) = with_slow_member(2000);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
-    assert_waits(&spec, &observed, "the hourly limit is reached");
+    assert_kept(&spec, &observed, "the hourly limit is reached");
 
     let (mut spec, observed) = with_slow_member(2000);
     spec.recovery.member_replacement.slow_after = "0s".into();
-    assert_waits(&spec, &observed, "slowAfter is disabled");
+    assert_kept(&spec, &observed, "slowAfter is disabled");
 
     let (spec, mut observed) = healthy(3);
     set_state_for(&mut observed, "m3", MemberState::Slow, 2000);
-    let decision = assert_waits(&spec, &observed, "it has caught up");
+    let decision = assert_kept(&spec, &observed, "it has caught up");
     assert_eq!(condition_of(&decision, "Degraded").0, "False");
 
     let (spec, mut observed) = healthy(1);
     make_slow(&mut observed, 1);
     set_state_for(&mut observed, "m1", MemberState::Slow, 2000);
-    assert_waits(&spec, &observed, "there is no other member to compare with");
+    assert_kept(&spec, &observed, "there is no other member to compare with");
 }
 
 #[test]
 fn move_leader_task_without_a_target_transfers_once() {
     let (spec, mut observed) = healthy(3);
-    observed.tasks = vec![TaskObservation {
-        created_at: None,
-        job: JobState::Missing,
-        uid: String::new(),
-        name: "t".into(),
-        spec: TaskSpec {
-            cluster_ref: LocalReference { name: "c".into() },
-            move_leader: Some(MoveLeaderTask::default()),
-            ..TaskSpec::default()
-        },
-        status: TaskStatus {
-            phase: JobPhase::Running,
-            completed_members: vec!["m1".into()],
-            ..TaskStatus::default()
-        },
-    }];
-    let step = |observed: &Observation| match decide(&spec, observed, now()).action {
-        Action::Task { step, .. } => step,
-        other => panic!("{other:?}"),
-    };
-    assert!(matches!(step(&observed), TaskStep::MoveLeader { from: 1, .. }));
+    let move_leader = Some(MoveLeaderTask::default());
+    observed.tasks = vec![task(TaskSpec { move_leader, ..TaskSpec::default() })];
+    observed.tasks[0].status.phase = JobPhase::Running;
+    observed.tasks[0].status.completed_members = vec!["m1".into()];
+    assert!(matches!(next_task_step(&spec, &observed), TaskStep::MoveLeader { from: 1, .. }));
     observed.tasks[0].status.completed_members = vec!["m2".into()];
-    let TaskStep::Finish { phase, .. } = step(&observed) else {
+    let TaskStep::Finish { phase, .. } = next_task_step(&spec, &observed) else {
         panic!("the task transferred leadership twice");
     };
     assert_eq!(phase, JobPhase::Succeeded);
@@ -1249,14 +1197,14 @@ fn clock_moving_back_does_not_trigger_a_replacement() {
         )),
         ..MemberStatus::default()
     });
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
 }
 
 #[test]
 fn scale_in_does_not_remove_the_leader() {
     let (mut spec, observed) = healthy(3);
     spec.replicas = 1;
-    let Action::RemoveMember { id, .. } = decide(&spec, &observed, now()).action else {
+    let Action::RemoveMember { id, .. } = next_action(&spec, &observed) else {
         panic!("expected a member to be removed");
     };
     assert_ne!(id, 1);
@@ -1273,13 +1221,13 @@ fn stale_peer_url_is_updated_only_while_all_members_are_healthy() {
             name: name.into(),
             peer_url: peer_url.clone(),
         };
-        assert_eq!(decide(&spec, &observed, now()).action, update);
+        assert_eq!(next_action(&spec, &observed), update);
         let mut degraded = observed.clone();
         fail(&mut degraded, 3);
-        assert!(is_wait(&decide(&spec, &degraded, now())));
+        assert_waits(&spec, &degraded);
         observed.member_list.as_mut().unwrap()[at].peer_urls = vec![peer_url];
     }
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
 }
 
 #[test]
@@ -1289,18 +1237,18 @@ fn external_changes_to_a_member_are_reverted() {
     observed.members[1].has_config_drift = true;
     let rewrite =
         Action::SetStartMode { name: "m2".into(), start: StartMode::Run, member_id: Some(2) };
-    assert_eq!(decide(&spec, &observed, now()).action, rewrite);
+    assert_eq!(next_action(&spec, &observed), rewrite);
     fail(&mut observed, 2);
     fail(&mut observed, 3);
     observed.member_list = None;
-    assert_eq!(decide(&spec, &observed, now()).action, rewrite);
+    assert_eq!(next_action(&spec, &observed), rewrite);
     // The member's StatefulSet has been scaled.
     for (is_fenced, actual, desired) in [(false, 0, 1), (false, 2, 1), (true, 1, 0)] {
         let (spec, mut observed) = healthy(3);
         observed.members[1].is_fenced = is_fenced;
         observed.members[1].desired_replicas = actual;
         let scaled = Action::Scale { name: "m2".into(), replicas: desired };
-        assert_eq!(decide(&spec, &observed, now()).action, scaled);
+        assert_eq!(next_action(&spec, &observed), scaled);
     }
 }
 
@@ -1331,7 +1279,7 @@ fn volume_expansion_precedes_restarts() {
     observed.desired_storage_bytes = 20 << 30;
     observed.desired_template_hash = "other".into();
     assert_eq!(
-        decide(&spec, &observed, now()).action,
+        next_action(&spec, &observed),
         Action::ExpandVolume { name: "m1".into(), bytes: 20 << 30 }
     );
 }
@@ -1340,22 +1288,17 @@ fn volume_expansion_precedes_restarts() {
 fn restarts_are_sequential_and_respect_the_maintenance_window() {
     let (mut spec, mut observed) = healthy(3);
     observed.desired_template_hash = "other".into();
-    assert_eq!(decide(&spec, &observed, now()).action, Action::Roll { name: "m2".into() });
+    assert_eq!(next_action(&spec, &observed), Action::Roll { name: "m2".into() });
     // m2's Pod still has the old template, so no other member restarts.
     observed.members[1].template_hash = "other".into();
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
     observed.members[1].pod.as_mut().unwrap().template_hash = "other".into();
-    assert_eq!(decide(&spec, &observed, now()).action, Action::Roll { name: "m3".into() });
-    spec.maintenance.window = Some(metastore_operator_api::MaintenanceWindow {
-        // `now()` is 08:00.
-        schedule: "0 2 * * *".into(),
-        duration: "1h".into(),
-        time_zone: "UTC".into(),
-    });
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_eq!(next_action(&spec, &observed), Action::Roll { name: "m3".into() });
+    spec.maintenance.window = Some(one_hour_window("0 2 * * *")); // `now()` is 08:00.
+    assert_waits(&spec, &observed);
     // A member that is not serving may restart outside the window, so that a bad template can be rolled back.
     fail(&mut observed, 3);
-    assert_eq!(decide(&spec, &observed, now()).action, Action::Roll { name: "m3".into() });
+    assert_eq!(next_action(&spec, &observed), Action::Roll { name: "m3".into() });
 }
 
 /// Alarms and users belong to the source cluster, where a cutover raises an alarm that must not be disarmed.
@@ -1366,13 +1309,12 @@ fn alarms_and_auth_are_left_alone_while_mirroring() {
     observed.is_auth_enabled = Some(false);
     for kind in [AlarmKind::Corrupt, AlarmKind::Nospace] {
         observed.alarms = vec![Alarm { member_id: 77, kind }];
-        assert!(!matches!(decide(&spec, &observed, now()).action, Action::Wait(_)));
+        assert!(!matches!(next_action(&spec, &observed), Action::Wait(_)));
         let mut mirroring = observed.clone();
         for member in &mut mirroring.members {
             response_mut(member).is_mirroring = true;
         }
-        let action = decide(&spec, &mirroring, now()).action;
-        assert!(matches!(action, Action::Wait(_)), "{action:?}");
+        assert_waits(&spec, &mirroring);
     }
 }
 
@@ -1381,15 +1323,15 @@ fn auth_is_enabled_and_disabled_once() {
     let (mut spec, mut observed) = healthy(1);
     spec.auth = AuthSpec { enabled: true, ..AuthSpec::default() };
     observed.is_auth_enabled = Some(false);
-    assert_eq!(decide(&spec, &observed, now()).action, Action::EnableAuth);
+    assert_eq!(next_action(&spec, &observed), Action::EnableAuth);
     observed.is_auth_enabled = None;
     assert!(is_wait(&decide(&spec, &observed, now())), "the auth status is unknown");
     observed.is_auth_enabled = Some(true);
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
     spec.auth.enabled = false;
-    assert_eq!(decide(&spec, &observed, now()).action, Action::DisableAuth);
+    assert_eq!(next_action(&spec, &observed), Action::DisableAuth);
     observed.is_auth_enabled = Some(false);
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
 }
 
 #[test]
@@ -1397,9 +1339,9 @@ fn rollout_waits_for_certificates() {
     let (spec, mut observed) = healthy(3);
     observed.desired_template_hash = "with TLS".into();
     observed.certificates.is_enabled = true;
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
     observed.certificates.is_ready = true;
-    let action = decide(&spec, &observed, now()).action;
+    let action = next_action(&spec, &observed);
     assert!(matches!(action, Action::Roll { .. }), "{action:?}");
 }
 
@@ -1409,24 +1351,20 @@ fn tasks_run_step_by_step() {
     let mut compact =
         task(TaskSpec { compact: Some(CompactTask { revision: 5 }), ..TaskSpec::default() });
     observed.tasks = vec![compact.clone()];
-    let step = |observed: &Observation| match decide(&spec, observed, now()).action {
-        Action::Task { step, .. } => step,
-        other => panic!("{other:?}"),
-    };
-    assert_eq!(step(&observed), TaskStep::Begin);
+    assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
     compact.status.phase = JobPhase::Running;
     observed.tasks = vec![compact];
-    assert_eq!(step(&observed), TaskStep::Compact(5));
+    assert_eq!(next_task_step(&spec, &observed), TaskStep::Compact(5));
     let mut transfer = task(TaskSpec {
         move_leader: Some(MoveLeaderTask { to: "m3".into() }),
         ..TaskSpec::default()
     });
     transfer.status.phase = JobPhase::Running;
     observed.tasks = vec![transfer];
-    assert_eq!(step(&observed), TaskStep::MoveLeader { from: 1, to: 3 });
+    assert_eq!(next_task_step(&spec, &observed), TaskStep::MoveLeader { from: 1, to: 3 });
     // Tasks wait while a member is down.
     fail(&mut observed, 2);
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
 }
 
 #[test]
@@ -1443,12 +1381,12 @@ fn cutover_is_idempotent_and_prevents_reverting_the_service() {
         revert_service: Some(ServiceTask { service: "etcd".into() }),
         ..TaskSpec::default()
     });
-    let final_phase =
-        |spec: &ClusterSpec, observed: &Observation| match decide(spec, observed, now()).action {
-            Action::Task { step: TaskStep::Finish { phase, .. }, .. } => Some(phase),
-            Action::Task { .. } => None,
-            other => panic!("{other:?}"),
-        };
+    let final_phase = |spec: &ClusterSpec, observed: &Observation| match next_action(spec, observed)
+    {
+        Action::Task { step: TaskStep::Finish { phase, .. }, .. } => Some(phase),
+        Action::Task { .. } => None,
+        other => panic!("{other:?}"),
+    };
     observed.tasks = cutover.clone();
     assert_eq!(final_phase(&spec, &observed), Some(JobPhase::Failed), "not a mirror");
     spec.bootstrap =
@@ -1485,27 +1423,23 @@ fn task_replaces_an_unhealthy_member() {
             ..TaskSpec::default()
         })
     };
-    let step_of = |decision: Decision| match decision.action {
-        Action::Task { step, .. } => step,
-        other => panic!("{other:?}"),
-    };
     fail(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 30);
     observed.tasks = vec![replace("m3")];
     assert!(is_wait(&decide(&spec, &observed, now())), "the member may just be restarting");
     observed.previous_status.members.clear();
     set_unhealthy_for(&mut observed, "m3", 90);
-    assert_eq!(step_of(decide(&spec, &observed, now())), TaskStep::Begin);
+    assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
     observed.tasks[0].status.phase = JobPhase::Running;
     let name = "m3".to_owned();
     let remove = Action::RemoveMember { id: 3, name };
-    assert_eq!(decide(&spec, &observed, now()).action, remove);
+    assert_eq!(next_action(&spec, &observed), remove);
     // The task waits if the removal would lose the quorum.
     fail(&mut observed, 2);
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
 
     observed.tasks = vec![replace("m4")];
-    let TaskStep::Finish { phase, result } = step_of(decide(&spec, &observed, now())) else {
+    let TaskStep::Finish { phase, result } = next_task_step(&spec, &observed) else {
         panic!("expected the task to fail");
     };
     assert_eq!(phase, JobPhase::Failed);
@@ -1528,13 +1462,11 @@ fn task_reports_why_it_is_waiting() {
 #[test]
 fn defrag_runs_on_one_member_at_a_time_and_is_rate_limited() {
     let (spec, mut observed) = healthy(3);
-    for member in &mut observed.members {
-        if let Probe::Responded(response) = &mut member.probe {
-            response.db_size_bytes = 1 << 30;
-            response.db_in_use_bytes = 100 << 20;
-        }
+    for response in observed.members.iter_mut().map(response_mut) {
+        response.db_size_bytes = 1 << 30;
+        response.db_in_use_bytes = 100 << 20;
     }
-    assert_eq!(decide(&spec, &observed, now()).action, Action::Defragment { name: "m2".into() });
+    assert_eq!(next_action(&spec, &observed), Action::Defragment { name: "m2".into() });
     for member in &mut observed.members {
         member.defragmented_at = Some(ago(60));
     }
@@ -1553,21 +1485,21 @@ fn member_that_has_started_never_rejoins() {
         (spec, observed)
     };
     let (spec, mut observed) = joining();
-    assert_eq!(decide(&spec, &observed, now()).action, require_data);
+    assert_eq!(next_action(&spec, &observed), require_data);
     // The member responds, but there is no quorum to list members. It could lose its volume before the quorum returns.
     observed.member_list = None;
-    assert_eq!(decide(&spec, &observed, now()).action, require_data);
+    assert_eq!(next_action(&spec, &observed), require_data);
     // The member responds, and its name is not in the list yet.
     let (spec, mut observed) = joining();
     observed.member_list.as_mut().unwrap()[2].name = String::new();
-    assert_eq!(decide(&spec, &observed, now()).action, require_data);
+    assert_eq!(next_action(&spec, &observed), require_data);
     // The member is unresponsive, but the member list has its name.
     let (spec, mut observed) = joining();
     fail(&mut observed, 3);
-    assert_eq!(decide(&spec, &observed, now()).action, require_data);
+    assert_eq!(next_action(&spec, &observed), require_data);
     // The member has never started.
     observed.member_list.as_mut().unwrap()[2].name = String::new();
-    assert_ne!(decide(&spec, &observed, now()).action, require_data);
+    assert_ne!(next_action(&spec, &observed), require_data);
 }
 
 /// m4 was added and its node is lost: it does not respond, and its Pod status is stale.
@@ -1604,7 +1536,7 @@ fn new_member_on_a_lost_node_is_removed() {
         let (spec, mut observed) = with_new_member(has_started, Some(ago(301)));
         let decision = decide(&spec, &observed, now());
         assert_eq!(decision.action, removal);
-        assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "NodeLost".into()));
+        assert_condition(&decision, "Degraded", "True", "NodeLost");
         assert_eq!(condition_of(&decision, "Available").0, "True");
         let status = decision.status.members.last().unwrap();
         assert_eq!(status.state, MemberState::Starting);
@@ -1612,7 +1544,7 @@ fn new_member_on_a_lost_node_is_removed() {
         assert!(message.contains("is unresponsive"), "{message}");
         // The new member is also removed while a voter is down.
         fail(&mut observed, 3);
-        assert_eq!(decide(&spec, &observed, now()).action, removal);
+        assert_eq!(next_action(&spec, &observed), removal);
     }
 }
 
@@ -1623,7 +1555,7 @@ fn new_member_is_removed_when_the_scale_out_is_reverted() {
         let (mut spec, observed) = with_new_member(has_started, None);
         spec.replicas = 3;
         let name = "m4".into();
-        assert_eq!(decide(&spec, &observed, now()).action, Action::RemoveMember { id: 4, name });
+        assert_eq!(next_action(&spec, &observed), Action::RemoveMember { id: 4, name });
     }
 }
 
@@ -1632,17 +1564,17 @@ fn new_member_is_removed_when_the_scale_out_is_reverted() {
 fn uncreatable_member_is_removed_when_it_blocks_other_changes() {
     let (mut spec, mut observed) = with_new_member(false, None);
     observed.members.pop();
-    let creation = decide(&spec, &observed, now()).action;
+    let creation = next_action(&spec, &observed);
     assert!(matches!(creation, Action::CreateMember { .. }), "{creation:?}");
     observed.backed_off = vec![creation];
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
     let name = "m4".into();
     let removal = Action::RemoveMember { id: 4, name };
     let mut without_voter = observed.clone();
     fail(&mut without_voter, 3);
-    assert_eq!(decide(&spec, &without_voter, now()).action, removal);
+    assert_eq!(next_action(&spec, &without_voter), removal);
     spec.replicas = 3;
-    assert_eq!(decide(&spec, &observed, now()).action, removal);
+    assert_eq!(next_action(&spec, &observed), removal);
 }
 
 #[test]
@@ -1652,8 +1584,7 @@ fn new_member_is_kept_while_its_node_may_recover() {
     for node_unresponsive_since in [Some(ahead), Some(ago(60)), None] {
         for has_started in [false, true] {
             let (spec, observed) = with_new_member(has_started, node_unresponsive_since);
-            let decision = decide(&spec, &observed, now());
-            assert!(is_wait(&decision), "{:?}", decision.action);
+            let decision = assert_waits(&spec, &observed);
             assert_eq!(condition_of(&decision, "Degraded").0, "False");
         }
     }
@@ -1661,10 +1592,7 @@ fn new_member_is_kept_while_its_node_may_recover() {
     let (spec, mut observed) = with_new_member(true, Some(ago(10_000)));
     observed.members[3].probe = member(4).probe;
     response_mut(&mut observed.members[3]).is_learner = true;
-    assert_eq!(
-        decide(&spec, &observed, now()).action,
-        Action::Promote { id: 4, name: "m4".into() }
-    );
+    assert_eq!(next_action(&spec, &observed), Action::Promote { id: 4, name: "m4".into() });
 }
 
 #[test]
@@ -1674,13 +1602,13 @@ fn seed_bootstrap_is_disabled_before_the_cluster_id_is_recorded() {
     observed.members[0].phase = MemberPhase::Bootstrapping;
     observed.members[0].recorded_id = None;
     assert_eq!(
-        decide(&spec, &observed, now()).action,
+        next_action(&spec, &observed),
         Action::SetStartMode { name: "m1".into(), start: StartMode::Run, member_id: Some(1) }
     );
     observed.members[0].phase = MemberPhase::Running;
     observed.members[0].recorded_id = Some(1);
     assert_eq!(
-        decide(&spec, &observed, now()).action,
+        next_action(&spec, &observed),
         Action::UpdateIdentity(IdentityChange::RecordClusterId(7))
     );
 }
@@ -1689,12 +1617,10 @@ fn seed_bootstrap_is_disabled_before_the_cluster_id_is_recorded() {
 fn with_learner_at(entries: u64) -> (ClusterSpec, Observation) {
     let (spec, mut observed) = with_new_member(true, None);
     observed.members[3] = member(4);
-    for member in &mut observed.members {
-        if let Probe::Responded(response) = &mut member.probe {
-            response.is_learner = response.member_id == 4;
-            response.raft_index = if response.is_learner { entries } else { 1000 };
-            response.raft_applied_index = response.raft_index;
-        }
+    for response in observed.members.iter_mut().map(response_mut) {
+        response.is_learner = response.member_id == 4;
+        response.raft_index = if response.is_learner { entries } else { 1000 };
+        response.raft_applied_index = response.raft_index;
     }
     (spec, observed)
 }
@@ -1705,41 +1631,36 @@ fn pending_learner_blocks_rollouts_but_not_certificates_or_volumes() {
     let unresponsive = with_new_member(true, None);
     let catching_up = with_learner_at(899);
     for (spec, observed) in [never_started, unresponsive, catching_up] {
-        let waiting = decide(&spec, &observed, now());
-        assert!(is_wait(&waiting), "{:?}", waiting.action);
-        assert_eq!(condition_of(&waiting, "Progressing"), ("True".into(), "ScalingOut".into()));
+        let waiting = assert_waits(&spec, &observed);
+        assert_condition(&waiting, "Progressing", "True", "ScalingOut");
 
         let mut renewal = observed.clone();
         renewal.stale_objects = vec!["Secret/c-server-tls".into()];
-        assert_eq!(decide(&spec, &renewal, now()).action, Action::ApplySharedObjects);
+        assert_eq!(next_action(&spec, &renewal), Action::ApplySharedObjects);
 
         let mut expanding = observed.clone();
         expanding.desired_storage_bytes = 20 << 30;
         for name in ["m1", "m2", "m3", "m4"] {
             let expansion = Action::ExpandVolume { name: name.into(), bytes: 20 << 30 };
-            assert_eq!(decide(&spec, &expanding, now()).action, expansion);
+            assert_eq!(next_action(&spec, &expanding), expansion);
             let mut members = expanding.members.iter_mut();
             let member = members.find(|member| member.name == name).unwrap();
             member.claim.as_mut().unwrap().requested_bytes = 20 << 30;
         }
-        assert_eq!(decide(&spec, &expanding, now()).action, waiting.action);
+        assert_eq!(next_action(&spec, &expanding), waiting.action);
 
         // The new template may be why the new member is not starting, so no other member gets it.
         let mut rollout = observed.clone();
         rollout.desired_template_hash = "other".into();
-        rollout.members[3].template_hash = "other".into();
-        rollout.members[3].pod.as_mut().unwrap().template_hash = "other".into();
-        assert_eq!(decide(&spec, &rollout, now()).action, waiting.action);
+        set_template_hash(&mut rollout.members[3], "other");
+        assert_eq!(next_action(&spec, &rollout), waiting.action);
     }
 }
 
 #[test]
 fn learner_is_promoted_at_90_percent_of_the_log() {
     let (spec, observed) = with_learner_at(900);
-    assert_eq!(
-        decide(&spec, &observed, now()).action,
-        Action::Promote { id: 4, name: "m4".into() }
-    );
+    assert_eq!(next_action(&spec, &observed), Action::Promote { id: 4, name: "m4".into() });
 }
 
 #[test]
@@ -1748,9 +1669,9 @@ fn rate_limited_replacement_does_not_block_volume_expansion() {
     fail(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 1000);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
     observed.desired_storage_bytes = 20 << 30;
-    let action = decide(&spec, &observed, now()).action;
+    let action = next_action(&spec, &observed);
     assert!(matches!(action, Action::ExpandVolume { .. }), "{action:?}");
 }
 
@@ -1913,9 +1834,7 @@ fn with_learner(members: u64) -> (ClusterSpec, Observation) {
     let (mut spec, mut observed) = healthy(members);
     spec.replicas = 3;
     observed.member_list.as_mut().unwrap().last_mut().unwrap().is_learner = true;
-    if let Probe::Responded(response) = &mut observed.members.last_mut().unwrap().probe {
-        response.is_learner = true;
-    }
+    response_mut(observed.members.last_mut().unwrap()).is_learner = true;
     (spec, observed)
 }
 
@@ -1925,15 +1844,10 @@ fn full_learner_does_not_block_writes() {
     let alarm = Alarm { member_id: 3, kind: AlarmKind::Nospace };
     observed.alarms = vec![alarm];
     set_recently_compacted(&mut observed);
-    let fill = |member: &mut MemberObservation| {
-        if let Probe::Responded(response) = &mut member.probe {
-            response.db_in_use_bytes = 20 << 30;
-        }
-    };
-    fill(&mut observed.members[2]);
-    assert_eq!(decide(&spec, &observed, now()).action, Action::Disarm(alarm));
-    fill(&mut observed.members[0]);
-    assert!(matches!(decide(&spec, &observed, now()).action, Action::Promote { id: 3, .. }));
+    response_mut(&mut observed.members[2]).db_in_use_bytes = 20 << 30;
+    assert_eq!(next_action(&spec, &observed), Action::Disarm(alarm));
+    response_mut(&mut observed.members[0]).db_in_use_bytes = 20 << 30;
+    assert!(matches!(next_action(&spec, &observed), Action::Promote { id: 3, .. }));
 }
 
 #[test]
@@ -1945,7 +1859,7 @@ fn unresponsive_learner_does_not_block_auto_grow() {
     set_recently_compacted(&mut observed);
     let response = response_mut(&mut observed.members[0]);
     (response.db_size_bytes, response.db_in_use_bytes) = (9 << 30, 9 << 30);
-    assert!(matches!(decide(&spec, &observed, now()).action, Action::ExpandVolume { .. }));
+    assert!(matches!(next_action(&spec, &observed), Action::ExpandVolume { .. }));
 }
 
 #[test]
@@ -1953,13 +1867,13 @@ fn corrupt_learner_is_fenced_and_removed_in_a_single_voter_cluster() {
     let (spec, mut observed) = with_learner(2);
     let alarm = Alarm { member_id: 2, kind: AlarmKind::Corrupt };
     observed.alarms = vec![alarm];
-    assert_eq!(decide(&spec, &observed, now()).action, Action::Fence { name: "m2".into() });
+    assert_eq!(next_action(&spec, &observed), Action::Fence { name: "m2".into() });
     observed.members[1].is_fenced = true;
     observed.members[1].desired_replicas = 0;
     assert!(is_wait(&decide(&spec, &observed, now())), "a fenced learner is not promoted");
     fail(&mut observed, 2);
     observed.members[1].pod = None;
-    assert_eq!(decide(&spec, &observed, now()).action, Action::Disarm(alarm));
+    assert_eq!(next_action(&spec, &observed), Action::Disarm(alarm));
     observed.alarms.clear();
-    assert!(matches!(decide(&spec, &observed, now()).action, Action::RemoveMember { id: 2, .. }));
+    assert!(matches!(next_action(&spec, &observed), Action::RemoveMember { id: 2, .. }));
 }

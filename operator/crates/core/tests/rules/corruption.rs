@@ -75,7 +75,7 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
     reconciler.observed.desired_template_hash = "new".into();
     let decision = reconciler.assert_waits_after(1);
     assert_eq!(decision.status.members[2].state, MemberState::Corrupt);
-    assert_eq!(condition_of(&decision, "Degraded"), ("True".into(), "StorageCorrupt".into()));
+    assert_condition(&decision, "Degraded", "True", "StorageCorrupt");
     // The member restarts itself.
     reconciler.set_relayed_state(3, StorageState::Unknown);
     reconciler.assert_waits_after(600);
@@ -83,10 +83,7 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
     let decision = reconciler.assert_waits_after(600);
     assert_eq!(decision.status.members[2].state, MemberState::Repairing);
     assert_eq!(decision.status.members[2].message.as_deref(), Some(CATCHING_UP));
-    assert_eq!(
-        condition_of(&decision, "StorageHealthy"),
-        ("False".into(), "StorageRepairing".into())
-    );
+    assert_condition(&decision, "StorageHealthy", "False", "StorageRepairing");
     // The repair has finished, but the Pod is not ready yet.
     reconciler.observed.desired_template_hash = HASH.into();
     reconciler.set_relayed_state(3, StorageState::Intact);

@@ -140,7 +140,7 @@ fn undo() -> TaskObservation {
 }
 
 fn step_of(spec: &ClusterSpec, observed: &Observation) -> Option<TaskStep> {
-    match decide(spec, observed, now()).action {
+    match next_action(spec, observed) {
         Action::Task { name, step } if name == "t" => Some(step),
         _ => None,
     }

@@ -40,9 +40,9 @@ fn a_member_is_replaced_when_its_volume_cannot_leave_a_cordoned_node() {
     assert!(is_wait(&decide(&spec, &observed, now())), "the Pod can move to n3");
     pin_m2_volume(&mut observed, &["n1"]);
     let replace = Action::UpdateIdentity(IdentityChange::Relocate("m2".into()));
-    assert_eq!(decide(&spec, &observed, now()).action, replace);
+    assert_eq!(next_action(&spec, &observed), replace);
     spec.recovery.member_replacement.enabled = false;
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
     spec.recovery.member_replacement.enabled = true;
     observed.nodes.iter_mut().for_each(|node| node.is_cordoned = true);
     assert!(is_wait(&decide(&spec, &observed, now())), "no node can host a replacement");
@@ -62,7 +62,7 @@ fn a_single_member_on_a_local_volume_is_replaced_before_it_is_evicted() {
         assert_eq!(observed.min_available(&spec), min_available);
         observed.nodes[1].is_cordoned = true;
         let replace = Action::UpdateIdentity(IdentityChange::Relocate("m1".into()));
-        assert_eq!(decide(&spec, &observed, now()).action == replace, min_available.is_some());
+        assert_eq!(next_action(&spec, &observed) == replace, min_available.is_some());
         spec.pdb.enabled = false;
         assert_eq!(observed.min_available(&spec), None);
     }
@@ -106,7 +106,7 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
         assert_eq!(condition_of(&first, "MembersSpread").1, reason, "{zones:?} {nodes:?}");
         observed.previous_status = first.status;
         assert!(is_wait(&decide(&spec, &observed, ago(1))));
-        let actual = match decide(&spec, &observed, now()).action {
+        let actual = match next_action(&spec, &observed) {
             Action::UpdateIdentity(IdentityChange::Rebalance(name)) => name,
             _ => None,
         };
@@ -119,7 +119,7 @@ fn rebalancing_needs_an_eligible_node_and_backs_off() {
     let (mut spec, mut observed) = cluster_on_nodes(&["a", "b", "c"], [0, 0, 1]);
     observed.previous_status = decide(&spec, &observed, ago(9000)).status;
     observed.nodes[2].taints = from_value(json!([{"key": "gpu", "effect": "NoSchedule"}])).unwrap();
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
     spec.scheduling.tolerations =
         from_value(json!([{"key": "gpu", "operator": "Exists"}])).unwrap();
     for (attempts, is_due) in [(2, true), (3, false)] {
@@ -128,7 +128,7 @@ fn rebalancing_needs_an_eligible_node_and_backs_off() {
     }
     observed.members[1].pod.as_mut().unwrap().node = Some("n2".into());
     let reset = Action::UpdateIdentity(IdentityChange::Rebalance(None));
-    assert_eq!(decide(&spec, &observed, now()).action, reset);
+    assert_eq!(next_action(&spec, &observed), reset);
 }
 
 #[test]
@@ -136,13 +136,13 @@ fn a_cordon_does_not_move_a_quorum_onto_one_node() {
     let (spec, mut observed) = cluster_on_nodes(&["a"; 3], [0, 1, 2]);
     observed.nodes[1].is_cordoned = true;
     pin_m2_volume(&mut observed, &["n1"]);
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
 }
 
 /// Expects the next action to change the cluster's `Identity` (the state that the operator persists), and applies that
 /// change.
 fn apply_next_change(spec: &ClusterSpec, observed: &mut Observation) -> IdentityChange {
-    let action = decide(spec, observed, now()).action;
+    let action = next_action(spec, observed);
     let Action::UpdateIdentity(change) = action else { panic!("{action:?}") };
     observed.identity =
         Some(change_identity(observed.identity.clone().unwrap(), &change, observed, now()));
@@ -164,14 +164,14 @@ fn relocation_is_cancelled_on_uncordon_or_a_stuck_learner() {
         pin_m2_volume(&mut observed, &["n1"]);
         let start = apply_next_change(&spec, &mut observed);
         add_pending_learner(&mut observed);
-        assert!(is_wait(&decide(&spec, &observed, now())));
+        assert_waits(&spec, &observed);
         if is_stuck {
             set_unhealthy_for(&mut observed, "m4", 3601);
         } else {
             observed.nodes[1].is_cordoned = false;
         }
         apply_next_change(&spec, &mut observed);
-        let action = decide(&spec, &observed, now()).action;
+        let action = next_action(&spec, &observed);
         assert_eq!(action, Action::RemoveMember { id: 4, name: "m4".into() });
         observed.members.pop();
         observed.member_list.as_mut().unwrap().pop();
@@ -187,7 +187,7 @@ fn rebalance_is_cancelled_when_the_target_node_is_deleted() {
     observed.previous_status = decide(&spec, &observed, ago(9000)).status;
     apply_next_change(&spec, &mut observed);
     add_pending_learner(&mut observed);
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
     observed.nodes.pop();
     assert_eq!(apply_next_change(&spec, &mut observed), IdentityChange::SetReplacedMember(None));
 }

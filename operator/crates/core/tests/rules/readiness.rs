@@ -128,9 +128,9 @@ fn in_place_restore_finishes_only_after_the_seed_restarts() {
         is_retiring_members: false,
     });
     let finished = Action::UpdateIdentity(IdentityChange::RestoreFinished);
-    assert_eq!(decide(&spec, &observed, now()).action, finished);
+    assert_eq!(next_action(&spec, &observed), finished);
     observed.members[0].pod.as_mut().unwrap().template_hash = "restoring-hash".into();
-    assert_ne!(decide(&spec, &observed, now()).action, finished);
+    assert_ne!(next_action(&spec, &observed), finished);
 }
 
 #[test]
@@ -163,8 +163,7 @@ fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
     fail(&mut observed, 1);
     observed.member_list = None;
     observed.desired_template_hash = "new".into();
-    let decision = decide(&spec, &observed, now());
-    assert!(is_wait(&decision), "{:?}", decision.action);
+    let decision = assert_waits(&spec, &observed);
     assert_eq!(kstatus(&decision.status), "Stalled InvalidSpec");
 }
 

@@ -67,7 +67,7 @@ fn larger_quota_disarms_the_alarm_once_members_apply_it() {
         assert_eq!(reconcile(&spec, &mut observed, 0) == Action::Disarm(ALARM), is_disarmed);
     }
     spec.recovery.alarms.nospace = NospacePolicy::Manual;
-    assert!(is_wait(&decide(&spec, &observed, now())));
+    assert_waits(&spec, &observed);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn failed_compaction_backs_off_across_revisions_without_blocking_replacement() {
     for _ in 0..4 {
         observed.backed_off = backoff.next_pass(&name);
         let replace = IdentityChange::ReplacementStarted("m3".into());
-        assert_eq!(decide(&spec, &observed, now()).action, Action::UpdateIdentity(replace));
+        assert_eq!(next_action(&spec, &observed), Action::UpdateIdentity(replace));
     }
     assert_eq!(backoff.next_pass(&name), []);
 }
@@ -159,7 +159,7 @@ fn defrag_task_reports_the_size_of_each_member() {
     defrag.status.completed_members = vec!["m1".into()];
     observed.tasks = vec![defrag];
     assert_eq!(
-        decide(&spec, &observed, now()).action.to_string(),
+        next_action(&spec, &observed).to_string(),
         "for the task t, record its result: defragmented m1 (10485760Ki)"
     );
 }
