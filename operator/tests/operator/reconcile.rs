@@ -286,6 +286,21 @@ impl World {
         self.objects.get_mut(path).unwrap()
     }
 
+    fn lose_volume(&mut self, member: u64) {
+        let (claim, _) = self.state.volumes.iter().find(|(_, id)| **id == member).unwrap();
+        let path = format!("persistentvolumeclaims/{claim}");
+        self.object_mut(&path)["status"]["phase"] = json!("Lost");
+    }
+
+    fn lose_any_volume(&mut self) {
+        let member = *self.state.volumes.values().next().unwrap();
+        self.lose_volume(member);
+    }
+
+    fn all_claims_bound(&self) -> bool {
+        self.all("persistentvolumeclaims").all(|(_, claim)| claim["status"]["phase"] == "Bound")
+    }
+
     /// Marks all Jobs, and all backups that the test does not reconcile itself, as succeeded.
     fn complete_jobs(&mut self) {
         for (path, object) in &mut self.objects {
@@ -394,6 +409,7 @@ fn bump_generation(before: Option<&Value>, after: Option<&mut Value>) {
         after["metadata"]["generation"] = json!(generation + 1);
     }
 }
+
 async fn serve(State(server): State<Arc<Server>>, request: Request) -> Response {
     let fault = {
         let mut faults = server.faults.lock();
@@ -491,13 +507,8 @@ struct Harness {
     url: String,
 }
 
-/// Creates an operator whose default server version is `version`.
-async fn operator(version: &str, client: kube::Client, client_port: u16) -> Context {
-    operator_with_repository("a", version, client, client_port).await
-}
-
-/// Creates an operator that pulls the server image from `repository`.
-async fn operator_with_repository(
+/// Creates an operator whose default server image is `repository:version`.
+async fn operator(
     repository: &str,
     version: &str,
     client: kube::Client,
@@ -541,7 +552,7 @@ impl Harness {
         let client = client_with_timeout(&config, request_timeout).unwrap();
         Self {
             server,
-            context: operator("0.1.0", client.clone(), client_port).await,
+            context: operator("a", "0.1.0", client.clone(), client_port).await,
             client,
             client_port,
             url,

@@ -46,16 +46,9 @@ const LIFECYCLE: &[Scenario] = &[
         title: "lose a volume",
         trigger: |world| {
             let id = follower(world);
-            let mut volumes = world.state.volumes.iter();
-            let (claim, _) = volumes.find(|(_, owner)| **owner == id).unwrap();
-            let path = format!("persistentvolumeclaims/{claim}");
-            world.object_mut(&path)["status"]["phase"] = json!("Lost");
+            world.lose_volume(id);
         },
-        is_done: |world| {
-            let is_lost = |claim: &Value| claim["status"]["phase"] == "Lost";
-            has_voters(world, 3)
-                && !world.all("persistentvolumeclaims").any(|(_, claim)| is_lost(claim))
-        },
+        is_done: |world| has_voters(world, 3) && world.all_claims_bound(),
     },
     Scenario {
         title: "raise a CORRUPT alarm",
@@ -171,16 +164,12 @@ pub(super) async fn run_scenario(
 
 pub(super) fn restore(world: &mut World) {
     world.state.restores += 1;
-    let task = json!({
-        "apiVersion": "metastore.io/v1alpha1",
-        "kind": "MetaStoreTask",
-        "metadata": {"name": "f", "namespace": "n", "uid": "01234567-8", "generation": 1},
-        "spec": {"clusterRef": {"name": "c"}, "restoreInPlace": {
-            "acceptDataLoss": "7777",
-            "source": {"store": {"pvc": {"claimName": "backups"}}, "artifact": "n/c/1/a.db"},
-        }},
-    });
-    world.objects.insert("metastoretasks/f".to_owned(), task);
+    let task = json!({"restoreInPlace": {
+        "acceptDataLoss": "7777",
+        "source": {"store": {"pvc": {"claimName": "backups"}}, "artifact": "n/c/1/a.db"},
+    }});
+    add_task(world, "f", task);
+    world.object_mut("metastoretasks/f")["metadata"]["uid"] = json!("01234567-8");
 }
 
 pub(super) fn is_restored(world: &World) -> bool {
@@ -416,10 +405,7 @@ async fn long_running_call_is_sent_once_and_polled() {
     let lost = {
         let mut world = harness.server.world.lock();
         let id = follower(&world);
-        let mut volumes = world.state.volumes.iter();
-        let (claim, _) = volumes.find(|(_, owner)| **owner == id).unwrap();
-        let path = format!("persistentvolumeclaims/{claim}");
-        world.object_mut(&path)["status"]["phase"] = json!("Lost");
+        world.lose_volume(id);
         id
     };
     for _ in 0..MAX_PASSES {
@@ -461,13 +447,9 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
         assert_eq!(harness.server.world.lock().state, state);
     }
     harness.server.faults.lock().always_reject = None;
-    let updated = Scenario {
-        title: "the API server recovers",
-        trigger: |_| {},
-        is_done: |world| condition_is(world, "AllMembersUpdated", "True") && has_voters(world, 3),
-    };
-    updated.begin(&harness);
-    updated.run(&harness, "no faults").await;
+    let is_updated =
+        |world: &World| condition_is(world, "AllMembersUpdated", "True") && has_voters(world, 3);
+    run_scenario(&harness, "the API server recovers", |_| {}, is_updated).await;
     assert_eq!(progressing()["reason"], "Idle");
 }
 

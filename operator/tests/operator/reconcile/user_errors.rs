@@ -19,6 +19,11 @@ fn base64(text: &str) -> Value {
     json!(k8s_openapi::ByteString(text.as_bytes().to_vec()))
 }
 
+fn password_matches(world: &World, secret: &str, user: &str) -> bool {
+    let stored = &world.object(secret)["data"]["password"];
+    world.state.auth.users.get(user).is_some_and(|actual| *stored == base64(actual))
+}
+
 async fn with_authentication() -> Harness {
     let harness = three_member_cluster().await;
     run_scenario(
@@ -62,24 +67,21 @@ async fn changed_root_password_is_applied() {
 
 #[tokio::test]
 async fn operator_regains_access_after_losing_its_user_or_a_password() {
-    fn password_matches(world: &World) -> bool {
-        let stored = &world.object("secrets/c-operator")["data"]["password"];
-        let actual = world.state.auth.users.get(names::OPERATOR_USER);
-        actual.is_some_and(|actual| *stored == base64(actual))
-    }
+    let operator_can_log_in =
+        |world: &World| password_matches(world, "secrets/c-operator", names::OPERATOR_USER);
     let harness = with_authentication().await;
     run_scenario(
         &harness,
         "the operator's user is deleted",
         |world| drop(world.state.auth.users.remove(names::OPERATOR_USER)),
-        password_matches,
+        operator_can_log_in,
     )
     .await;
     run_scenario(
         &harness,
         "the operator's Secret is deleted",
         |world| drop(world.objects.remove("secrets/c-operator")),
-        password_matches,
+        operator_can_log_in,
     )
     .await;
     run_scenario(
@@ -90,10 +92,7 @@ async fn operator_regains_access_after_losing_its_user_or_a_password() {
             users.insert("root".to_owned(), "forgotten".to_owned());
             world.objects.remove("secrets/c-root");
         },
-        |world| {
-            let desired = &world.object("secrets/c-root")["data"]["password"];
-            *desired == base64(&world.state.auth.users["root"])
-        },
+        |world| password_matches(world, "secrets/c-root", "root"),
     )
     .await;
 }
@@ -118,13 +117,8 @@ async fn transient_login_failure_resets_no_password() {
 /// Whether the passwords of root and of the operator's user match their Secrets, and no member still runs with the Pod
 /// template that resets the root password.
 fn passwords_match_secrets(world: &World) -> bool {
-    let users = &world.state.auth.users;
-    let password_matches = |secret: &str, user: &str| {
-        let password = &world.object(secret)["data"]["password"];
-        users.get(user).is_some_and(|actual| *password == base64(actual))
-    };
-    password_matches("secrets/c-root", "root")
-        && password_matches("secrets/c-operator", names::OPERATOR_USER)
+    password_matches(world, "secrets/c-root", "root")
+        && password_matches(world, "secrets/c-operator", names::OPERATOR_USER)
         && has_voters(world, 3)
         && condition_is(world, "AllMembersUpdated", "True")
 }
@@ -265,15 +259,9 @@ async fn members_are_managed_while_the_spec_is_rejected() {
         "an invalid spec and a lost volume",
         |world| {
             spec(world)["maintenance"] = json!({"window": {"schedule": "never", "duration": "1h"}});
-            let (claim, _) = world.state.volumes.iter().next().unwrap();
-            let path = format!("persistentvolumeclaims/{claim}");
-            world.object_mut(&path)["status"]["phase"] = json!("Lost");
+            world.lose_any_volume();
         },
-        |world| {
-            let mut claims = world.all("persistentvolumeclaims");
-            world.state.list.len() == 3
-                && claims.all(|(_, claim)| claim["status"]["phase"] == "Bound")
-        },
+        |world| world.state.list.len() == 3 && world.all_claims_bound(),
     )
     .await;
 }
@@ -288,14 +276,9 @@ async fn members_are_replaced_while_a_webhook_is_down() {
         "a drifted Service cannot be updated, and a volume is lost",
         |world| {
             world.object_mut("services/c-peer")["spec"]["clusterIP"] = json!("10.0.0.1");
-            let (claim, _) = world.state.volumes.iter().next().unwrap();
-            let path = format!("persistentvolumeclaims/{claim}");
-            world.object_mut(&path)["status"]["phase"] = json!("Lost");
+            world.lose_any_volume();
         },
-        |world| {
-            let mut claims = world.all("persistentvolumeclaims");
-            has_voters(world, 3) && claims.all(|(_, claim)| claim["status"]["phase"] == "Bound")
-        },
+        |world| has_voters(world, 3) && world.all_claims_bound(),
     )
     .await;
     let status = harness.get("metastoreclusters/c")["status"].to_string();
@@ -331,14 +314,9 @@ async fn members_are_replaced_while_other_objects_cannot_converge() {
             let fields = json!({"spec": {"clusterIP": "10.0.0.1"}});
             merge(world.object_mut("services/c-peer"), fields.clone());
             world.webhook = Some(("services/c-peer", fields));
-            let (claim, _) = world.state.volumes.iter().next().unwrap();
-            let path = format!("persistentvolumeclaims/{claim}");
-            world.object_mut(&path)["status"]["phase"] = json!("Lost");
+            world.lose_any_volume();
         },
-        |world| {
-            let mut claims = world.all("persistentvolumeclaims");
-            has_voters(world, 3) && claims.all(|(_, claim)| claim["status"]["phase"] == "Bound")
-        },
+        |world| has_voters(world, 3) && world.all_claims_bound(),
     )
     .await;
     let policy = harness.get("networkpolicies/c");
@@ -576,7 +554,7 @@ async fn cluster_without_a_version_keeps_its_current_version() {
         images.collect::<Vec<_>>()
     };
     let before = image(&harness);
-    harness.context = operator("0.2.0", harness.client.clone(), harness.client_port).await;
+    harness.context = operator("a", "0.2.0", harness.client.clone(), harness.client_port).await;
     harness.settle().await;
     assert_eq!(image(&harness), before);
     let identity = "configmaps/c-identity";
@@ -736,15 +714,14 @@ async fn wrong_operator_registry_is_rolled_back_without_losing_volumes() {
     harness.settle().await;
     let claims = harness.paths("persistentvolumeclaims");
     harness.context =
-        operator_with_repository("nowhere", "0.1.0", harness.client.clone(), harness.client_port)
-            .await;
+        operator("nowhere", "0.1.0", harness.client.clone(), harness.client_port).await;
     let is_rolled_back = |world: &World| {
         let status = world.object("metastoreclusters/c")["status"].clone();
         status["conditions"][0]["reason"] == "OperatorRolledBack" && status["ready"] == "3/3"
     };
     run_scenario(&harness, "an operator with a wrong registry", |_| {}, is_rolled_back).await;
     assert_eq!(harness.paths("persistentvolumeclaims"), claims);
-    let fixed = operator_with_repository("b", "0.1.0", harness.client.clone(), harness.client_port);
+    let fixed = operator("b", "0.1.0", harness.client.clone(), harness.client_port);
     harness.context = fixed.await;
     run_scenario(
         &harness,
