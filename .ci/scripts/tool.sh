@@ -37,8 +37,9 @@ if [ ! -x "$directory/bin/$1" ]; then
         go=$("$(dirname "${BASH_SOURCE[0]}")/../../tests/tools/go.sh")
         GOBIN=$directory/bin "$go" install "$go_package@v$version" >&2
     else
+        # These tools run for seconds, so optimising them takes longer than it saves.
         # Use a separate target directory: sharing the repository's would rebuild all its packages.
-        CARGO_TARGET_DIR="$directory/target" cargo install --quiet --locked --version "$version" --root "$directory" "$1" >&2
+        CARGO_PROFILE_DEV_DEBUG=false CARGO_TARGET_DIR="$directory/target" cargo install --quiet --debug --locked --version "$version" --root "$directory" "$1" >&2
         rm -rf "$directory/target"
     fi
 fi
