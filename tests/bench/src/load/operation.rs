@@ -121,6 +121,10 @@ impl Worker {
 
     async fn put(&mut self) -> Result<u64, CallError> {
         let key = self.choose_key();
+        self.put_key(key).await
+    }
+
+    async fn put_key(&mut self, key: u64) -> Result<u64, CallError> {
         let body = match self.objects {
             Some(encoding) => frame(&PutRequest {
                 key: self.keys.key(key).into(),
@@ -140,8 +144,7 @@ impl Worker {
             return Ok(0);
         }
         if self.batch == 1 {
-            let body = self.put_body.fill(first, &mut self.random);
-            self.connection.call(&self.put, body).await?;
+            self.put_key(first).await?;
         } else {
             let success = (first..end).map(|number| self.put_operation(number));
             let success = success.collect();
