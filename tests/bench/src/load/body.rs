@@ -19,11 +19,13 @@ pub const KEY_BYTES: usize = 26;
 const VALUE_POOL_BYTES: usize = 1024 * 1024;
 
 /// The keys of a run: `prefix` and a number, zero-padded to `KEY_BYTES`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct KeySpace {
-    /// Prefix of all keys; shorter than `KEY_BYTES`.
+    /// Prefix of all keys; shorter than the key length of 26 bytes.
+    #[arg(long, default_value = "bench/")]
     pub prefix: String,
     /// Number of keys.
+    #[arg(long, default_value_t = 100_000)]
     pub keys: u64,
 }
 

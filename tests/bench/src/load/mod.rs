@@ -13,11 +13,10 @@ mod watch;
 mod wire;
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::ValueEnum;
+use clap::{Parser, ValueEnum};
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -82,60 +81,58 @@ pub enum KeyOrder {
 }
 
 /// The options of a run.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Parser)]
 pub struct LoadOptions {
     /// The operation to run.
     pub operation: Operation,
-    /// The `host:port` of each server. Connections are assigned round-robin.
+    /// host:port of each server, comma-separated. Connections are assigned round-robin.
+    #[arg(long, default_value = "127.0.0.1:2379", value_delimiter = ',')]
     pub endpoints: Vec<String>,
-    /// The number of concurrent requests.
+    /// Number of concurrent requests.
+    #[arg(long, default_value_t = 64)]
     pub clients: usize,
-    /// The maximum number of connections. At most one per client is opened.
+    /// Maximum number of connections. At most one per client is opened.
+    #[arg(long, default_value_t = 16)]
     pub connections: usize,
+    /// Seconds of warm-up before the measurement. `fill` has no warm-up.
+    #[arg(long, default_value_t = 0.5)]
+    pub warm_up: f64,
     /// The keys. Operations other than puts expect them to exist.
+    #[command(flatten)]
     pub keys: KeySpace,
     /// How keys are chosen.
+    #[arg(long, default_value = "random")]
     pub key_order: KeyOrder,
-    /// The value size in bytes.
+    /// Value size in bytes.
+    #[arg(long, default_value_t = 256)]
     pub value_bytes: usize,
     /// Keys per page of a list.
+    #[arg(long, default_value_t = 500)]
     pub page: u64,
-    /// Keys per transaction for [`Operation::Fill`] (1 means plain puts) and [`Operation::TxnPuts`].
+    /// Keys per transaction for `fill` and `txn-puts`; 1 means plain puts.
+    #[arg(long, default_value_t = 1)]
     pub batch: u64,
-    /// Use Pods in this encoding as values instead of random bytes. Overrides `value_bytes`.
+    /// Use Pods instead of random bytes as the values of `put`, `fill`, `txn-puts` and `txn-mixed`.
+    #[arg(long)]
     pub objects: Option<ObjectEncoding>,
-    /// The number of watchers for [`Operation::Watch`].
+    /// Number of watchers for `watch`.
+    #[arg(long, default_value_t = 100)]
     pub watchers: usize,
-    /// The number of gRPC streams that the watchers are spread across.
+    /// Number of gRPC streams that the watchers are spread across.
+    #[arg(long, default_value_t = 10)]
     pub streams: usize,
-    /// Requests per second across all clients, or `None` for as fast as possible.
+    /// Requests per second across all clients. By default, there is no limit.
+    #[arg(long)]
     pub rate: Option<f64>,
-    /// Time before the measurement begins. Not used by [`Operation::Fill`].
-    pub warm_up: Duration,
-    /// Processes whose CPU time is measured.
+    /// Process ids whose CPU time is measured, comma-separated.
+    #[arg(long, value_delimiter = ',')]
     pub server_pids: Vec<u32>,
 }
 
 impl LoadOptions {
-    /// The default options for an operation.
+    /// The defaults of the command line, but with one client.
     pub fn new(operation: Operation, endpoints: Vec<String>) -> Self {
-        Self {
-            operation,
-            endpoints,
-            clients: 1,
-            connections: 16,
-            keys: KeySpace { prefix: "bench/".to_owned(), keys: 100_000 },
-            key_order: KeyOrder::Random,
-            value_bytes: 256,
-            page: 500,
-            batch: 1,
-            objects: None,
-            watchers: 100,
-            streams: 10,
-            rate: None,
-            warm_up: Duration::from_millis(500),
-            server_pids: Vec::new(),
-        }
+        Self { operation, endpoints, clients: 1, ..Self::parse_from(["load", "put"]) }
     }
 }
 
@@ -206,7 +203,7 @@ pub async fn run_until(
         _ => spawn_workers(options, &shared, &mut tasks).await?,
     }
     if options.operation != Operation::Fill {
-        sleep(options.warm_up).await;
+        sleep(Duration::from_secs_f64(options.warm_up)).await;
     }
 
     let before = Sample::take(&options.server_pids);

@@ -12,8 +12,8 @@ use metastore_proto::etcdserverpb::{
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::body::{KeySpace, Template, random_value};
-use super::object::{self, ObjectEncoding};
+use super::body::{Template, random_value};
+use super::object;
 use super::recorder::{Recorder, RunState};
 use super::wire::{self, header_revision};
 use super::{KeyOrder, LoadOptions, Operation};
@@ -30,14 +30,8 @@ const TXN_READ_SHARE: f64 = 0.8;
 
 /// One load-generating client.
 pub struct Worker {
-    operation: Operation,
+    options: LoadOptions,
     connection: Connection,
-    keys: KeySpace,
-    key_order: KeyOrder,
-    value_bytes: usize,
-    page: u64,
-    batch: u64,
-    objects: Option<ObjectEncoding>,
     shared: Arc<RunState>,
     random: StdRng,
     put: Uri,
@@ -61,7 +55,7 @@ impl Worker {
         connection: Connection,
         shared: &Arc<RunState>,
     ) -> Self {
-        let keys = options.keys.clone();
+        let keys = &options.keys;
         let serializable = options.operation == Operation::GetSerializable;
         let swap_keys = (0..CAS_KEYS_PER_CLIENT)
             .map(|index| {
@@ -71,20 +65,14 @@ impl Worker {
             .collect();
         let endpoint = connection.endpoint();
         Self {
-            operation: options.operation,
+            options: options.clone(),
             put: endpoint.method("etcdserverpb.KV/Put"),
             range: endpoint.method("etcdserverpb.KV/Range"),
             range_stream: endpoint.method("etcdserverpb.KV/RangeStream"),
             txn: endpoint.method("etcdserverpb.KV/Txn"),
-            put_body: Template::put(&keys, options.value_bytes),
-            get_body: Template::get(&keys, serializable),
+            put_body: Template::put(keys, options.value_bytes),
+            get_body: Template::get(keys, serializable),
             connection,
-            keys,
-            key_order: options.key_order,
-            value_bytes: options.value_bytes,
-            page: options.page,
-            batch: options.batch,
-            objects: options.objects,
             shared: Arc::clone(shared),
             random: StdRng::from_os_rng(),
             list_cursor: (0, 0),
@@ -95,7 +83,7 @@ impl Worker {
 
     /// Makes one call. Returns how many operations it counts as, or 0 if there is nothing left to do.
     pub async fn step(&mut self, recorder: &mut Recorder) -> Result<u64, CallError> {
-        match self.operation {
+        match self.options.operation {
             Operation::Put => self.put().await,
             Operation::Fill => self.fill().await,
             Operation::Get | Operation::GetSerializable => self.get().await,
@@ -106,8 +94,8 @@ impl Worker {
             Operation::List => self.list().await,
             Operation::Page => self.read_page(0).await,
             Operation::PageRandom => {
-                let first =
-                    self.random.random_range(0..self.keys.keys - self.page.min(self.keys.keys - 1));
+                let keys = self.options.keys.keys;
+                let first = self.random.random_range(0..keys - self.options.page.min(keys - 1));
                 self.read_page(first).await
             }
             Operation::Count => self.count().await,
@@ -125,9 +113,9 @@ impl Worker {
     }
 
     async fn put_key(&mut self, key: u64) -> Result<u64, CallError> {
-        let body = match self.objects {
+        let body = match self.options.objects {
             Some(encoding) => frame(&PutRequest {
-                key: self.keys.key(key).into(),
+                key: self.options.keys.key(key).into(),
                 value: object::pod(encoding, &mut self.random).into(),
                 ..PutRequest::default()
             }),
@@ -138,12 +126,12 @@ impl Worker {
     }
 
     async fn fill(&mut self) -> Result<u64, CallError> {
-        let first = self.shared.next.fetch_add(self.batch, Relaxed);
-        let end = (first + self.batch).min(self.keys.keys);
+        let first = self.shared.next.fetch_add(self.options.batch, Relaxed);
+        let end = (first + self.options.batch).min(self.options.keys.keys);
         if first >= end {
             return Ok(0);
         }
-        if self.batch == 1 {
+        if self.options.batch == 1 {
             self.put_key(first).await?;
         } else {
             let success = (first..end).map(|number| self.put_operation(number));
@@ -155,8 +143,8 @@ impl Worker {
 
     /// Puts the next `batch` keys, wrapping around.
     async fn put_batch(&mut self) -> Result<u64, CallError> {
-        let first = self.shared.next.fetch_add(self.batch, Relaxed);
-        let (count, keys) = (self.batch, self.keys.keys);
+        let first = self.shared.next.fetch_add(self.options.batch, Relaxed);
+        let (count, keys) = (self.options.batch, self.options.keys.keys);
         let success = (first..first + count).map(|number| self.put_operation(number % keys));
         let success = success.collect();
         self.execute(success).await?;
@@ -167,7 +155,7 @@ impl Worker {
     async fn mixed_txn(&mut self) -> Result<u64, CallError> {
         let key = self.choose_key();
         let operation = if self.random.random_bool(TXN_READ_SHARE) {
-            get_operation(self.keys.key(key).into())
+            get_operation(self.options.keys.key(key).into())
         } else {
             self.put_operation(key)
         };
@@ -182,24 +170,24 @@ impl Worker {
     }
 
     fn put_operation(&mut self, number: u64) -> RequestOp {
-        let value = match self.objects {
+        let value = match self.options.objects {
             Some(encoding) => object::pod(encoding, &mut self.random).into(),
-            None => Bytes::from_static(random_value(self.value_bytes, &mut self.random)),
+            None => Bytes::from_static(random_value(self.options.value_bytes, &mut self.random)),
         };
-        put_operation(self.keys.key(number).into(), value)
+        put_operation(self.options.keys.key(number).into(), value)
     }
 
     /// Streams all keys in one call. Each key counts as an operation.
     async fn stream_all(&mut self) -> Result<u64, CallError> {
         let request = RangeRequest {
-            key: self.keys.prefix.clone().into(),
-            range_end: self.keys.end().into(),
+            key: self.options.keys.prefix.clone().into(),
+            range_end: self.options.keys.end().into(),
             ..Default::default()
         };
         let method = &self.range_stream;
         let bytes = self.connection.call_streaming(method, frame(&request)).await?;
-        self.expect_bytes(self.keys.keys, bytes)?;
-        Ok(self.keys.keys)
+        self.expect_bytes(self.options.keys.keys, bytes)?;
+        Ok(self.options.keys.keys)
     }
 
     async fn get(&mut self) -> Result<u64, CallError> {
@@ -215,7 +203,7 @@ impl Worker {
         let index = self.swap_next % self.swap_keys.len();
         self.swap_next += 1;
         let (key, expected) = self.swap_keys[index].clone();
-        let value = Bytes::from_static(random_value(self.value_bytes, &mut self.random));
+        let value = Bytes::from_static(random_value(self.options.value_bytes, &mut self.random));
         let request = TxnRequest {
             compare: vec![Compare {
                 result: CompareResult::Equal.into(),
@@ -242,10 +230,10 @@ impl Worker {
         let (first, revision) = self.list_cursor;
         let request = self.page_request(first, revision);
         let response = self.connection.call(&self.range, frame(&request)).await?;
-        self.expect_bytes(self.page.min(self.keys.keys - first), response.len())?;
-        let next = first + self.page;
+        self.expect_bytes(self.options.page.min(self.options.keys.keys - first), response.len())?;
+        let next = first + self.options.page;
         self.list_cursor = match revision {
-            _ if next >= self.keys.keys => (0, 0),
+            _ if next >= self.options.keys.keys => (0, 0),
             0 => (next, header_revision(&response)),
             pinned => (next, pinned),
         };
@@ -255,23 +243,23 @@ impl Worker {
     async fn read_page(&mut self, first: u64) -> Result<u64, CallError> {
         let request = self.page_request(first, 0);
         let response = self.connection.call(&self.range, frame(&request)).await?;
-        self.expect_bytes(self.page.min(self.keys.keys - first), response.len())?;
+        self.expect_bytes(self.options.page.min(self.options.keys.keys - first), response.len())?;
         Ok(1)
     }
 
     async fn count(&mut self) -> Result<u64, CallError> {
         let request = RangeRequest {
-            key: self.keys.prefix.clone().into(),
-            range_end: self.keys.end().into(),
+            key: self.options.keys.prefix.clone().into(),
+            range_end: self.options.keys.end().into(),
             count_only: true,
             ..Default::default()
         };
         let response = self.connection.call(&self.range, frame(&request)).await?;
         let count = wire::varint_field(&response, 4);
-        if count != self.keys.keys {
+        if count != self.options.keys.keys {
             return Err(CallError::Unexpected(format!(
                 "got {count} keys, want {}",
-                self.keys.keys
+                self.options.keys.keys
             )));
         }
         Ok(1)
@@ -279,25 +267,25 @@ impl Worker {
 
     fn page_request(&self, first: u64, revision: i64) -> RangeRequest {
         RangeRequest {
-            key: self.keys.key(first).into(),
-            range_end: self.keys.end().into(),
-            limit: self.page.cast_signed(),
+            key: self.options.keys.key(first).into(),
+            range_end: self.options.keys.end().into(),
+            limit: self.options.page.cast_signed(),
             revision,
             ..Default::default()
         }
     }
 
     fn choose_key(&mut self) -> u64 {
-        match self.key_order {
-            KeyOrder::Random => self.random.random_range(0..self.keys.keys),
-            KeyOrder::Sequential => self.shared.next.fetch_add(1, Relaxed) % self.keys.keys,
+        match self.options.key_order {
+            KeyOrder::Random => self.random.random_range(0..self.options.keys.keys),
+            KeyOrder::Sequential => self.shared.next.fetch_add(1, Relaxed) % self.options.keys.keys,
         }
     }
 
     /// Checks that a response is large enough to hold the expected number of values.
     fn expect_bytes(&self, values: u64, bytes: usize) -> Result<(), CallError> {
         let min_bytes =
-            usize::try_from(values).unwrap_or(usize::MAX).saturating_mul(self.value_bytes);
+            usize::try_from(values).unwrap_or(usize::MAX).saturating_mul(self.options.value_bytes);
         if bytes < min_bytes {
             return Err(CallError::Unexpected(format!(
                 "{bytes} bytes is too short for {values} values; are the keys loaded?"
