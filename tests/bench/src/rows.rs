@@ -179,119 +179,46 @@ pub fn requirements(group: Group, row: &str) -> Vec<Requirement> {
     }
 }
 
-/// A row that runs one workload.
-struct LoadRow {
-    name: &'static str,
-    title: &'static str,
-    operation: Operation,
-    clients: usize,
-    /// Whether to use all members rather than only the leader.
-    uses_all_members: bool,
-    /// Whether `--quick` includes the row, for one and for three members.
-    quick: (bool, bool),
+/// The members that a workload sends its requests to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    Leader,
+    All,
 }
 
-const fn row(
-    name: &'static str,
-    title: &'static str,
-    operation: Operation,
-    clients: usize,
-    uses_all_members: bool,
-    quick: (bool, bool),
-) -> LoadRow {
-    LoadRow { name, title, operation, clients, uses_all_members, quick }
-}
+/// The workloads on one and on three members: name, title, operation, number of clients and target.
+const LOAD_ROWS: &[(&str, &str, Operation, usize, Target)] = {
+    use Operation::*;
+    use Target::{All, Leader};
+    &[
+        ("put-1", "put, 1 client", Put, 1, Leader),
+        ("put-64", "put, 64 clients", Put, 64, Leader),
+        ("put-256", "put, 256 clients", Put, 256, Leader),
+        ("put-1000", "put, 1000 clients", Put, 1000, Leader),
+        ("put-256-all", "put, 256 clients, on all members", Put, 256, All),
+        ("get-1", "linearizable get, 1 client", Get, 1, All),
+        ("get-64", "linearizable get, 64 clients", Get, 64, All),
+        ("get-256", "linearizable get, 256 clients", Get, 256, All),
+        ("get-serializable-64", "serializable get, 64 clients", GetSerializable, 64, All),
+        ("get-serializable-256", "serializable get, 256 clients", GetSerializable, 256, All),
+        ("txn-64", "compare-and-swap, 64 clients", TxnCas, 64, Leader),
+        ("txn-256", "compare-and-swap, 256 clients", TxnCas, 256, Leader),
+        ("batch", "transactions of 128 puts, 16 clients", TxnPuts, 16, Leader),
+        ("txn-mixed", "transactions, 80% gets and 20% puts, 256 clients", TxnMixed, 256, Leader),
+        ("mixed-64", "75% gets and 25% puts, 64 clients", Mixed, 64, Leader),
+        ("list", "500-key pages of 10 000 keys, 16 clients", List, 16, All),
+        ("count", "count of 10 000 keys, 8 clients", Count, 8, All),
+        ("watch", "events to 100 watchers on 10 streams", Watch, 64, All),
+        ("keep-alive-64", "lease keep-alive, 64 clients", KeepAlive, 64, Leader),
+        ("keep-alive-256", "lease keep-alive, 256 clients", KeepAlive, 256, Leader),
+    ]
+};
 
-const QUICK_NEVER: (bool, bool) = (false, false);
-const QUICK_ONE_MEMBER: (bool, bool) = (true, false);
-const QUICK_ALWAYS: (bool, bool) = (true, true);
-
-/// The loads on one and on three members.
-const LOAD_ROWS: &[LoadRow] = &[
-    row("put-1", "put, 1 client", Operation::Put, 1, false, QUICK_ALWAYS),
-    row("put-64", "put, 64 clients", Operation::Put, 64, false, QUICK_ONE_MEMBER),
-    row("put-256", "put, 256 clients", Operation::Put, 256, false, QUICK_ALWAYS),
-    row("put-1000", "put, 1000 clients", Operation::Put, 1000, false, QUICK_NEVER),
-    row("put-256-all", "put, 256 clients, on all members", Operation::Put, 256, true, QUICK_NEVER),
-    row("get-1", "linearizable get, 1 client", Operation::Get, 1, true, QUICK_NEVER),
-    row("get-64", "linearizable get, 64 clients", Operation::Get, 64, true, QUICK_ALWAYS),
-    row("get-256", "linearizable get, 256 clients", Operation::Get, 256, true, QUICK_NEVER),
-    row(
-        "get-serializable-64",
-        "serializable get, 64 clients",
-        Operation::GetSerializable,
-        64,
-        true,
-        QUICK_ONE_MEMBER,
-    ),
-    row(
-        "get-serializable-256",
-        "serializable get, 256 clients",
-        Operation::GetSerializable,
-        256,
-        true,
-        QUICK_NEVER,
-    ),
-    row("txn-64", "compare-and-swap, 64 clients", Operation::TxnCas, 64, false, QUICK_NEVER),
-    row(
-        "txn-256",
-        "compare-and-swap, 256 clients",
-        Operation::TxnCas,
-        256,
-        false,
-        QUICK_ONE_MEMBER,
-    ),
-    row(
-        "batch",
-        "transactions of 128 puts, 16 clients",
-        Operation::TxnPuts,
-        16,
-        false,
-        QUICK_NEVER,
-    ),
-    row(
-        "txn-mixed",
-        "transactions, 80% gets and 20% puts, 256 clients",
-        Operation::TxnMixed,
-        256,
-        false,
-        QUICK_NEVER,
-    ),
-    row("mixed-64", "75% gets and 25% puts, 64 clients", Operation::Mixed, 64, false, QUICK_NEVER),
-    row(
-        "list",
-        "500-key pages of 10 000 keys, 16 clients",
-        Operation::List,
-        16,
-        true,
-        QUICK_ONE_MEMBER,
-    ),
-    row("count", "count of 10 000 keys, 8 clients", Operation::Count, 8, true, QUICK_NEVER),
-    row(
-        "watch",
-        "events to 100 watchers on 10 streams",
-        Operation::Watch,
-        64,
-        true,
-        QUICK_ONE_MEMBER,
-    ),
-    row(
-        "keep-alive-64",
-        "lease keep-alive, 64 clients",
-        Operation::KeepAlive,
-        64,
-        false,
-        QUICK_ONE_MEMBER,
-    ),
-    row(
-        "keep-alive-256",
-        "lease keep-alive, 256 clients",
-        Operation::KeepAlive,
-        256,
-        false,
-        QUICK_NEVER,
-    ),
-];
+/// The workloads that `--quick` runs on one and on three members.
+const QUICK_ROWS: &[&str] = &["put-1", "put-256", "get-64"];
+/// The workloads that `--quick` runs only on one member.
+const QUICK_ONE_MEMBER_ROWS: &[&str] =
+    &["put-64", "get-serializable-64", "txn-256", "list", "watch", "keep-alive-64"];
 
 /// The rows of the Kubernetes group, with their titles, in the order in which they are measured.
 const KUBERNETES_ROWS: &[(&str, &str)] = &[
@@ -356,31 +283,22 @@ const HUGE_ROWS: &[(&str, &str)] = &[
     ("huge-snapshot-memory", "extra memory during the snapshot"),
 ];
 
+/// The name and title of every row.
+fn all_rows() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let loads = LOAD_ROWS.iter().map(|&(name, title, ..)| (name, title));
+    loads
+        .chain([KUBERNETES_ROWS, CONNECTION_ROWS, LARGE_ROWS, OBJECT_ROWS, HUGE_ROWS].concat())
+        .chain(ETCD_TOOL_ROWS.iter().map(|row| (row.name, row.title)))
+}
+
 /// Title of a row in the table.
 pub fn title(row: &str) -> &'static str {
-    let loads = LOAD_ROWS.iter().map(|row| (row.name, row.title));
-    loads
-        .chain(KUBERNETES_ROWS.iter().copied())
-        .chain(CONNECTION_ROWS.iter().copied())
-        .chain(LARGE_ROWS.iter().copied())
-        .chain(OBJECT_ROWS.iter().copied())
-        .chain(HUGE_ROWS.iter().copied())
-        .chain(ETCD_TOOL_ROWS.iter().map(|row| (row.name, row.title)))
-        .find(|(name, _)| *name == row)
-        .map_or("", |(_, title)| title)
+    all_rows().find(|(name, _)| *name == row).map_or("", |(_, title)| title)
 }
 
 /// All names that `--only` may select.
 pub fn names() -> Vec<&'static str> {
-    let loads = LOAD_ROWS.iter().map(|row| row.name);
-    loads
-        .chain(KUBERNETES_ROWS.iter().map(|(name, _)| *name))
-        .chain(CONNECTION_ROWS.iter().map(|(name, _)| *name))
-        .chain(LARGE_ROWS.iter().map(|(name, _)| *name))
-        .chain(OBJECT_ROWS.iter().map(|(name, _)| *name))
-        .chain(HUGE_ROWS.iter().map(|(name, _)| *name))
-        .chain(ETCD_TOOL_ROWS.iter().map(|row| row.name))
-        .collect()
+    all_rows().map(|(name, _)| name).collect()
 }
 
 /// Selection and duration of the measurements.
@@ -409,10 +327,11 @@ impl Plan {
             })
     }
 
-    fn includes_load(&self, group: Group, row: &LoadRow) -> bool {
-        let quick = if group == Group::Three { row.quick.1 } else { row.quick.0 };
-        let applies = group == Group::Three || row.name != "put-256-all";
-        applies && self.includes(row.name) && (quick || !self.quick || !self.only.is_empty())
+    fn includes_load(&self, group: Group, row: &str) -> bool {
+        let quick = QUICK_ROWS.contains(&row)
+            || (group == Group::One && QUICK_ONE_MEMBER_ROWS.contains(&row));
+        let applies = group == Group::Three || row != "put-256-all";
+        applies && self.includes(row) && (quick || !self.quick || !self.only.is_empty())
     }
 
     /// Whether any row of the group is selected.
@@ -424,7 +343,7 @@ impl Plan {
             Group::Objects => OBJECT_ROWS.iter().any(|(name, _)| self.includes(name)),
             Group::Huge => HUGE_ROWS.iter().any(|(name, _)| self.includes(name)),
             _ => {
-                LOAD_ROWS.iter().any(|row| self.includes_load(group, row))
+                LOAD_ROWS.iter().any(|(name, ..)| self.includes_load(group, name))
                     || (group == Group::One
                         && self.benchmark_tool.is_some()
                         && ETCD_TOOL_ROWS.iter().any(|row| self.includes(row.name)))
@@ -459,15 +378,10 @@ pub async fn measure_group(
         Group::Kubernetes => measure_kubernetes(plan, &mut cluster, &mut emit).await?,
         Group::Connections => {
             let idle = connections::measure_idle(&mut cluster).await?;
-            let event = idle.event.as_secs_f64() * 1e3;
-            for (row, value, unit) in [
-                ("connection-memory", idle.connection_bytes / 1024.0, "KiB"),
-                ("connection-idle-cpu", idle.idle_cpu * 100.0, "%"),
-                ("connection-event", event, "ms"),
-                ("connection-restart", idle.reconnect.as_secs_f64(), "s"),
-            ] {
-                emit(row, Measurement::Number(value, unit));
-            }
+            emit("connection-memory", Measurement::Number(idle.connection_bytes / 1024.0, "KiB"));
+            emit("connection-idle-cpu", Measurement::Number(idle.idle_cpu * 100.0, "%"));
+            emit("connection-event", milliseconds(idle.event));
+            emit("connection-restart", Measurement::Number(idle.reconnect.as_secs_f64(), "s"));
         }
         Group::Large => measure_large(plan, &mut cluster, &mut emit).await?,
         Group::Objects => measure_objects(plan, &cluster, &mut emit).await?,
@@ -483,21 +397,19 @@ async fn measure_loads(
     emit: &mut impl FnMut(&'static str, Measurement),
 ) -> Result<(), ServerError> {
     let endpoints = cluster.endpoints().await?;
-    let default_keys = LoadOptions::new(Operation::Fill, endpoints[..1].to_vec()).keys;
+    let options = LoadOptions::new(Operation::Fill, endpoints[..1].to_vec());
     let list = KeySpace { prefix: "list/".to_owned(), keys: 10_000 };
-    for keys in [default_keys.clone(), list.clone()] {
-        let mut options = LoadOptions::new(Operation::Fill, endpoints[..1].to_vec());
-        options.keys = keys;
-        fill(options).await?;
-    }
-    for row in LOAD_ROWS.iter().filter(|row| plan.includes_load(group, row)) {
+    fill(options.clone()).await?;
+    fill(LoadOptions { keys: list.clone(), ..options }).await?;
+    let selected = LOAD_ROWS.iter().filter(|(name, ..)| plan.includes_load(group, name));
+    for &(name, _, operation, clients, target) in selected {
         // The leader may have changed since the last row.
         let endpoints = cluster.endpoints().await?;
-        let endpoints = if row.uses_all_members { endpoints } else { endpoints[..1].to_vec() };
-        let mut options = LoadOptions::new(row.operation, endpoints);
-        options.clients = row.clients;
+        let endpoints = if target == Target::All { endpoints } else { endpoints[..1].to_vec() };
+        let mut options = LoadOptions::new(operation, endpoints);
+        options.clients = clients;
         options.server_pids = cluster.pids();
-        match row.operation {
+        match operation {
             Operation::List | Operation::Count => options.keys = list.clone(),
             Operation::TxnPuts => {
                 options.keys.prefix = "batch/".to_owned();
@@ -507,7 +419,7 @@ async fn measure_loads(
             Operation::TxnCas => options.keys.prefix = "swap/".to_owned(),
             _ => {}
         }
-        emit(row.name, measure_load(&options, plan.duration).await?);
+        emit(name, measure_load(&options, plan.duration).await?);
     }
     Ok(())
 }
@@ -517,11 +429,10 @@ async fn measure_kubernetes(
     cluster: &mut Cluster,
     emit: &mut impl FnMut(&'static str, Measurement),
 ) -> Result<(), ServerError> {
-    let number = |time: Duration| Measurement::Number(time.as_secs_f64() * 1e3, "ms");
     let endpoints = cluster.endpoints().await?;
     if plan.includes("consistent-list") {
         let time = kubernetes::measure_consistent_list(&endpoints[0]).await?;
-        emit("consistent-list", number(time));
+        emit("consistent-list", milliseconds(time));
     }
     if plan.includes("quiet") {
         let mut options = LoadOptions::new(Operation::Put, endpoints);
@@ -531,7 +442,7 @@ async fn measure_kubernetes(
         emit("quiet", Measurement::Load(Box::new(report)));
     }
     if plan.includes("failover") {
-        emit("failover", number(kubernetes::measure_failover(cluster).await?));
+        emit("failover", milliseconds(kubernetes::measure_failover(cluster).await?));
     }
     Ok(())
 }
@@ -571,7 +482,7 @@ async fn measure_large(
     for (name, signal) in restarts.into_iter().filter(|(name, _)| plan.includes(name)) {
         cluster.stop(signal).await?;
         let time = cluster.restart().await?;
-        emit(name, Measurement::Number(time.as_secs_f64() * 1e3, "ms"));
+        emit(name, milliseconds(time));
         if signal == Signal::TERM {
             emit("restart-memory", mebibytes(cluster.resident_bytes().0));
         }
@@ -675,9 +586,9 @@ pub(crate) async fn measure_under_load(
     warn_on_errors(&before);
     warn_on_errors(&during);
     emit(rows.seconds, Measurement::Number(seconds, "s"));
-    emit(rows.before, milliseconds(before.p99_us));
-    emit(rows.during, milliseconds(during.p99_us));
-    emit(rows.max, milliseconds(during.max_us));
+    emit(rows.before, milliseconds(Duration::from_micros(before.p99_us)));
+    emit(rows.during, milliseconds(Duration::from_micros(during.p99_us)));
+    emit(rows.max, milliseconds(Duration::from_micros(during.max_us)));
     let growth = during.p99_us as f64 / before.p99_us.max(1) as f64;
     emit(rows.growth, Measurement::Number(growth, "×"));
     Ok(())
@@ -737,15 +648,14 @@ pub(crate) fn mebibytes(bytes: u64) -> Measurement {
     Measurement::Number(bytes as f64 / f64::from(1 << 20), "MiB")
 }
 
-fn milliseconds(microseconds: u64) -> Measurement {
-    Measurement::Number(microseconds as f64 / 1e3, "ms")
+fn milliseconds(time: Duration) -> Measurement {
+    Measurement::Number(time.as_secs_f64() * 1e3, "ms")
 }
 
 /// A row measured with etcd's own load tool.
 struct EtcdToolRow {
     name: &'static str,
     title: &'static str,
-    clients: usize,
     arguments: &'static [&'static str],
 }
 
@@ -755,19 +665,16 @@ const ETCD_TOOL_ROWS: &[EtcdToolRow] = &[
     EtcdToolRow {
         name: "benchmark-put-256",
         title: "etcd's `benchmark put`, 256 clients",
-        clients: 256,
         arguments: &["put", "--key-size=26", "--key-space-size=100000", "--val-size=256"],
     },
     EtcdToolRow {
         name: "benchmark-range-256",
         title: "etcd's `benchmark range`, one key, linearizable, 256 clients",
-        clients: 256,
         arguments: &["range", "bench/00000000000000000007", "--consistency=l"],
     },
     EtcdToolRow {
         name: "benchmark-range-serializable-256",
         title: "etcd's `benchmark range`, one key, serializable, 256 clients",
-        clients: 256,
         arguments: &["range", "bench/00000000000000000007", "--consistency=s"],
     },
 ];
@@ -785,7 +692,7 @@ async fn measure_with_etcd_tool(
         let output = tokio::process::Command::new(tool)
             .arg(format!("--endpoints={endpoint}"))
             .arg("--conns=16")
-            .arg(format!("--clients={}", row.clients))
+            .arg("--clients=256")
             .args(row.arguments)
             .arg(format!("--total={}", plan.benchmark_calls))
             .stdin(Stdio::null())
@@ -832,6 +739,7 @@ mod tests {
     #[test]
     fn each_row_has_a_unique_name_and_a_title() {
         let mut all = names();
+        assert!(QUICK_ROWS.iter().chain(QUICK_ONE_MEMBER_ROWS).all(|name| all.contains(name)));
         assert!(all.iter().all(|name| !title(name).is_empty()));
         let count = all.len();
         all.sort_unstable();
