@@ -85,19 +85,15 @@ async fn load_pods(options: &mut LoadOptions, bytes: u64) -> Result<(), ServerEr
     let pod_bytes = pod(ObjectEncoding::Json, &mut StdRng::seed_from_u64(1)).len() as u64;
     options.keys = KeySpace { prefix: "pods/".to_owned(), keys: bytes / 2 / pod_bytes };
     for _ in 0..2 {
-        let mut options = options.clone();
-        options.operation = Operation::Fill;
-        fill(options).await?;
+        fill(LoadOptions { operation: Operation::Fill, ..options.clone() }).await?;
     }
     Ok(())
 }
 
 async fn measure_rates(plan: &Plan, options: &LoadOptions) -> Result<Vec<LoadReport>, ServerError> {
     let mut reports = Vec::new();
-    for (_, operation, clients) in LOADS {
-        let mut options = options.clone();
-        options.operation = *operation;
-        options.clients = *clients;
+    for &(_, operation, clients) in LOADS {
+        let options = LoadOptions { operation, clients, ..options.clone() };
         reports.push(run_for(&options, plan.duration).await?);
     }
     Ok(reports)

@@ -42,7 +42,7 @@ impl Results {
     }
 
     /// The tables, in Markdown.
-    pub fn tables(&self, names: [&str; 2]) -> String {
+    pub fn tables(&self) -> String {
         let results = self.by_row();
         let mut text = String::new();
         for group in Group::value_variants() {
@@ -51,8 +51,8 @@ impl Results {
                 continue;
             }
             text += &format!("### {}\n\n", group.title());
-            text += &load_table(&rows, names);
-            text += &number_table(&rows, names);
+            text += &load_table(&rows);
+            text += &number_table(&rows);
         }
         text
     }
@@ -80,10 +80,10 @@ impl Results {
         (checked, missed)
     }
 
-    /// CPU time by thread, for each row.
-    pub fn threads(&self, side: usize) -> String {
+    /// MetaStore's CPU time by thread, for each row.
+    pub fn threads(&self) -> String {
         let mut text = String::new();
-        for outcome in self.sides[side].iter().flatten() {
+        for outcome in self.sides[1].iter().flatten() {
             let Measurement::Load(report) = &outcome.values else {
                 continue;
             };
@@ -196,12 +196,11 @@ fn describe(requirement: Requirement, value: Option<f64>) -> String {
     format!("{name}{sign} {}: {verdict}", requirement.bound)
 }
 
-fn load_table(rows: &[&RowResults], names: [&str; 2]) -> String {
-    let [etcd, ours] = names;
-    let mut text = format!(
-        "| Load | {etcd} /s | {ours} /s | rate ratio (range) | {etcd} p50 / p99 ms | \
-         {ours} p50 / p99 ms | {etcd} CPU µs | {ours} CPU µs | CPU ratio (range) | required |\n\
-         |---|--:|--:|--:|--:|--:|--:|--:|--:|---|\n"
+fn load_table(rows: &[&RowResults]) -> String {
+    let mut text = String::from(
+        "| Load | etcd /s | MetaStore /s | rate ratio (range) | etcd p50 / p99 ms | \
+         MetaStore p50 / p99 ms | etcd CPU µs | MetaStore CPU µs | CPU ratio (range) | required |\n\
+         |---|--:|--:|--:|--:|--:|--:|--:|--:|---|\n",
     );
     let mut has_rows = false;
     for results in rows.iter().filter(|row| row.is_load()) {
@@ -243,10 +242,9 @@ fn load_table(rows: &[&RowResults], names: [&str; 2]) -> String {
     if has_rows { text + "\n" } else { String::new() }
 }
 
-fn number_table(rows: &[&RowResults], names: [&str; 2]) -> String {
-    let [etcd, ours] = names;
-    let mut text = format!(
-        "| Measure | {etcd} | {ours} | ratio (range) | required |\n|---|--:|--:|--:|---|\n"
+fn number_table(rows: &[&RowResults]) -> String {
+    let mut text = String::from(
+        "| Measure | etcd | MetaStore | ratio (range) | required |\n|---|--:|--:|--:|---|\n",
     );
     let mut has_rows = false;
     for results in rows.iter().filter(|row| !row.is_load()) {
@@ -272,17 +270,11 @@ fn number_table(rows: &[&RowResults], names: [&str; 2]) -> String {
 }
 
 fn format_ratios(ratios: Option<(f64, f64, f64)>) -> String {
-    match ratios {
-        None => "n/a".to_owned(),
-        Some((min, median, max)) => {
-            format!(
-                "{} ({}–{})",
-                format_number(Some(median)),
-                format_number(Some(min)),
-                format_number(Some(max))
-            )
-        }
-    }
+    let Some((min, median, max)) = ratios else {
+        return "n/a".to_owned();
+    };
+    let [min, median, max] = [min, median, max].map(Some).map(format_number);
+    format!("{median} ({min}–{max})")
 }
 
 /// Formats with up to two decimals and a thousands separator.
@@ -357,7 +349,7 @@ mod tests {
     fn ratio_is_the_median_of_per_round_ratios() {
         let results = results(&[(100.0, 30.0), (100.0, 90.0), (1000.0, 310.0)]);
         assert_eq!(results.verdict(), (1, Vec::new()));
-        let table = results.tables(["etcd", "ours"]);
+        let table = results.tables();
         assert!(
             table.contains("| 100 MiB | 90.0 MiB | 0.31 (0.30–0.90) | ≤ 0.35: pass |"),
             "{table}"

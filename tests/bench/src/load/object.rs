@@ -6,7 +6,6 @@
 use clap::ValueEnum;
 use rand::Rng;
 use rand::rngs::StdRng;
-use serde::Serialize;
 use serde_json::{Value, json};
 
 const WORKLOAD_COUNT: u32 = 300;
@@ -15,8 +14,7 @@ const NODE_COUNT: u32 = 500;
 const PROTOBUF_MAGIC: &[u8] = b"k8s\0";
 
 /// How an object is encoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ObjectEncoding {
     /// JSON, which API servers use for custom resources.
     Json,
