@@ -5,13 +5,7 @@
 #   .ci/scripts/tool.sh cargo-deny|mdbook|actionlint|kind|prettier|shellcheck
 set -euo pipefail
 
-install_package() {
-    echo "tool: installing the package $1" >&2
-    local as_root=()
-    [ "$(id -u)" = 0 ] || as_root=(sudo -n)
-    "${as_root[@]}" apt-get update -qq >&2
-    "${as_root[@]}" apt-get install -y -qq --no-install-recommends "$1" >&2
-}
+source "$(dirname "${BASH_SOURCE[0]}")/../../tests/tools/common.sh"
 
 case ${1:-} in
 cargo-deny) version=0.20.2 ;;
@@ -20,7 +14,7 @@ actionlint) version=1.7.12 go_package=github.com/rhysd/actionlint/cmd/actionlint
 kind) version=0.33.0 go_package=sigs.k8s.io/kind ;;
 prettier) version=3.10.3 ;;
 shellcheck)
-    command -v shellcheck >/dev/null || install_package shellcheck
+    command -v shellcheck >/dev/null || apt_install shellcheck
     command -v shellcheck
     exit
     ;;
@@ -31,7 +25,7 @@ directory=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/$1-$version
 if [ ! -x "$directory/bin/$1" ]; then
     echo "tool: building $1 $version once; this takes a few minutes" >&2
     if [ "$1" = prettier ]; then
-        command -v npm >/dev/null || install_package npm
+        command -v npm >/dev/null || apt_install npm
         npm install --silent --global --prefix "$directory" "prettier@$version" >&2
     elif [ -n "${go_package:-}" ]; then
         go=$("$(dirname "${BASH_SOURCE[0]}")/../../tests/tools/go.sh")

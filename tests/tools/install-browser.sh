@@ -3,14 +3,7 @@
 # `chromium-driver`. Prints the driver's directory on the last line.
 set -euo pipefail
 
-say() { echo "tests/tools/install-browser.sh: $*" >&2; }
+source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 
-if ! command -v chromedriver >/dev/null; then
-  say "installing Debian's packages chromium and chromium-driver"
-  as_root=()
-  [[ $(id -u) == 0 ]] || as_root=(sudo -n)
-  "${as_root[@]}" apt-get update -qq >&2
-  "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
-    chromium chromium-driver >&2
-fi
+command -v chromedriver >/dev/null || apt_install chromium chromium-driver
 dirname "$(command -v chromedriver)"

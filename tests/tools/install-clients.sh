@@ -15,7 +15,7 @@ checksum=$(cd "$here" && find clients tools/install-clients.sh ../examples/rust 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/clients
 install_dir=$cache/${checksum// /-}
 
-say() { echo "tests/tools/install-clients.sh: $*" >&2; }
+source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 
 mkdir -p "$cache"
 exec 9>"$cache/lock"
@@ -27,14 +27,6 @@ fi
 rm -rf "$install_dir"
 mkdir -p "$install_dir"
 cp -r "$here/clients/." "$install_dir/"
-
-apt_install() {
-  say "installing the Debian packages $*"
-  local as_root=()
-  [[ $(id -u) == 0 ]] || as_root=(sudo -n)
-  "${as_root[@]}" apt-get update -qq >&2
-  DEBIAN_FRONTEND=noninteractive "${as_root[@]}" apt-get install -y -qq --no-install-recommends "$@" >&2
-}
 
 say "Python"
 command -v python3 >/dev/null || apt_install python3 python3-venv

@@ -3,15 +3,9 @@
 # Prints its directory on the last line.
 set -euo pipefail
 
-say() { echo "tests/tools/install-strace.sh: $*" >&2; }
+source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 
-if ! command -v strace >/dev/null; then
-  say "installing Debian's package strace"
-  as_root=()
-  [[ $(id -u) == 0 ]] || as_root=(sudo -n)
-  "${as_root[@]}" apt-get update -qq >&2
-  "${as_root[@]}" apt-get install -y -qq --no-install-recommends strace >&2
-fi
+command -v strace >/dev/null || apt_install strace
 if ! problem=$(strace --follow-forks --seccomp-bpf --quiet=all --output=/dev/null --trace=fsync true 2>&1); then
   say "tracing is not permitted here, so fsync cannot be delayed; a container needs --cap-add=SYS_PTRACE: $problem"
   exit 1

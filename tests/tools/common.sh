@@ -1,0 +1,39 @@
+# shellcheck shell=bash
+# Helpers for scripts that install tools. Progress goes to stderr, because callers read a path from stdout.
+
+say() { echo "${0##*/}: $*" >&2; }
+
+apt_get() {
+  local as_root=()
+  [[ $(id -u) == 0 ]] || as_root=(sudo -n)
+  "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -qq "$@" >&2
+}
+
+# apt_install PACKAGE…
+apt_install() {
+  say "installing Debian packages: $*"
+  apt_get update
+  apt_get install -y --no-install-recommends "$@"
+}
+
+# find_or_unpack PACKAGE FILE: prints the directory of a binary such as /usr/sbin/nginx. If it is not installed, unpacks
+# it into the cache directory. Installing the package would start its service.
+find_or_unpack() {
+  local package=$1 file=$2 found
+  local cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/${file##*/}
+  if found=$(PATH=$PATH:${file%/*} command -v "${file##*/}"); then
+    dirname "$found"
+    return
+  fi
+  mkdir -p "$cache"
+  exec 9>"$cache/lock"
+  flock 9
+  if [[ ! -x $cache$file ]]; then
+    say "downloading the Debian package $package"
+    apt_get update
+    (cd "$cache" && rm -f ./*.deb && apt-get download -qq "$package" >&2)
+    dpkg-deb --fsys-tarfile "$cache"/*.deb | tar -x -C "$cache" ".$file"
+    rm -f "$cache"/*.deb
+  fi
+  dirname "$cache$file"
+}
