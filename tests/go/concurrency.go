@@ -42,42 +42,30 @@ func session(ctx context.Context, c *check) {
 
 func mutex(ctx context.Context, c *check) {
 	const rounds = 10
-	var group sync.WaitGroup
 	var lock sync.Mutex
 	holders, acquisitions := 0, 0
-	for range workers {
-		session := newSession(c, 10)
-		group.Add(1)
-		go func() {
-			defer group.Done()
-			defer session.Close()
-			mutex := concurrency.NewMutex(session, c.prefix+"lock")
-			for range rounds {
-				if err := mutex.Lock(ctx); err != nil {
-					fail("lock: %v", err)
-				}
-				lock.Lock()
-				holders++
-				acquisitions++
-				if holders != 1 {
-					fail("%d workers hold the lock", holders)
-				}
-				lock.Unlock()
-				// The OpGet makes the transaction linearizable. Without it, etcd would use local state, which may be stale.
-				owned, err := c.client.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpGet(mutex.Key())).Commit()
-				if err != nil || !owned.Succeeded {
-					fail("the holder is not the owner: %v", err)
-				}
-				lock.Lock()
-				holders--
-				lock.Unlock()
-				if err := mutex.Unlock(ctx); err != nil {
-					fail("unlock: %v", err)
-				}
+	runWorkers(c, func(_ int, session *concurrency.Session) {
+		mutex := concurrency.NewMutex(session, c.prefix+"lock")
+		for range rounds {
+			must("lock", mutex.Lock(ctx))
+			lock.Lock()
+			holders++
+			acquisitions++
+			if holders != 1 {
+				fail("%d workers hold the lock", holders)
 			}
-		}()
-	}
-	group.Wait()
+			lock.Unlock()
+			// The OpGet makes the transaction linearizable. Without it, etcd would use local state, which may be stale.
+			owned, err := c.client.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpGet(mutex.Key())).Commit()
+			if err != nil || !owned.Succeeded {
+				fail("the holder is not the owner: %v", err)
+			}
+			lock.Lock()
+			holders--
+			lock.Unlock()
+			must("unlock", mutex.Unlock(ctx))
+		}
+	})
 	c.equal("rounds", acquisitions, workers*rounds)
 
 	holder, waiter := newSession(c, 10), newSession(c, 10)
@@ -103,23 +91,15 @@ func election(ctx context.Context, c *check) {
 	var group sync.WaitGroup
 	for worker := range workers {
 		session := newSession(c, 10)
-		group.Add(1)
-		go func() {
-			defer group.Done()
+		group.Go(func() {
 			defer session.Close()
 			candidate := concurrency.NewElection(session, c.prefix+"seat")
-			if err := candidate.Campaign(ctx, fmt.Sprint(worker)); err != nil {
-				fail("campaign: %v", err)
-			}
+			must("campaign", candidate.Campaign(ctx, fmt.Sprint(worker)))
 			won <- worker
 			<-resign
-			if err := candidate.Proclaim(ctx, fmt.Sprint(worker, " leaves")); err != nil {
-				fail("proclaim: %v", err)
-			}
-			if err := candidate.Resign(ctx); err != nil {
-				fail("resign: %v", err)
-			}
-		}()
+			must("proclaim", candidate.Proclaim(ctx, fmt.Sprint(worker, " leaves")))
+			must("resign", candidate.Resign(ctx))
+		})
 	}
 	winners := map[int]bool{}
 	for range workers {
@@ -147,9 +127,7 @@ func softwareTransactions(ctx context.Context, c *check) {
 	} {
 		var group sync.WaitGroup
 		for worker := range workers {
-			group.Add(1)
-			go func() {
-				defer group.Done()
+			group.Go(func() {
 				for i := range transfers {
 					from := fmt.Sprintf("%s%d", c.prefix, (worker+i)%accounts)
 					to := fmt.Sprintf("%s%d", c.prefix, (worker*3+i*2+1)%accounts)
@@ -173,11 +151,9 @@ func softwareTransactions(ctx context.Context, c *check) {
 							break
 						}
 					}
-					if err != nil {
-						fail("transfer: %v", err)
-					}
+					must("transfer", err)
 				}
-			}()
+			})
 		}
 		group.Wait()
 		got, err := c.client.Get(ctx, c.prefix, clientv3.WithPrefix())

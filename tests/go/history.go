@@ -87,9 +87,7 @@ func (r *recorder) writeLine(value any) {
 func (r *recorder) flush() {
 	r.lock.Lock()
 	defer r.lock.Unlock()
-	if err := r.writer.Flush(); err != nil {
-		fail("cannot record: %v", err)
-	}
+	must("cannot record", r.writer.Flush())
 }
 
 // clock returns Unix timestamps that never go backwards.
@@ -137,15 +135,13 @@ func history(ctx context.Context, c *check) {
 	var values atomic.Uint64
 	var workers sync.WaitGroup
 	for i := range historyWorkers {
-		workers.Add(1)
-		go func() {
-			defer workers.Done()
+		workers.Go(func() {
 			w := worker{id: i, client: clients[i%historyClients], prefix: c.prefix, values: &values, clock: clk, lastSeen: map[string]int64{}}
 			for runCtx.Err() == nil {
 				record.writeLine(w.runRandomOperation(ctx))
 				time.Sleep(historyInterval)
 			}
-		}()
+		})
 	}
 	workers.Wait()
 	endCtx, cancelEnd := context.WithTimeout(ctx, historyEndTimeout)

@@ -47,6 +47,11 @@ func (c *check) equal(what string, got, wanted any) {
 // ok fails the command if err is not nil.
 func (c *check) ok(what string, err error) {
 	c.count++
+	must(what, err)
+}
+
+// must is like check.ok, but is safe for concurrent use because it does not count the assertion.
+func must(what string, err error) {
 	if err != nil {
 		fail("%s: %v", what, err)
 	}
@@ -71,18 +76,14 @@ func loadTLS(caFile, certificate, key string) *tls.Config {
 		return nil
 	}
 	pem, err := os.ReadFile(caFile)
-	if err != nil {
-		fail("cannot read -cacert: %v", err)
-	}
+	must("cannot read -cacert", err)
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
 	if !config.RootCAs.AppendCertsFromPEM(pem) {
 		fail("no certificate in %s", caFile)
 	}
 	if certificate != "" {
 		keyPair, err := tls.LoadX509KeyPair(certificate, key)
-		if err != nil {
-			fail("cannot read -cert and -key: %v", err)
-		}
+		must("cannot read -cert and -key", err)
 		config.Certificates = []tls.Certificate{keyPair}
 	}
 	return config
@@ -132,15 +133,11 @@ func main() {
 	}
 	if *user != "" {
 		secret, err := os.ReadFile(*password)
-		if err != nil {
-			fail("cannot read -password: %v", err)
-		}
+		must("cannot read -password", err)
 		config.Username, config.Password = *user, string(secret)
 	}
 	client, err := clientv3.New(config)
-	if err != nil {
-		fail("cannot create a client: %v", err)
-	}
+	must("cannot create a client", err)
 	defer client.Close()
 
 	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout+*duration)

@@ -140,10 +140,3 @@ func barriers(c *check) {
 	})
 	c.count += 2
 }
-
-// must is like check.ok, but is safe for concurrent use because it does not count the assertion.
-func must(what string, err error) {
-	if err != nil {
-		fail("%s: %v", what, err)
-	}
-}
