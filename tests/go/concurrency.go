@@ -116,7 +116,7 @@ func election(ctx context.Context, c *check) {
 	c.equal("the observer saw a leader", len(seen.Kvs), 1)
 }
 
-func softwareTransactions(ctx context.Context, c *check) {
+func softwareTransactionalMemory(ctx context.Context, c *check) {
 	const accounts, transfers, total = 5, 20, 500
 	for i := range accounts {
 		_, err := c.client.Put(ctx, fmt.Sprintf("%s%d", c.prefix, i), strconv.Itoa(total/accounts))

@@ -98,7 +98,7 @@ var commands = map[string]func(context.Context, *check){
 	"session":   session,
 	"mutex":     mutex,
 	"election":  election,
-	"stm":       softwareTransactions,
+	"stm":       softwareTransactionalMemory,
 	"members":   members,
 	"naming":    naming,
 	"recipes":   recipes,

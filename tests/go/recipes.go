@@ -13,7 +13,7 @@ import (
 
 // recipes runs etcd's recipes: the read-write mutex, queues and barriers.
 func recipes(ctx context.Context, c *check) {
-	readersAndWriters(c)
+	readWriteMutex(c)
 	queues(c)
 	barriers(c)
 }
@@ -31,7 +31,7 @@ func runWorkers(c *check, work func(number int, session *concurrency.Session)) {
 	group.Wait()
 }
 
-func readersAndWriters(c *check) {
+func readWriteMutex(c *check) {
 	const rounds = 8
 	var readers, writers, overlappingReads atomic.Int32
 	runWorkers(c, func(number int, session *concurrency.Session) {
