@@ -191,6 +191,21 @@ pub type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 /// Receives a [`ReadView`].
 pub type ViewVisitor<'a> = dyn FnMut(&dyn ReadView) -> Result<(), EngineError> + 'a;
 
+/// Like [`Engine::scan_revisions`], with a visitor that can fail. Stops at the first error and returns it.
+pub(crate) fn try_for_each_revision(
+    engine: &dyn Engine,
+    from: Revision,
+    to: Revision,
+    mut visit: impl FnMut(Revision, bool, RevisionRecord) -> Result<(), EngineError>,
+) -> Result<(), EngineError> {
+    let mut result = Ok(());
+    engine.scan_revisions(from, to, &mut |revision, tombstone, record| {
+        result = visit(revision, tombstone, record);
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    result
+}
+
 /// A consistent point-in-time view that later writes do not affect. Used for exports.
 pub trait ReadView {
     /// Visits all records, ascending. [`crate::export::scan_history`] leaves out the uncommitted ones.

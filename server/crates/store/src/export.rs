@@ -81,16 +81,10 @@ fn scan_decoded(
     table: Table,
     visit: &mut Decoder<'_>,
 ) -> Result<(), EngineError> {
-    let mut failure = None;
-    view.scan_rows(table, b"", &mut |key, value| match visit(key, value) {
-        Ok(()) => ControlFlow::Continue(()),
-        Err(error) => {
-            failure = Some(error);
-            ControlFlow::Break(())
-        }
+    let mut result = Ok(());
+    view.scan_rows(table, b"", &mut |key, value| {
+        result = visit(key, value);
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    match failure {
-        Some(error) => Err(error.into()),
-        None => Ok(()),
-    }
+    Ok(result?)
 }

@@ -12,10 +12,10 @@
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
-use metastore_revision_model::{RecordError, Revision, RevisionRecord};
+use metastore_revision_model::{Revision, RevisionRecord};
 
 use crate::encoding;
-use crate::engine::{Engine, EngineError, Table};
+use crate::engine::{Engine, EngineError, Table, try_for_each_revision};
 
 const BUCKET_NAME: &[u8] = b"key";
 
@@ -48,15 +48,15 @@ pub(crate) fn hash_at(
     let mut any_live = superseded.live_after_compaction > 0
         || (purpose == HashPurpose::Compaction && superseded.ends_with_tombstone);
     let to = Revision::new(compacted.max(0), i64::MAX);
-    scan(engine, Revision::NONE, to, |at, tombstone, record| {
+    try_for_each_revision(engine, Revision::NONE, to, |at, tombstone, record| {
         if tombstone || superseded.at_compaction.contains(&at) {
             return Ok(());
         }
         if !any_live {
-            append(&mut unfiltered, at, false, record);
+            append(&mut unfiltered, at, false, &record);
         }
         if !superseded.at_revision.contains(&at) {
-            append(&mut filtered, at, false, record);
+            append(&mut filtered, at, false, &record);
             any_live = true;
         }
         Ok(())
@@ -64,8 +64,8 @@ pub(crate) fn hash_at(
     let mut hash = if any_live { filtered } else { unfiltered };
     let from = Revision::new(compacted.max(0) + 1, 0);
     let to = Revision::new(revision, i64::MAX);
-    scan(engine, from, to, |at, tombstone, record| {
-        append(&mut hash, at, tombstone, record);
+    try_for_each_revision(engine, from, to, |at, tombstone, record| {
+        append(&mut hash, at, tombstone, &record);
         Ok(())
     })?;
     Ok(hash)
@@ -76,8 +76,8 @@ pub(crate) fn hash_at(
 pub(crate) fn hash_all(engine: &dyn Engine, revision: i64) -> Result<u32, EngineError> {
     let mut hash = crc32c::crc32c(BUCKET_NAME);
     let to = Revision::new(revision, i64::MAX);
-    scan(engine, Revision::NONE, to, |at, tombstone, record| {
-        append(&mut hash, at, tombstone, record);
+    try_for_each_revision(engine, Revision::NONE, to, |at, tombstone, record| {
+        append(&mut hash, at, tombstone, &record);
         Ok(())
     })?;
     for table in [Table::Lease, Table::Auth, Table::Members, Table::Alarms] {
@@ -117,7 +117,7 @@ fn find_superseded(
     }
     let from = Revision::new(finished.max(0), 0);
     let to = Revision::new(revision, i64::MAX);
-    scan(engine, from, to, |at, tombstone, record| {
+    try_for_each_revision(engine, from, to, |at, tombstone, record| {
         let previous = record.previous;
         if at.main <= compacted {
             records.at_compaction.insert(previous);
@@ -139,28 +139,6 @@ fn find_superseded(
         Ok(())
     })?;
     Ok(records)
-}
-
-fn scan(
-    engine: &dyn Engine,
-    from: Revision,
-    to: Revision,
-    mut visit: impl FnMut(Revision, bool, &RevisionRecord) -> Result<(), RecordError>,
-) -> Result<(), EngineError> {
-    let mut failure = None;
-    engine.scan_revisions(from, to, &mut |at, tombstone, record| match visit(
-        at, tombstone, &record,
-    ) {
-        Ok(()) => ControlFlow::Continue(()),
-        Err(error) => {
-            failure = Some(error);
-            ControlFlow::Break(())
-        }
-    })?;
-    match failure {
-        Some(error) => Err(error.into()),
-        None => Ok(()),
-    }
 }
 
 fn append(hash: &mut u32, at: Revision, tombstone: bool, record: &RevisionRecord) {

@@ -14,7 +14,9 @@ use metastore_revision_model::{
 };
 
 use crate::encoding;
-use crate::engine::{Direction, Engine, EngineError, RowParts, Table, WriteBatch};
+use crate::engine::{
+    Direction, Engine, EngineError, RowParts, Table, WriteBatch, try_for_each_revision,
+};
 use crate::metadata_cache::Metadata;
 use crate::shared::{STATE_ROW, StoreState};
 
@@ -106,15 +108,13 @@ pub fn migrate_to_history_index(engine: &dyn Engine) -> Result<(), EngineError> 
         None => StoreState::new(),
     };
     let mut batch = WriteBatch::default();
-    let mut result = Ok(());
     let from = Revision::new(state.compact_revision.saturating_add(1), 0);
     let to = Revision::new(state.revision, i64::MAX);
-    engine.scan_revisions(from, to, &mut |revision, tombstone, record| {
-        result = index_record(engine, revision, tombstone, &record, &mut batch)
-            .and_then(|()| write_if_full(engine, &mut batch));
-        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    try_for_each_revision(engine, from, to, |revision, tombstone, record| {
+        index_record(engine, revision, tombstone, &record, &mut batch)?;
+        write_if_full(engine, &mut batch)
     })?;
-    std::mem::replace(&mut result, Ok(()))?;
+    let mut result = Ok(());
     let all = KeyRange::all();
     engine.scan_latest(&all, Direction::Forward, RowParts::Metadata, &mut |key, row| {
         if row.tombstone {

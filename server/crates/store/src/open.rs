@@ -103,21 +103,11 @@ fn load_counts(engine: &SharedEngine, revision: i64) -> Result<(KeyCounts, bool)
 
 fn load_leases(engine: &SharedEngine) -> Result<HashMap<i64, LeaseRecord>, EngineError> {
     let mut leases = HashMap::new();
-    let mut failure = None;
-    engine.scan_rows(Table::Lease, b"", b"", &mut |key, value| match LeaseRecord::decode(
-        key, value,
-    ) {
-        Ok(lease) => {
-            leases.insert(lease.id, lease);
-            ControlFlow::Continue(())
-        }
-        Err(error) => {
-            failure = Some(error);
-            ControlFlow::Break(())
-        }
+    let mut result = Ok(None);
+    engine.scan_rows(Table::Lease, b"", b"", &mut |key, value| {
+        result = LeaseRecord::decode(key, value).map(|lease| leases.insert(lease.id, lease));
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    match failure {
-        Some(error) => Err(error.into()),
-        None => Ok(leases),
-    }
+    result?;
+    Ok(leases)
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use metastore_revision_model::{LatestRow, Revision, RevisionRecord};
 
 use crate::encoding::{self, KeyValueRef};
-use crate::engine::{Direction, Engine, EngineError, Table, WriteBatch};
+use crate::engine::{Direction, Engine, EngineError, Table, WriteBatch, try_for_each_revision};
 use crate::garbage::record_bytes;
 use crate::history_index;
 use crate::metadata_cache::Metadata;
@@ -75,21 +75,15 @@ pub(crate) fn scan(
     up_to: i64,
     mut visit: impl FnMut(Bytes, Revision, Revision) -> Result<(), EngineError>,
 ) -> Result<(), EngineError> {
-    let mut visit = |revision, tombstone: bool, record: RevisionRecord| {
+    let (from, to) = (Revision::new(after + 1, 0), Revision::new(up_to, i64::MAX));
+    try_for_each_revision(engine, from, to, |revision, tombstone, record| {
         if !tombstone || record.previous.main > after {
             return Err(EngineError::Corrupt(format!(
                 "revision {revision} is neither committed nor a spilled deletion"
             )));
         }
         visit(encoding::key(&record.key_value)?, revision, record.previous)
-    };
-    let mut result = Ok(());
-    let (from, to) = (Revision::new(after + 1, 0), Revision::new(up_to, i64::MAX));
-    engine.scan_revisions(from, to, &mut |revision, tombstone, record| {
-        result = visit(revision, tombstone, record);
-        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    })?;
-    result
+    })
 }
 
 /// Undoes all spilled deletions. Each is undone atomically, so this can resume after another crash.
