@@ -22,6 +22,7 @@ const HASHES_MAX: usize = 10;
 const HASHED_BYTES_MAX: u64 = 64 << 20;
 
 /// State shared with the compaction thread: pending work, progress, and the hashes that etcd would have computed.
+#[derive(Default)]
 pub struct Compaction {
     work: Mutex<WorkQueue>,
     wakeup: Condvar,
@@ -44,17 +45,6 @@ struct WorkQueue {
     closed: bool,
     /// Compactions waiting to be hashed, as (previous revision, revision).
     unhashed: VecDeque<(i64, i64)>,
-}
-
-impl Default for Compaction {
-    fn default() -> Self {
-        Self {
-            work: Mutex::default(),
-            wakeup: Condvar::new(),
-            finished: watch::Sender::new(0),
-            hashes: Mutex::default(),
-        }
-    }
 }
 
 impl Compaction {
