@@ -6,7 +6,7 @@ use bytes::Bytes;
 use metastore_proto::LeaseId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::request_op;
-use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 use metastore_proto::internal::command::Request;
 use metastore_store::engine::EngineError;
 use metastore_store::{Applier, ReadError, Reader};
@@ -247,30 +247,23 @@ impl AuthState {
             self.check_range(identity, &compare.key, &compare.range_end)?;
         }
         for op in txn.success.iter().chain(&txn.failure) {
-            self.check_operation(identity, leases, op)?;
+            match &op.request {
+                Some(request_op::Request::RequestRange(range)) => {
+                    self.check_range(identity, &range.key, &range.range_end)?;
+                }
+                Some(request_op::Request::RequestPut(put)) => {
+                    self.check_put(identity, leases, put)?;
+                }
+                Some(request_op::Request::RequestDeleteRange(delete)) => {
+                    self.check_delete(identity, delete)?;
+                }
+                Some(request_op::Request::RequestTxn(nested)) => {
+                    self.check_txn(identity, leases, nested)?;
+                }
+                None => {}
+            }
         }
         Ok(())
-    }
-
-    fn check_operation(
-        &self,
-        identity: Option<&Identity>,
-        leases: &impl LeaseKeys,
-        op: &RequestOp,
-    ) -> Result<(), ReadError> {
-        match &op.request {
-            Some(request_op::Request::RequestRange(range)) => {
-                Ok(self.check_range(identity, &range.key, &range.range_end)?)
-            }
-            Some(request_op::Request::RequestPut(put)) => self.check_put(identity, leases, put),
-            Some(request_op::Request::RequestDeleteRange(delete)) => {
-                Ok(self.check_delete(identity, delete)?)
-            }
-            Some(request_op::Request::RequestTxn(nested)) => {
-                self.check_txn(identity, leases, nested)
-            }
-            None => Ok(()),
-        }
     }
 
     /// Authorizes a committed command. The server's own commands always pass.
