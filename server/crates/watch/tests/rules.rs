@@ -36,9 +36,7 @@ fn the_created_response_precedes_live_events() {
     store.put("k", "new");
     store.put("other", "x");
     store.delete("k");
-    for _ in 0..3 {
-        store.run_until_idle();
-    }
+    store.run_until_idle();
     assert_eq!(client.all(), ["0 @2: created", "0 @3: PUT k=new (3)", "0 @5: DELETE k (5)"]);
 }
 
@@ -564,15 +562,10 @@ fn a_slow_client_gets_all_events_with_bounded_memory() {
     }
     assert_eq!(store.hub.statistics().slow_watchers, 2);
     let mut revisions = [Vec::new(), Vec::new()];
-    loop {
-        let Some(response) = client.next() else {
-            store.run_until_idle();
-            match client.next() {
-                Some(response) => record(&mut revisions, &response),
-                None => break,
-            }
-            continue;
-        };
+    while let Some(response) = client.next().or_else(|| {
+        store.run_until_idle();
+        client.next()
+    }) {
         record(&mut revisions, &response);
     }
     let expected: Vec<i64> = (2..2_002).collect();
