@@ -184,7 +184,13 @@ impl<'a> Parser<'a> {
         word.parse().unwrap_or_else(|_| panic!("`{}`: `{word}` is not a number", self.text))
     }
 
-    fn member(&self, word: &str) -> u64 {
+    fn next_number(&mut self) -> i64 {
+        let word = self.word();
+        self.number(word)
+    }
+
+    fn next_member(&mut self) -> u64 {
+        let word = self.word();
         if word == "self" {
             return self.symbols.member;
         }
@@ -199,38 +205,24 @@ impl<'a> Parser<'a> {
             "del" => Step::Delete(self.delete()),
             "txn" => Step::Txn(self.txn()),
             "compact" => {
-                let word = self.word();
-                let revision = self.number(word);
+                let revision = self.next_number();
                 Step::Compact(pb::CompactionRequest { revision, physical: self.take("physical") })
             }
-            "grant" => {
-                let (id, ttl) = (self.word(), self.word());
-                Step::Grant(pb::LeaseGrantRequest { id: self.number(id), ttl: self.number(ttl) })
-            }
-            "revoke" => {
-                let id = self.word();
-                Step::Revoke(pb::LeaseRevokeRequest { id: self.number(id) })
-            }
+            "grant" => Step::Grant(pb::LeaseGrantRequest {
+                id: self.next_number(),
+                ttl: self.next_number(),
+            }),
+            "revoke" => Step::Revoke(pb::LeaseRevokeRequest { id: self.next_number() }),
             "ttl" => {
-                let id = self.word();
-                let id = self.number(id);
+                let id = self.next_number();
                 Step::TimeToLive(pb::LeaseTimeToLiveRequest { id, keys: self.take("keys") })
             }
             "leases" => Step::Leases,
-            "keepalive" => {
-                let id = self.word();
-                Step::KeepAlive(pb::LeaseKeepAliveRequest { id: self.number(id) })
-            }
-            "hashkv" => {
-                let revision = self.word();
-                Step::HashKv(pb::HashKvRequest { revision: self.number(revision) })
-            }
+            "keepalive" => Step::KeepAlive(pb::LeaseKeepAliveRequest { id: self.next_number() }),
+            "hashkv" => Step::HashKv(pb::HashKvRequest { revision: self.next_number() }),
             "status" => Step::Status,
             "watch" => self.watch(),
-            "cancel" => {
-                let (stream, id) = (self.word(), self.word());
-                Step::Cancel { stream: stream.to_owned(), id: self.number(id) }
-            }
+            "cancel" => Step::Cancel { stream: self.word().to_owned(), id: self.next_number() },
             "progress" => Step::Progress { stream: self.word().to_owned() },
             "close" => Step::Close { stream: self.word().to_owned() },
             "settle" => Step::Settle,
@@ -238,34 +230,20 @@ impl<'a> Parser<'a> {
                 Step::Members(pb::MemberListRequest { linearizable: !self.take("serializable") })
             }
             "add" => self.member_add(),
-            "remove" => {
-                let id = self.word();
-                Step::MemberRemove(pb::MemberRemoveRequest { id: self.member(id) })
-            }
-            "promote" => {
-                let id = self.word();
-                Step::MemberPromote(pb::MemberPromoteRequest { id: self.member(id) })
-            }
+            "remove" => Step::MemberRemove(pb::MemberRemoveRequest { id: self.next_member() }),
+            "promote" => Step::MemberPromote(pb::MemberPromoteRequest { id: self.next_member() }),
             "update" => {
-                let id = self.word();
-                let id = self.member(id);
+                let id = self.next_member();
                 Step::MemberUpdate(pb::MemberUpdateRequest { id, peer_ur_ls: self.urls() })
             }
-            "move_leader" => {
-                let id = self.word();
-                Step::MoveLeader(pb::MoveLeaderRequest {
-                    target_id: self.member(id),
-                    ..Default::default()
-                })
-            }
+            "move_leader" => Step::MoveLeader(pb::MoveLeaderRequest {
+                target_id: self.next_member(),
+                ..Default::default()
+            }),
             "alarm" => self.alarm(),
             "downgrade" => {
-                let action = match self.word() {
-                    "validate" => 0,
-                    "enable" => 1,
-                    "cancel" => 2,
-                    other => self.enum_value(other),
-                };
+                let word = self.word();
+                let action = self.enum_value(word, &["validate", "enable", "cancel"]);
                 let version = match self.peek() {
                     Some(word) => String::from_utf8_lossy(&literal(word)).into_owned(),
                     None => String::new(),
@@ -291,23 +269,10 @@ impl<'a> Parser<'a> {
             match name {
                 "rev" => request.revision = self.number(value),
                 "limit" => request.limit = self.number(value),
-                "sort" => {
-                    request.sort_order = match value {
-                        "none" => 0,
-                        "asc" => 1,
-                        "desc" => 2,
-                        other => self.enum_value(other),
-                    }
-                }
+                "sort" => request.sort_order = self.enum_value(value, &["none", "asc", "desc"]),
                 "by" => {
-                    request.sort_target = match value {
-                        "key" => 0,
-                        "ver" => 1,
-                        "create" => 2,
-                        "mod" => 3,
-                        "val" => 4,
-                        other => self.enum_value(other),
-                    }
+                    request.sort_target =
+                        self.enum_value(value, &["key", "ver", "create", "mod", "val"]);
                 }
                 "keys_only" => request.keys_only = true,
                 "count_only" => request.count_only = true,
@@ -322,8 +287,12 @@ impl<'a> Parser<'a> {
         request
     }
 
-    fn enum_value(&self, word: &str) -> i32 {
-        i32::try_from(self.number(word)).expect("enum values fit in 32 bits")
+    /// Parses a protobuf enum value: a raw number, or one of `names`, which are numbered from 0.
+    fn enum_value(&self, word: &str, names: &[&str]) -> i32 {
+        match names.iter().zip(0..).find(|(name, _)| **name == word) {
+            Some((_, value)) => value,
+            None => i32::try_from(self.number(word)).expect("enum values fit in 32 bits"),
+        }
     }
 
     fn put(&mut self) -> pb::PutRequest {
@@ -393,22 +362,21 @@ impl<'a> Parser<'a> {
             "<" => 2,
             "!=" => 3,
             other => match other.strip_prefix('r') {
-                Some(number) => self.enum_value(number),
+                Some(number) => self.enum_value(number, &[]),
                 None => self.unknown(other),
             },
         };
         let operand = self.word();
-        let number = |parser: &Self| parser.number(operand);
-        let (target, union) = match target {
-            _ if operand == "nothing" => (target_number(target), None),
-            "ver" => (0, Some(TargetUnion::Version(number(self)))),
-            "create" => (1, Some(TargetUnion::CreateRevision(number(self)))),
-            "mod" => (2, Some(TargetUnion::ModRevision(number(self)))),
-            "val" => (3, Some(TargetUnion::Value(literal(operand)))),
-            "lease" => (4, Some(TargetUnion::Lease(number(self)))),
-            other => (target_number(other), Some(TargetUnion::Version(number(self)))),
-        };
-        pb::Compare { result, target, key, range_end, target_union: union }
+        let target_union = (operand != "nothing").then(|| match target {
+            "create" => TargetUnion::CreateRevision(self.number(operand)),
+            "mod" => TargetUnion::ModRevision(self.number(operand)),
+            "val" => TargetUnion::Value(literal(operand)),
+            "lease" => TargetUnion::Lease(self.number(operand)),
+            _ => TargetUnion::Version(self.number(operand)),
+        });
+        let target = target.strip_prefix('t').unwrap_or(target);
+        let target = self.enum_value(target, &["ver", "create", "mod", "val", "lease"]);
+        pb::Compare { result, target, key, range_end, target_union }
     }
 
     fn watch(&mut self) -> Step {
@@ -421,7 +389,7 @@ impl<'a> Parser<'a> {
                 "prev" => request.prev_kv = true,
                 "noput" => request.filters.push(0),
                 "nodelete" => request.filters.push(1),
-                "filter" => request.filters.push(self.enum_value(value)),
+                "filter" => request.filters.push(self.enum_value(value, &[])),
                 "fragment" => request.fragment = true,
                 "notify" => request.progress_notify = true,
                 "id" => request.watch_id = self.number(value),
@@ -454,16 +422,11 @@ impl<'a> Parser<'a> {
         };
         let mut request = pb::AlarmRequest { action, ..Default::default() };
         if self.peek().is_some() {
-            request.alarm = match self.word() {
-                "none" => 0,
-                "nospace" => 1,
-                "corrupt" => 2,
-                other => self.enum_value(other),
-            };
+            let word = self.word();
+            request.alarm = self.enum_value(word, &["none", "nospace", "corrupt"]);
         }
         if self.peek().is_some() {
-            let id = self.word();
-            request.member_id = self.member(id);
+            request.member_id = self.next_member();
         }
         Step::Alarm(request)
     }
@@ -471,20 +434,6 @@ impl<'a> Parser<'a> {
     fn member_add(&mut self) -> Step {
         let peer_ur_ls = self.urls();
         Step::MemberAdd(pb::MemberAddRequest { peer_ur_ls, is_learner: self.take("learner") })
-    }
-}
-
-fn target_number(name: &str) -> i32 {
-    match name {
-        "ver" => 0,
-        "create" => 1,
-        "mod" => 2,
-        "val" => 3,
-        "lease" => 4,
-        other => other
-            .strip_prefix('t')
-            .and_then(|number| number.parse().ok())
-            .unwrap_or_else(|| panic!("unknown compare target `{other}`")),
     }
 }
 
