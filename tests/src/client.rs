@@ -40,24 +40,13 @@ pub struct Client {
 impl Client {
     /// Creates a client for `http://host:port` that connects lazily and reconnects as needed.
     pub fn new(endpoint: &str) -> Self {
-        Self::with_channel(
-            Endpoint::from_shared(endpoint.to_owned())
-                .expect("a valid address")
-                .connect_timeout(CONNECT_TIMEOUT)
-                .connect_lazy(),
-        )
+        Self::with_channel(parse_endpoint(endpoint.to_owned()).connect_lazy())
     }
 
     /// Like [`new`](Self::new), with a timeout per call. A call that times out fails with `DeadlineExceeded` or
     /// `Cancelled`, and its outcome is unknown.
     pub fn with_timeout(endpoint: &str, timeout: Duration) -> Self {
-        Self::with_channel(
-            Endpoint::from_shared(endpoint.to_owned())
-                .expect("a valid address")
-                .connect_timeout(CONNECT_TIMEOUT)
-                .timeout(timeout)
-                .connect_lazy(),
-        )
+        Self::with_channel(parse_endpoint(endpoint.to_owned()).timeout(timeout).connect_lazy())
     }
 
     /// Creates a TLS client for `host:port` that connects lazily.
@@ -79,10 +68,7 @@ impl Client {
             }
         });
         Self::with_channel(
-            Endpoint::from_shared(format!("http://{address}"))
-                .expect("a valid address")
-                .connect_timeout(CONNECT_TIMEOUT)
-                .connect_with_connector_lazy(connect),
+            parse_endpoint(format!("http://{address}")).connect_with_connector_lazy(connect),
         )
     }
 
@@ -151,6 +137,10 @@ impl Client {
         let request = pb::HashKvRequest { revision };
         Ok(self.maintenance.clone().hash_kv(request).await?.into_inner())
     }
+}
+
+fn parse_endpoint(url: String) -> Endpoint {
+    Endpoint::from_shared(url).expect("a valid address").connect_timeout(CONNECT_TIMEOUT)
 }
 
 /// Returns the header's revision, or 0 if the header is missing.
