@@ -51,6 +51,10 @@ pub struct Session {
 
 type Outcome = Result<String, Status>;
 
+async fn with_timeout<F: Future>(call: F) -> Option<F::Output> {
+    tokio::time::timeout(metastore_tests::scaled_timeout(STREAM_TIMEOUT), call).await.ok()
+}
+
 fn words(text: &str) -> Vec<String> {
     text.split_whitespace()
         .map(|word| match word {
@@ -201,28 +205,22 @@ impl Session {
         }
         let words = words(command);
         let (name, words) = words.split_first().unwrap_or_else(|| panic!("{line}"));
-        let response = match name.as_str() {
+        let response = match name.split('-').next().unwrap() {
             "login" => self.login(words).await,
-            name => {
-                if let Some(response) = self.run_auth(caller, name, words).await {
-                    response
-                } else if let Some(response) = self.run_kv(caller, name, words).await {
-                    response
-                } else if let Some(response) = self.run_lease(caller, name, words).await {
-                    response
-                } else if let Some(response) = self.run_cluster(caller, name, words).await {
-                    response
-                } else if let Some(response) = self.run_lock(caller, name, words).await {
-                    response
-                } else {
-                    panic!("no such command: {line}")
-                }
+            "health" => self.health(caller).await,
+            "enable" | "disable" | "status" | "user" | "role" => {
+                self.run_auth(caller, name, words).await
             }
+            "get" | "stream" | "put" | "delete" | "txn" | "compact" | "watch" => {
+                self.run_kv(caller, name, words).await
+            }
+            "lease" | "leases" => self.run_lease(caller, name, words).await,
+            "lock" | "unlock" | "campaign" | "proclaim" | "leader" | "observe" | "resign" => {
+                self.run_lock(caller, name, words).await
+            }
+            _ => self.run_cluster(caller, name, words).await,
         };
-        match response {
-            Ok(text) => text,
-            Err(status) => format!("{:?}: {}", status.code(), status.message()),
-        }
+        response.unwrap_or_else(|status| format!("{:?}: {}", status.code(), status.message()))
     }
 
     /// Runs `login [TAG@]NAME PASSWORD`. Saves the token under the whole first argument, including the tag.
@@ -239,14 +237,11 @@ impl Session {
         Ok("ok token".to_owned())
     }
 
-    async fn run_auth(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
+    async fn run_auth(&mut self, caller: &str, name: &str, words: &[String]) -> Outcome {
         macro_rules! call {
             ($method:ident, $message:expr) => {{
                 let request = self.request(caller, $message);
-                match self.auth.$method(request).await {
-                    Ok(response) => response.into_inner(),
-                    Err(status) => return Some(Err(status)),
-                }
+                self.auth.$method(request).await?.into_inner()
             }};
         }
         macro_rules! call_ok {
@@ -256,7 +251,7 @@ impl Session {
         }
         let first = text(words, 0);
         let second = text(words, 1);
-        Some(match name {
+        match name {
             "enable" => call_ok!(auth_enable, AuthEnableRequest {}),
             "disable" => call_ok!(auth_disable, AuthDisableRequest {}),
             "status" => {
@@ -266,18 +261,14 @@ impl Session {
             }
             "user-add" => call_ok!(
                 user_add,
-                AuthUserAddRequest {
-                    name: first,
-                    password: second,
-                    ..AuthUserAddRequest::default()
-                }
+                AuthUserAddRequest { name: first, password: second, ..Default::default() }
             ),
             "user-add-without-password" => call_ok!(
                 user_add,
                 AuthUserAddRequest {
                     name: first,
                     options: Some(UserAddOptions { no_password: true }),
-                    ..AuthUserAddRequest::default()
+                    ..Default::default()
                 }
             ),
             "user-delete" => call_ok!(user_delete, AuthUserDeleteRequest { name: first }),
@@ -286,7 +277,7 @@ impl Session {
                 AuthUserChangePasswordRequest {
                     name: first,
                     password: second,
-                    ..AuthUserChangePasswordRequest::default()
+                    ..Default::default()
                 }
             ),
             "user-passwd-hash" => call_ok!(
@@ -294,7 +285,7 @@ impl Session {
                 AuthUserChangePasswordRequest {
                     name: first,
                     hashed_password: second,
-                    ..AuthUserChangePasswordRequest::default()
+                    ..Default::default()
                 }
             ),
             "user-get" => {
@@ -352,14 +343,14 @@ impl Session {
                     range_end: bytes(words, 2),
                 }
             ),
-            _ => return None,
-        })
+            _ => panic!("no such command: {name}"),
+        }
     }
 
-    async fn run_kv(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
+    async fn run_kv(&mut self, caller: &str, name: &str, words: &[String]) -> Outcome {
         let key = bytes(words, 0);
         let second = bytes(words, 1);
-        Some(match name {
+        match name {
             "get" | "get-serializable" => {
                 let request = RangeRequest {
                     key,
@@ -390,10 +381,8 @@ impl Session {
                     prev_kv: name == "delete-previous",
                 };
                 let request = self.request(caller, request);
-                match self.client.kv.delete_range(request).await {
-                    Ok(response) => Ok(format!("ok {}", response.get_ref().deleted)),
-                    Err(status) => Err(status),
-                }
+                let response = self.client.kv.delete_range(request).await?.into_inner();
+                Ok(format!("ok {}", response.deleted))
             }
             "compact" => {
                 let request = CompactionRequest { revision: number(words, 0), physical: false };
@@ -403,14 +392,12 @@ impl Session {
             "watch" => self.watch(caller, key, second, 0).await,
             "watch-from" => self.watch(caller, key, Bytes::new(), number(words, 1)).await,
             name => {
-                let request = transaction(name, key, second)?;
+                let request = transaction(name, key, second);
                 let request = self.request(caller, request);
-                match self.client.kv.txn(request).await {
-                    Ok(response) => Ok(format!("ok {}", response.get_ref().succeeded)),
-                    Err(status) => Err(status),
-                }
+                let response = self.client.kv.txn(request).await?.into_inner();
+                Ok(format!("ok {}", response.succeeded))
             }
-        })
+        }
     }
 
     async fn get(&mut self, caller: &str, request: RangeRequest) -> Outcome {
@@ -451,10 +438,7 @@ impl Session {
         let requests = futures::stream::iter([create]).chain(futures::stream::pending());
         let request = self.request(caller, requests);
         let mut responses = self.client.watch.watch(request).await?.into_inner();
-        let first =
-            tokio::time::timeout(metastore_tests::scaled_timeout(STREAM_TIMEOUT), responses.next())
-                .await;
-        let Ok(Some(first)) = first else {
+        let Some(first) = with_timeout(responses.next()).await.flatten() else {
             return Ok("no response".to_owned());
         };
         let first = first?;
@@ -465,16 +449,14 @@ impl Session {
         ))
     }
 
-    async fn run_lease(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
-        let id = number_or_zero(words, 0);
-        Some(match name {
+    async fn run_lease(&mut self, caller: &str, name: &str, words: &[String]) -> Outcome {
+        let id = number(words, 0);
+        match name {
             "lease-grant" => {
                 let ttl = number(words, 1);
                 let request = self.request(caller, LeaseGrantRequest { ttl, id });
-                match self.client.lease.lease_grant(request).await {
-                    Ok(response) => Ok(format!("ok {}", response.get_ref().ttl)),
-                    Err(status) => Err(status),
-                }
+                let response = self.client.lease.lease_grant(request).await?.into_inner();
+                Ok(format!("ok {}", response.ttl))
             }
             "lease-revoke" => {
                 let request = self.request(caller, LeaseRevokeRequest { id });
@@ -483,64 +465,39 @@ impl Session {
             "lease-ttl" | "lease-ttl-keys" => {
                 let keys = name == "lease-ttl-keys";
                 let request = self.request(caller, LeaseTimeToLiveRequest { id, keys });
-                match self.client.lease.lease_time_to_live(request).await {
-                    Ok(response) => {
-                        let response = response.into_inner();
-                        Ok(format!("ok {} {:?}", response.granted_ttl, response.keys))
-                    }
-                    Err(status) => Err(status),
-                }
+                let response = self.client.lease.lease_time_to_live(request).await?.into_inner();
+                Ok(format!("ok {} {:?}", response.granted_ttl, response.keys))
             }
             "lease-keep-alive" => {
                 let requests = futures::stream::iter([LeaseKeepAliveRequest { id }])
                     .chain(futures::stream::pending());
                 let request = self.request(caller, requests);
-                self.keep_alive(request).await
+                let mut responses = self.client.lease.lease_keep_alive(request).await?.into_inner();
+                match with_timeout(responses.next()).await.flatten() {
+                    Some(response) => Ok(format!("ok {}", response?.ttl)),
+                    None => Ok("no response".to_owned()),
+                }
             }
             "leases" => {
                 let request = self.request(caller, LeaseLeasesRequest {});
-                match self.client.lease.lease_leases(request).await {
-                    Ok(response) => {
-                        let mut ids: Vec<i64> =
-                            response.get_ref().leases.iter().map(|item| item.id).collect();
-                        ids.sort_unstable();
-                        Ok(format!("ok {ids:?}"))
-                    }
-                    Err(status) => Err(status),
-                }
+                let response = self.client.lease.lease_leases(request).await?.into_inner();
+                let mut ids: Vec<i64> = response.leases.iter().map(|item| item.id).collect();
+                ids.sort_unstable();
+                Ok(format!("ok {ids:?}"))
             }
-            _ => return None,
-        })
-    }
-
-    async fn keep_alive(
-        &mut self,
-        request: Request<impl futures::Stream<Item = LeaseKeepAliveRequest> + Send + 'static>,
-    ) -> Outcome {
-        let mut responses = self.client.lease.lease_keep_alive(request).await?.into_inner();
-        match tokio::time::timeout(
-            metastore_tests::scaled_timeout(STREAM_TIMEOUT),
-            responses.next(),
-        )
-        .await
-        {
-            Ok(Some(response)) => Ok(format!("ok {}", response?.ttl)),
-            _ => Ok("no response".to_owned()),
+            _ => panic!("no such command: {name}"),
         }
     }
 
-    async fn run_cluster(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
+    async fn run_cluster(&mut self, caller: &str, name: &str, words: &[String]) -> Outcome {
         macro_rules! call {
             ($service:ident . $method:ident, $message:expr) => {{
                 let request = self.request(caller, $message);
-                match self.client.$service.$method(request).await {
-                    Ok(_) => Ok("ok".to_owned()),
-                    Err(status) => Err(status),
-                }
+                self.client.$service.$method(request).await.map(|_| "ok".to_owned())
             }};
         }
-        let id = || number_or_zero(words, 0).cast_unsigned();
-        Some(match name {
+        let id = || number(words, 0).cast_unsigned();
+        match name {
             "member-list" | "member-list-linearizable" => {
                 let linearizable = name.ends_with("linearizable");
                 call!(cluster.member_list, MemberListRequest { linearizable })
@@ -572,40 +529,31 @@ impl Session {
             "defragment" => call!(maintenance.defragment, DefragmentRequest::default()),
             "snapshot" => {
                 let request = self.request(caller, SnapshotRequest {});
-                match self.client.maintenance.snapshot(request).await {
-                    Ok(response) => match response.into_inner().next().await {
-                        Some(Err(status)) => Err(status),
-                        _ => Ok("ok".to_owned()),
-                    },
-                    Err(status) => Err(status),
-                }
+                self.client.maintenance.snapshot(request).await?.into_inner().message().await?;
+                Ok("ok".to_owned())
             }
             "downgrade-cancel" => call!(
                 maintenance.downgrade,
                 DowngradeRequest { action: DowngradeAction::Cancel as i32, version: String::new() }
             ),
-            _ => return None,
-        })
+            _ => panic!("no such command: {name}"),
+        }
     }
 
     /// Runs `lock NAME LEASE`, `unlock KEY`, `campaign NAME LEASE`, `proclaim NAME`, `leader NAME`,
-    /// `observe NAME`, `resign NAME`, `health`. A session that has not won the election uses a made-up leader key.
-    async fn run_lock(&mut self, caller: &str, name: &str, words: &[String]) -> Option<Outcome> {
+    /// `observe NAME`, `resign NAME`. A session that has not won the election uses a made-up leader key.
+    async fn run_lock(&mut self, caller: &str, name: &str, words: &[String]) -> Outcome {
         macro_rules! call {
             ($client:ident . $method:ident, $message:expr) => {{
                 let request = self.request(caller, $message);
-                let call = self.$client.$method(request);
-                match tokio::time::timeout(metastore_tests::scaled_timeout(STREAM_TIMEOUT), call)
-                    .await
-                {
-                    Ok(Ok(response)) => response.into_inner(),
-                    Ok(Err(status)) => return Some(Err(status)),
-                    Err(_) => return Some(Ok("no response".to_owned())),
+                match with_timeout(self.$client.$method(request)).await {
+                    Some(response) => response?.into_inner(),
+                    None => return Ok("no response".to_owned()),
                 }
             }};
         }
         let first = bytes(words, 0);
-        let lease = number_or_zero(words, 1);
+        let lease = number(words, 1);
         let leader = self.leaders.get(&text(words, 0)).cloned();
         let leader = Some(leader.unwrap_or_else(|| LeaderKey {
             name: first.clone(),
@@ -621,7 +569,7 @@ impl Session {
                 "ok".to_owned()
             }
         };
-        Some(Ok(match name {
+        Ok(match name {
             "lock" => {
                 let response = call!(lock.lock, LockRequest { name: first, lease });
                 ok(&response.key, lease != 0)
@@ -649,25 +597,18 @@ impl Session {
             }
             "observe" => {
                 let mut responses = call!(election.observe, LeaderRequest { name: first });
-                match tokio::time::timeout(
-                    metastore_tests::scaled_timeout(STREAM_TIMEOUT),
-                    responses.next(),
-                )
-                .await
-                {
-                    Ok(Some(Ok(response))) => format!("ok {}", response.kv.is_some()),
-                    Ok(Some(Err(status))) => return Some(Err(status)),
-                    Ok(None) => "end of stream".to_owned(),
-                    Err(_) => "no response".to_owned(),
+                match with_timeout(responses.next()).await {
+                    Some(Some(response)) => format!("ok {}", response?.kv.is_some()),
+                    Some(None) => "end of stream".to_owned(),
+                    None => "no response".to_owned(),
                 }
             }
             "resign" => {
                 call!(election.resign, ResignRequest { leader });
                 "ok".to_owned()
             }
-            "health" => return Some(self.health(caller).await),
-            _ => return None,
-        }))
+            _ => panic!("no such command: {name}"),
+        })
     }
 
     /// Calls the gRPC health service. Decodes the response as a `LeaseStatus`, whose field 1 is also a varint.
@@ -683,13 +624,9 @@ impl Session {
     }
 }
 
-fn number_or_zero(words: &[String], index: usize) -> i64 {
-    words.get(index).and_then(|word| word.parse().ok()).unwrap_or_default()
-}
-
-fn transaction(name: &str, key: Bytes, second: Bytes) -> Option<TxnRequest> {
+fn transaction(name: &str, key: Bytes, second: Bytes) -> TxnRequest {
     let branches = |success, failure| TxnRequest { compare: Vec::new(), success, failure };
-    Some(match name {
+    match name {
         "txn-compare" => TxnRequest { compare: vec![exists(key)], ..TxnRequest::default() },
         "txn-get" => branches(vec![range_op(key)], vec![range_op(second)]),
         "txn-put" => branches(vec![put_op(key)], vec![put_op(second)]),
@@ -713,6 +650,6 @@ fn transaction(name: &str, key: Bytes, second: Bytes) -> Option<TxnRequest> {
             ],
             Vec::new(),
         ),
-        _ => return None,
-    })
+        _ => panic!("no such command: {name}"),
+    }
 }
