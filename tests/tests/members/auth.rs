@@ -25,6 +25,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const SLOW_STEP_THRESHOLD: Duration = Duration::from_secs(2);
 /// Selects the minimum bcrypt cost, because the tests log in often.
 const FAST_BCRYPT: &str = "--bcrypt-cost=4";
+const PERMISSION_DENIED: &str = "PermissionDenied: etcdserver: permission denied";
+const INVALID_TOKEN: &str = "Unauthenticated: etcdserver: invalid auth token";
 
 /// The servers being compared. The first is etcd, the reference.
 struct Stores {
@@ -136,6 +138,13 @@ const USERS: &str = "
     none: login alice alicepw
     none: login bob bobpw
 ";
+
+/// Runs [`USERS`] on one server.
+async fn enable_auth(session: &mut Session) {
+    for line in USERS.trim().lines() {
+        session.run(line.trim()).await;
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
@@ -358,9 +367,7 @@ async fn only_an_unused_token_expires() {
         .start()
         .await;
     let mut session = Session::new(&member.endpoint());
-    for line in USERS.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        session.run(line).await;
-    }
+    enable_auth(&mut session).await;
     session.run("none: login used@root rootpw").await;
     // Keep using the token for longer than its TTL.
     let started = std::time::Instant::now();
@@ -368,19 +375,14 @@ async fn only_an_unused_token_expires() {
         assert_eq!(session.run("used@root: user-get bob").await, "ok roles []");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    assert_eq!(
-        session.run("alice: get r1").await,
-        "Unauthenticated: etcdserver: invalid auth token"
-    );
+    assert_eq!(session.run("alice: get r1").await, INVALID_TOKEN);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_and_auth_changes_apply_on_all_members() {
     let mut cluster = Cluster::start_with(server_under_test(), 3, &[FAST_BCRYPT]).await;
     let mut first = Session::new(&cluster.members[0].endpoint());
-    for line in USERS.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        first.run(line).await;
-    }
+    enable_auth(&mut first).await;
     for member in 0..3 {
         // A token issued by one member is immediately valid on all.
         let mut login = Session::new(&cluster.members[member].endpoint());
@@ -390,17 +392,14 @@ async fn tokens_and_auth_changes_apply_on_all_members() {
             let mut session = Session::new(&other.endpoint());
             session.tokens.clone_from(&login.tokens);
             assert_eq!(session.run("alice: get r1").await, "ok [r1=v] 1");
-            assert_eq!(
-                session.run("alice: get-serializable secret").await,
-                "PermissionDenied: etcdserver: permission denied"
-            );
+            assert_eq!(session.run("alice: get-serializable secret").await, PERMISSION_DENIED);
         }
     }
     // A permission revoked through one member is revoked on all.
     assert_eq!(first.run("root: role-revoke role r s").await, "ok");
     let mut last = Session::new(&cluster.members[2].endpoint());
     last.tokens.clone_from(&first.tokens);
-    assert_eq!(last.run("alice: get r1").await, "PermissionDenied: etcdserver: permission denied");
+    assert_eq!(last.run("alice: get r1").await, PERMISSION_DENIED);
     assert_eq!(first.run("root: role-grant role read r s").await, "ok");
 
     // A restart loses only the tokens.
@@ -408,16 +407,10 @@ async fn tokens_and_auth_changes_apply_on_all_members() {
     cluster.members[1].restart().await;
     let mut restarted = Session::new(&cluster.members[1].endpoint());
     restarted.tokens.clone_from(&first.tokens);
-    assert_eq!(
-        restarted.run("alice: get r1").await,
-        "Unauthenticated: etcdserver: invalid auth token"
-    );
+    assert_eq!(restarted.run("alice: get r1").await, INVALID_TOKEN);
     assert_eq!(restarted.run("none: login alice alicepw").await, "ok token");
     assert_eq!(restarted.run("alice: get r1").await, "ok [r1=v] 1");
-    assert_eq!(
-        restarted.run("alice: get secret").await,
-        "PermissionDenied: etcdserver: permission denied"
-    );
+    assert_eq!(restarted.run("alice: get secret").await, PERMISSION_DENIED);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -428,9 +421,7 @@ async fn a_snapshot_transfers_the_users() {
     let lagging = (leader + 1) % 3;
     let mut first = Session::new(&cluster.members[leader].endpoint());
     // Create the users, then change them while one member is down, so that it gets the changes from a snapshot.
-    for line in USERS.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        first.run(line).await;
-    }
+    enable_auth(&mut first).await;
     cluster.members[lagging].kill();
     first.run("root: user-passwd alice new").await;
     first.run("root: user-add carol carolpw").await;
@@ -465,9 +456,7 @@ async fn passwords_and_tokens_are_never_logged() {
         .start()
         .await;
     let mut session = Session::new(&member.endpoint());
-    for line in USERS.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        session.run(line).await;
-    }
+    enable_auth(&mut session).await;
     session.run("none: login alice very-wrong-pw").await;
     session.run("bad: get r1").await;
     session.run("root: user-passwd alice very-new-pw").await;

@@ -367,12 +367,7 @@ const ALL_USERS: &[&str] =
 async fn everything_is_allowed_while_auth_is_disabled() {
     let mut stores = Stores::start(&[]).await;
     stores.run("none: put r1 v\nnone: put b1 v\nnone: put secret v\nnone: role-add role").await;
-    let users = ["none", "bad", "old"];
-    stores.run(&kv_script(&users)).await;
-    stores.run(&lease_and_cluster_script(&users, "none")).await;
-    stores.run(&lock_script(&users, "none")).await;
-    let script = auth_script(&users, "none", "none: status");
-    stores.run(&script).await;
+    call_all_rpcs(&mut stores, &["none", "bad", "old"], "none", "none: status").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -149,9 +149,7 @@ async fn lease_ttl_does_not_leak_a_recently_attached_key() {
     let lagging = (leader + 1) % 3;
     let session = |index: usize| Session::new(&cluster.members[index].endpoint());
     let (mut root, mut alice) = (session(leader), session(lagging));
-    for line in USERS.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        root.run(line).await;
-    }
+    enable_auth(&mut root).await;
     alice.run("none: login alice alicepw").await;
     for lease in 1..=10 {
         root.run(&format!("root: lease-grant {lease} 100")).await;
