@@ -40,6 +40,10 @@ async fn with_test_timeout(test: impl Future<Output = ()>) {
     .await;
 }
 
+async fn wait_until(reason: &str, condition: impl Fn() -> bool) {
+    eventually(reason, TIMEOUT, || async { condition().then_some(()).ok_or(String::new()) }).await;
+}
+
 /// A child process that is killed on drop.
 struct KillOnDrop(Child);
 
@@ -173,6 +177,12 @@ impl ArchiveFixture {
         self.try_run(arguments).unwrap_or_else(|output| panic!("{arguments:?} failed:\n{output}"))
     }
 
+    /// Asserts that a command succeeds and prints `text`.
+    #[track_caller]
+    fn assert_prints(&self, arguments: &[&str], text: &str) {
+        assert_contains(&self.run(arguments), text);
+    }
+
     /// Asserts that a command fails with this message.
     #[track_caller]
     fn assert_fails(&self, arguments: &[&str], text: &str) {
@@ -297,8 +307,7 @@ async fn keys_at(client: &Client, prefix: &str, revision: i64) -> Keys {
     let (key, range_end) =
         (prefix.to_owned().into(), metastore_revision_model::prefix_end(prefix.as_bytes()));
     let request = pb::RangeRequest { key, range_end, revision, ..Default::default() };
-    let response =
-        client.kv.clone().max_decoding_message_size(usize::MAX).range(request).await.unwrap();
+    let response = client.kv.clone().range(request).await.unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     response
         .into_inner()

@@ -58,6 +58,11 @@ impl ArchiveFixture {
         ])?;
         Ok(serde_json::from_str::<Value>(&output).unwrap()["revision"].as_i64().unwrap())
     }
+
+    #[track_caller]
+    fn assert_export_fails(&self, restore_point: &str, text: &str) {
+        assert_contains(&self.export_at(restore_point).unwrap_err(), text);
+    }
 }
 
 /// Writes a key in a loop until aborted. The returned atomic holds the last acknowledged revision.
@@ -77,6 +82,7 @@ fn spawn_writer(client: Client) -> (tokio::task::JoinHandle<()>, Arc<AtomicI64>)
 async fn compacted_keys_are_restored_from_an_encrypted_archive() {
     with_test_timeout(async {
         let mut setup = ArchiveFixture::new().await;
+        let from = setup.source_flag();
         setup.use_age_key(0);
         setup.put("a/untouched", "top secret").await;
         setup.put("a/changed", "first").await;
@@ -99,12 +105,9 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
             .await;
             assert_eq!(revision, line["revision"]);
         }
-        assert_contains(
-            &setup.export_at("2001-01-01T00:00:00Z").unwrap_err(),
-            "older than the archive",
-        );
-        assert_contains(&setup.export_at("1d12h").unwrap_err(), "older than the archive");
-        assert_contains(&setup.export_at("2101-01-01T00:00:00Z").unwrap_err(), "not archived yet");
+        setup.assert_export_fails("2001-01-01T00:00:00Z", "older than the archive");
+        setup.assert_export_fails("1d12h", "older than the archive");
+        setup.assert_export_fails("2101-01-01T00:00:00Z", "not archived yet");
         assert_contains(
             &metastore_tests::http::get(&archiver.address, "/metrics").text(),
             "metastore_history_lag_seconds",
@@ -114,18 +117,15 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         let snapshot = &setup.files("000001/snapshots")[0];
         archiver.stop();
         fs::rename(snapshot, setup.path("snapshot")).unwrap();
-        assert_contains(
-            &setup.run(&["undo", "prefix=a/", &setup.source_flag(), "--yes"]),
-            &format!("revision {deleted}"),
-        );
+        setup.assert_prints(&["undo", "prefix=a/", &from, "--yes"], &format!("revision {deleted}"));
         assert_eq!(setup.keys("a/").await, expected);
 
         // The undo replays from the snapshot, because the cluster has compacted past the last archived revision.
         fs::rename(setup.path("snapshot"), snapshot).unwrap();
         setup.delete_prefix("a/").await;
         setup.advance_and_compact().await;
-        assert_contains(
-            &setup.run(&["undo", "prefix=a/", &setup.source_flag(), "--yes"]),
+        setup.assert_prints(
+            &["undo", "prefix=a/", &from, "--yes"],
             "later deletions are not archived",
         );
         assert_eq!(setup.keys("a/").await, expected);
@@ -134,7 +134,7 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         setup.run(&[
             "undo",
             "key=a/changed",
-            &format!("{}/000001/snapshots/{name}", setup.source_flag()),
+            &format!("{from}/000001/snapshots/{name}"),
             "--exact",
             "--yes",
         ]);
@@ -144,10 +144,10 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
             assert!(fs::read(file).unwrap().starts_with(b"age-encryption.org/"));
         }
         setup.use_age_key(1);
-        setup.assert_fails(&["log", "prefix=a/", &setup.source_flag()], "another key");
+        setup.assert_fails(&["log", "prefix=a/", &from], "another key");
         setup.start_archiver("wrong-key", &[]).wait_for_log("use the right --age-key-file").await;
         setup.flags.clear();
-        setup.assert_fails(&["log", "prefix=a/", &setup.source_flag()], "use --age-key-file");
+        setup.assert_fails(&["log", "prefix=a/", &from], "use --age-key-file");
         // An archiver that lacks the encryption key must not continue in plaintext.
         setup.start_archiver("no-key", &[]).wait_for_log("use --age-key-file").await;
         assert!(setup.files("000002").is_empty());
@@ -195,10 +195,7 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
         writer.abort();
         setup.put("last", "").await;
         setup.assert_all_archived().await;
-        eventually("small files are merged", TIMEOUT, || async {
-            setup.files("000001/hours").pop().ok_or(String::new())
-        })
-        .await;
+        wait_until("small files are merged", || !setup.files("000001/hours").is_empty()).await;
         setup.assert_all_archived().await;
     })
     .await;
@@ -213,10 +210,7 @@ async fn a_new_archive_does_not_hide_earlier_deletions_in_the_cluster() {
         setup.put("clock", "").await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         let from = setup.source_flag();
-        assert_contains(
-            &setup.run(&["undo", "key=a", &from, &restore_point, "--dry-run"]),
-            "create",
-        );
+        setup.assert_prints(&["undo", "key=a", &from, &restore_point, "--dry-run"], "create");
         setup.run(&["undo", "key=a", &from, "--yes"]);
         assert_eq!(setup.keys("a").await["a"].0, "old");
     })
@@ -227,31 +221,23 @@ async fn a_new_archive_does_not_hide_earlier_deletions_in_the_cluster() {
 async fn an_incident_can_span_the_end_of_the_archive() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
+        let from = setup.source_flag();
         setup.put("a/1", "").await;
         let intact = setup.put("a/2", "").await;
         let archiver = setup.start_synced_archiver(&[]).await;
         setup.wait_for_archive(setup.delete_prefix("a/1").await).await;
         archiver.stop();
         setup.delete_prefix("a/2").await;
-        let plan = setup.run(&["undo", "prefix=a/", &setup.source_flag(), "--dry-run"]);
+        let plan = setup.run(&["undo", "prefix=a/", &from, "--dry-run"]);
         assert_contains(&plan, &format!("The undo goes back to revision {intact}:"));
-        setup.assert_fails(
-            &["export", &setup.source_flag(), &setup.path("buckets")],
-            "is not a regular file",
-        );
+        setup.assert_fails(&["export", &from, &setup.path("buckets")], "is not a regular file");
 
         let at = format!("--at={}", setup.put("b", "").await);
         setup.delete_prefix("b").await;
         setup.put("other", "").await;
         setup.advance_and_compact().await;
-        setup.assert_fails(
-            &["undo", "key=b", &setup.source_flag()],
-            "later deletions are not archived",
-        );
-        setup.assert_fails(
-            &["undo", "key=b", &setup.source_flag(), &at],
-            "wait for the archiver's next upload",
-        );
+        setup.assert_fails(&["undo", "key=b", &from], "later deletions are not archived");
+        setup.assert_fails(&["undo", "key=b", &from, &at], "wait for the archiver's next upload");
     })
     .await;
 }
@@ -377,6 +363,7 @@ async fn a_full_spool_loses_no_changes() {
 async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
+        let from = setup.source_flag();
         let archiver = setup.start_synced_archiver(&[]).await;
         let archived = setup.put("a/1", "old").await;
         let expected = setup.keys("a/").await;
@@ -392,24 +379,12 @@ async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
             (&status["gaps"], &status["timelines"][1]["reason"]),
             (&1.into(), &reason.as_str().into())
         );
-        assert_contains(&setup.export_at(&lost.to_string()).unwrap_err(), &reason);
+        setup.assert_export_fails(&lost.to_string(), &reason);
         assert_eq!(setup.export_at(&archived.to_string()), Ok(archived));
-        setup.assert_fails(
-            &["undo", "prefix=a/", &setup.source_flag()],
-            "there is a gap before that",
-        );
-        setup.run(&[
-            "undo",
-            "prefix=a/",
-            &setup.source_flag(),
-            "--yes",
-            &format!("--at={archived}"),
-        ]);
+        setup.assert_fails(&["undo", "prefix=a/", &from], "there is a gap before that");
+        setup.run(&["undo", "prefix=a/", &from, "--yes", &format!("--at={archived}")]);
         assert_eq!(setup.keys("a/").await, expected);
-        eventually("the archiver reports the gap", TIMEOUT, || async {
-            (archiver.status()["gaps"] == 1).then_some(()).ok_or(String::new())
-        })
-        .await;
+        wait_until("the archiver reports the gap", || archiver.status()["gaps"] == 1).await;
     })
     .await;
 }
@@ -515,12 +490,13 @@ async fn another_clusters_archiver_waits_until_the_first_has_stopped() {
 async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_gap() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
+        let from = setup.source_flag();
         let _archiver = setup.start_synced_archiver(&[]).await;
         for value in ["2", "3", "4", "5"] {
             setup.put_and_archive("a", value).await;
         }
-        let verify = ["status", "--verify", &setup.source_flag()];
-        assert_contains(&setup.run(&verify), "all files are intact");
+        let verify = ["status", "--verify", &from];
+        setup.assert_prints(&verify, "all files are intact");
         let snapshot = setup.files("000001/snapshots").remove(0);
         let intact = fs::read(&snapshot).unwrap();
         fs::write(&snapshot, &intact[..intact.len() / 2]).unwrap();
@@ -532,12 +508,9 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
         let middle = damaged.len() / 2;
         damaged[middle] ^= 1;
         fs::write(&files[1], damaged).unwrap();
-        assert_contains(
-            &setup.export_at("5").unwrap_err(),
-            "is missing revisions 3 to 3: cannot read",
-        );
+        setup.assert_export_fails("5", "is missing revisions 3 to 3: cannot read");
         fs::remove_file(&files[1]).unwrap();
-        let log = setup.try_run(&["log", "key=a", &setup.source_flag()]).unwrap_err();
+        let log = setup.try_run(&["log", "key=a", &from]).unwrap_err();
         assert_contains(&log, "is missing revisions 3 to 3");
         let revisions = log.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
         assert_eq!(revisions.collect::<Vec<i64>>(), [2, 4, 5]);
@@ -546,10 +519,8 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
 
         // Only snapshots contain users, so adding a user makes the archiver take a snapshot.
         setup.ctl(&["user", "add", "ann:secret"]);
-        eventually("there is a second snapshot", TIMEOUT, || async {
-            setup.files("000001/snapshots").get(1).cloned().ok_or(String::new())
-        })
-        .await;
+        wait_until("there is a second snapshot", || setup.files("000001/snapshots").len() > 1)
+            .await;
         let revision = setup.put_and_archive("a", "6").await;
         assert_eq!(setup.export_at(&revision.to_string()), Ok(revision));
         let copy = restore_metastore(&setup.path("export.db")).await;
@@ -580,10 +551,8 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
             setup.files("000002/hours").first().cloned().ok_or(String::new())
         })
         .await;
-        eventually("old files are deleted", TIMEOUT, || async {
-            (!first.exists() && setup.files("000001/snapshots").is_empty())
-                .then_some(())
-                .ok_or(String::new())
+        wait_until("old files are deleted", || {
+            !first.exists() && setup.files("000001/snapshots").is_empty()
         })
         .await;
         writer.abort();
@@ -597,7 +566,7 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
         for revision in [oldest, (oldest + newest) / 2, newest] {
             assert_eq!(setup.export_at(&revision.to_string()), Ok(revision));
         }
-        assert_contains(&setup.export_at("2").unwrap_err(), "older than");
+        setup.assert_export_fails("2", "older than");
     })
     .await;
 }
@@ -716,11 +685,8 @@ async fn a_corrupt_last_file_is_reported_and_a_deleted_archive_is_recreated() {
         })
         .await;
         archiver.stop();
-        let (last, export) = (
-            setup.files("000001/changes").pop().unwrap(),
-            ["export", &setup.source_flag(), &setup.path("export.db")].map(str::to_owned),
-        );
-        let export = export.each_ref().map(String::as_str);
+        let last = setup.files("000001/changes").pop().unwrap();
+        let export = ["export", &setup.source_flag(), &setup.path("export.db")];
         fs::write(&last, "damaged").unwrap();
         setup.assert_fails(&export, "only up to revision 2: cannot read");
         fs::remove_file(&last).unwrap();
@@ -748,10 +714,7 @@ async fn a_wrong_key_loses_no_spooled_file_and_a_new_key_triggers_a_snapshot() {
         let revision = setup.put("a", "").await;
         let spooled_files = || fs::read_dir(setup.path("archiver")).unwrap().count();
         let before = spooled_files();
-        eventually("changes are spooled", TIMEOUT, || async {
-            (spooled_files() > before + 1).then_some(()).ok_or(String::new())
-        })
-        .await;
+        wait_until("changes are spooled", || spooled_files() > before + 1).await;
         // Stop gracefully, because SIGKILL could truncate the last spooled file.
         archiver.stop();
         setup.compact(revision).await;
@@ -821,10 +784,8 @@ async fn a_large_deletion_takes_little_memory_and_can_be_undone() {
         setup.wait_for_archive(setup.advance_and_compact().await).await;
         println!("the archiver's peak RSS went from {before} MB to {} MB", peak_mb());
         assert!(peak_mb() < before + 100);
-        assert_contains(
-            &setup.run(&["undo", "prefix=a/", &setup.source_flag(), "--yes"]),
-            "wrote 200 keys",
-        );
+        setup
+            .assert_prints(&["undo", "prefix=a/", &setup.source_flag(), "--yes"], "wrote 200 keys");
     })
     .await;
 }
@@ -847,10 +808,8 @@ async fn an_archiver_that_starts_with_its_clock_years_ahead_does_not_expire_the_
         // Retention is enforced after each merge, so it has run at least once by the second merge.
         for merges in 1..=2 {
             setup.put("a", "").await;
-            eventually("the change is merged", TIMEOUT, || async {
-                (setup.files("000001/hours").len() >= merges).then_some(()).ok_or(String::new())
-            })
-            .await;
+            wait_until("the change is merged", || setup.files("000001/hours").len() >= merges)
+                .await;
         }
         assert!(old[0].exists());
     })

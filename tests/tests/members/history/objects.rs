@@ -225,8 +225,8 @@ async fn an_encrypted_value_is_restored_only_if_the_cluster_still_uses_its_key()
             );
         }
         assert_eq!(setup.revision().await, start_revision);
-        assert_contains(
-            &setup.run(&["undo", "namespace/shop", "--dry-run", "--trust-encryption-keys"]),
+        setup.assert_prints(
+            &["undo", "namespace/shop", "--dry-run", "--trust-encryption-keys"],
             "Secret password",
         );
         setup.put("/registry/secrets/other/second", "k8s:enc:aescbc:v1:old:text").await;

@@ -71,6 +71,12 @@ impl ArchiveFixture {
         text
     }
 
+    /// Asserts that an undo exits with `status` and prints `text`.
+    #[track_caller]
+    fn assert_undo(&self, arguments: &str, status: i32, text: &str) {
+        assert_contains(&self.undo(arguments, status), text);
+    }
+
     fn incidents(&self, flags: &[&str]) -> Vec<(i64, String)> {
         let lines = self.run(&[&["incidents", "-w", "json"], flags].concat());
         let lines = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -158,10 +164,7 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
             setup.incidents(&[]),
             [(id, "changed 3 objects in shop: 2 configmaps, secret".into())]
         );
-        assert_contains(
-            &setup.undo("namespace/shop", 1),
-            &format!("`undo incident/{id}` reverts that"),
-        );
+        setup.assert_undo("namespace/shop", 1, &format!("`undo incident/{id}` reverts that"));
 
         let text = setup.undo(&format!("incident/{id} --diff --dry-run"), 0);
         assert_contains(
@@ -170,12 +173,13 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
         );
         assert_contains(&text, "change secret shop/c\n  - .data.stage: ***");
         assert!(!text.contains("secrets/shop/c") && !text.contains("delete"), "{text}");
-        assert_contains(&setup.run(&["show", "cm/a", "-n", "shop"]), "good configmaps");
+        setup.assert_prints(&["show", "cm/a", "-n", "shop"], "good configmaps");
         assert!(!setup.run(&["show", "secret/c", "-n", "shop"]).contains("good"));
 
         setup.store(paths[1], json!({"data": {"stage": "repaired by hand"}})).await;
-        assert_contains(
-            &setup.undo(&format!("incident/{id}"), 3),
+        setup.assert_undo(
+            &format!("incident/{id}"),
+            3,
             "configmap shop/b: they have changed again since",
         );
         let exact = format!("namespace/shop --at={} --exact", id - 1);
@@ -201,7 +205,7 @@ async fn custom_prefixes_secret_annotations_and_recreated_claims_are_handled_saf
         let key = "/kubernetes.io/namespaces/shop";
         setup.client.put(key, COMPRESSED_NAMESPACE).await.unwrap();
         setup.delete_prefix(key).await;
-        assert_contains(&setup.undo("prefix=/kubernetes.io/", 1), "set --kubernetes-prefix");
+        setup.assert_undo("prefix=/kubernetes.io/", 1, "set --kubernetes-prefix");
 
         let copy = json!({"metadata": {"annotations": {"kapp.k14s.io/original": "hunter2"}}});
         setup.store("secrets/shop/c", copy).await;
@@ -222,8 +226,9 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
         let setup = ArchiveFixture::with_shop_namespace().await;
         setup.store_pvc_and_pv("Delete").await;
         setup.remove("").await;
-        assert_contains(
-            &setup.undo("prefix=/registry/persistentvolumes/", 3),
+        setup.assert_undo(
+            "prefix=/registry/persistentvolumes/",
+            3,
             "disk: their claims will not exist",
         );
         assert!(!setup.exists(PV).await);
@@ -236,17 +241,19 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
         // The printed revert command deletes neither the PVC nor the PV, and works after a compaction.
         setup.advance_and_compact().await;
         let revert = revert_target(&report);
-        assert_contains(&setup.undo(revert, 3), "--allow-delete=volumes");
-        assert_contains(
-            &setup.undo(&format!("{revert} --allow-delete=claims,namespaces"), 3),
+        setup.assert_undo(revert, 3, "--allow-delete=volumes");
+        setup.assert_undo(
+            &format!("{revert} --allow-delete=claims,namespaces"),
+            3,
             "would delete the data",
         );
         assert_eq!(setup.keys("/registry/").await.len(), 3);
 
         let before = setup.revision().await;
         setup.store(PV, volume("Retain", "Bound")).await;
-        assert_contains(
-            &setup.undo(&format!("pv/disk --overwrite --at={before}"), 3),
+        setup.assert_undo(
+            &format!("pv/disk --overwrite --at={before}"),
+            3,
             "reclaim policy to Delete",
         );
         setup.store(PV, volume("Delete", "Bound")).await;
@@ -274,7 +281,7 @@ async fn a_stateful_set_is_not_scaled_down_if_that_deletes_claims() {
         setup.store("statefulsets/shop/db", set(2)).await;
         setup.undo("sts/db -n shop --overwrite --dry-run", 0);
         setup.store("persistentvolumeclaims/shop/data-db-1", json!({})).await;
-        assert_contains(&setup.undo("sts/db -n shop --overwrite", 3), "would delete claims");
+        setup.assert_undo("sts/db -n shop --overwrite", 3, "would delete claims");
     })
     .await;
 }
@@ -317,10 +324,7 @@ async fn values_that_would_break_the_api_server_are_omitted() {
         setup.client.put("/registry/ranges/servicenodeports", bitmap(&[0b100])).await.unwrap();
 
         let undo = format!("namespace/shop --at={before}");
-        assert_contains(
-            &setup.undo(&undo, 3),
-            "Namespace shop: no current object has their storage format",
-        );
+        setup.assert_undo(&undo, 3, "Namespace shop: no current object has their storage format");
         let text = setup.undo(&format!("{undo} --with-unchecked"), 3);
         assert_contains(&text, "create      2  Namespace shop, service free\n");
         assert_contains(&text, "secret plain: they are not encrypted");
@@ -356,9 +360,9 @@ async fn the_only_encrypted_secret_is_omitted_after_an_api_server_restart() {
         setup.remove("leases").await;
         setup.undo("secrets -n shop --dry-run", 0);
         start("second").await;
-        assert_contains(&setup.undo("secrets -n shop", 3), "may lack their encryption key");
+        setup.assert_undo("secrets -n shop", 3, "may lack their encryption key");
         setup.remove("leases").await;
-        assert_contains(&setup.undo("secrets -n shop", 3), "may lack their encryption key");
+        setup.assert_undo("secrets -n shop", 3, "may lack their encryption key");
     })
     .await;
 }
@@ -401,24 +405,24 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
         setup.ctl(&["snapshot", "save", &file]);
         assert_eq!(setup.incidents(&["--from", &file]), found);
 
-        assert_contains(&setup.undo("prefix=/registry/", 1), "has several incidents");
+        setup.assert_undo("prefix=/registry/", 1, "has several incidents");
         let text = setup.undo("namespace/shop --dry-run", 0);
         assert_contains(&text, "create      4");
         assert_contains(&text, "the same incident also deleted 4 objects");
-        assert_contains(&setup.undo("crd/widgets.example.com --dry-run", 0), "secret other/owned");
-        assert_contains(&setup.undo(&format!("incident/{id} --dry-run -l app=a --only=crds"), 0), "create      1");
+        setup.assert_undo("crd/widgets.example.com --dry-run", 0, "secret other/owned");
+        setup.assert_undo(&format!("incident/{id} --dry-run -l app=a --only=crds"), 0, "create      1");
         setup.undo(&format!("incident/{id}"), 0);
         assert_contains(&setup.keys("/registry/secrets/default").await.pop_first().unwrap().1.0, "deployed");
         assert!(setup.exists("configmaps/shop/late").await && !setup.exists("replicasets/shop/front-0").await);
         assert!(!setup.exists("configmaps/third/unrelated").await);
-        assert_contains(&setup.undo("rs/front-0 -n shop --dry-run", 0), "create      1");
+        setup.assert_undo("rs/front-0 -n shop --dry-run", 0, "create      1");
         let log = setup.run(&["log", "deploy/front", "-n", "shop"]);
         assert_contains(log.lines().last().unwrap(), "by a direct write");
 
         setup.compact(id + 1).await;
-        assert_contains(&setup.undo(&format!("incident/{id}"), 1), "use --from");
+        setup.assert_undo(&format!("incident/{id}"), 1, "use --from");
         let other = ArchiveFixture::with_shop_namespace().await;
-        assert_contains(&other.undo(&format!("incident/{id} --dry-run --from={file}"), 3), "does not continue the history");
+        other.assert_undo(&format!("incident/{id} --dry-run --from={file}"), 3, "does not continue the history");
         assert!(!setup.undo(&format!("incident/{id} --from={file}"), 0).contains("does not continue"));
     })
     .await;
@@ -437,11 +441,12 @@ async fn a_released_lock_is_not_an_incident() {
         assert_eq!(setup.incidents(&[]), [(id, "deleted 2 keys under /app/config/".into())]);
         let report = setup.undo("prefix=/app/", 0);
         assert_eq!(setup.keys("/app/").await, expected);
-        assert_contains(&setup.undo("key=/app/lock/1", 3), "--with-leases");
+        setup.assert_undo("key=/app/lock/1", 3, "--with-leases");
 
         setup.put("/app/config/b", "newer").await;
-        assert_contains(
-            &setup.undo(revert_target(&report), 3),
+        setup.assert_undo(
+            revert_target(&report),
+            3,
             "/app/config/b: they have changed again since",
         );
         assert_eq!(setup.keys("/app/").await.into_keys().collect::<Vec<_>>(), ["/app/config/b"]);
@@ -522,10 +527,7 @@ async fn a_released_volume_is_reported() {
         let undo = PausedUndo::start(&setup, &arguments, "create");
         setup.store(PV, volume("Delete", "Released")).await;
         assert_contains(&undo.finish(3), "disk: a controller has deleted their data");
-        assert_contains(
-            &setup.undo(&format!("namespace/shop --at={before}"), 3),
-            "deleted their data",
-        );
+        setup.assert_undo(&format!("namespace/shop --at={before}"), 3, "deleted their data");
     })
     .await;
 }
@@ -628,7 +630,7 @@ async fn a_matching_kms_provider_name_does_not_imply_a_matching_key() {
             setup.remove("secrets/shop").await;
             setup.undo("secrets -n shop --dry-run", 0);
             setup.put("/registry/secrets/other/stays", &new).await;
-            assert_contains(&setup.undo("secrets -n shop", 3), "may lack their encryption key");
+            setup.assert_undo("secrets -n shop", 3, "may lack their encryption key");
         }
     })
     .await;
@@ -650,10 +652,7 @@ async fn a_post_incident_snapshot_is_not_mistaken_for_the_good_state() {
         let text = setup.undo(&format!("prefix=a/ --from={file}"), 1);
         assert_contains(&text, &format!("--at={}", id - 1));
         assert_contains(&text, &format!("--at={newest}"));
-        assert_contains(
-            &setup.undo(&format!("key=b --overwrite --from={file}"), 1),
-            "after the incident",
-        );
+        setup.assert_undo(&format!("key=b --overwrite --from={file}"), 1, "after the incident");
         setup.undo(&format!("incident/{id} --from={file}"), 0);
         assert_eq!(setup.keys("a/config/").await.len(), 2);
     })
@@ -704,7 +703,7 @@ async fn a_volume_whose_deletion_is_not_in_the_history_needs_a_flag() {
         setup.advance_and_compact().await;
         let undo = |file: &str| format!("namespace/shop --at={before} --from={file}");
         setup.undo(&format!("{} --dry-run", undo(&late)), 0);
-        assert_contains(&setup.undo(&undo(&early), 3), "disk: the history does not show");
+        setup.assert_undo(&undo(&early), 3, "disk: the history does not show");
         assert!(!setup.exists(PV).await);
         setup.undo(&format!("{} --with-unchecked", undo(&early)), 0);
         assert!(setup.exists(PV).await);
@@ -737,10 +736,10 @@ async fn a_custom_resource_that_may_own_an_encrypted_object_is_not_deleted() {
         setup.store(widget, json!({})).await;
         setup.put("/registry/secrets/other/newer", encrypted).await;
         let exact = format!("namespace/shop --at={before} --exact");
-        assert_contains(&setup.undo(&format!("{exact} --dry-run"), 0), "delete      1");
+        setup.assert_undo(&format!("{exact} --dry-run"), 0, "delete      1");
 
         setup.put("/registry/secrets/shop/newer", encrypted).await;
-        assert_contains(&setup.undo(&exact, 3), "widget new: they may own encrypted objects");
+        setup.assert_undo(&exact, 3, "widget new: they may own encrypted objects");
         assert!(setup.exists(widget).await);
         setup.undo(&format!("{exact} --allow-delete=finalizers"), 0);
         assert!(!setup.exists(widget).await);
@@ -755,7 +754,7 @@ async fn the_plan_warns_if_the_undo_saves_no_file() {
         setup.put("a", "").await;
         setup.delete_prefix("a").await;
         assert!(!setup.undo("key=a --dry-run", 0).contains("not saved"));
-        assert_contains(&setup.undo("key=a --dry-run --command-name=kubectl", 0), "not saved");
+        setup.assert_undo("key=a --dry-run --command-name=kubectl", 0, "not saved");
     })
     .await;
 }

@@ -47,8 +47,8 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
         setup.run(&["undo", "prefix=a/", "--exact", "--with-leases", "--yes", &at]);
         original.remove("a/lost");
         assert_eq!(setup.keys("a/").await, original);
-        assert_contains(
-            &setup.run(&["undo", "key=a/1", &format!("--at={}", deleted - 1)]),
+        setup.assert_prints(
+            &["undo", "key=a/1", &format!("--at={}", deleted - 1)],
             "there is nothing to write",
         );
 
@@ -149,7 +149,7 @@ async fn many_large_keys_are_restored_within_the_request_limits() {
         }
         let original = setup.keys("a/").await;
         setup.delete_prefix("a/").await;
-        assert_contains(&setup.run(&["undo", "prefix=a/", "--yes"]), "wrote 2410 keys");
+        setup.assert_prints(&["undo", "prefix=a/", "--yes"], "wrote 2410 keys");
         assert!(setup.keys("a/").await == original);
     })
     .await;
@@ -165,14 +165,11 @@ async fn keys_are_restored_one_by_one_without_nested_transactions() {
         setup.put("a/2", "second").await;
         let original = setup.keys("a/").await;
         setup.delete_prefix("a/").await;
-        assert_contains(&setup.run(&["undo", "prefix=a/", "--yes"]), "wrote 2 keys");
+        setup.assert_prints(&["undo", "prefix=a/", "--yes"], "wrote 2 keys");
         assert_eq!(setup.keys("a/").await, original);
         let at = format!("--at={}", setup.revision().await);
         setup.put("a/3", "").await;
-        assert_contains(
-            &setup.run(&["undo", "prefix=a/", "--yes", "--exact", &at]),
-            "deleted 1 key in",
-        );
+        setup.assert_prints(&["undo", "prefix=a/", "--yes", "--exact", &at], "deleted 1 key in");
     })
     .await;
 }
@@ -189,8 +186,8 @@ async fn sequential_deletions_are_one_incident_and_compacted_ones_need_a_snapsho
         setup.assert_fails(&["undo", "prefix=a/"], "prefix=a/ has no deletion");
         setup.delete_prefix("a/1").await;
         setup.delete_prefix("a/2").await;
-        assert_contains(
-            &setup.run(&["undo", "prefix=a/", "--dry-run"]),
+        setup.assert_prints(
+            &["undo", "prefix=a/", "--dry-run"],
             &format!("The undo goes back to revision {intact}:"),
         );
 
