@@ -285,7 +285,7 @@ impl ArchiveFixture {
     }
 
     async fn compact(&self, revision: i64) {
-        crate::maintenance::compact(&self.client, revision).await;
+        crate::support::compact(&self.client, revision).await;
     }
 
     /// Writes one more revision, and compacts at that revision.

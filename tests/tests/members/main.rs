@@ -17,6 +17,7 @@ mod mirror;
 mod observability;
 mod process;
 mod snapshot;
+mod support;
 mod tls;
 mod ui;
 mod upgrade;

@@ -4,19 +4,21 @@
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
-use std::io::{Read, Write};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
 
 use metastore_proto::etcdserverpb as pb;
+use metastore_revision_model::Revision;
 use metastore_store::engine::{Engine, WriteBatch};
 use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
 use metastore_tests::binaries::server_under_test;
-use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually};
+use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually, http};
 use pb::AlarmType;
 use pb::alarm_request::AlarmAction;
 use tonic::Code;
+
+use crate::support::{compact, delete, member_id, wait_for_log};
 
 /// Timeout for operations that take a few seconds on an idle machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,11 +49,6 @@ async fn disarm_all(client: &Client) {
     }
 }
 
-pub async fn compact(client: &Client, revision: i64) {
-    let request = pb::CompactionRequest { revision, physical: true };
-    client.kv.clone().compact(request).await.unwrap();
-}
-
 async fn defragment(client: &Client) {
     let request = pb::DefragmentRequest::default();
     let response = client.maintenance.clone().defragment(request).await;
@@ -66,17 +63,6 @@ fn subdirectory_bytes(dir: &Path) -> u64 {
         .filter_map(|file| file.metadata().ok())
         .map(|file| file.len())
         .sum()
-}
-
-/// Returns the status line and body of an HTTP response.
-fn http_get(member: &Member, path: &str) -> (String, String) {
-    let mut stream = std::net::TcpStream::connect(member.address()).unwrap();
-    let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    (head.lines().next().unwrap().to_owned(), body.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,11 +110,10 @@ async fn a_nospace_alarm_survives_a_restart_until_disarmed() {
         assert_eq!(status.errors.len(), 1);
         assert!(status.errors[0].contains("alarm:NOSPACE"), "{status:?}");
         assert_eq!(status.db_size_quota, 13 * 4096);
-        let (line, body) = http_get(&member, "/health");
-        assert_eq!(line, "HTTP/1.1 503 Service Unavailable");
-        assert!(body.contains(r#""reason":"ALARM NOSPACE""#), "{body}");
-        let (line, _) = http_get(&member, "/health?exclude=NOSPACE");
-        assert_eq!(line, "HTTP/1.1 200 OK");
+        let health = http::get(&member.address(), "/health");
+        assert_eq!(health.status, 503);
+        assert!(health.text().contains(r#""reason":"ALARM NOSPACE""#), "{}", health.text());
+        assert_eq!(http::get(&member.address(), "/health?exclude=NOSPACE").status, 200);
 
         member.kill();
         member.restart().await;
@@ -154,8 +139,7 @@ async fn a_member_with_a_smaller_quota_raises_the_alarm_for_itself() {
         cluster.members[index].terminate().await;
         cluster.members[index].add_flag("--quota-backend-bytes=100000");
         cluster.members[index].restart().await;
-        let small = cluster.members[index].client();
-        let self_id = small.status().await.unwrap().header.unwrap().member_id;
+        let self_id = member_id(&cluster.members[index]).await;
         let other = cluster.members[(index + 1) % 3].client();
         // The other members have room and accept the write. The restarted member exceeds its quota on apply.
         let _ = other.put("large", "x".repeat(200_000)).await;
@@ -187,12 +171,8 @@ async fn defragmentation_continues_after_the_client_cancels() {
             let _ = client.maintenance.clone().defragment(request).await;
         }
         eventually("no defragmentation is in progress", TIMEOUT, || async {
-            let (_, metrics) = http_get(&member, "/metrics");
-            let line = metrics
-                .lines()
-                .find(|line| line.starts_with("etcd_disk_defrag_inflight "))
-                .map(str::to_owned);
-            match line.as_deref() {
+            let metrics = http::get(&member.address(), "/metrics").text();
+            match metrics.lines().find(|line| line.starts_with("etcd_disk_defrag_inflight ")) {
                 Some("etcd_disk_defrag_inflight 0") => Ok(()),
                 other => Err(format!("{other:?}")),
             }
@@ -217,9 +197,7 @@ async fn defragmentation_reclaims_space_online() {
         }
         let full = client.status().await.unwrap();
         assert!(full.db_size > 9_000_000, "{full:?}");
-        let request =
-            pb::DeleteRangeRequest { key: "key-".into(), range_end: "key.".into(), prev_kv: false };
-        client.kv.clone().delete_range(request).await.unwrap();
+        delete(&client, "key-", "key.").await;
         let (_, revision) = client.get("key-1").await.unwrap();
         compact(&client, revision).await;
         let compacted = client.status().await.unwrap();
@@ -327,12 +305,9 @@ async fn options_and_compactions_are_logged_as_in_etcd() {
         r#""finished scheduled compaction","compact-revision":2"#,
         "finished compaction hash check",
     ];
-    eventually("all lines are logged", TIMEOUT, || async {
-        let log = member.log();
-        let missing: Vec<_> = expected.iter().filter(|text| !log.contains(**text)).collect();
-        if missing.is_empty() { Ok(()) } else { Err(format!("missing: {missing:?}")) }
-    })
-    .await;
+    for text in expected {
+        wait_for_log(&member, &[text]).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -342,11 +317,7 @@ async fn a_skipped_startup_defragmentation_is_logged() {
             .flag("--bootstrap-defrag-threshold-megabytes=10")
             .start()
             .await;
-        eventually("the reason is logged", TIMEOUT, || async {
-            let log = member.log();
-            log.contains("Skipping defragmentation").then_some(()).ok_or("not yet".to_owned())
-        })
-        .await;
+        wait_for_log(&member, &["Skipping defragmentation"]).await;
     })
     .await;
 }
@@ -384,7 +355,7 @@ fn corrupt_record(data_dir: &Path) {
     let directory = data_dir.join("member/store/0");
     let engine = RocksDbEngine::open(&directory, &RocksDbOptions::default()).unwrap();
     let mut batch = WriteBatch::default();
-    let (from, to) = (revision(2), revision(3));
+    let (from, to) = (Revision::new(2, 0), Revision::new(3, 0));
     engine
         .scan_revisions(from, to, &mut |revision, tombstone, mut record| {
             let mut pair = record.key_value.0.to_vec();
@@ -399,10 +370,6 @@ fn corrupt_record(data_dir: &Path) {
     engine.flush().unwrap();
 }
 
-fn revision(main: i64) -> metastore_revision_model::Revision {
-    metastore_revision_model::Revision::new(main, 0)
-}
-
 /// Starts a cluster, then stops and corrupts one follower. Also returns that follower's index and ID.
 pub(crate) async fn cluster_with_damaged_member(flags: &[&str]) -> (Cluster, usize, u64) {
     let mut cluster = Cluster::start_with(Binary::MetaStore, 3, flags).await;
@@ -412,7 +379,7 @@ pub(crate) async fn cluster_with_damaged_member(flags: &[&str]) -> (Cluster, usi
     }
     let index = (cluster.leader().await + 1) % 3;
     let damaged = &mut cluster.members[index];
-    let id = damaged.client().status().await.unwrap().header.unwrap().member_id;
+    let id = member_id(damaged).await;
     damaged.terminate().await;
     corrupt_record(damaged.data_dir());
     (cluster, index, id)
@@ -440,8 +407,9 @@ async fn the_periodic_and_initial_checks_detect_a_corrupt_member() {
             cluster_with_damaged_member(&["--corrupt-check-time=500ms"]).await;
         cluster.members[index].restart().await;
         assert_corrupt_alarm(&cluster, id).await;
-        let (line, body) = http_get(&cluster.members[(index + 1) % 3], "/health");
-        assert!(line.contains("503") && body.contains("ALARM CORRUPT"), "{line} {body}");
+        let health = http::get(&cluster.members[(index + 1) % 3].address(), "/health");
+        assert_eq!(health.status, 503);
+        assert!(health.text().contains("ALARM CORRUPT"), "{}", health.text());
 
         let damaged = &mut cluster.members[index];
         damaged.terminate().await;
@@ -519,7 +487,7 @@ async fn wait_for_version(cluster: &Cluster, version: &str) {
     let body = format!(r#""etcdcluster":"{version}","storage":"{version}""#);
     for member in &cluster.members {
         eventually("the member reports the cluster version", TIMEOUT, || async {
-            let (_, reported) = http_get(member, "/version");
+            let reported = http::get(&member.address(), "/version").text();
             reported.contains(&body).then_some(()).ok_or(reported)
         })
         .await;
@@ -539,13 +507,7 @@ async fn a_downgrade_lowers_the_cluster_version_and_its_cancellation_raises_it()
         assert_eq!(enabled.version, "3.7");
         wait_for_version(&cluster, "3.6.0").await;
         for member in &cluster.members {
-            let reason = "the member logs that it is ready to downgrade";
-            eventually(reason, TIMEOUT, || async {
-                let log = member.log();
-                let is_ready = log.contains("The server is ready to downgrade");
-                is_ready.then_some(()).ok_or("not yet".to_owned())
-            })
-            .await;
+            wait_for_log(member, &["The server is ready to downgrade"]).await;
         }
         let info = client.status().await.unwrap().downgrade_info.unwrap();
         assert!(info.enabled);
@@ -637,21 +599,16 @@ async fn slow_requests_are_logged_without_their_values() {
         let client = member.client();
         client.put("the-key", "the-secret").await.unwrap();
         client.get("the-key").await.unwrap();
-        eventually("the requests are logged", TIMEOUT, || async {
-            let log = member.log();
-            let expected_fields = [
-                r#""msg":"apply request took too long""#,
-                "read-only range ",
-                "value_size:10",
-                r#""msg":"request stats""#,
-                r#""response type":"/etcdserverpb.KV/Put""#,
-                "expected-duration",
-            ];
-            let missing: Vec<_> =
-                expected_fields.iter().filter(|text| !log.contains(**text)).collect();
-            if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?}")) }
-        })
-        .await;
+        for text in [
+            r#""msg":"apply request took too long""#,
+            "read-only range ",
+            "value_size:10",
+            r#""msg":"request stats""#,
+            r#""response type":"/etcdserverpb.KV/Put""#,
+            "expected-duration",
+        ] {
+            wait_for_log(&member, &[text]).await;
+        }
         let log = member.log();
         assert!(log.contains("the-key") && !log.contains("the-secret"));
     })

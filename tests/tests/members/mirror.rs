@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::load::{Load, LoadOptions};
 use metastore_tests::member::free_port;
@@ -22,7 +21,7 @@ use metastore_tests::{
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::maintenance::compact;
+use crate::support::{compact, delete, grant, put_txn, retry, watch_requests};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a change may take to be mirrored on a busy machine.
@@ -49,11 +48,6 @@ fn metastorectl(cluster: &Cluster, arguments: &[&str]) -> Output {
         .args(arguments)
         .output()
         .unwrap()
-}
-
-async fn grant(client: &Client, id: i64, ttl: i64) {
-    let request = pb::LeaseGrantRequest { id, ttl };
-    client.lease.clone().lease_grant(request).await.unwrap();
 }
 
 async fn put_with_lease(client: &Client, key: impl Into<Bytes>, lease: i64) {
@@ -318,22 +312,9 @@ async fn a_very_large_revision_is_mirrored() {
         let name = "n".repeat(1100);
         let keys: Vec<String> = (0..KEYS).map(|number| format!("big/{number}/{name}")).collect();
         for keys in keys.chunks(1000) {
-            let put = |key: &String| pb::RequestOp {
-                request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
-                    key: key.clone().into(),
-                    ..Default::default()
-                })),
-            };
-            let request =
-                pb::TxnRequest { success: keys.iter().map(put).collect(), ..Default::default() };
-            etcd.kv.clone().txn(request).await.unwrap();
+            etcd.kv.clone().txn(put_txn(keys.iter().cloned(), 0)).await.unwrap();
         }
-        let delete = pb::DeleteRangeRequest {
-            key: "big/".into(),
-            range_end: "big0".into(),
-            ..Default::default()
-        };
-        etcd.kv.clone().delete_range(delete).await.unwrap();
+        delete(&etcd, "big/", "big0").await;
         let mirror = cluster.members[0].client();
         assert_in_sync(&etcd, &mirror).await;
         mirror.put("after", "value").await.unwrap();
@@ -354,8 +335,8 @@ async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
         let name = "n".repeat(KEY_BYTES);
         // With keys this large, etcd can time out. The puts and the delete are idempotent, so retry them.
         for number in 0..KEYS {
-            eventually("the key is written", MIRROR_TIMEOUT, || async {
-                etcd.put(format!("key{number}{name}"), "").await.map_err(|error| error.to_string())
+            retry("the key is written", MIRROR_TIMEOUT, || {
+                etcd.put(format!("key{number}{name}"), "")
             })
             .await;
         }
@@ -867,11 +848,7 @@ async fn all_responses_carry_the_term_of_the_source() {
         let cluster = start_mirror(&source).await;
         let client = cluster.members[0].client();
         let create = pb::WatchCreateRequest { key: "key".into(), ..Default::default() };
-        let create = pb::WatchRequest {
-            request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-        };
-        let requests = futures::stream::iter([create]).chain(futures::stream::pending());
-        let watch = client.watch.clone().watch(requests).await.unwrap();
+        let watch = client.watch.clone().watch(watch_requests(create)).await.unwrap();
         let created = watch.into_inner().message().await.unwrap().unwrap();
         let put = pb::PutRequest { key: "key".into(), ..Default::default() };
         let put = client.kv.clone().put(put).await.unwrap().into_inner();

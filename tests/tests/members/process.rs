@@ -11,7 +11,9 @@ use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::server_under_test;
 use metastore_tests::cluster::STABLE_LEADER_FLAGS;
 use metastore_tests::load::{Load, LoadOptions};
-use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually, scaled_timeout};
+use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, scaled_timeout};
+
+use crate::support::{grant, member_id, start_watch, watch_requests};
 
 mod addresses;
 mod bad_clients;
@@ -261,30 +263,15 @@ async fn without_quorum_only_serializable_reads_succeed() {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
         let client = cluster.members[0].client();
         client.put("a", "1").await.unwrap();
-        eventually("the member has the key", Duration::from_secs(5), || async {
-            let (pair, _) = client.get_serializable("a").await.map_err(|e| e.to_string())?;
-            pair.map(drop).ok_or_else(|| "not yet".to_owned())
-        })
-        .await;
+        client.wait_for_key("a", Duration::from_secs(5)).await;
 
-        let (requests, receiver) = tokio::sync::mpsc::unbounded_channel();
         let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
-        requests
-            .send(pb::WatchRequest {
-                request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-            })
-            .unwrap();
-        let mut request =
-            tonic::Request::new(tokio_stream::wrappers::UnboundedReceiverStream::new(receiver));
+        let mut request = tonic::Request::new(watch_requests(create));
         request.metadata_mut().insert("hasleader", "true".parse().unwrap());
         let mut watch = client.watch.clone().watch(request).await.unwrap().into_inner();
         assert!(watch.message().await.unwrap().unwrap().created);
 
-        let mut lost_ids = Vec::new();
-        for lost in 1..=2 {
-            let status = cluster.members[lost].client().status().await.unwrap();
-            lost_ids.push(status.header.unwrap().member_id);
-        }
+        let lost_ids = [member_id(&cluster.members[1]).await, member_id(&cluster.members[2]).await];
         cluster.members[1].kill();
         cluster.members[2].kill();
         let quorum_lost_at = Instant::now();
@@ -363,27 +350,19 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
         let member = Member::start(server_under_test()).await;
         let client = member.client();
         let requested = Instant::now();
-        client.lease.clone().lease_grant(pb::LeaseGrantRequest { id: 5, ttl: 5 }).await.unwrap();
+        grant(&client, 5, 5).await;
         let keys = ["b", "a", "c"];
         for key in keys {
             let put = pb::PutRequest { key: key.into(), lease: 5, ..Default::default() };
             client.kv.clone().put(put).await.unwrap();
         }
-        let (requests, receiver) = tokio::sync::mpsc::unbounded_channel();
         let create = pb::WatchCreateRequest {
             key: vec![0].into(),
             range_end: vec![0].into(),
             start_revision: 5,
             ..Default::default()
         };
-        requests
-            .send(pb::WatchRequest {
-                request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-            })
-            .unwrap();
-        let stream = tokio_stream::wrappers::UnboundedReceiverStream::new(receiver);
-        let mut watch = client.watch.clone().watch(stream).await.unwrap().into_inner();
-        assert!(watch.message().await.unwrap().unwrap().created);
+        let mut watch = start_watch(&client, create).await;
         let events = tokio::time::timeout(scaled_timeout(Duration::from_secs(10)), watch.message())
             .await
             .expect("the lease expires")
@@ -422,19 +401,9 @@ async fn slow_watchers_use_bounded_memory() {
         // These streams are never read, so HTTP/2 flow control stops them after about 64 KiB.
         let mut streams = Vec::new();
         for _ in 0..WATCHERS {
-            let slow = member.client();
-            let (requests, receiver) = tokio::sync::mpsc::unbounded_channel();
             let create =
                 pb::WatchCreateRequest { key: "big".into(), prev_kv: true, ..Default::default() };
-            requests
-                .send(pb::WatchRequest {
-                    request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-                })
-                .unwrap();
-            let stream = tokio_stream::wrappers::UnboundedReceiverStream::new(receiver);
-            let mut watch = slow.watch.clone().watch(stream).await.unwrap().into_inner();
-            assert!(watch.message().await.unwrap().unwrap().created);
-            streams.push((requests, watch));
+            streams.push(start_watch(&member.client(), create).await);
         }
         let before = resident_bytes(&member);
         for number in 0..WRITES {
@@ -453,7 +422,7 @@ async fn slow_watchers_use_bounded_memory() {
             assert!(growth < 300_000_000, "grew by {growth} bytes");
         }
         // A slow watcher still receives every event.
-        let (_requests, mut watch) = streams.pop().unwrap();
+        let mut watch = streams.pop().unwrap();
         let mut received = 0;
         while received < WRITES {
             let response =

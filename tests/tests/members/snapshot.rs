@@ -119,13 +119,7 @@ impl StoreSummary {
     async fn fetch(client: &Client) -> Self {
         // HashKV is local, so first make the member catch up with a linearizable read.
         client.get("anything").await.unwrap();
-        let hash = client
-            .maintenance
-            .clone()
-            .hash_kv(pb::HashKvRequest { revision: 0 })
-            .await
-            .unwrap()
-            .into_inner();
+        let hash = client.hash_kv(0).await.unwrap();
         let mut lease_client = client.lease.clone();
         let ids = lease_client.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap().into_inner();
         let mut leases = Vec::new();

@@ -23,6 +23,8 @@ use metastore_tests::member::free_port;
 use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually, scaled_timeout};
 use tempfile::TempDir;
 
+use crate::support::wait_for_log;
+
 /// A generous timeout for operations that normally take milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for external commands, in seconds.
@@ -109,20 +111,6 @@ fn etcdctl(endpoint: &str, ca: Option<&Path>, identity: Option<&CertPair>, line:
 #[track_caller]
 fn assert_ok(output: &Output) {
     assert!(output.status.success(), "{}", combined_output(output));
-}
-
-/// Waits for a log line that contains all of these texts, and returns it.
-async fn wait_for_log(member: &Member, needles: &[&str]) -> String {
-    let reason = format!("the log has a line with {needles:?}");
-    eventually(&reason, TIMEOUT, || async {
-        member
-            .log()
-            .lines()
-            .find(|line| needles.iter().all(|text| line.contains(text)))
-            .map(str::to_owned)
-            .ok_or_else(|| "not yet".to_owned())
-    })
-    .await
 }
 
 /// Sends an HTTP/1.1 GET, over TLS if a configuration is given. Returns the raw response.

@@ -27,6 +27,7 @@ use crate::process::disk::SmallDisk;
 use crate::process::self_healing::corrupt_member;
 
 use crate::history::ArchiveFixture;
+use crate::support::{compact, delete, retry, wait_for_log};
 
 /// A browser needs seconds to start on a busy machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -140,22 +141,18 @@ impl Page {
 
     async fn click_on(&self, locator: Locator<'_>) {
         // The element may be replaced between the search and the click.
-        eventually(&format!("{locator:?} is clickable"), PAGE_TIMEOUT, || async {
-            let element = self.client.find(locator).await;
-            let element = element.map_err(|error| error.to_string())?;
-            element.click().await.map_err(|error| error.to_string())
+        retry(&format!("{locator:?} is clickable"), PAGE_TIMEOUT, || async {
+            self.client.find(locator).await?.click().await
         })
         .await;
     }
 
     async fn fill(&self, css: &str, text: &str) {
         // A field may exist before it is visible.
-        eventually(&format!("{css} accepts input"), PAGE_TIMEOUT, || async {
-            let field = self.client.find(Locator::Css(css)).await;
-            let field = field.map_err(|error| error.to_string())?;
-            field.clear().await.map_err(|error| error.to_string())?;
-            let written = field.send_keys(text).await;
-            written.map_err(|error| error.to_string())
+        retry(&format!("{css} accepts input"), PAGE_TIMEOUT, || async {
+            let field = self.client.find(Locator::Css(css)).await?;
+            field.clear().await?;
+            field.send_keys(text).await
         })
         .await;
     }
@@ -375,10 +372,7 @@ async fn the_overview_is_served_before_the_member_has_joined() {
         let all = builders.each_ref().map(|one| (one.member_name().to_owned(), one.peer_url()));
         let [first, second] = builders.map(|builder| builder.initial_cluster(all.to_vec()));
         let first = first.client_tls().flag("--auto-tls").spawn();
-        eventually("the web UI is served", PAGE_TIMEOUT, || async {
-            first.log().contains("serving the web UI").then_some(()).ok_or(String::new())
-        })
-        .await;
+        wait_for_log(&first, &["serving the web UI"]).await;
         let page = Page::open(&first.endpoint()).await;
         page.client.goto(&first.endpoint()).await.unwrap();
         page.wait_for_text("This member has not joined its cluster yet.").await;
@@ -451,9 +445,8 @@ async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
         cluster.members[0].respawn();
         let address = cluster.members[0].address();
         let send = async |request: &str| {
-            let connect =
-                || async { TcpStream::connect(&address).await.map_err(|e| e.to_string()) };
-            let mut stream = eventually("the port is open", PAGE_TIMEOUT, connect).await;
+            let mut stream =
+                retry("the port is open", PAGE_TIMEOUT, || TcpStream::connect(&address)).await;
             stream.write_all(request.as_bytes()).await.unwrap();
             stream
         };
@@ -844,11 +837,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
 
         // An unchanged key is not re-rendered, even if its mod revision is below the compact revision.
         let (_, revision) = client.get("/app/colour").await.unwrap();
-        let compaction = pb::CompactionRequest {
-            revision,
-            physical: true,
-        };
-        client.kv.clone().compact(compaction).await.unwrap();
+        compact(&client, revision).await;
         page.fill("[type=search]", "/app/many/00").await;
         page.click_list_item("/app/many/000").await;
         page.wait_for_result(shows_value, json!(true)).await;
@@ -1024,9 +1013,7 @@ async fn a_watch_misses_nothing_while_its_member_restarts() {
         for number in 3..8 {
             page.wait_for_text(&format!("+ {number} meanwhile")).await;
         }
-        let deletion = pb::DeleteRangeRequest { key: "w/1".into(), ..Default::default() };
-        let mut keys = member.client().kv;
-        keys.delete_range(deletion).await.unwrap();
+        delete(&member.client(), "w/1", "").await;
         page.wait_for_text("− 1").await;
         // Leaving the view cancels the watch, because browsers limit connections per host.
         page.click("Overview").await;

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::atomic::AtomicUsize;
 use std::time::Instant;
 
+use futures::StreamExt;
 use http_body_util::{BodyStream, StreamBody};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
@@ -16,6 +17,7 @@ use tokio::sync::{RwLock, watch};
 use tower::ServiceExt;
 
 use super::*;
+use crate::support::{member_id, wait_for_rejected_put};
 
 /// An unroutable address (TEST-NET-1).
 const UNREACHABLE_URL: &str = "http://192.0.2.1:2379";
@@ -28,13 +30,7 @@ fn revision(status: pb::StatusResponse) -> i64 {
 
 /// Waits until the mirror rejects writes with `reason`, and checks that a rejected write does not reach etcd.
 pub async fn assert_rejects_writes(mirror: &Client, etcd: &Client, reason: &str) {
-    eventually("writes are rejected", MIRROR_TIMEOUT, || async {
-        match mirror.put("rejected", "value").await {
-            Err(status) if status.message().contains(reason) => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    })
-    .await;
+    wait_for_rejected_put(mirror, reason, MIRROR_TIMEOUT).await;
     let before = etcd.get("rejected").await.unwrap().0;
     assert!(mirror.put("rejected", "late").await.is_err());
     assert_eq!(etcd.get("rejected").await.unwrap().0, before);
@@ -149,8 +145,7 @@ async fn a_leader_that_cannot_reach_etcd_transfers_leadership() {
         member.add_flag(&format!("--mirror-endpoints=http://127.0.0.1:{}", free_port()));
         member.terminate().await;
         member.restart().await;
-        let status = cluster.members[isolated].client().status().await.unwrap();
-        let isolated_id = status.header.unwrap().member_id;
+        let isolated_id = member_id(&cluster.members[isolated]).await;
         let leader = cluster.members[cluster.leader().await].client();
         let request = pb::MoveLeaderRequest { target_id: isolated_id, ..Default::default() };
         leader.maintenance.clone().move_leader(request).await.unwrap();
@@ -223,9 +218,8 @@ async fn a_paused_etcd_member_delays_writes_only_briefly() {
         for member in &mut source.members {
             member.pause();
             let timeout = Duration::from_secs(10);
-            eventually("writes succeed while the member is paused", timeout, || async {
-                let put = client.put("key", "value").await;
-                put.map_err(|status| status.to_string())
+            retry("writes succeed while the member is paused", timeout, || {
+                client.put("key", "value")
             })
             .await;
             member.resume();
@@ -255,16 +249,14 @@ async fn listen_url_is_bound_despite_unreachable_source_endpoint() {
             .flag(listen_flag(&[&urls, &served]));
         let mut member = builder.start().await;
         let client = Client::new(&served);
-        let is_served =
-            || async { client.status().await.map(drop).map_err(|status| status.to_string()) };
-        eventually("the address is served", MIRROR_TIMEOUT, is_served).await;
+        retry("the address is served", MIRROR_TIMEOUT, || client.status()).await;
         // Restart etcd without its `second` URL, so that a source endpoint on this machine is unreachable too. The
         // restarted mirror must still bind its listen URL.
         drop(source);
         let _source = etcd_builder.start().await;
         member.terminate().await;
         member.restart().await;
-        eventually("the address is served again", Duration::from_secs(3), is_served).await;
+        retry("the address is served again", Duration::from_secs(3), || client.status()).await;
     })
     .await;
 }
@@ -650,8 +642,7 @@ async fn an_etcd_restore_that_only_undoes_a_deletion_is_detected() {
             source.restart().await;
             let mut cluster = start_mirror(&source).await;
             let mirror = &mut cluster.members[0];
-            let deletion = pb::DeleteRangeRequest { key: "old".into(), ..Default::default() };
-            mirror.client().kv.clone().delete_range(deletion).await.unwrap();
+            delete(&mirror.client(), "old", "").await;
 
             mirror.terminate().await;
             source.terminate().await;

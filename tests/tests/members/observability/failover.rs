@@ -10,6 +10,8 @@ use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpStream;
 
+use crate::support::retry;
+
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct RunningCommand {
@@ -76,14 +78,7 @@ fn endpoints_starting_at(cluster: &Cluster, first: usize) -> String {
 
 async fn put(member: &Member, key: &'static str, value: &'static str) {
     let client = member.client();
-    eventually("a put succeeds", TIMEOUT, || {
-        let client = client.clone();
-        async move {
-            let put = client.put(key, value).await;
-            put.map_err(|status| status.to_string())
-        }
-    })
-    .await;
+    retry("a put succeeds", TIMEOUT, || client.put(key, value)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -226,11 +221,7 @@ async fn an_unresponsive_endpoint_is_skipped() {
     let other = ("other".to_owned(), "http://127.0.0.1:1".to_owned());
     let initial_member = (waiting.member_name().to_owned(), waiting.peer_url());
     let waiting = waiting.initial_cluster(vec![initial_member, other]).spawn();
-    eventually("the port is open", TIMEOUT, || async {
-        let opened = TcpStream::connect(waiting.address()).await;
-        opened.map(drop).map_err(|error| error.to_string())
-    })
-    .await;
+    retry("the port is open", TIMEOUT, || TcpStream::connect(waiting.address())).await;
     for unresponsive in [&paused, &waiting] {
         let endpoints = format!("{},{}", unresponsive.address(), healthy.address());
         for line in ["put a 1", "get a", "lease grant 10"] {

@@ -13,6 +13,7 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use super::bad_input::{PREFACE, connect, frame, header};
 use super::{resident_bytes, with_test_timeout};
+use crate::support::retry;
 
 type Chunks = Box<dyn Iterator<Item = Vec<u8>>>;
 
@@ -268,15 +269,7 @@ async fn unread_list_responses_are_bounded() {
         // Together, the lists would take 3.2 GiB.
         assert!(growth < 512 << 20, "RSS grew by {} MiB", growth >> 20);
         drop(stream);
-        metastore_tests::eventually(
-            "the client is below its limit again",
-            Duration::from_secs(20),
-            || async {
-                let read = client.get("a").await;
-                read.map(drop).map_err(|status| status.to_string())
-            },
-        )
-        .await;
+        retry("the client is below its limit", Duration::from_secs(20), || client.get("a")).await;
         member.assert_log_is_clean();
     })
     .await;

@@ -11,6 +11,7 @@ use metastore_tests::binaries::{self, server_under_test};
 use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually};
 
 use super::with_test_timeout;
+use crate::support::{retry, wait_for_rejected_put};
 
 /// Asserts that the process failed with a message that names the problem, and did not panic.
 fn assert_exit_error(status: std::process::ExitStatus, log: &str, words: &[&str]) {
@@ -304,8 +305,8 @@ async fn acknowledged_writes_survive_a_full_disk() {
         member.restart().await;
         let client = member.client();
         for number in 0..acknowledged {
-            let (pair, _) = eventually("a read succeeds", Duration::from_secs(10), || async {
-                client.get(format!("k{number:05}")).await.map_err(|error| error.to_string())
+            let (pair, _) = retry("a read succeeds", Duration::from_secs(10), || {
+                client.get(format!("k{number:05}"))
             })
             .await;
             let pair = pair.unwrap_or_else(|| panic!("acknowledged write {number} is lost"));
@@ -342,13 +343,7 @@ async fn a_member_on_a_full_disk_restarts_deletes_and_compacts() {
         fill(30 << 20).unwrap();
         let mut client = member.client();
         let timeout = Duration::from_secs(10);
-        eventually("puts are rejected", timeout, || async {
-            match client.put("small", "1").await {
-                Err(status) if status.message().contains("space exceeded") => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        })
-        .await;
+        wait_for_rejected_put(&client, "space exceeded", timeout).await;
         let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
         let deleted = client.kv.delete_range(all).await.unwrap().into_inner();
         assert_eq!(deleted.deleted, 20);
@@ -404,19 +399,9 @@ async fn mirroring_users_does_not_fill_the_disk() {
             .unwrap();
         assert!(added.status.success(), "{added:?}");
         let timeout = Duration::from_secs(30);
-        eventually("the mirror stalls", timeout, || async {
-            match client.put("key", "value").await {
-                Err(status) if status.message().contains("larger volume") => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        })
-        .await;
+        wait_for_rejected_put(&client, "larger volume", timeout).await;
         std::fs::remove_file(&other).unwrap();
-        eventually("the mirror resumes", timeout, || async {
-            let put = client.put("key", "value").await;
-            put.map_err(|status| status.to_string())
-        })
-        .await;
+        retry("the mirror resumes", timeout, || client.put("key", "value")).await;
     })
     .await;
 }

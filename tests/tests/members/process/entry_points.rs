@@ -1,18 +1,10 @@
 //! Log lines and probes that third-party scripts for etcd depend on.
 
-use std::time::Duration;
-
 use metastore_tests::binaries::server_under_test;
-use metastore_tests::{Cluster, Member, MemberBuilder, eventually, http};
+use metastore_tests::{Cluster, MemberBuilder, http};
 
 use super::with_test_timeout;
-
-async fn wait_for_log(member: &Member, text: &str) {
-    eventually(text, Duration::from_secs(10), || async {
-        member.log().contains(text).then_some(()).ok_or_else(|| "not logged".to_owned())
-    })
-    .await;
-}
+use crate::support::wait_for_log;
 
 /// The entrypoint of Bitnami's image waits indefinitely for one of these log messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -22,7 +14,7 @@ async fn the_log_reports_the_outcome_of_a_restart() {
         cluster.members[0].kill();
         cluster.members[0].respawn();
         let restarted = &cluster.members[0];
-        wait_for_log(restarted, "established TCP streaming connection with remote peer").await;
+        wait_for_log(restarted, &["established TCP streaming connection with remote peer"]).await;
 
         let (_, log) = restarted.builder().clone().run_until_exit().await;
         assert!(log.contains(r#""level":"fatal""#), "{log}");
@@ -30,7 +22,7 @@ async fn the_log_reports_the_outcome_of_a_restart() {
         cluster.members[1].kill();
         let replaced = cluster.members[1].builder().clone();
         let _outsider = replaced.data_dir_name("other").initial_cluster(Vec::new()).spawn();
-        wait_for_log(&cluster.members[0], r#""error":"cluster ID mismatch""#).await;
+        wait_for_log(&cluster.members[0], &[r#""error":"cluster ID mismatch""#]).await;
     })
     .await;
 }

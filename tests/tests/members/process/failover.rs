@@ -11,6 +11,7 @@ use metastore_tests::{
 };
 
 use super::with_test_timeout;
+use crate::support::{member_id, peers, retry};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for members to open their standby connections, which they keep ready for a failover.
@@ -35,14 +36,11 @@ async fn block_new_connections(relays: &[Relay]) {
 
 async fn write_through(member: &Member, bytes: usize) {
     let client = Client::with_timeout(&member.endpoint(), TIMEOUT);
-    eventually("a write succeeds", TIMEOUT, || async {
-        client.put("key", vec![b'x'; bytes]).await.map_err(|status| status.to_string())
-    })
-    .await;
+    retry("a write succeeds", TIMEOUT, || client.put("key", vec![b'x'; bytes])).await;
 }
 
 async fn move_leader(cluster: &Cluster, to: usize) {
-    let target_id = cluster.members[to].client().status().await.unwrap().header.unwrap().member_id;
+    let target_id = member_id(&cluster.members[to]).await;
     eventually("the leadership moves", TIMEOUT, || async {
         let mut leader = cluster.members[cluster.leader().await].client().maintenance;
         let moved = leader.move_leader(pb::MoveLeaderRequest { target_id, member: 0 }).await;
@@ -152,8 +150,8 @@ async fn cluster_version_is_set_while_an_initial_member_is_down() {
     with_test_timeout(async {
         let builders =
             ["a", "b", "c"].map(|name| MemberBuilder::new(server_under_test()).name(name));
-        let all = builders.each_ref().map(|one| (one.member_name().to_owned(), one.peer_url()));
-        let [first, second, _] = builders.map(|builder| builder.initial_cluster(all.to_vec()));
+        let all = peers(&builders);
+        let [first, second, _] = builders.map(|builder| builder.initial_cluster(all.clone()));
         let (_first, second) = (first.spawn(), second.start().await);
         let version = http::get(&second.address(), "/version").text();
         assert!(version.contains(r#""etcdcluster":"3.0.0""#), "{version}");

@@ -7,6 +7,7 @@ use metastore_tests::binaries::server_under_test;
 use metastore_tests::{Binary, Cluster, Member, eventually};
 
 use super::with_test_timeout;
+use crate::support::member_id;
 
 /// etcd rejects membership changes until its members have been connected for five seconds.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,8 +59,7 @@ async fn wait_for_store_cleanup(member: &Member) {
 }
 
 async fn make_leader(cluster: &Cluster, index: usize) {
-    let status = cluster.members[index].client().status().await.unwrap();
-    let target_id = status.header.unwrap().member_id;
+    let target_id = member_id(&cluster.members[index]).await;
     eventually("leadership moves", CHANGE_TIMEOUT, || async {
         let leader = cluster.leader().await;
         if leader == index {

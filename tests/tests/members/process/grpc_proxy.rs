@@ -22,6 +22,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Request, Streaming};
 
 use super::with_test_timeout;
+use crate::support::{compact, delete, grant, retry, watch_requests};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The TTL of a proxy's registration.
@@ -196,8 +197,7 @@ async fn a_namespace_isolates_its_keys() {
             let delete =
                 pb::DeleteRangeRequest { key: "a".into(), prev_kv: true, ..Default::default() };
             let operation = |request| pb::RequestOp { request: Some(request) };
-            let grant = pb::LeaseGrantRequest { ttl: 100, id: 77 };
-            inside.lease.clone().lease_grant(grant).await.unwrap();
+            grant(&inside, 77, 100).await;
             let put = pb::PutRequest { key: "leased".into(), lease: 77, ..Default::default() };
             let txn = pb::TxnRequest {
                 compare: vec![compare],
@@ -351,8 +351,7 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
                 member.kill();
                 member.restart().await;
             }
-            let put = || async { client.put("k", "x").await.map_err(|error| error.to_string()) };
-            revisions.push(eventually("the member is back", TIMEOUT, put).await);
+            revisions.push(retry("the member is back", TIMEOUT, || client.put("k", "x")).await);
         }
         for (start_revision, watch) in &mut watches {
             let begin = match *start_revision {
@@ -423,12 +422,7 @@ async fn proxy_watch_responses_match_etcd() {
             for number in 0..5 {
                 client.put("a", number.to_string()).await.unwrap();
             }
-            client
-                .kv
-                .clone()
-                .compact(pb::CompactionRequest { revision: 4, physical: true })
-                .await
-                .unwrap();
+            compact(&client, 4).await;
             let mut responses = Vec::new();
             // Use one stream at a time, since concurrent streams have no defined order.
             let mut both = open_stream(
@@ -447,8 +441,7 @@ async fn proxy_watch_responses_match_etcd() {
             responses.extend(created.iter().map(summarize));
             client.put("b", "1").await.unwrap();
             responses.push(summarize(&next(&mut both).await));
-            let delete = pb::DeleteRangeRequest { key: "b".into(), ..Default::default() };
-            client.kv.clone().delete_range(delete).await.unwrap();
+            delete(&client, "b", "").await;
             let mut deleted = [next(&mut both).await, next(&mut both).await];
             deleted.sort_by_key(|response| response.watch_id);
             responses.extend(deleted.iter().map(summarize));
@@ -626,15 +619,10 @@ async fn the_cache_and_watches_are_not_shared_between_users() {
         assert_eq!(anonymous.message(), "etcdserver: user name is empty");
 
         // Root's watches are not shared with other users either.
-        let create = pb::WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
-                key: "v".into(),
-                ..Default::default()
-            })),
-        };
+        let create = pb::WatchCreateRequest { key: "v".into(), ..Default::default() };
         let mut opened = Vec::new();
         for token in [&root, &user] {
-            let requests = tokio_stream::once(create.clone()).chain(tokio_stream::pending());
+            let requests = watch_requests(create.clone());
             let stream = client.watch.clone().watch(with_token(requests, token)).await;
             let mut responses = stream.unwrap().into_inner();
             opened.push((next(&mut responses).await, responses));
@@ -656,8 +644,7 @@ async fn every_service_is_proxied() {
         let member = Member::start(server_under_test()).await;
         let proxy = Proxy::start(server_under_test(), &member.address(), &[]).await;
         let client = proxy.client();
-        let grant = pb::LeaseGrantRequest { ttl: 100, id: 5 };
-        client.lease.clone().lease_grant(grant).await.unwrap();
+        grant(&client, 5, 100).await;
         let renewals = tokio_stream::iter([5, 5, 6]).map(|id| pb::LeaseKeepAliveRequest { id });
         let renewals = renewals.chain(tokio_stream::pending());
         let responses = client.lease.clone().lease_keep_alive(renewals).await;
@@ -734,10 +721,8 @@ async fn the_proxy_fails_over_between_members() {
         let mut watch = open_watch(&client, create).await;
         for lost in 0..3 {
             cluster.members[lost].kill();
-            let written = eventually("the remaining members serve writes", TIMEOUT, || async {
-                client.put("a", "2").await.map_err(|error| error.to_string())
-            })
-            .await;
+            let written =
+                retry("the remaining members serve writes", TIMEOUT, || client.put("a", "2")).await;
             loop {
                 let event = read_events(&mut watch, 1).await.pop().unwrap();
                 if decode(event.kv.as_ref().unwrap()).mod_revision == written {

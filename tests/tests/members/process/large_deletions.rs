@@ -6,20 +6,14 @@ use metastore_tests::{Binary, Client, Cluster};
 
 use super::watch_progress::watch;
 use super::with_test_timeout;
+use crate::support::{compact, put_txn};
 
 const KEYS: usize = 1000;
 
 async fn put_long_keys(client: &Client, prefix: &str) {
     for first in (0..KEYS).step_by(100) {
-        let put = |number| {
-            let put = pb::PutRequest {
-                key: format!("{prefix}{number:02000}").into(),
-                ..Default::default()
-            };
-            pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
-        };
-        let success = (first..first + 100).map(put).collect();
-        client.kv.clone().txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap();
+        let keys = (first..first + 100).map(|number| format!("{prefix}{number:02000}"));
+        client.kv.clone().txn(put_txn(keys, 0)).await.unwrap();
     }
 }
 
@@ -33,7 +27,7 @@ async fn large_deletion_is_watchable_and_durable() {
         assert!(warning.unwrap().contains("67108864"), "the minimum budget applies");
         let client = cluster.clients().remove(cluster.leader().await);
         put_long_keys(&client, "/pods/").await;
-        let (_requests, mut watch) = watch(&client).await;
+        let mut watch = watch(&client).await;
         let delete = pb::DeleteRangeRequest {
             key: "/pods/".into(),
             range_end: "/pods0".into(),
@@ -41,11 +35,7 @@ async fn large_deletion_is_watchable_and_durable() {
         };
         let deleted = client.kv.clone().delete_range(delete.clone()).await.unwrap().into_inner();
         assert_eq!(deleted.deleted, KEYS as i64);
-        let compaction = pb::CompactionRequest {
-            revision: client.put("other", "").await.unwrap(),
-            physical: true,
-        };
-        client.kv.clone().compact(compaction).await.unwrap();
+        compact(&client, client.put("other", "").await.unwrap()).await;
         assert_eq!(watch.message().await.unwrap().unwrap().events.len(), KEYS);
 
         put_long_keys(&client, "/pods/").await;

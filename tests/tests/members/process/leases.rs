@@ -12,15 +12,14 @@ use metastore_tests::{Client, Cluster, eventually, scaled_timeout};
 use tonic::Status;
 
 use super::with_test_timeout;
+use crate::support::put_txn;
 
 /// clientv3's delay before it retries a failed renewal.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn grant(client: &Client, id: i64, ttl: i64) {
-    let request = pb::LeaseGrantRequest { id, ttl };
-    let granted = client.lease.clone().lease_grant(request).await.unwrap();
-    assert_eq!(granted.into_inner().ttl, ttl);
+    assert_eq!(crate::support::grant(client, id, ttl).await.ttl, ttl);
 }
 
 /// Renews a lease once; returns the TTL from the response.
@@ -229,15 +228,8 @@ async fn time_to_live_never_reports_a_missing_lease_after_an_election() {
 async fn put_many(client: &Client, keys: usize, lease: i64) {
     const KEYS_PER_TXN: usize = 1000;
     for first in (0..keys).step_by(KEYS_PER_TXN) {
-        let puts = (first..keys.min(first + KEYS_PER_TXN)).map(|number| {
-            let put = pb::PutRequest {
-                key: format!("many/{number:08}").into(),
-                lease,
-                ..Default::default()
-            };
-            pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
-        });
-        let txn = pb::TxnRequest { success: puts.collect(), ..Default::default() };
+        let numbers = first..keys.min(first + KEYS_PER_TXN);
+        let txn = put_txn(numbers.map(|number| format!("many/{number:08}")), lease);
         // An unoptimized build on a busy machine can exceed the request timeout. The puts are idempotent, so retry.
         eventually("the keys are written", Duration::from_secs(30), || async {
             client.kv.clone().txn(txn.clone()).await.map_err(|error| error.to_string())

@@ -5,12 +5,13 @@ use std::time::Duration;
 use futures::StreamExt;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::raw_http::HttpRequest;
-use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually, scaled_timeout};
+use metastore_tests::{Binary, Client, Member, MemberBuilder, scaled_timeout};
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::with_test_timeout;
+use crate::support::{compact, retry};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -124,12 +125,8 @@ async fn the_stream_limit_does_not_affect_unary_calls() {
         client.put("a", "1").await.unwrap();
         client.get("a").await.unwrap();
         drop((sender, keep_alive_responses));
-        eventually("a stream is free again", TIMEOUT, || {
-            let mut snapshot = client.maintenance.clone();
-            async move {
-                let response = snapshot.snapshot(pb::SnapshotRequest {}).await;
-                response.map(drop).map_err(|status| status.to_string())
-            }
+        retry("a stream is free again", TIMEOUT, || async {
+            client.maintenance.clone().snapshot(pb::SnapshotRequest {}).await
         })
         .await;
     })
@@ -164,9 +161,7 @@ async fn dropped_oversized_response_reports_the_write_as_executed() {
                 }
             }
             // Retry, because a response can still count against the limit just after the client has received it.
-            let found = eventually("the read is admitted", TIMEOUT, || async {
-                client.get("a").await.map_err(|status| status.to_string())
-            });
+            let found = retry("the read is admitted", TIMEOUT, || client.get("a"));
             assert_eq!(found.await.0.unwrap().version, applied);
         }
     })
@@ -267,8 +262,7 @@ async fn a_compacted_watch_is_subtracted_from_the_watch_count_only_once() {
             MemberBuilder::new(Binary::MetaStore).flag("--client-max-watches=1").start().await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
-        let compaction = pb::CompactionRequest { revision: 2, physical: true };
-        client.kv.clone().compact(compaction).await.unwrap();
+        compact(&client, 2).await;
         let mut stream = WatchStream::open(&client).await.unwrap();
         let compacted = stream.create(1).await.unwrap();
         assert_eq!(stream.responses.next().await.unwrap().unwrap().compact_revision, 2);

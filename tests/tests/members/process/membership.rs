@@ -14,6 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Status;
 
 use super::{PROGRESS_WRITES, with_test_timeout};
+use crate::support::{member_id, retry};
 
 /// etcd rejects membership changes until its members have been connected for five seconds.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -79,7 +80,7 @@ async fn a_removed_member_cannot_rejoin() {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
         cluster.members[0].client().put("a", "1").await.unwrap();
         let victim = (cluster.leader().await + 1) % 3;
-        let id = cluster.members[victim].client().status().await.unwrap().header.unwrap().member_id;
+        let id = member_id(&cluster.members[victim]).await;
         let other = (victim + 1) % 3;
         cluster.members[victim].kill();
         remove(&cluster, other, id).await;
@@ -250,14 +251,9 @@ async fn a_cluster_of_another_version_is_not_joined() {
             Binary::Etcd => "member/wal",
             Binary::MetaStore => "member/identity.json",
         };
-        eventually("the member passes the version check", Duration::from_secs(20), || async {
-            if member.data_dir().join(first_file).exists() {
-                Ok(())
-            } else {
-                Err("the data directory is not initialized".to_owned())
-            }
-        })
-        .await;
+        let path = member.data_dir().join(first_file);
+        retry("the version check passes", Duration::from_secs(20), || async { path.metadata() })
+            .await;
         assert!(member.try_exit().is_none(), "{}", member.log());
         member.kill();
     })
@@ -274,23 +270,17 @@ async fn a_second_voter_can_be_added_before_it_starts() {
             let client = cluster.members[0].client();
             client.put("before", "1").await.unwrap();
             let builder = MemberBuilder::new(binary).name("m1");
-            let add = |url: String| {
-                let request = pb::MemberAddRequest { peer_ur_ls: vec![url], is_learner: false };
-                let mut members = client.cluster.clone();
-                async move { members.member_add(request).await }
-            };
             let added = tokio::time::timeout(
                 scaled_timeout(Duration::from_secs(5)),
-                add(builder.peer_url()),
+                add(&client, builder.peer_url()),
             )
             .await
             .expect("MemberAdd returns immediately")
-            .unwrap()
-            .into_inner();
+            .unwrap();
             assert_eq!(added.members.len(), 2, "{binary:?}");
             assert!(added.members.iter().all(|member| !member.is_learner));
             // A third member cannot be added until the second has started.
-            let rejected = add("http://127.0.0.1:1".to_owned()).await.unwrap_err();
+            let rejected = add(&client, "http://127.0.0.1:1".to_owned()).await.unwrap_err();
             assert_eq!(
                 rejected.message(),
                 "etcdserver: re-configuration failed due to not enough started members",
@@ -321,10 +311,7 @@ async fn a_second_voter_can_be_added_before_it_starts() {
                 tokio::time::timeout(scaled_timeout(Duration::from_secs(3)), put).await;
             assert!(!matches!(without_quorum, Ok(Ok(_))), "{binary:?} wrote without quorum");
             cluster.members[1].restart().await;
-            eventually("quorum is restored", CHANGE_TIMEOUT, || async {
-                client.put("a", "2").await.map_err(|error| error.to_string())
-            })
-            .await;
+            retry("quorum is restored", CHANGE_TIMEOUT, || client.put("a", "2")).await;
         }
     })
     .await;
@@ -342,10 +329,8 @@ async fn a_voter_is_added_while_another_is_down() {
             cluster.members[down].kill();
             let (index, _) = cluster.add_member(false).await;
             let client = cluster.members[index].client();
-            eventually("three of four members form a quorum", CHANGE_TIMEOUT, || async {
-                client.put("a", "1").await.map_err(|error| error.to_string())
-            })
-            .await;
+            retry("three of four members form a quorum", CHANGE_TIMEOUT, || client.put("a", "1"))
+                .await;
             cluster.members[down].restart().await;
             cluster.assert_equal_hashes().await;
         }
@@ -367,10 +352,8 @@ async fn a_joining_member_is_identified_by_the_initial_cluster() {
             let client = cluster.members[0].client();
             let request =
                 pb::MemberAddRequest { peer_ur_ls: vec![builder.peer_url()], is_learner: true };
-            let response = eventually("the learner is added", CHANGE_TIMEOUT, || async {
-                let mut members = client.cluster.clone();
-                let response = members.member_add(request.clone()).await;
-                response.map_err(|error| error.to_string())
+            let response = retry("the learner is added", CHANGE_TIMEOUT, || async {
+                client.cluster.clone().member_add(request.clone()).await
             })
             .await;
             let added = response.into_inner().member.unwrap();
@@ -402,8 +385,7 @@ async fn a_joining_member_is_identified_by_the_initial_cluster() {
 async fn lost_and_recovered_peers_are_logged() {
     with_test_timeout(async {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
-        let status = cluster.members[2].client().status().await.unwrap();
-        let lost = format!("{:x}", status.header.unwrap().member_id);
+        let lost = format!("{:x}", member_id(&cluster.members[2]).await);
         wait_for_log(&cluster.members[0], 1, &["peer became active", &lost]).await;
         cluster.members[2].kill();
         let inactive = "peer became inactive (message send to peer failed)";
@@ -465,8 +447,7 @@ async fn membership_changes_are_allowed_after_five_healthy_seconds() {
                     async move { members.member_remove(pb::MemberRemoveRequest { id }).await }
                 };
                 remove(added.member.unwrap().id).await.unwrap();
-                let other = cluster.members[(through + 1) % 3].client();
-                let other = other.status().await.unwrap().header.unwrap().member_id;
+                let other = member_id(&cluster.members[(through + 1) % 3]).await;
                 let removed = remove(other).await;
                 removed.unwrap_or_else(|status| {
                     panic!("{binary:?}: MemberRemove via {through} failed: {status}")

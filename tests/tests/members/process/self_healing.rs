@@ -17,6 +17,7 @@ use rand::{Rng, SeedableRng};
 use tonic::Code;
 
 use super::with_test_timeout;
+use crate::support::wait_for_log;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Purges the log early, so that a rebuilt member needs a snapshot. [`fill`] triggers exactly one snapshot: a second
@@ -48,13 +49,6 @@ async fn wait_for_snapshot(member: &Member) {
     let directory = member.data_dir().join("member/snapshot");
     eventually("a snapshot is built", TIMEOUT, || async {
         files(&directory, "COMPLETE").pop().map(drop).ok_or_else(String::new)
-    })
-    .await;
-}
-
-async fn wait_for_log(member: &Member, text: &str) {
-    eventually(&format!("the member logs `{text}`"), TIMEOUT, || async {
-        member.log().contains(text).then_some(()).ok_or_else(String::new)
     })
     .await;
 }
@@ -317,7 +311,7 @@ async fn a_snapshot_replaces_undetected_corruption_on_a_lagging_member() {
         load.stop_and_check().await;
         let member = &mut cluster.members[0];
         member.respawn();
-        wait_for_log(member, "applied snapshot").await;
+        wait_for_log(member, &["applied snapshot"]).await;
         assert_heals(member, "snapshot installed").await;
         assert_eq!(member.metric("metastore_storage_repairs_total"), 0.0);
         assert!(scrub(member).status.success());
@@ -387,7 +381,7 @@ async fn leader_corruption_does_not_spread_through_snapshots() {
         corrupt_cold_value(&data.join("member/snapshot"));
         let (added, _) = cluster.add_member(false).await;
         assert!(cluster.members[added].metric("metastore_snapshots_rejected_total") >= 1.0);
-        wait_for_log(&cluster.members[leader], "finished storage repair").await;
+        wait_for_log(&cluster.members[leader], &["finished storage repair"]).await;
         for member in &cluster.members {
             assert_heals(member, "after the snapshot").await;
             assert!(scrub(member).status.success());
@@ -413,7 +407,7 @@ async fn a_scrub_detects_corruption_in_cold_data() {
             })
             .await;
             corrupt_cold_value(&member.data_dir().join("member").join(part));
-            wait_for_log(member, "finished storage repair").await;
+            wait_for_log(member, &["finished storage repair"]).await;
             assert_heals(member, part).await;
         }
     })
@@ -528,7 +522,7 @@ async fn a_member_with_an_empty_data_directory_exits_or_catches_up() {
             cluster.members[other].pause();
         }
         cluster.members[victim].respawn();
-        wait_for_log(&cluster.members[victim], "starting member").await;
+        wait_for_log(&cluster.members[victim], &["starting member"]).await;
         for other in [leader, third] {
             cluster.members[other].resume();
         }
@@ -569,7 +563,7 @@ async fn a_member_whose_hash_differs_is_rebuilt() {
         let (mut cluster, index, _) = crate::maintenance::cluster_with_damaged_member(&[]).await;
         cluster.members[index].restart().await;
         let member = &cluster.members[index];
-        wait_for_log(member, "finished storage repair").await;
+        wait_for_log(member, &["finished storage repair"]).await;
         cluster.assert_equal_hashes().await;
         assert!(!files(&member.data_dir().join("member/damaged-1/store"), ".sst").is_empty());
         for member in &cluster.members {
@@ -707,7 +701,7 @@ async fn members_that_all_fail_to_start_keep_their_files() {
         }
         cluster.members.iter_mut().for_each(Member::respawn);
         for member in &cluster.members {
-            wait_for_log(member, "no intact member responds").await;
+            wait_for_log(member, &["no intact member responds"]).await;
         }
         cluster.members.iter_mut().for_each(Member::kill);
         manifests.into_iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
@@ -733,7 +727,7 @@ async fn a_running_member_repairs_its_log_while_another_is_down() {
         let member = &cluster.members[(leader + 2) % 3];
         corrupt_cold_value(&member.data_dir().join("member/log"));
         assert!(!scrub(member).status.success());
-        wait_for_log(member, "finished storage repair").await;
+        wait_for_log(member, &["finished storage repair"]).await;
         assert_heals(member, "one member is down").await;
     })
     .await;
@@ -787,7 +781,7 @@ async fn inspect_and_failed_force_new_cluster_do_not_mask_log_loss() {
                 .contains("neither the log nor the store holds any data")
         );
         cluster.restart_all().await;
-        wait_for_log(&cluster.members[0], "a quorum has confirmed the leader").await;
+        wait_for_log(&cluster.members[0], &["a quorum has confirmed the leader"]).await;
         assert_heals(&cluster.members[0], "after the failed attempts").await;
     })
     .await;

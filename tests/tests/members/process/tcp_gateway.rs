@@ -1,22 +1,14 @@
 //! The `gateway` subcommand.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use metastore_tests::binaries::server_under_test;
 use metastore_tests::member::free_port;
-use metastore_tests::{Binary, Client, Member, eventually};
+use metastore_tests::{Binary, Client, Member};
 
 use super::with_test_timeout;
-
-struct Gateway(Child);
-
-impl Drop for Gateway {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+use crate::support::{KillOnDrop, retry};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
@@ -34,13 +26,12 @@ async fn the_gateway_routes_clients_to_live_members() {
                 .stderr(Stdio::null())
                 .spawn()
                 .unwrap();
-            let _gateway = Gateway(child);
+            let _gateway = KillOnDrop(child);
             let endpoint = format!("http://{listen}");
             for _ in 0..4 {
                 let client = Client::new(&endpoint);
-                eventually("the gateway listens", Duration::from_secs(10), || async {
-                    let put = client.put("a", binary.name()).await;
-                    put.map_err(|error| error.to_string())
+                retry("the gateway listens", Duration::from_secs(10), || {
+                    client.put("a", binary.name())
                 })
                 .await;
             }

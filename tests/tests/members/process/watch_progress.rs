@@ -2,30 +2,19 @@
 
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::{Binary, Client, Member, MemberBuilder};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::with_test_timeout;
+use crate::support::start_watch;
 
 /// Opens a watch on `/pods/`, like kube-apiserver.
-pub(super) async fn watch(
-    client: &Client,
-) -> (mpsc::UnboundedSender<pb::WatchRequest>, tonic::Streaming<pb::WatchResponse>) {
-    let (requests, receiver) = mpsc::unbounded_channel();
+pub(super) async fn watch(client: &Client) -> tonic::Streaming<pb::WatchResponse> {
     let create = pb::WatchCreateRequest {
         key: "/pods/".into(),
         range_end: "/pods0".into(),
         progress_notify: true,
         ..Default::default()
     };
-    let create = pb::watch_request::RequestUnion::CreateRequest(create);
-    let request_union = Some(create);
-    requests.send(pb::WatchRequest { request_union }).unwrap();
-    let stream = UnboundedReceiverStream::new(receiver);
-    let watch = client.watch.clone().watch(stream).await.unwrap();
-    let mut watch = watch.into_inner();
-    assert!(watch.message().await.unwrap().unwrap().created);
-    (requests, watch)
+    start_watch(client, create).await
 }
 
 /// After a client reads the prefix that it watches, it gets a progress notification at or above the revision of the
@@ -35,7 +24,7 @@ async fn reading_a_watched_prefix_triggers_progress() {
     with_test_timeout(async {
         let member = Member::start(Binary::MetaStore).await;
         let (client, other) = (member.client(), member.client());
-        let (_requests, mut watch) = watch(&client).await;
+        let mut watch = watch(&client).await;
         for _ in 0..10 {
             // An unwatched key, so that only a progress notification can report the revision.
             other.put("/nodes/a", "").await.unwrap();
@@ -54,7 +43,7 @@ async fn only_a_failed_transaction_on_a_watched_key_triggers_progress() {
     with_test_timeout(async {
         let member = Member::start(Binary::MetaStore).await;
         let client = member.client();
-        let (_requests, mut watch) = watch(&client).await;
+        let mut watch = watch(&client).await;
         let put_if_revision_is = async |key: &'static str, revision| {
             let compare = pb::Compare {
                 key: key.into(),
@@ -90,7 +79,7 @@ async fn other_reads_trigger_no_progress() {
             let flag = format!("--enable-early-watch-progress={is_enabled}");
             let member = MemberBuilder::new(Binary::MetaStore).flag(flag).start().await;
             let (client, other) = (member.client(), member.client());
-            let (_requests, mut watch) = watch(&client).await;
+            let mut watch = watch(&client).await;
             other.put("/nodes/a", "").await.unwrap();
             other.get("/pods/").await.unwrap();
             client.get("/nodes/").await.unwrap();

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::Client;
 
-use crate::maintenance::compact;
+use crate::support::{compact, delete, grant};
 
 /// Enough for a two-level B+tree.
 const PUTS: u32 = 300;
@@ -12,29 +12,8 @@ const PUTS: u32 = 300;
 const LARGE_VALUE_BYTES: usize = 300_000;
 
 async fn put(client: &Client, key: String, value: Bytes, lease: i64) {
-    client
-        .kv
-        .clone()
-        .put(pb::PutRequest { key: key.into(), value, lease, ..Default::default() })
-        .await
-        .unwrap();
-}
-
-async fn delete(client: &Client, key: &str, range_end: &str) {
-    client
-        .kv
-        .clone()
-        .delete_range(pb::DeleteRangeRequest {
-            key: Bytes::copy_from_slice(key.as_bytes()),
-            range_end: Bytes::copy_from_slice(range_end.as_bytes()),
-            ..Default::default()
-        })
-        .await
-        .unwrap();
-}
-
-async fn grant(client: &Client, id: i64, ttl: i64) {
-    client.lease.clone().lease_grant(pb::LeaseGrantRequest { id, ttl }).await.unwrap();
+    let request = pb::PutRequest { key: key.into(), value, lease, ..Default::default() };
+    client.kv.clone().put(request).await.unwrap();
 }
 
 /// Writes, overwrites, deletes, attaches leases and compacts, with history before and after the compact revision.

@@ -11,6 +11,7 @@ use super::{
     ENGINES, StoreSummary, TestDir, contents, metastoreutl, restore, run, save, text, try_run,
     with_test_timeout,
 };
+use crate::support::peers;
 
 async fn filled_etcd() -> Member {
     let etcd = Member::start(Binary::Etcd).await;
@@ -87,10 +88,7 @@ async fn three_members_start_from_one_snapshot() {
         let builders: Vec<_> = (0..3)
             .map(|number| MemberBuilder::new(Binary::MetaStore).name(&format!("m{number}")))
             .collect();
-        let all: Vec<_> = builders
-            .iter()
-            .map(|builder| (builder.member_name().to_owned(), builder.peer_url()))
-            .collect();
+        let all = peers(&builders);
         let cluster: Vec<_> = all.iter().map(|(name, url)| format!("{name}={url}")).collect();
         let cluster = format!("--initial-cluster={}", cluster.join(","));
         let mut members = Vec::new();

@@ -9,11 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::tool;
-use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
+use metastore_tests::{Binary, Client, Member, MemberBuilder};
 
 use super::{
     StoreSummary, TestDir, metastoreutl, restore, save, start_metastore, text, with_test_timeout,
 };
+use crate::support::wait_for_log;
 
 const SNAPSHOT_BYTES_DEFAULT: usize = 64 << 20;
 const VALUE_BYTES: usize = 256 << 10;
@@ -199,14 +200,7 @@ async fn an_export_stops_when_its_client_disconnects() {
             client.maintenance.clone().snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
         stream.message().await.unwrap().expect("a first message");
         drop(stream);
-        eventually("the disconnect is logged", Duration::from_secs(20), || async {
-            if member.log().contains("the client disconnected before the") {
-                Ok(())
-            } else {
-                Err("nothing is logged".to_owned())
-            }
-        })
-        .await;
+        wait_for_log(&member, &["the client disconnected before the"]).await;
         member.assert_log_is_clean();
     })
     .await;

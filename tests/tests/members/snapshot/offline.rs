@@ -9,6 +9,7 @@ use super::{
     ENGINES, StoreSummary, TestDir, contents, metastoreutl, restore, run, save, start_metastore,
     text, try_run, with_test_timeout,
 };
+use crate::support::{compact, delete};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
@@ -326,17 +327,8 @@ async fn a_directory_is_defragmented_offline() {
                     last = client.put(format!("{round}/{key}"), value).await.unwrap();
                 }
             }
-            let delete = metastore_proto::etcdserverpb::DeleteRangeRequest {
-                key: "0".into(),
-                range_end: "7".into(),
-                ..Default::default()
-            };
-            client.kv.clone().delete_range(delete).await.unwrap();
-            let compact = metastore_proto::etcdserverpb::CompactionRequest {
-                revision: last + 1,
-                physical: true,
-            };
-            client.kv.clone().compact(compact).await.unwrap();
+            delete(&client, "0", "7").await;
+            compact(&client, last + 1).await;
             let expected = StoreSummary::fetch(&client).await;
             let data = member.data_dir().to_owned();
             let arguments = ["defrag", "--data-dir", text(&data)];

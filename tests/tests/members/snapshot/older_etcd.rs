@@ -14,6 +14,7 @@ use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 use serde_json::Value;
 
 use super::{ENGINES, TestDir, metastoreutl, restore, run, text, try_run, with_test_timeout};
+use crate::support::retry;
 
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for another test that uses the same ports.
@@ -116,9 +117,8 @@ impl Fixture {
             // The late member can vote: the cluster keeps its quorum without the first member.
             members[0].kill();
             let client = members[1].client();
-            eventually("two members accept a write", CONVERGENCE_TIMEOUT, || async {
-                let put = client.put("after", "import").await;
-                put.map(drop).map_err(|error| error.to_string())
+            retry("two members accept a write", CONVERGENCE_TIMEOUT, || {
+                client.put("after", "import")
             })
             .await;
             members[0].restart().await;
@@ -169,9 +169,7 @@ impl Fixture {
 }
 
 async fn list_members(client: &Client) -> Result<BTreeSet<ListedMember>, String> {
-    let request = pb::MemberListRequest { linearizable: true };
-    let response = client.cluster.clone().member_list(request).await;
-    let members = response.map_err(|error| error.to_string())?.into_inner().members;
+    let members = client.members().await.map_err(|error| error.to_string())?;
     Ok(members
         .into_iter()
         .map(|member| ListedMember {

@@ -2,7 +2,7 @@
 
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::tool;
-use metastore_tests::{Binary, Cluster, Member, eventually};
+use metastore_tests::{Binary, Cluster, Member};
 use std::time::Duration;
 
 use super::{TestDir, contents, run, save, start_metastore, text, with_test_timeout};
@@ -11,14 +11,8 @@ const CHUNK_BYTES: usize = 32 * 1024;
 const DIGEST_BYTES: usize = 32;
 
 async fn messages(member: &Member) -> Vec<pb::SnapshotResponse> {
-    let mut stream = member
-        .client()
-        .maintenance
-        .clone()
-        .snapshot(pb::SnapshotRequest {})
-        .await
-        .unwrap()
-        .into_inner();
+    let mut stream =
+        member.client().maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
     let mut messages = Vec::new();
     while let Some(message) = stream.message().await.unwrap() {
         messages.push(message);
@@ -61,14 +55,7 @@ async fn a_member_serves_a_snapshot_without_a_quorum() {
         let revision = cluster.members[0].client().put("a", "b").await.unwrap();
         let dir = TestDir::new();
         for member in &cluster.members {
-            let client = member.client();
-            eventually("the member has applied the put", Duration::from_secs(20), || async {
-                match client.get_serializable("a").await {
-                    Ok((_, applied)) if applied >= revision => Ok(()),
-                    other => Err(format!("{other:?}")),
-                }
-            })
-            .await;
+            member.client().wait_for_key("a", Duration::from_secs(20)).await;
         }
         cluster.members[1].kill();
         cluster.members[2].kill();

@@ -9,6 +9,8 @@ use metastore_tests::binaries::{metastorectl, server_under_test, tool};
 use metastore_tests::member::free_port;
 use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 
+use crate::support::KillOnDrop;
+
 const TIMEOUT: Duration = Duration::from_secs(40);
 
 fn member(registry: &Member, name: &str, token: &str) -> MemberBuilder {
@@ -133,15 +135,6 @@ fn serve_dns(socket: &std::net::UdpSocket, services: &Services) {
             response.extend(data);
         }
         let _ = socket.send_to(&response, client);
-    }
-}
-
-struct KillOnDrop(std::process::Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

@@ -10,6 +10,7 @@ use metastore_tests::certificates::{CertPair, TestCa, client_config, request};
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually};
 
 use super::{Certificates, http_get, wait_for_log};
+use crate::support::peers;
 
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -22,10 +23,7 @@ pub async fn start_three(setup: impl Fn(MemberBuilder, usize) -> MemberBuilder) 
             setup(builder, index)
         })
         .collect();
-    let all: Vec<_> = builders
-        .iter()
-        .map(|builder| (builder.member_name().to_owned(), builder.peer_url()))
-        .collect();
+    let all = peers(&builders);
     let mut members: Vec<_> =
         builders.into_iter().map(|builder| builder.initial_cluster(all.clone()).spawn()).collect();
     for member in &mut members {
@@ -252,10 +250,7 @@ async fn a_rejected_peer_certificate_is_logged() {
                 .flag("--peer-cert-allowed-cn=server")
         })
         .collect();
-    let all: Vec<_> = builders
-        .iter()
-        .map(|builder| (builder.member_name().to_owned(), builder.peer_url()))
-        .collect();
+    let all = peers(&builders);
     let members: Vec<_> =
         builders.into_iter().map(|builder| builder.initial_cluster(all.clone()).spawn()).collect();
     wait_for_log(&members[1], &["\"level\":\"warn\"", "remote error: tls: bad certificate"]).await;

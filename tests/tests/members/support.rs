@@ -1,0 +1,102 @@
+//! Requests, polling and process setup that several test modules share.
+
+#![allow(clippy::unwrap_used)]
+
+use std::fmt::Display;
+use std::process::Child;
+use std::time::Duration;
+
+use futures::{StreamExt, TryFutureExt, stream};
+use metastore_proto::etcdserverpb as pb;
+use metastore_tests::{Client, Member, MemberBuilder, eventually};
+
+const LOG_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub struct KillOnDrop(pub Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Returns the names and peer URLs of these members.
+pub fn peers(builders: &[MemberBuilder]) -> Vec<(String, String)> {
+    builders.iter().map(|builder| (builder.member_name().to_owned(), builder.peer_url())).collect()
+}
+
+/// Like [`eventually`], for any error type.
+pub async fn retry<T, E: Display, F: Future<Output = Result<T, E>>>(
+    reason: &str,
+    timeout: Duration,
+    mut attempt: impl FnMut() -> F,
+) -> T {
+    eventually(reason, timeout, || attempt().map_err(|error| error.to_string())).await
+}
+
+/// Waits for a log line that contains all of these texts, and returns it.
+pub async fn wait_for_log(member: &Member, texts: &[&str]) -> String {
+    eventually(&format!("the log has a line with {texts:?}"), LOG_TIMEOUT, || async {
+        let log = member.log();
+        let line = log.lines().find(|line| texts.iter().all(|text| line.contains(text)));
+        line.map(str::to_owned).ok_or_else(|| "not yet".to_owned())
+    })
+    .await
+}
+
+/// Waits until a put of the key `rejected` fails with an error that contains `message`.
+pub async fn wait_for_rejected_put(client: &Client, message: &str, timeout: Duration) {
+    eventually(&format!("a put fails with {message:?}"), timeout, || async {
+        match client.put("rejected", "value").await {
+            Err(status) if status.message().contains(message) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+}
+
+pub async fn member_id(member: &Member) -> u64 {
+    member.client().status().await.unwrap().header.unwrap().member_id
+}
+
+pub async fn compact(client: &Client, revision: i64) {
+    let request = pb::CompactionRequest { revision, physical: true };
+    client.kv.clone().compact(request).await.unwrap();
+}
+
+pub async fn delete(client: &Client, key: &'static str, range_end: &'static str) {
+    let request =
+        pb::DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false };
+    client.kv.clone().delete_range(request).await.unwrap();
+}
+
+pub async fn grant(client: &Client, id: i64, ttl: i64) -> pb::LeaseGrantResponse {
+    client.lease.clone().lease_grant(pb::LeaseGrantRequest { id, ttl }).await.unwrap().into_inner()
+}
+
+/// Returns a transaction that puts these keys with empty values.
+pub fn put_txn(keys: impl Iterator<Item = String>, lease: i64) -> pb::TxnRequest {
+    let puts = keys.map(|key| {
+        let put = pb::PutRequest { key: key.into(), lease, ..Default::default() };
+        pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+    });
+    pb::TxnRequest { success: puts.collect(), ..Default::default() }
+}
+
+/// Returns a request stream that creates one watch and then stays open.
+pub fn watch_requests(
+    create: pb::WatchCreateRequest,
+) -> impl futures::Stream<Item = pb::WatchRequest> + Send + 'static {
+    stream::iter([pb::WatchRequest::create(create)]).chain(stream::pending())
+}
+
+/// Opens a watch and consumes its `created` response.
+pub async fn start_watch(
+    client: &Client,
+    create: pb::WatchCreateRequest,
+) -> tonic::Streaming<pb::WatchResponse> {
+    let mut watch = client.watch.clone().watch(watch_requests(create)).await.unwrap().into_inner();
+    assert!(watch.message().await.unwrap().unwrap().created);
+    watch
+}
