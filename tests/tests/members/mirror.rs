@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,12 +43,53 @@ async fn start_mirror(source: &Member) -> Cluster {
     Cluster::start_with(Binary::MetaStore, 1, &[&flag]).await
 }
 
+async fn start_three_member_mirror(source: &Member) -> Cluster {
+    let mut cluster = start_mirror(source).await;
+    for _ in 1..3 {
+        cluster.add_member(false).await;
+    }
+    cluster
+}
+
+fn ctl_at(endpoints: &str, arguments: &[&str]) -> Output {
+    ctl_command().arg(format!("--endpoints={endpoints}")).args(arguments).output().unwrap()
+}
+
+fn spawn_ctl(endpoints: String, arguments: &'static [&'static str]) -> JoinHandle<Output> {
+    std::thread::spawn(move || ctl_at(&endpoints, arguments))
+}
+
 fn metastorectl(cluster: &Cluster, arguments: &[&str]) -> Output {
-    ctl_command()
-        .arg(format!("--endpoints={}", cluster.endpoints().join(",")))
-        .args(arguments)
-        .output()
-        .unwrap()
+    ctl_at(&cluster.endpoints().join(","), arguments)
+}
+
+#[track_caller]
+fn assert_ctl_succeeds(cluster: &Cluster, arguments: &[&str]) {
+    let output = metastorectl(cluster, arguments);
+    assert!(output.status.success(), "{output:?}");
+    eprintln!("{}", String::from_utf8_lossy(&output.stdout));
+}
+
+#[track_caller]
+fn assert_ctl_fails(cluster: &Cluster, arguments: &[&str], message: &str) {
+    let output = metastorectl(cluster, arguments);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains(message), "{output:?}");
+}
+
+async fn retry_ctl(cluster: &Cluster, arguments: &[&str]) {
+    eventually(&format!("{arguments:?} succeeds"), MIRROR_TIMEOUT, || async {
+        let output = metastorectl(cluster, arguments);
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    })
+    .await;
+}
+
+async fn wait_for_expiry(client: &Client, key: &'static str) {
+    eventually("the key's lease expires", MIRROR_TIMEOUT, || async {
+        client.get(key).await.unwrap().0.map_or(Ok(()), |pair| Err(format!("{pair:?}")))
+    })
+    .await;
 }
 
 async fn put_with_lease(client: &Client, key: impl Into<Bytes>, lease: i64) {
@@ -57,16 +99,8 @@ async fn put_with_lease(client: &Client, key: impl Into<Bytes>, lease: i64) {
 }
 
 async fn leases(client: &Client) -> Vec<i64> {
-    let mut lease = client.lease.clone();
-    let mut ids: Vec<i64> = lease
-        .lease_leases(pb::LeaseLeasesRequest {})
-        .await
-        .unwrap()
-        .into_inner()
-        .leases
-        .iter()
-        .map(|lease| lease.id)
-        .collect();
+    let response = client.lease.clone().lease_leases(pb::LeaseLeasesRequest {}).await.unwrap();
+    let mut ids: Vec<i64> = response.get_ref().leases.iter().map(|lease| lease.id).collect();
     ids.sort_unstable();
     ids
 }
@@ -173,13 +207,7 @@ async fn writes_are_forwarded_to_etcd_and_mirrored_back() {
         grant(&client, 9, 5).await;
         put_with_lease(&client, "short", 9).await;
         assert_eq!(leases(&etcd).await, [9]);
-        eventually("the lease expires on both sides", MIRROR_TIMEOUT, || async {
-            match client.get("short").await.unwrap().0 {
-                None => Ok(()),
-                Some(pair) => Err(format!("{pair:?}")),
-            }
-        })
-        .await;
+        wait_for_expiry(&client, "short").await;
         assert_in_sync(&etcd, &client).await;
     })
     .await;
@@ -190,10 +218,7 @@ async fn writes_are_forwarded_to_etcd_and_mirrored_back() {
 async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
     with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
-        let mut cluster = start_mirror(&source).await;
-        for _ in 1..3 {
-            cluster.add_member(false).await;
-        }
+        let mut cluster = start_three_member_mirror(&source).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         load.wait_for_progress(100, "the load runs through the mirror").await;
         // A cutover blocks writes, and then fences the source by raising a CORRUPT alarm there. Pausing the source
@@ -201,13 +226,7 @@ async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
         source.pause();
         let leader = cluster.leader().await;
         let endpoint = cluster.members[leader].endpoint();
-        let cutover = std::thread::spawn(move || {
-            ctl_command()
-                .arg(format!("--endpoints={endpoint}"))
-                .args(["cutover", "--max-pause=1m"])
-                .output()
-                .unwrap()
-        });
+        let cutover = spawn_ctl(endpoint, &["cutover", "--max-pause=1m"]);
         tokio::time::sleep(Duration::from_millis(500)).await;
         cluster.members[leader].kill();
         source.resume();
@@ -216,15 +235,7 @@ async fn a_cutover_is_aborted_if_the_leader_dies_and_can_be_retried() {
         cluster.restart_all().await;
         // The killed leader never reported which of the latest writes it had forwarded, so the mirror attributes those
         // writes to clients that write directly to etcd.
-        eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
-            let output = metastorectl(&cluster, &["cutover", "--accept-direct-writers"]);
-            if output.status.success() {
-                Ok(())
-            } else {
-                Err(String::from_utf8_lossy(&output.stderr).into_owned())
-            }
-        })
-        .await;
+        retry_ctl(&cluster, &["cutover", "--accept-direct-writers"]).await;
         drop(source);
         load.wait_for_progress(100, "the load continues without etcd").await;
         load.stop_and_check().await;
@@ -251,19 +262,12 @@ async fn a_failure_during_cutover_neither_loses_nor_duplicates_writes() {
 
 async fn fail_during_cutover(delay: Duration, victim: &str) {
     let mut source = Member::start(Binary::Etcd).await;
-    let mut cluster = start_mirror(&source).await;
-    for _ in 1..3 {
-        cluster.add_member(false).await;
-    }
+    let mut cluster = start_three_member_mirror(&source).await;
     let load = Load::start(cluster.endpoints(), LoadOptions::default());
     load.wait_for_progress(100, "the load runs through the mirror").await;
     let leader = cluster.leader().await;
     let endpoint = cluster.members[leader].endpoint();
-    let cutover = std::thread::spawn(move || {
-        let mut command = ctl_command();
-        command.arg(format!("--endpoints={endpoint}")).arg("cutover");
-        command.output().unwrap()
-    });
+    let cutover = spawn_ctl(endpoint, &["cutover"]);
     tokio::time::sleep(delay).await;
     match victim {
         "etcd" => {
@@ -362,25 +366,11 @@ async fn only_one_mirror_can_cut_over_and_a_later_mirror_fails_to_start() {
         let source = Member::start(Binary::Etcd).await;
         let mirrors = [start_mirror(&source).await, start_mirror(&source).await];
         let endpoints = mirrors.each_ref().map(|mirror| mirror.members[0].endpoint());
-        let cutovers = endpoints.clone().map(|endpoint| {
-            std::thread::spawn(move || {
-                let mut command = ctl_command();
-                command.arg(format!("--endpoints={endpoint}")).arg("cutover");
-                command.output().unwrap().status.success()
-            })
-        });
-        let succeeded = cutovers.map(|cutover| cutover.join().unwrap());
+        let cutovers = endpoints.map(|endpoint| spawn_ctl(endpoint, &["cutover"]));
+        let succeeded = cutovers.map(|cutover| cutover.join().unwrap().status.success());
         assert_ne!(succeeded, [true, true]);
         if succeeded == [false, false] {
-            eventually("one of them cuts over", MIRROR_TIMEOUT, || async {
-                let output = metastorectl(&mirrors[0], &["cutover"]);
-                if output.status.success() {
-                    Ok(())
-                } else {
-                    Err(String::from_utf8_lossy(&output.stderr).into_owned())
-                }
-            })
-            .await;
+            retry_ctl(&mirrors[0], &["cutover"]).await;
         }
         let late = MemberBuilder::new(Binary::MetaStore)
             .flag(format!("--mirror-endpoints={}", source.endpoint()));
@@ -404,8 +394,7 @@ async fn a_warm_standby_cuts_over_after_the_source_is_lost() {
         first.kill();
         let rejected = metastorectl(&standby, &["cutover"]);
         assert!(!rejected.status.success());
-        let output = metastorectl(&standby, &["cutover", "--accept-data-loss"]);
-        assert!(output.status.success(), "{output:?}");
+        assert_ctl_succeeds(&standby, &["cutover", "--accept-data-loss"]);
         let client = standby.members[0].client();
         assert_eq!(client.put("next", "value").await.unwrap(), last + 1);
         assert_eq!(leases(&client).await, [7]);
@@ -419,11 +408,7 @@ async fn users_and_permissions_are_mirrored() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let run = |endpoint: String, arguments: &[&str]| {
-            let output = ctl_command()
-                .arg(format!("--endpoints={endpoint}"))
-                .args(arguments)
-                .output()
-                .unwrap();
+            let output = ctl_at(&endpoint, arguments);
             (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
         };
         let on_source = |arguments: &[&str]| {
@@ -518,18 +503,12 @@ async fn a_cutover_under_load_loses_no_write() {
         let etcd = source.client();
         grant(&etcd, 7, 600).await;
         put_with_lease(&etcd, "leased", 7).await;
-        let mut cluster = start_mirror(&source).await;
-        for _ in 1..3 {
-            cluster.add_member(false).await;
-        }
+        let mut cluster = start_three_member_mirror(&source).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         load.wait_for_progress(50, "the load runs through the mirror").await;
 
-        let dry_run = metastorectl(&cluster, &["cutover", "--dry-run"]);
-        assert!(dry_run.status.success(), "{dry_run:?}");
-        let output = metastorectl(&cluster, &["cutover"]);
-        assert!(output.status.success(), "{output:?}");
-        eprintln!("{}", String::from_utf8_lossy(&output.stdout));
+        assert_ctl_succeeds(&cluster, &["cutover", "--dry-run"]);
+        assert_ctl_succeeds(&cluster, &["cutover"]);
         load.wait_for_progress(50, "the load continues without etcd").await;
 
         let last = etcd.get("leased").await.unwrap().1;
@@ -543,8 +522,7 @@ async fn a_cutover_under_load_loses_no_write() {
         assert!(!history.operations.is_empty());
         cluster.restart_all().await;
         assert_eq!(leases(&cluster.members[0].client()).await, [7]);
-        let status = metastorectl(&cluster, &["mirror", "status"]);
-        let text = String::from_utf8_lossy(&status.stdout).into_owned();
+        let text = String::from_utf8(metastorectl(&cluster, &["mirror", "status"]).stdout).unwrap();
         assert!(text.contains(&format!("after source revision {last}")), "{text}");
     })
     .await;
@@ -563,13 +541,7 @@ async fn direct_writers_block_a_cutover() {
         source.restart().await;
         let etcd = source.client();
         let dry_run = || metastorectl(&cluster, &["cutover", "--dry-run"]);
-        eventually("the mirror is ready to cut over", MIRROR_TIMEOUT, || async {
-            match dry_run() {
-                output if output.status.success() => Ok(()),
-                output => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
-            }
-        })
-        .await;
+        retry_ctl(&cluster, &["cutover", "--dry-run"]).await;
         for client in cluster.clients() {
             client.put("forwarded", "value").await.unwrap();
         }
@@ -586,8 +558,7 @@ async fn direct_writers_block_a_cutover() {
         })
         .await;
         // The lease has expired by now. The deletion of its key must not count as a direct write to etcd.
-        let status = metastorectl(&cluster, &["mirror", "status"]);
-        let text = String::from_utf8_lossy(&status.stdout).into_owned();
+        let text = String::from_utf8(metastorectl(&cluster, &["mirror", "status"]).stdout).unwrap();
         assert!(
             text.contains("clients still write to the source cluster directly")
                 && text.contains("1 writes, ")
@@ -595,8 +566,7 @@ async fn direct_writers_block_a_cutover() {
             "{text}"
         );
         assert!(!metastorectl(&cluster, &["cutover"]).status.success());
-        let output = metastorectl(&cluster, &["cutover", "--accept-direct-writers"]);
-        assert!(output.status.success(), "{output:?}");
+        assert_ctl_succeeds(&cluster, &["cutover", "--accept-direct-writers"]);
     })
     .await;
 }
@@ -656,11 +626,7 @@ async fn a_shared_address_is_bound_only_after_etcd_releases_it_permanently() {
 /// Creates an etcd data directory in `dir` from a snapshot of the cluster. Does not start etcd.
 fn etcd_from_snapshot(cluster: &Cluster, dir: &Path) -> MemberBuilder {
     let snapshot = dir.join("snapshot.db").display().to_string();
-    let saved = ctl_command()
-        .arg(format!("--endpoints={}", cluster.members[0].endpoint()))
-        .args(["snapshot", "save", &snapshot])
-        .output()
-        .unwrap();
+    let saved = ctl_at(&cluster.members[0].endpoint(), &["snapshot", "save", &snapshot]);
     assert!(saved.status.success(), "{saved:?}");
     let builder = MemberBuilder::new(Binary::Etcd);
     let peer = builder.peer_url();
@@ -679,12 +645,7 @@ fn etcd_from_snapshot(cluster: &Cluster, dir: &Path) -> MemberBuilder {
 /// Rolls back to a new etcd. Launches the `rollback` command first and etcd second, so that etcd has no time to expire
 /// leases before the rollback begins.
 async fn roll_back(cluster: &Cluster, etcd: MemberBuilder) -> Member {
-    let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
-    let rollback = std::thread::spawn(move || {
-        let mut command = ctl_command();
-        command.args([&endpoints, "rollback", "--max-pause=10s"]);
-        command.output().unwrap()
-    });
+    let rollback = spawn_ctl(cluster.endpoints().join(","), &["rollback", "--max-pause=10s"]);
     tokio::time::sleep(Duration::from_millis(500)).await;
     let etcd = etcd.start().await;
     let rollback = rollback.join().unwrap();
@@ -706,13 +667,11 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
         put_with_lease(&client, "renewed", 5).await;
         let keep_renewing = Arc::new(AtomicBool::new(true));
         let keep_alive = {
-            let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
+            let endpoints = cluster.endpoints().join(",");
             let keep_renewing = Arc::clone(&keep_renewing);
             std::thread::spawn(move || {
                 while keep_renewing.load(Ordering::Relaxed) {
-                    let mut command = ctl_command();
-                    command.args([&endpoints, "lease", "keep-alive", "--once", "5"]);
-                    command.output().unwrap();
+                    ctl_at(&endpoints, &["lease", "keep-alive", "--once", "5"]);
                     std::thread::sleep(Duration::from_millis(500));
                 }
             })
@@ -724,9 +683,7 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
 
         let dir = tempfile::tempdir().unwrap();
         let source = etcd_from_snapshot(&cluster, dir.path());
-        let rejected = metastorectl(&cluster, &["rollback"]);
-        let text = String::from_utf8_lossy(&rejected.stderr).into_owned();
-        assert!(text.contains("was started without --mirror-endpoints"), "{text}");
+        assert_ctl_fails(&cluster, &["rollback"], "was started without --mirror-endpoints");
         for member in &mut cluster.members {
             member.add_flag(&format!("--mirror-endpoints=http://{}", source.client_address()));
             member.terminate().await;
@@ -758,8 +715,7 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
         })
         .await;
 
-        let output = metastorectl(&cluster, &["cutover"]);
-        assert!(output.status.success(), "{output:?}");
+        assert_ctl_succeeds(&cluster, &["cutover"]);
         drop(source);
         load.wait_for_progress(50, "the load continues without etcd").await;
         load.stop_and_check().await;
@@ -794,13 +750,7 @@ async fn a_rollback_copies_missing_changes_and_rejects_a_former_source() {
         client.put("key", "value").await.unwrap();
         let revoke = pb::LeaseRevokeRequest { id: 6 };
         client.lease.clone().lease_revoke(revoke).await.unwrap();
-        eventually("the short lease expires", MIRROR_TIMEOUT, || async {
-            match client.get("short").await.unwrap().0 {
-                None => Ok(()),
-                Some(pair) => Err(format!("{pair:?}")),
-            }
-        })
-        .await;
+        wait_for_expiry(&client, "short").await;
         compact(&client, revision).await;
         let source = roll_back(&cluster, source).await;
         let etcd = source.client();
@@ -809,16 +759,9 @@ async fn a_rollback_copies_missing_changes_and_rejects_a_former_source() {
         // Only the authoritative cluster expires leases, and the expiry is mirrored.
         grant(&client, 9, 5).await;
         put_with_lease(&client, "short", 9).await;
-        eventually("etcd expires the lease", MIRROR_TIMEOUT, || async {
-            match client.get("short").await.unwrap().0 {
-                None => Ok(()),
-                Some(pair) => Err(format!("{pair:?}")),
-            }
-        })
-        .await;
+        wait_for_expiry(&client, "short").await;
         assert_in_sync(&etcd, &client).await;
-        let output = metastorectl(&cluster, &["cutover"]);
-        assert!(output.status.success(), "{output:?}");
+        assert_ctl_succeeds(&cluster, &["cutover"]);
         grant(&client, 10, 2).await;
         eventually("MetaStore expires leases again", MIRROR_TIMEOUT, || async {
             match leases(&client).await {
@@ -828,9 +771,7 @@ async fn a_rollback_copies_missing_changes_and_rejects_a_former_source() {
         })
         .await;
         // A rollback to the former source is rejected: its clients may have seen stale data.
-        let rejected = metastorectl(&cluster, &["rollback"]);
-        let text = String::from_utf8_lossy(&rejected.stderr).into_owned();
-        assert!(text.contains("has an alarm"), "{text}");
+        assert_ctl_fails(&cluster, &["rollback"], "has an alarm");
         client.put("still", "here").await.unwrap();
     })
     .await;

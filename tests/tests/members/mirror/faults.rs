@@ -24,10 +24,6 @@ const UNREACHABLE_URL: &str = "http://192.0.2.1:2379";
 /// How long a member waits for an etcd endpoint before trying the next one.
 const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(3);
 
-fn revision(status: pb::StatusResponse) -> i64 {
-    status.header.unwrap().revision
-}
-
 /// Waits until the mirror rejects writes with `reason`, and checks that a rejected write does not reach etcd.
 pub async fn assert_rejects_writes(mirror: &Client, etcd: &Client, reason: &str) {
     wait_for_rejected_put(mirror, reason, MIRROR_TIMEOUT).await;
@@ -57,7 +53,7 @@ async fn a_mirror_that_missed_compacted_revisions_forwards_no_write() {
         for _ in 0..5 {
             etcd.put("missed", "value").await.unwrap();
         }
-        compact(&etcd, revision(etcd.status().await.unwrap())).await;
+        compact(&etcd, etcd.status().await.unwrap().header.unwrap().revision).await;
         mirror.restart().await;
         let client = mirror.client();
         assert!(client.put("rejected", "value").await.is_err());
@@ -66,8 +62,7 @@ async fn a_mirror_that_missed_compacted_revisions_forwards_no_write() {
         assert_not_ready(mirror, "has compacted the revisions up to");
         let (pair, _) = client.get_serializable("first").await.unwrap();
         assert!(pair.is_some(), "serializable reads still work");
-        let status = metastorectl(&cluster, &["mirror", "status"]);
-        let text = String::from_utf8_lossy(&status.stdout).into_owned();
+        let text = String::from_utf8(metastorectl(&cluster, &["mirror", "status"]).stdout).unwrap();
         assert!(text.contains("move all clients to the source"), "{text}");
     })
     .await;
@@ -113,17 +108,14 @@ async fn a_restored_source_is_detected() {
         for cluster in [&running, &paused] {
             assert_rejects_writes(&cluster.members[0].client(), &etcd, "was restored").await;
             assert_not_ready(&cluster.members[0], "was restored");
-            let rejected = metastorectl(cluster, &["cutover"]);
-            let text = String::from_utf8_lossy(&rejected.stderr).into_owned();
-            assert!(text.contains("was restored"), "{text}");
+            assert_ctl_fails(cluster, &["cutover"], "was restored");
         }
         // Mirroring does not resume after a restart.
         paused.members[0].terminate().await;
         paused.members[0].restart().await;
         assert_not_ready(&paused.members[0], "was restored");
         source.kill();
-        let output = metastorectl(&paused, &["cutover", "--accept-data-loss"]);
-        assert!(output.status.success(), "{output:?}");
+        assert_ctl_succeeds(&paused, &["cutover", "--accept-data-loss"]);
         let client = paused.members[0].client();
         client.put("after", "value").await.unwrap();
         assert_eq!(http::get(&paused.members[0].address(), "/readyz").status, 200);
@@ -136,10 +128,7 @@ async fn a_restored_source_is_detected() {
 async fn a_leader_that_cannot_reach_etcd_transfers_leadership() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
-        let mut cluster = start_mirror(&source).await;
-        for _ in 1..3 {
-            cluster.add_member(false).await;
-        }
+        let mut cluster = start_three_member_mirror(&source).await;
         let isolated = (cluster.leader().await + 1) % 3;
         let member = &mut cluster.members[isolated];
         member.add_flag(&format!("--mirror-endpoints=http://127.0.0.1:{}", free_port()));
@@ -374,12 +363,7 @@ async fn writes_continue_while_an_etcd_member_is_hashing() {
         let mirror_flag = format!("--mirror-endpoints={}", endpoints.join(","));
         let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
         cluster.add_member(false).await;
-        let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
-        let dry_run = std::thread::spawn(move || {
-            let mut command = ctl_command();
-            command.args([&endpoints, "cutover", "--dry-run"]);
-            command.output().unwrap()
-        });
+        let dry_run = spawn_ctl(cluster.endpoints().join(","), &["cutover", "--dry-run"]);
         while !dry_run.is_finished() {
             for client in cluster.clients() {
                 client.put("key", "value").await.unwrap();
@@ -409,8 +393,7 @@ async fn a_rollback_waits_for_a_slow_etcd() {
         member.add_flag(&format!("--mirror-endpoints={endpoint}"));
         member.terminate().await;
         member.restart().await;
-        let rollback = metastorectl(&cluster, &["rollback", "--max-pause=10s"]);
-        assert!(rollback.status.success(), "{rollback:?}");
+        assert_ctl_succeeds(&cluster, &["rollback", "--max-pause=10s"]);
     })
     .await;
 }
@@ -443,11 +426,7 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
         };
         for user in ["alice:apple", "bob:bean"] {
             relay.set(Link::with_bandwidth(200_000));
-            let added = ctl_command()
-                .arg(format!("--endpoints={}", source.endpoint()))
-                .args(["user", "add", user])
-                .output()
-                .unwrap();
+            let added = ctl_at(&source.endpoint(), &["user", "add", user]);
             assert!(added.status.success(), "{added:?}");
             eventually("the users are being copied", MIRROR_TIMEOUT, check_exists(true)).await;
             if user == "bob:bean" {
@@ -469,18 +448,12 @@ async fn cutover_from_three_members_to_one_is_rejected() {
         let source = Cluster::start(Binary::MetaStore, 3).await;
         let mirror_flag = format!("--mirror-endpoints={}", source.endpoints().join(","));
         let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
-        let rejected = metastorectl(&cluster, &["cutover"]);
-        let text = String::from_utf8_lossy(&rejected.stderr).into_owned();
-        assert!(text.contains("add members first"), "{text}");
+        assert_ctl_fails(&cluster, &["cutover"], "add members first");
         for _ in 1..3 {
             cluster.add_member(false).await;
         }
         // The last member is promoted once it has caught up.
-        eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
-            let output = metastorectl(&cluster, &["cutover"]);
-            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
-        })
-        .await;
+        retry_ctl(&cluster, &["cutover"]).await;
     })
     .await;
 }
@@ -497,9 +470,7 @@ async fn a_mirror_over_its_quota_cannot_cut_over() {
         for number in 0..3 {
             client.put(format!("large{number}"), vec![b'x'; 500_000]).await.unwrap();
         }
-        let rejected = metastorectl(&cluster, &["cutover", "--dry-run"]);
-        let text = String::from_utf8_lossy(&rejected.stderr).into_owned();
-        assert!(!rejected.status.success() && text.contains("--quota-backend-bytes"), "{text}");
+        assert_ctl_fails(&cluster, &["cutover", "--dry-run"], "--quota-backend-bytes");
     })
     .await;
 }
@@ -509,10 +480,7 @@ async fn a_mirror_over_its_quota_cannot_cut_over() {
 async fn one_member_over_its_quota_blocks_a_cutover() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::MetaStore).await;
-        let mut cluster = start_mirror(&source).await;
-        for _ in 1..3 {
-            cluster.add_member(false).await;
-        }
+        let mut cluster = start_three_member_mirror(&source).await;
         let client = cluster.members[cluster.leader().await].client();
         for number in 0..3 {
             let value = vec![b'x'; 500_000];
@@ -525,11 +493,10 @@ async fn one_member_over_its_quota_blocks_a_cutover() {
         member.terminate().await;
         member.restart().await;
         assert_ne!(cluster.leader().await, small);
-        let rejected = metastorectl(&cluster, &["cutover", "--dry-run"]);
-        let text = String::from_utf8_lossy(&rejected.stderr).into_owned();
-        assert!(
-            !rejected.status.success() && text.contains("--quota-backend-bytes, which is 1000000"),
-            "{text}"
+        assert_ctl_fails(
+            &cluster,
+            &["cutover", "--dry-run"],
+            "--quota-backend-bytes, which is 1000000",
         );
     })
     .await;
@@ -546,14 +513,7 @@ async fn only_one_of_several_concurrent_cutovers_succeeds() {
             client.put(format!("large{number}"), vec![b'x'; 1_000_000]).await.unwrap();
         }
         let endpoint = cluster.members[0].endpoint();
-        let cutovers: Vec<_> = (0..3)
-            .map(|_| {
-                let endpoint = format!("--endpoints={endpoint}");
-                std::thread::spawn(move || {
-                    ctl_command().args([&endpoint, "cutover"]).output().unwrap()
-                })
-            })
-            .collect();
+        let cutovers: Vec<_> = (0..3).map(|_| spawn_ctl(endpoint.clone(), &["cutover"])).collect();
         let outputs: Vec<_> = cutovers.into_iter().map(|cutover| cutover.join().unwrap()).collect();
         let succeeded = outputs.iter().filter(|output| output.status.success());
         assert_eq!(succeeded.count(), 1, "{outputs:?}");
@@ -576,12 +536,12 @@ async fn an_interrupted_user_add_reports_an_unknown_outcome() {
         let mirror_flag =
             format!("--mirror-endpoints={}", slow_proxy(&source, &Arc::default()).await);
         let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
-        let added = metastorectl(&cluster, &["user", "add", "alice:apple"]);
-        let text = String::from_utf8_lossy(&added.stderr).into_owned();
-        assert!(text.contains("possibly due to connection lost"), "{text}");
-        let endpoint = format!("--endpoints={}", source.endpoint());
-        let users = ctl_command().args([&endpoint, "user", "list"]).output();
-        assert_eq!(users.unwrap().stdout, b"alice\n");
+        assert_ctl_fails(
+            &cluster,
+            &["user", "add", "alice:apple"],
+            "possibly due to connection lost",
+        );
+        assert_eq!(ctl_at(&source.endpoint(), &["user", "list"]).stdout, b"alice\n");
     })
     .await;
 }
