@@ -29,6 +29,7 @@ use crate::support::wait_for_log;
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for external commands, in seconds.
 const COMMAND_TIMEOUT: &str = "30";
+const CLIENT_REJECTED: &str = "rejected connection on client endpoint";
 
 /// A directory with a CA and a server certificate.
 struct Certificates {
@@ -62,6 +63,20 @@ impl Certificates {
             .client_tls()
             .flag(format!("--cert-file={}", self.server.cert.display()))
             .flag(format!("--key-file={}", self.server.key.display()))
+    }
+
+    /// Adds peer TLS with this certificate to a member.
+    fn with_peer_tls(&self, builder: MemberBuilder, pair: &CertPair) -> MemberBuilder {
+        builder
+            .peer_tls()
+            .flag(format!("--peer-cert-file={}", pair.cert.display()))
+            .flag(format!("--peer-key-file={}", pair.key.display()))
+            .flag(format!("--peer-trusted-ca-file={}", self.ca.display()))
+    }
+
+    /// Issues a certificate for these hosts.
+    fn for_hosts(&self, name: &str, hosts: &[&str]) -> CertPair {
+        self.issuer.issue(self.path(), name, request(name).hosts(hosts))
     }
 
     /// Configures a member with mutual TLS for clients.
@@ -115,6 +130,11 @@ fn assert_ok(output: &Output) {
 
 /// Sends an HTTP/1.1 GET, over TLS if a configuration is given. Returns the raw response.
 async fn http_get(address: &str, path: &str, tls: Option<Arc<rustls::ClientConfig>>) -> String {
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    send_http(address, &request, tls).await
+}
+
+async fn send_http(address: &str, request: &str, tls: Option<Arc<rustls::ClientConfig>>) -> String {
     use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
     async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
         mut stream: S,
@@ -126,17 +146,16 @@ async fn http_get(address: &str, path: &str, tls: Option<Arc<rustls::ClientConfi
         let _ = stream.read_to_end(&mut response).await;
         Ok(String::from_utf8_lossy(&response).into_owned())
     }
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     let work = async {
         let stream = tokio::net::TcpStream::connect(address).await?;
         match tls {
-            None => exchange(stream, &request).await,
+            None => exchange(stream, request).await,
             Some(config) => {
                 let mut config = (*config).clone();
                 config.alpn_protocols = vec![b"http/1.1".to_vec()];
                 let name = "127.0.0.1".try_into().unwrap();
                 let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
-                exchange(connector.connect(name, stream).await?, &request).await
+                exchange(connector.connect(name, stream).await?, request).await
             }
         }
     };
@@ -183,8 +202,7 @@ async fn only_clients_with_a_valid_certificate_are_served() {
     ] {
         let rejected = etcdctl(&endpoint, Some(ca), identity, "get colour");
         assert!(!rejected.status.success(), "{reason}: {}", combined_output(&rejected));
-        wait_for_log(&member, &["rejected connection on client endpoint", "remote-addr", reason])
-            .await;
+        wait_for_log(&member, &[CLIENT_REJECTED, "remote-addr", reason]).await;
     }
 
     // The client rejects a server certificate that its CA has not signed.
@@ -196,10 +214,7 @@ async fn only_clients_with_a_valid_certificate_are_served() {
     assert!(!etcdctl(&plain, None, None, "get colour").status.success());
     wait_for_log(
         &member,
-        &[
-            "rejected connection on client endpoint",
-            "tls: first record does not look like a TLS handshake",
-        ],
+        &[CLIENT_REJECTED, "tls: first record does not look like a TLS handshake"],
     )
     .await;
 
@@ -335,11 +350,7 @@ async fn client_cert_allowed_cn_is_enforced() {
         let alert = combined_output(&response).contains("remote error: tls: bad certificate");
         assert_ne!(alert, is_allowed, "{name}: {}", combined_output(&response));
     }
-    wait_for_log(
-        &member,
-        &["rejected connection on client endpoint", "client certificate authentication failed"],
-    )
-    .await;
+    wait_for_log(&member, &[CLIENT_REJECTED, "client certificate authentication failed"]).await;
 }
 
 #[tokio::test]
@@ -351,21 +362,13 @@ async fn client_cert_allowed_hostname_is_enforced() {
         .flag("--client-cert-allowed-hostname=a.example,b.example")
         .start()
         .await;
-    let issue = |name: &str, hosts: &[&str]| {
-        let request = request(name).hosts(hosts);
-        certificates.issuer.issue(certificates.path(), name, request)
-    };
     let ca = Some(certificates.ca.as_path());
-    let allowed = issue("allowed", &["b.example"]);
+    let allowed = certificates.for_hosts("allowed", &["b.example"]);
     assert_ok(&etcdctl(&member.endpoint(), ca, Some(&allowed), "get a"));
-    let untrusted = issue("disallowed", &["c.example"]);
+    let untrusted = certificates.for_hosts("disallowed", &["c.example"]);
     let rejected = etcdctl(&member.endpoint(), ca, Some(&untrusted), "get a");
     assert!(!rejected.status.success());
-    wait_for_log(
-        &member,
-        &["rejected connection on client endpoint", "client certificate authentication failed"],
-    )
-    .await;
+    wait_for_log(&member, &[CLIENT_REJECTED, "client certificate authentication failed"]).await;
 }
 
 #[tokio::test]
@@ -505,7 +508,7 @@ async fn the_example_runs_as_written() {
         .unwrap();
     assert_ok(&output);
     let text = combined_output(&output);
-    assert!(text.contains("rejected connection on client endpoint"), "{text}");
+    assert!(text.contains(CLIENT_REJECTED), "{text}");
     assert!(text.contains(" to serial="), "{text}");
 }
 

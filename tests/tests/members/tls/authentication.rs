@@ -10,7 +10,6 @@ async fn post(
     body: &str,
     config: &Arc<rustls::ClientConfig>,
 ) -> String {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let mut request = format!(
         "POST {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: {}\r\n",
         body.len()
@@ -19,23 +18,7 @@ async fn post(
         request += &format!("{name}: {value}\r\n");
     }
     request += &format!("\r\n{body}");
-    let exchange = async {
-        let mut config = (**config).clone();
-        config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
-        let stream = tokio::net::TcpStream::connect(address).await?;
-        let name = "127.0.0.1".try_into().unwrap();
-        let mut stream = connector.connect(name, stream).await?;
-        stream.write_all(request.as_bytes()).await?;
-        let mut response = Vec::new();
-        let _ = stream.read_to_end(&mut response).await;
-        Ok::<_, std::io::Error>(String::from_utf8_lossy(&response).into_owned())
-    };
-    let response = match tokio::time::timeout(scaled_timeout(TIMEOUT), exchange).await {
-        Ok(Ok(response)) => response,
-        Ok(Err(error)) => return format!("error: {error}"),
-        Err(_) => return "error: no response".to_owned(),
-    };
+    let response = send_http(address, &request, Some(Arc::clone(config))).await;
     let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
     let status = head.lines().next().unwrap_or_default();
     format!("{status}: {body}")

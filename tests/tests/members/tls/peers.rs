@@ -53,12 +53,9 @@ pub async fn assert_replicates(members: &[Member], value: &str) {
 #[tokio::test]
 async fn three_members_use_peer_tls_and_reload_certificates() {
     let certificates = Certificates::new();
-    let flag = |name: &str, path: &std::path::Path| format!("--peer-{name}={}", path.display());
     let mut members = start_three(|builder, _| {
-        builder
-            .flag(flag("cert-file", &certificates.server.cert))
-            .flag(flag("key-file", &certificates.server.key))
-            .flag(flag("trusted-ca-file", &certificates.ca))
+        certificates
+            .with_peer_tls(builder, &certificates.server)
             .flag("--peer-client-cert-auth")
             .flag("--peer-cert-allowed-cn=server,second")
     })
@@ -121,13 +118,9 @@ fn cpu_time(member: &Member) -> (u64, u64) {
 async fn handshakes_run_on_their_own_threads() {
     const HANDSHAKES: usize = 1000;
     let certificates = Certificates::new();
-    let member = certificates.mtls_member().peer_tls();
-    let member = member.binary(Binary::MetaStore);
-    let flag = |name: &str, path: &std::path::Path| format!("--peer-{name}={}", path.display());
-    let member = member
-        .flag(flag("cert-file", &certificates.server.cert))
-        .flag(flag("key-file", &certificates.server.key))
-        .flag(flag("trusted-ca-file", &certificates.ca))
+    let member = certificates.mtls_member().binary(Binary::MetaStore);
+    let member = certificates
+        .with_peer_tls(member, &certificates.server)
         .flag("--peer-client-cert-auth")
         .start()
         .await;
@@ -179,19 +172,9 @@ async fn a_member_dials_from_its_advertised_address_with_the_feature_gate() {
 #[tokio::test]
 async fn a_peer_certificate_for_another_address_is_rejected() {
     let certificates = Certificates::new();
-    let flag = |name: &str, path: &std::path::Path| format!("--peer-{name}={}", path.display());
-    let member = MemberBuilder::new(server_under_test())
-        .peer_tls()
-        .flag(flag("cert-file", &certificates.server.cert))
-        .flag(flag("key-file", &certificates.server.key))
-        .flag(flag("trusted-ca-file", &certificates.ca))
-        .start()
-        .await;
-    let elsewhere = certificates.issuer.issue(
-        certificates.path(),
-        "elsewhere",
-        request("elsewhere").hosts(&["192.0.2.7"]),
-    );
+    let builder = MemberBuilder::new(server_under_test());
+    let member = certificates.with_peer_tls(builder, &certificates.server).start().await;
+    let elsewhere = certificates.for_hosts("elsewhere", &["192.0.2.7"]);
     let config = client_config(&[certificates.issuer.pem()], Some(&elsewhere));
     let address = member.builder().peer_address();
     let response = http_get(&address, "/version", Some(config)).await;
@@ -230,22 +213,14 @@ async fn peer_auto_tls_certificates_survive_a_restart() {
 #[tokio::test]
 async fn a_rejected_peer_certificate_is_logged() {
     let certificates = Certificates::new();
-    let other = certificates.issuer.issue(
-        certificates.path(),
-        "other",
-        request("other").hosts(&["127.0.0.1"]),
-    );
-    let flag = |name: &str, path: &std::path::Path| format!("--peer-{name}={}", path.display());
+    let other = certificates.for_hosts("other", &["127.0.0.1"]);
     let builders: Vec<_> = [&certificates.server, &other]
         .into_iter()
         .enumerate()
         .map(|(index, pair)| {
-            MemberBuilder::new(server_under_test())
-                .name(&format!("m{index}"))
-                .peer_tls()
-                .flag(flag("cert-file", &pair.cert))
-                .flag(flag("key-file", &pair.key))
-                .flag(flag("trusted-ca-file", &certificates.ca))
+            let builder = MemberBuilder::new(server_under_test()).name(&format!("m{index}"));
+            certificates
+                .with_peer_tls(builder, pair)
                 .flag("--peer-client-cert-auth")
                 .flag("--peer-cert-allowed-cn=server")
         })
@@ -261,11 +236,7 @@ async fn a_rejected_peer_certificate_is_logged() {
 #[tokio::test]
 async fn a_running_cluster_migrates_from_plaintext_to_peer_tls() {
     let certificates = Certificates::new();
-    let pair = certificates.issuer.issue(
-        certificates.path(),
-        "member",
-        request("member").hosts(&["127.0.0.1", "*.members.example"]),
-    );
+    let pair = certificates.for_hosts("member", &["127.0.0.1", "*.members.example"]);
     let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
     for member in &mut cluster.members {
         for (name, path) in [
