@@ -87,6 +87,15 @@ fn save(member: &Member, file: &Path) {
     run(&tool("etcdctl"), &[&endpoints, "snapshot", "save", text(file)]);
 }
 
+/// Writes the test data and saves a snapshot in `dir`. Returns the file and a summary of its contents.
+async fn fill_and_save(member: &Member, dir: &TestDir) -> (PathBuf, StoreSummary) {
+    contents::fill(&member.client()).await;
+    let summary = StoreSummary::fetch(&member.client()).await;
+    let file = dir.path("snapshot.db");
+    save(member, &file);
+    (file, summary)
+}
+
 /// Runs `snapshot restore` with etcdutl or metastoreutl, for the single-member cluster that `builder` describes.
 fn restore(binary: &Path, file: &Path, builder: &MemberBuilder, dir: &Path, extra_flags: &[&str]) {
     let name = builder.member_name();
@@ -150,10 +159,7 @@ async fn etcd_starts_from_our_snapshot_with_equal_data() {
         for engine in ENGINES {
             let dir = TestDir::new();
             let ours = start_metastore(engine).await;
-            contents::fill(&ours.client()).await;
-            let expected = StoreSummary::fetch(&ours.client()).await;
-            let file = dir.path("ours.db");
-            save(&ours, &file);
+            let (file, expected) = fill_and_save(&ours, &dir).await;
 
             let status = run(&tool("etcdutl"), &["snapshot", "status", text(&file), "-w", "json"]);
             let status: serde_json::Value = serde_json::from_str(&status).unwrap();

@@ -8,8 +8,8 @@ use metastore_tests::member::free_port;
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually};
 
 use super::{
-    ENGINES, StoreSummary, TestDir, contents, metastoreutl, restore, run, save, text, try_run,
-    with_test_timeout,
+    ENGINES, StoreSummary, TestDir, contents, fill_and_save, metastoreutl, restore, run, text,
+    try_run, with_test_timeout,
 };
 use crate::support::peers;
 
@@ -17,6 +17,15 @@ async fn filled_etcd() -> Member {
     let etcd = Member::start(Binary::Etcd).await;
     contents::fill(&etcd.client()).await;
     etcd
+}
+
+async fn wait_for_store(member: &Member, expected: &StoreSummary) {
+    let client = member.client();
+    eventually(&format!("the store is {expected:?}"), Duration::from_secs(30), || async {
+        let summary = StoreSummary::fetch(&client).await;
+        if summary == *expected { Ok(()) } else { Err(format!("{summary:?}")) }
+    })
+    .await;
 }
 
 fn metastore_on(builder: MemberBuilder, data: &Path, engine: &str) -> MemberBuilder {
@@ -28,10 +37,7 @@ fn metastore_on(builder: MemberBuilder, data: &Path, engine: &str) -> MemberBuil
 async fn our_member_starts_from_a_directory_that_etcdutl_restored() {
     with_test_timeout(async {
         let dir = TestDir::new();
-        let etcd = filled_etcd().await;
-        let expected = StoreSummary::fetch(&etcd.client()).await;
-        let file = dir.path("etcd.db");
-        save(&etcd, &file);
+        let (file, expected) = fill_and_save(&Member::start(Binary::Etcd).await, &dir).await;
         for engine in ENGINES {
             let builder = MemberBuilder::new(Binary::MetaStore);
             let data = dir.path(engine);
@@ -58,10 +64,7 @@ async fn our_member_starts_from_a_directory_that_etcdutl_restored() {
 async fn a_separate_wal_directory_is_imported_too() {
     with_test_timeout(async {
         let dir = TestDir::new();
-        let etcd = filled_etcd().await;
-        let expected = StoreSummary::fetch(&etcd.client()).await;
-        let file = dir.path("etcd.db");
-        save(&etcd, &file);
+        let (file, expected) = fill_and_save(&Member::start(Binary::Etcd).await, &dir).await;
         let builder = MemberBuilder::new(Binary::MetaStore);
         let (data, log) = (dir.path("data"), dir.path("log"));
         let wal_dir = format!("--wal-dir={}", text(&log));
@@ -80,10 +83,7 @@ async fn a_separate_wal_directory_is_imported_too() {
 async fn three_members_start_from_one_snapshot() {
     with_test_timeout(async {
         let dir = TestDir::new();
-        let etcd = filled_etcd().await;
-        let expected = StoreSummary::fetch(&etcd.client()).await;
-        let file = dir.path("etcd.db");
-        save(&etcd, &file);
+        let (file, expected) = fill_and_save(&Member::start(Binary::Etcd).await, &dir).await;
 
         let builders: Vec<_> = (0..3)
             .map(|number| MemberBuilder::new(Binary::MetaStore).name(&format!("m{number}")))
@@ -115,13 +115,7 @@ async fn three_members_start_from_one_snapshot() {
         members[1].restart().await;
         let after = StoreSummary::fetch(&members[0].client()).await;
         for member in &members {
-            let client = member.client();
-            let after = &after;
-            eventually("the stores match", Duration::from_secs(30), || async {
-                let summary = StoreSummary::fetch(&client).await;
-                if summary == *after { Ok(()) } else { Err(format!("{summary:?}")) }
-            })
-            .await;
+            wait_for_store(member, &after).await;
         }
     })
     .await;
@@ -159,10 +153,7 @@ async fn a_killed_etcd_member_restarts_as_metastore() {
 async fn an_interrupted_import_is_retried() {
     with_test_timeout(async {
         let dir = TestDir::new();
-        let etcd = filled_etcd().await;
-        let expected = StoreSummary::fetch(&etcd.client()).await;
-        let file = dir.path("etcd.db");
-        save(&etcd, &file);
+        let (file, expected) = fill_and_save(&Member::start(Binary::Etcd).await, &dir).await;
         let builder = MemberBuilder::new(Binary::MetaStore);
         let data = dir.path("data");
         restore(&tool("etcdutl"), &file, &builder, &data, &[]);
@@ -269,17 +260,7 @@ async fn a_killed_etcd_cluster_restarts_as_metastore() {
             member.ready().await;
         }
         for member in &ours {
-            let client = member.client();
-            let expected = &expected;
-            eventually("the member has caught up", Duration::from_secs(30), || async {
-                let summary = StoreSummary::fetch(&client).await;
-                if summary == *expected {
-                    Ok(())
-                } else {
-                    Err(format!("{summary:?}, expected {expected:?}"))
-                }
-            })
-            .await;
+            wait_for_store(member, &expected).await;
             member.assert_log_is_clean();
         }
         let revision = ours[2].client().put("after", "import").await.unwrap();

@@ -6,10 +6,14 @@ use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, MemberBuilder};
 
 use super::{
-    ENGINES, StoreSummary, TestDir, contents, metastoreutl, restore, run, save, start_metastore,
+    ENGINES, StoreSummary, TestDir, fill_and_save, metastoreutl, restore, run, start_metastore,
     text, try_run, with_test_timeout,
 };
 use crate::support::{compact, delete};
+
+fn assert_same_output(arguments: &[&str]) {
+    assert_eq!(run(&metastoreutl(), arguments), run(&tool("etcdutl"), arguments), "{arguments:?}");
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
@@ -17,28 +21,17 @@ async fn status_and_hash_output_matches_etcdutl() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let ours = start_metastore("rocksdb").await;
-        contents::fill(&ours.client()).await;
-        let expected = StoreSummary::fetch(&ours.client()).await;
-        let file = dir.path("ours.db");
-        save(&ours, &file);
+        let (file, expected) = fill_and_save(&ours, &dir).await;
         for format in ["simple", "json", "table", "fields"] {
             let arguments = ["snapshot", "status", text(&file), "--write-out", format];
-            assert_eq!(
-                run(&metastoreutl(), &arguments),
-                run(&tool("etcdutl"), &arguments),
-                "{format}"
-            );
+            assert_same_output(&arguments);
         }
         // Use a copy, because etcdutl modifies the file that it hashes.
         let copy = dir.path("copy.db");
         for format in ["simple", "json", "table", "fields"] {
             std::fs::copy(&file, &copy).unwrap();
             let arguments = ["hashkv", text(&copy), "-w", format];
-            assert_eq!(
-                run(&metastoreutl(), &arguments),
-                run(&tool("etcdutl"), &arguments),
-                "{format}"
-            );
+            assert_same_output(&arguments);
         }
         let hash = run(&metastoreutl(), &["hashkv", text(&file), "-w", "json"]);
         let hash: serde_json::Value = serde_json::from_str(&hash).unwrap();
@@ -61,10 +54,7 @@ async fn bump_revision_matches_etcdutl() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let ours = start_metastore("rocksdb").await;
-        contents::fill(&ours.client()).await;
-        let before = StoreSummary::fetch(&ours.client()).await;
-        let file = dir.path("ours.db");
-        save(&ours, &file);
+        let (file, before) = fill_and_save(&ours, &dir).await;
         let bump = ["--bump-revision=1000", "--mark-compacted"];
 
         let builder = MemberBuilder::new(Binary::Etcd);
@@ -99,10 +89,7 @@ async fn etcd_starts_from_a_directory_created_by_metastoreutl() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let ours = start_metastore("memory").await;
-        contents::fill(&ours.client()).await;
-        let expected = StoreSummary::fetch(&ours.client()).await;
-        let file = dir.path("ours.db");
-        save(&ours, &file);
+        let (file, expected) = fill_and_save(&ours, &dir).await;
         let builder = MemberBuilder::new(Binary::Etcd);
         let data = dir.path("etcd");
         let peer = builder.peer_url();
@@ -136,9 +123,7 @@ async fn inspect_and_verify_work_on_stopped_members() {
         for engine in ENGINES {
             let dir = TestDir::new();
             let mut ours = start_metastore(engine).await;
-            contents::fill(&ours.client()).await;
-            let file = dir.path("ours.db");
-            save(&ours, &file);
+            let (file, _) = fill_and_save(&ours, &dir).await;
             let header = ours.client().status().await.unwrap().header.unwrap();
             ours.terminate().await;
             let inspected = run(&metastoreutl(), &["inspect", text(ours.data_dir())]);
@@ -169,9 +154,7 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let ours = start_metastore("rocksdb").await;
-        contents::fill(&ours.client()).await;
-        let file = dir.path("ours.db");
-        save(&ours, &file);
+        let (file, _) = fill_and_save(&ours, &dir).await;
         let intact = std::fs::read(&file).unwrap();
         let damaged = dir.path("damaged.db");
         let data = dir.path("data");
@@ -230,9 +213,7 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let ours = start_metastore("memory").await;
-        contents::fill(&ours.client()).await;
-        let file = dir.path("ours.db");
-        save(&ours, &file);
+        let (file, _) = fill_and_save(&ours, &dir).await;
         let builder = MemberBuilder::new(Binary::MetaStore);
         let etcd = dir.path("etcd");
         restore(&tool("etcdutl"), &file, &builder, &etcd, &[]);
