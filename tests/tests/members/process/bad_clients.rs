@@ -11,7 +11,7 @@ use metastore_tests::raw_http::HttpRequest;
 use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually, http, scaled_timeout};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
-use super::bad_input::{PREFACE, connect, frame, header};
+use super::bad_input::{PREFACE, connect, frame, grpc_message, header, range_header_block};
 use super::{resident_bytes, with_test_timeout};
 use crate::support::retry;
 
@@ -33,16 +33,7 @@ async fn assert_serves(client: &Client, what: &str) {
 
 /// The HEADERS frame of a Range request on this stream.
 fn range_headers(stream: u32, flags: u8) -> Vec<u8> {
-    let headers = [
-        header(":method", "POST"),
-        header(":scheme", "http"),
-        header(":path", "/etcdserverpb.KV/Range"),
-        header(":authority", "a"),
-        header("content-type", "application/grpc"),
-        header("te", "trailers"),
-    ]
-    .concat();
-    frame(1, flags, stream, &headers)
+    frame(1, flags, stream, &range_header_block(&header(":authority", "a")))
 }
 
 fn client_preface() -> Vec<u8> {
@@ -104,12 +95,9 @@ async fn frame_floods_do_not_affect_other_clients() {
         ];
         for (name, flood) in floods {
             // Send a few frames at a time, as a real network would deliver them.
-            let mut flood = flood.peekable();
-            let chunks = std::iter::once(client_preface()).chain(std::iter::from_fn(move || {
-                flood.peek()?;
-                Some(flood.by_ref().take(64).collect::<Vec<_>>().concat())
-            }));
-            let chunks: Vec<_> = chunks.collect();
+            let frames: Vec<_> = flood.collect();
+            let mut chunks = vec![client_preface()];
+            chunks.extend(frames.chunks(64).map(|frames| frames.concat()));
             let attacker = {
                 let address = member.address();
                 std::thread::spawn(move || {
@@ -241,10 +229,7 @@ async fn unread_list_responses_are_bounded() {
             range_end: "large0".into(),
             ..Default::default()
         };
-        let message = prost::Message::encode_to_vec(&request);
-        let mut body = vec![0];
-        body.extend_from_slice(&u32::try_from(message.len()).unwrap().to_be_bytes());
-        body.extend_from_slice(&message);
+        let body = grpc_message(&request);
         // The flow control windows stay at their default of 64 KiB.
         let mut bytes = client_preface();
         for number in 0..LISTS {

@@ -160,13 +160,9 @@ fn connect_http2(member: &Member) -> TcpStream {
     stream
 }
 
-/// Sends one Range request with this encoded `:authority` header, and returns the response.
-fn range_with_authority(
-    stream: &mut TcpStream,
-    stream_id: u32,
-    authority: &[u8],
-) -> Result<RangeResponse, String> {
-    let headers = [
+/// Encodes the headers of a Range request, with this encoded `:authority` header.
+pub fn range_header_block(authority: &[u8]) -> Vec<u8> {
+    [
         header(":method", "POST"),
         header(":scheme", "http"),
         header(":path", "/etcdserverpb.KV/Range"),
@@ -174,12 +170,23 @@ fn range_with_authority(
         header("content-type", "application/grpc"),
         header("te", "trailers"),
     ]
-    .concat();
+    .concat()
+}
+
+/// Encodes a message with gRPC's length prefix.
+pub fn grpc_message(message: &impl prost::Message) -> Vec<u8> {
+    let length = u32::try_from(message.encoded_len()).unwrap().to_be_bytes();
+    [&[0][..], &length, &message.encode_to_vec()].concat()
+}
+
+/// Sends one Range request with this encoded `:authority` header, and returns the response.
+fn range_with_authority(
+    stream: &mut TcpStream,
+    stream_id: u32,
+    authority: &[u8],
+) -> Result<RangeResponse, String> {
     let request = RangeRequest { key: "a".into(), ..Default::default() };
-    let message = request.encode_to_vec();
-    let mut body = vec![0];
-    body.extend_from_slice(&u32::try_from(message.len()).unwrap().to_be_bytes());
-    body.extend_from_slice(&message);
+    let (headers, body) = (range_header_block(authority), grpc_message(&request));
     let request = [frame(1, 4, stream_id, &headers), frame(0, 1, stream_id, &body)].concat();
     stream.write_all(&request).map_err(|error| error.to_string())?;
     loop {

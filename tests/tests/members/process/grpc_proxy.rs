@@ -60,18 +60,8 @@ impl Proxy {
 
     pub async fn start(binary: Binary, endpoints: &str, flags: &[&str]) -> Self {
         let proxy = Self::spawn(binary, endpoints, flags);
-        proxy.wait_until_serving(&proxy.client()).await;
+        wait_for_proxy(&proxy.client()).await;
         proxy
-    }
-
-    async fn wait_until_serving(&self, client: &Client) {
-        eventually("the proxy responds", TIMEOUT, || async {
-            match client.get("a").await {
-                Err(status) if status.code() == Code::Unavailable => Err(status.to_string()),
-                _ => Ok(()),
-            }
-        })
-        .await;
     }
 
     pub fn client(&self) -> Client {
@@ -98,6 +88,16 @@ impl Proxy {
         let lines: Vec<_> = lines.map(|line| line.replace(&self.address, "PROXY")).collect();
         format!("{}\n{}", output.status, lines.join("\n"))
     }
+}
+
+async fn wait_for_proxy(client: &Client) {
+    eventually("the proxy responds", TIMEOUT, || async {
+        match client.get("a").await {
+            Err(status) if status.code() == Code::Unavailable => Err(status.to_string()),
+            _ => Ok(()),
+        }
+    })
+    .await;
 }
 
 /// Starts etcd's proxy and ours, each in front of its own member.
@@ -270,20 +270,6 @@ impl WatchStream {
     }
 }
 
-impl std::ops::Deref for WatchStream {
-    type Target = Streaming<pb::WatchResponse>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.responses
-    }
-}
-
-impl std::ops::DerefMut for WatchStream {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.responses
-    }
-}
-
 /// Opens a watch stream and sends the initial requests.
 async fn open_stream(client: &Client, first: Vec<RequestUnion>) -> WatchStream {
     let (requests, queue) = mpsc::unbounded_channel();
@@ -295,18 +281,19 @@ async fn open_stream(client: &Client, first: Vec<RequestUnion>) -> WatchStream {
     WatchStream { responses: responses.unwrap().into_inner(), requests }
 }
 
-async fn next(responses: &mut Streaming<pb::WatchResponse>) -> pb::WatchResponse {
+async fn next(watch: &mut WatchStream) -> pb::WatchResponse {
+    next_response(&mut watch.responses).await
+}
+
+async fn next_response(responses: &mut Streaming<pb::WatchResponse>) -> pb::WatchResponse {
     let response = tokio::time::timeout(metastore_tests::scaled_timeout(TIMEOUT), responses.next());
     response.await.expect("response timed out").unwrap().unwrap()
 }
 
-async fn read_events(
-    responses: &mut Streaming<pb::WatchResponse>,
-    count: usize,
-) -> Vec<metastore_proto::mvccpb::Event> {
+async fn read_events(watch: &mut WatchStream, count: usize) -> Vec<metastore_proto::mvccpb::Event> {
     let mut events = Vec::new();
     while events.len() < count {
-        let response = next(responses).await;
+        let response = next(watch).await;
         assert!(!response.canceled, "{response:?}");
         events.extend(response.events);
     }
@@ -318,6 +305,14 @@ fn metric(address: &str, path: &str, name: &str) -> f64 {
     let text = http::get(address, path).text();
     let line = text.lines().find_map(|line| line.strip_prefix(&format!("{name} ")));
     line.unwrap_or_else(|| panic!("no {name} in {text}")).parse().unwrap()
+}
+
+async fn wait_for_watchers(member: &Member, expected: std::ops::RangeInclusive<f64>) {
+    eventually(&format!("the member has {expected:?} watchers"), TIMEOUT, || async {
+        let watchers = metric(&member.address(), "/metrics", "etcd_debugging_mvcc_watcher_total");
+        if expected.contains(&watchers) { Ok(()) } else { Err(format!("{watchers} watchers")) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -367,12 +362,7 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
                 .collect();
             assert_eq!(observed, expected, "from {start_revision}");
         }
-        eventually("the member has one watcher", TIMEOUT, || async {
-            let watchers =
-                metric(&member.address(), "/metrics", "etcd_debugging_mvcc_watcher_total");
-            if watchers == 1.0 { Ok(()) } else { Err(format!("{watchers} watchers")) }
-        })
-        .await;
+        wait_for_watchers(&member, 1.0..=1.0).await;
         let coalesced =
             metric(&proxy.address, "/proxy/metrics", "etcd_grpc_proxy_watchers_coalescing_total");
         assert_eq!(coalesced, (WATCHES - 1) as f64);
@@ -381,12 +371,7 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
                 > 0.0
         );
         drop(watches);
-        eventually("the member has no watchers", TIMEOUT, || async {
-            let watchers =
-                metric(&member.address(), "/metrics", "etcd_debugging_mvcc_watcher_total");
-            if watchers == 0.0 { Ok(()) } else { Err(format!("{watchers} watchers")) }
-        })
-        .await;
+        wait_for_watchers(&member, 0.0..=0.0).await;
     })
     .await;
 }
@@ -625,7 +610,7 @@ async fn the_cache_and_watches_are_not_shared_between_users() {
             let requests = watch_requests(create.clone());
             let stream = client.watch.clone().watch(with_token(requests, token)).await;
             let mut responses = stream.unwrap().into_inner();
-            opened.push((next(&mut responses).await, responses));
+            opened.push((next_response(&mut responses).await, responses));
         }
         assert!(opened[0].0.created && !opened[0].0.canceled);
         assert!(opened[1].0.canceled, "{:?}", opened[1].0);
@@ -786,14 +771,8 @@ async fn proxy_health_and_metrics_match_etcd() {
             // etcd's proxy keeps internal watches open.
             let is_etcd = metric_families.is_empty() || server_under_test() == Binary::Etcd;
             let internal_watchers = if is_etcd { 2.0 } else { 0.0 };
-            eventually("the health check's watch is closed", TIMEOUT, || async {
-                let name = "etcd_debugging_mvcc_watcher_total";
-                match metric(&member.address(), "/metrics", name) {
-                    watchers if watchers <= internal_watchers => Ok(()),
-                    watchers => Err(format!("{watchers} watchers")),
-                }
-            })
-            .await;
+            // The health check's watch must be closed.
+            wait_for_watchers(&member, 0.0..=internal_watchers).await;
             member.kill();
             eventually("the proxy reports unhealthy", TIMEOUT, || async {
                 match http::get(address, "/health").status {
@@ -858,7 +837,7 @@ async fn proxy_uses_tls_to_clients_and_members() {
         let proxy = Proxy::spawn(server_under_test(), &endpoint, &flags);
         let config = client_config(&[issuer.pem()], Some(&client));
         let secure = Client::tls(&proxy.address, config);
-        proxy.wait_until_serving(&secure).await;
+        wait_for_proxy(&secure).await;
         secure.put("a", "1").await.unwrap();
         let without_cert = Client::tls(&proxy.address, client_config(&[issuer.pem()], None));
         without_cert.put("a", "2").await.unwrap_err();
@@ -973,7 +952,7 @@ async fn call_logging_matches_etcd_but_omits_secrets() {
                 &["--experimental-enable-grpc-logging"],
                 std::fs::File::create(&path).unwrap().into(),
             );
-            proxy.wait_until_serving(&proxy.client()).await;
+            wait_for_proxy(&proxy.client()).await;
             for line in [
                 "put a secret-value",
                 "put a secret-value --prev-kv --lease=0",

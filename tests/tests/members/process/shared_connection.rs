@@ -13,6 +13,7 @@ use metastore_tests::{Binary, Member};
 use prost::Message;
 use tokio::sync::Barrier;
 
+use super::bad_input::grpc_message;
 use super::with_test_timeout;
 
 const READERS: usize = 20;
@@ -39,9 +40,7 @@ async fn call(
         .unwrap();
     let mut client = client.clone().ready().await.unwrap();
     let (response, mut body) = client.send_request(request, false).unwrap();
-    let length = u32::try_from(message.encoded_len()).unwrap().to_be_bytes();
-    let framed = [&[0][..], &length, &message.encode_to_vec()].concat();
-    body.send_data(framed.into(), !is_stream).unwrap();
+    body.send_data(grpc_message(message).into(), !is_stream).unwrap();
     (response.await.unwrap().into_body(), body)
 }
 
