@@ -9,6 +9,8 @@ use metastore_tests::exposition::{self, Family, Labels};
 use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually, http};
 use tokio_stream::StreamExt;
 
+use crate::support::start_watch;
+
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Prefixes of etcd's metric families that MetaStore lacks, each with the reason.
@@ -37,6 +39,10 @@ fn scrape(member: &Member) -> BTreeMap<String, Family> {
     exposition::parse(&response.text())
 }
 
+fn sum(families: &BTreeMap<String, Family>, name: &str) -> f64 {
+    families.get(name).map_or(0.0, |family| family.samples.values().sum())
+}
+
 async fn start(binary: Binary) -> Member {
     MemberBuilder::new(binary).flag("--metrics=extensive").start().await
 }
@@ -52,6 +58,8 @@ async fn run_workload(member: &Member) {
         ..Default::default()
     };
     let range = |key: &'static str| pb::RangeRequest { key: key.into(), ..Default::default() };
+    let delete =
+        |key: &'static str| pb::DeleteRangeRequest { key: key.into(), ..Default::default() };
     let compare = |key: &'static str, version: i64| pb::Compare {
         key: key.into(),
         target: pb::compare::CompareTarget::Version as i32,
@@ -75,26 +83,15 @@ async fn run_workload(member: &Member) {
     .await
     .unwrap();
     kv.range(pb::RangeRequest { revision: 1_000_000, ..range("a") }).await.unwrap_err();
-    kv.delete_range(pb::DeleteRangeRequest { key: "b".into(), ..Default::default() })
-        .await
-        .unwrap();
-    kv.delete_range(pb::DeleteRangeRequest {
-        key: "b".into(),
-        prev_kv: true,
-        ..Default::default()
-    })
-    .await
-    .unwrap();
+    kv.delete_range(delete("b")).await.unwrap();
+    kv.delete_range(pb::DeleteRangeRequest { prev_kv: true, ..delete("b") }).await.unwrap();
     // Transactions: with a passing compare, with a failing one, and with a single operation.
     kv.txn(pb::TxnRequest {
         compare: vec![compare("a", 3), compare("b", 0)],
         success: vec![
             op(Op::RequestPut(put("c", "4"))),
             op(Op::RequestRange(range("c"))),
-            op(Op::RequestDeleteRange(pb::DeleteRangeRequest {
-                key: "a".into(),
-                ..Default::default()
-            })),
+            op(Op::RequestDeleteRange(delete("a"))),
         ],
         failure: vec![op(Op::RequestPut(put("d", "5")))],
     })
@@ -171,12 +168,7 @@ async fn watch_and_disconnect(endpoint: &str, create: pb::WatchCreateRequest, ev
     let endpoint = endpoint.to_owned();
     let watching = async move {
         let client = Client::new(&endpoint);
-        let create = pb::WatchRequest {
-            request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-        };
-        let requests = tokio_stream::once(create).chain(tokio_stream::pending());
-        let mut responses = client.watch.clone().watch(requests).await.unwrap().into_inner();
-        assert!(responses.next().await.unwrap().unwrap().created);
+        let mut responses = start_watch(&client, create).await;
         let mut events = 0;
         while events < event_count {
             events += responses.next().await.unwrap().unwrap().events.len();
@@ -329,10 +321,10 @@ async fn counter_values_match_etcd() {
         // Wait for the cluster version, which is set by an asynchronous proposal.
         let before = eventually("the cluster version is set", TIMEOUT, || async {
             let families = scrape(&member);
-            let sum = |name: &str| {
-                families.get(name).map_or(0.0, |family| family.samples.values().sum::<f64>())
-            };
-            match (sum("etcd_cluster_version"), sum("etcd_server_proposals_pending")) {
+            match (
+                sum(&families, "etcd_cluster_version"),
+                sum(&families, "etcd_server_proposals_pending"),
+            ) {
                 (version, 0.0) if version > 0.0 => Ok(families),
                 other => Err(format!("{other:?}")),
             }
@@ -392,9 +384,6 @@ async fn two_puts_and_a_cancelled_watch_produce_exact_samples() {
 async fn members_export_peer_metrics() {
     let cluster = Cluster::start(Binary::MetaStore, 3).await;
     cluster.members[0].client().put("a", "1").await.unwrap();
-    let sum = |families: &BTreeMap<String, Family>, name: &str| {
-        families.get(name).map_or(0.0, |family| family.samples.values().sum())
-    };
     let mut leaders = 0.0;
     for member in &cluster.members {
         let families = eventually("both peers are active", TIMEOUT, || async {

@@ -45,6 +45,11 @@ fn fields(mut bytes: Bytes) -> Vec<(u64, Bytes)> {
     found
 }
 
+/// Returns each occurrence of one field of a protobuf message.
+fn field(message: Bytes, number: u64) -> impl Iterator<Item = Bytes> {
+    fields(message).into_iter().filter(move |(tag, _)| *tag == number).map(|(_, content)| content)
+}
+
 fn text(bytes: &Bytes) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -86,12 +91,7 @@ fn span(bytes: Bytes) -> Span {
                 let (name, value) = attribute(content);
                 span.attributes.insert(name, value);
             }
-            11 => span.events.extend(
-                fields(content)
-                    .into_iter()
-                    .filter(|(tag, _)| *tag == 2)
-                    .map(|(_, name)| text(&name)),
-            ),
+            11 => span.events.extend(field(content, 2).map(|name| text(&name))),
             _ => {}
         }
     }
@@ -108,25 +108,11 @@ struct Collector {
 impl Collector {
     fn record(&self, request: Bytes) {
         for (_, resource_spans) in fields(request) {
-            for (tag, content) in fields(resource_spans) {
-                match tag {
-                    1 => {
-                        for (tag, content) in fields(content) {
-                            if tag == 1 {
-                                let (name, value) = attribute(content);
-                                self.resource.lock().unwrap().insert(name, value);
-                            }
-                        }
-                    }
-                    2 => {
-                        for (tag, content) in fields(content) {
-                            if tag == 2 {
-                                self.spans.lock().unwrap().push(span(content));
-                            }
-                        }
-                    }
-                    _ => {}
-                }
+            for resource in field(resource_spans.clone(), 1) {
+                self.resource.lock().unwrap().extend(field(resource, 1).map(attribute));
+            }
+            for scope_spans in field(resource_spans, 2) {
+                self.spans.lock().unwrap().extend(field(scope_spans, 2).map(span));
             }
         }
     }
