@@ -42,6 +42,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(25);
 const DELAY_MAX: u64 = 30;
 
 /// State that the clients of a simulation share.
+#[derive(Default)]
 pub(crate) struct Shared {
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) stop: AtomicBool,
@@ -73,20 +74,11 @@ impl Shared {
     ) -> Self {
         Self {
             endpoints,
-            stop: AtomicBool::new(false),
-            pause: AtomicBool::new(false),
-            acknowledged: AtomicU64::new(0),
-            is_steady: AtomicBool::new(false),
-            slowest_write: AtomicU64::new(0),
-            operations: Mutex::default(),
-            watches: Mutex::default(),
-            changes: MembershipChanges::default(),
-            changing_permissions: AtomicBool::new(false),
-            revocations: Mutex::default(),
             lease_expiries,
             failures,
             clock: AtomicI64::new(1),
             values: AtomicU64::new(1),
+            ..Self::default()
         }
     }
 
@@ -250,14 +242,11 @@ impl Client {
         let (value, bytes) = self.shared.next_value();
         let request =
             pb::PutRequest { key: key.to_owned().into(), value: bytes, ..Default::default() };
-        let revision = match self.write(request).await {
-            None => None,
-            Some(response) => {
-                let revision = response.header.expect("responses have headers").revision;
-                self.mod_revisions.insert(key.to_owned(), revision);
-                Some(revision)
-            }
-        };
+        let revision = self.write(request).await.map(|response| {
+            let revision = response.header.expect("responses have headers").revision;
+            self.mod_revisions.insert(key.to_owned(), revision);
+            revision
+        });
         Action::Put { value, revision }
     }
 
@@ -276,28 +265,22 @@ impl Client {
             success: vec![pb::RequestOp { request: Some(Op::RequestPut(put)) }],
             failure: Vec::new(),
         };
-        let reply = match self.write(request).await {
-            None => None,
-            Some(response) => {
-                let revision = response.header.expect("responses have headers").revision;
-                if response.succeeded {
-                    self.mod_revisions.insert(key.to_owned(), revision);
-                }
-                Some((response.succeeded, revision))
+        let reply = self.write(request).await.map(|response| {
+            let revision = response.header.expect("responses have headers").revision;
+            if response.succeeded {
+                self.mod_revisions.insert(key.to_owned(), revision);
             }
-        };
+            (response.succeeded, revision)
+        });
         Action::CompareAndSwap { expected, value, response: reply }
     }
 
     async fn delete(&mut self, key: &str) -> Action {
         let request = pb::DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() };
-        let reply = match self.write(request).await {
-            None => None,
-            Some(response) => {
-                let revision = response.header.expect("responses have headers").revision;
-                Some((response.deleted > 0, revision))
-            }
-        };
+        let reply = self.write(request).await.map(|response| {
+            let revision = response.header.expect("responses have headers").revision;
+            (response.deleted > 0, revision)
+        });
         Action::Delete { response: reply }
     }
 

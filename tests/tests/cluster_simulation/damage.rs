@@ -9,11 +9,8 @@ use metastore_raft_log::Disk;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use crate::conditions::Conditions;
 use crate::member::{Crash, Member};
-use crate::{
-    Event, FAULTS, PROGRESS_WRITES, SETTLING_TICKS, SLOW_DISKS, Simulation, SimulationPlan,
-};
+use crate::{Event, FAULTS, IDEAL, PROGRESS_WRITES, SETTLING_TICKS, Simulation, SimulationPlan};
 
 /// How many times one member may be damaged per run. More would exceed the server's limit on storage repairs.
 const DAMAGES_MAX: usize = 2;
@@ -218,8 +215,7 @@ pub(crate) fn follower_loses_committed_write(
     seed: u64,
     damage: Option<Damage>,
 ) -> Result<String, String> {
-    let mut simulation =
-        Simulation::new(seed, SimulationPlan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS });
+    let mut simulation = Simulation::new(seed, IDEAL);
     let leader = simulation.wait_for_leader()?;
     let (victim, lagging) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     simulation.purge_log(leader)?;
@@ -269,8 +265,7 @@ pub(crate) fn follower_loses_write_to_storage_fault(
 
 /// The leader's snapshot is corrupted before a follower needs it.
 pub(crate) fn corrupt_leader_snapshot(seed: u64) -> Result<String, String> {
-    let mut simulation =
-        Simulation::new(seed, SimulationPlan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS });
+    let mut simulation = Simulation::new(seed, IDEAL);
     let leader = simulation.wait_for_leader()?;
     let lagging = leader % 3 + 1;
     simulation.member(lagging).crash(Crash::Killed);

@@ -169,6 +169,9 @@ const SLOW_DISKS: SimulationPlan = SimulationPlan {
     skips_sync: false,
     conditions: Some(Conditions::SLOW_DISKS),
 };
+/// Three members with a fast network and fast disks.
+const IDEAL: SimulationPlan = SimulationPlan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS };
+
 /// Three members with links slow enough that a snapshot takes a while.
 const LOW_BANDWIDTH: SimulationPlan =
     SimulationPlan { conditions: Some(Conditions::LOW_BANDWIDTH), ..SLOW_DISKS };
@@ -999,8 +1002,7 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
 /// Transfers leadership to a paused member. The leader must abort the transfer when it times out, so writes must resume
 /// before any follower's election timer can fire.
 fn failed_transfer(seed: u64) -> Result<String, String> {
-    let mut simulation =
-        Simulation::new(seed, SimulationPlan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS });
+    let mut simulation = Simulation::new(seed, IDEAL);
     let leader = simulation.wait_for_leader()?;
     let target = leader % 3 + 1;
     simulation.members.get_mut(&target).unwrap().paused_until = u64::MAX;
@@ -1021,8 +1023,7 @@ fn failed_transfer(seed: u64) -> Result<String, String> {
 
 /// A follower forwards a write and misses the response. A later leader sends it a snapshot that includes the write.
 fn snapshot_includes_unacknowledged_write(seed: u64) -> Result<String, String> {
-    let mut simulation =
-        Simulation::new(seed, SimulationPlan { conditions: Some(Conditions::IDEAL), ..SLOW_DISKS });
+    let mut simulation = Simulation::new(seed, IDEAL);
     let leader = simulation.wait_for_leader()?;
     let (follower, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     simulation.network.partition(leader, follower);

@@ -47,6 +47,7 @@ struct State {
 }
 
 /// One direction of a connection.
+#[derive(Default)]
 struct Pipe {
     from: u64,
     to: u64,
@@ -64,18 +65,7 @@ struct Pipe {
 
 impl Pipe {
     fn new(from: u64, to: u64) -> Self {
-        Self {
-            from,
-            to,
-            chunks: VecDeque::new(),
-            bytes: 0,
-            closed: false,
-            reader_dropped: false,
-            broken: false,
-            open_ends: 2,
-            reader: None,
-            writer: None,
-        }
+        Self { from, to, open_ends: 2, ..Self::default() }
     }
 
     fn abort(&mut self) {
