@@ -21,7 +21,7 @@ use metastore_operator_api::{
 };
 use metastore_operator_core::StatusChange;
 use metastore_operator_resources::CONFIG_FILE;
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
@@ -228,8 +228,7 @@ impl Server {
                     let desired: k8s_openapi::ByteString =
                         serde_json::from_value(desired.clone()).unwrap();
                     let password = String::from_utf8(desired.0).unwrap();
-                    let users = &mut world.state.auth.users;
-                    users.insert("root".to_owned(), password);
+                    world.state.auth.users.insert("root".to_owned(), password);
                 }
                 let member = members::start(self, &mut world.addresses, id);
                 world.running.insert(pod, member);
@@ -537,8 +536,7 @@ impl Harness {
             if server.faults.lock().is_enabled() { SHORT_REQUEST_TIMEOUT } else { REQUEST_TIMEOUT };
         let client_port = {
             let mut world = server.world.lock();
-            let path = "metastoreclusters/c".to_owned();
-            world.objects.entry(path).or_insert(cluster);
+            world.objects.entry("metastoreclusters/c".to_owned()).or_insert(cluster);
             world.addresses.port
         };
         let server = Arc::new(server);
@@ -561,7 +559,7 @@ impl Harness {
 
     /// Runs one pass. Returns `None` if the operator crashed.
     async fn try_pass(&self) -> Option<anyhow::Result<Requeue>> {
-        self.server.simulate(&mut self.server.world.lock());
+        self.server.simulate(&mut self.world());
         let object = self.get("metastoreclusters/c");
         let object: MetaStoreCluster = serde_json::from_value(object).unwrap();
         tokio::select! {
@@ -588,12 +586,35 @@ impl Harness {
         panic!("{:#?}", self.server.changes.lock());
     }
 
+    fn world(&self) -> MutexGuard<'_, World> {
+        self.server.world.lock()
+    }
+
+    /// Locks the world and returns the cluster's spec for modification.
+    fn spec(&self) -> MappedMutexGuard<'_, Value> {
+        MutexGuard::map(self.world(), lifecycle::spec)
+    }
+
+    fn status(&self) -> Value {
+        self.get("metastoreclusters/c")["status"].clone()
+    }
+
+    #[track_caller]
+    fn assert_status_contains(&self, text: &str) {
+        let status = self.status().to_string();
+        assert!(status.contains(text), "{status}");
+    }
+
+    fn insert(&self, path: &str, object: Value) {
+        self.world().objects.insert(path.to_owned(), object);
+    }
+
     fn get(&self, path: &str) -> Value {
-        self.server.world.lock().object(path)
+        self.world().object(path)
     }
 
     fn paths(&self, plural: &str) -> Vec<String> {
-        let world = self.server.world.lock();
+        let world = self.world();
         let all = world.all(plural);
         all.map(|(name, _)| format!("{plural}/{name}")).collect()
     }
@@ -608,7 +629,7 @@ async fn operator_crashing_after_each_write_creates_the_seed_and_goes_idle() {
     .await;
     harness.settle().await;
     assert_eq!(harness.paths("statefulsets").len(), 1);
-    assert!(harness.get("metastoreclusters/c")["status"]["conditions"].is_array());
+    assert!(harness.status()["conditions"].is_array());
     harness.server.noop_calls.lock().clear();
     assert!(harness.pass().await, "{:?}", harness.server.changes.lock().last());
     assert_eq!(*harness.server.noop_calls.lock(), Vec::<String>::new());
@@ -618,8 +639,7 @@ async fn operator_crashing_after_each_write_creates_the_seed_and_goes_idle() {
 async fn only_the_drifted_object_is_written() {
     let harness = Harness::new(Server::default()).await;
     harness.settle().await;
-    harness.server.world.lock().object_mut("services/c-peer")["spec"]["clusterIP"] =
-        json!("10.0.0.1");
+    harness.world().object_mut("services/c-peer")["spec"]["clusterIP"] = json!("10.0.0.1");
     harness.server.changes.lock().clear();
     harness.server.noop_calls.lock().clear();
     harness.settle().await;
@@ -638,7 +658,7 @@ async fn flapping_pod_status_does_not_starve_actions() {
     let set = harness.paths("statefulsets").remove(0);
     let name = set.strip_prefix("statefulsets/").unwrap().to_owned();
     let pod = json!({
-        "metadata": {"name": "c-seed-0", "labels": {}},
+        "metadata": {"name": names::pod(&name), "labels": {}},
         "status": {"phase": "Running", "containerStatuses": [{
             "name": "metastore", "image": "", "imageID": "", "ready": false, "restartCount": 3, "state": {},
         }]},
@@ -647,21 +667,16 @@ async fn flapping_pod_status_does_not_starve_actions() {
         harness.get(&set)["metadata"]["annotations"][names::TEMPLATE_HASH_ANNOTATION].clone()
     };
     let old = hash(&harness);
-    let objects = harness.server.world.lock().objects.clone();
+    let objects = harness.world().objects.clone();
     let flapping = Server {
         crash_policy: Mutex::new(CrashPolicy::AfterEachWrite),
         has_flapping_pod: true,
         ..Server::default()
     };
     let harness = Harness::new(flapping).await;
-    let mut pod = pod;
-    pod["metadata"]["name"] = json!(names::pod(&name));
-    {
-        let mut world = harness.server.world.lock();
-        world.objects = objects;
-        world.objects.insert("pods/c-seed-0".to_owned(), pod);
-        world.object_mut("metastoreclusters/c")["spec"]["config"]["logLevel"] = json!("warn");
-    }
+    harness.world().objects = objects;
+    harness.insert("pods/c-seed-0", pod);
+    harness.spec()["config"]["logLevel"] = json!("warn");
     for _ in 0..MAX_PASSES {
         harness.pass().await;
         if hash(&harness) != old {

@@ -3,14 +3,14 @@
 use metastore_operator::testing::{reconcile_backup_once, reconcile_task_once};
 use metastore_operator_api::UndoStatus;
 
-use super::lifecycle::{spec, three_member_cluster};
+use super::lifecycle::three_member_cluster;
 use super::plugin::plugin_with_input;
 use super::*;
 
 async fn with_history() -> Harness {
     let harness = three_member_cluster().await;
     let s3 = json!({"bucket": "b", "credentialsSecretRef": {"name": "keys"}});
-    spec(&mut harness.server.world.lock())["history"] = json!({"store": {"s3": s3}});
+    harness.spec()["history"] = json!({"store": {"s3": s3}});
     harness.settle().await;
     harness
 }
@@ -21,16 +21,16 @@ async fn archiver_rolls_on_secret_change_and_is_deleted_when_disabled() {
     let template = || harness.get("deployments/c-history")["spec"]["template"].clone();
     // The API server drops empty lists.
     let drop_list = json!({"spec": {"template": {"spec": {"imagePullSecrets": null}}}});
-    harness.server.world.lock().webhook = Some(("deployments/c-history", drop_list));
+    harness.world().webhook = Some(("deployments/c-history", drop_list));
     let before = template()["metadata"].clone();
     let secret = json!({"metadata": {"name": "keys"}, "data": {"AWS_ACCESS_KEY_ID": "bmV3"}});
-    harness.server.world.lock().objects.insert("secrets/keys".into(), secret);
+    harness.insert("secrets/keys", secret);
     harness.settle().await;
     assert_ne!(template()["metadata"], before);
-    spec(&mut harness.server.world.lock())["history"] = Value::Null;
+    harness.spec()["history"] = Value::Null;
     harness.settle().await;
     assert!(template().is_null() && harness.get("networkpolicies/c-history").is_null());
-    assert!(harness.get("metastoreclusters/c")["status"]["history"].is_null());
+    assert!(harness.status()["history"].is_null());
 }
 
 #[tokio::test]
@@ -53,11 +53,10 @@ async fn archiver_progress_causes_no_status_write() {
     let router = axum::Router::new().route("/status", axum::routing::get(respond));
     tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
     let fields = json!([{"manager": names::FIELD_MANAGER, "subresource": "status", "time": Timestamp::now() + Duration::from_secs(3600)}]);
-    harness.server.world.lock().other_pods.push(pod);
-    harness.server.world.lock().object_mut("metastoreclusters/c")["metadata"]["managedFields"] =
-        fields;
+    harness.world().other_pods.push(pod);
+    harness.world().object_mut("metastoreclusters/c")["metadata"]["managedFields"] = fields;
     harness.settle().await;
-    let history = &harness.get("metastoreclusters/c")["status"]["history"];
+    let history = &harness.status()["history"];
     assert!(history["until"].is_string() && history["lastVerified"].is_string(), "{history}");
     assert_eq!(harness.paths("jobs"), ["jobs/c-history-test"]);
 }
@@ -75,7 +74,7 @@ async fn with_undo_plan() -> Harness {
     let state = json!({"terminated": {"exitCode": 0, "message": json!(plan).to_string()}});
     let agent = json!({"name": "agent", "state": state, "image": "", "imageID": "", "ready": false, "restartCount": 0});
     let pod = json!({"metadata": {"name": "undo"}, "status": {"containerStatuses": [agent]}});
-    harness.server.world.lock().other_pods.push(pod);
+    harness.world().other_pods.push(pod);
     harness
 }
 
@@ -109,7 +108,7 @@ async fn plugin_applies_an_undo_plan_only_after_confirmation() {
 #[tokio::test]
 async fn operator_crashing_after_each_write_creates_one_undo_job() {
     let harness = with_undo_plan().await;
-    add_task(&mut harness.server.world.lock(), "u", json!({"undo": {"target": "key=a"}}));
+    add_task(&mut harness.world(), "u", json!({"undo": {"target": "key=a"}}));
     *harness.server.crash_policy.lock() = CrashPolicy::AfterEachWrite;
     harness.settle().await;
     let status = &harness.get("metastoretasks/u")["status"];
@@ -124,7 +123,7 @@ async fn operator_crashing_after_each_write_creates_one_undo_job() {
 
 /// Gives the object a new UID and resets its status, as restoring its namespace with Velero would. Deletes all Jobs.
 fn recreate(harness: &Harness, path: &str) -> Value {
-    let mut world = harness.server.world.lock();
+    let mut world = harness.world();
     world.objects.retain(|path, _| !path.starts_with("jobs/"));
     let object = world.object_mut(path);
     object["status"] = json!({"observedGeneration": -1});
@@ -135,14 +134,13 @@ fn recreate(harness: &Harness, path: &str) -> Value {
 #[tokio::test]
 async fn restored_or_reapplied_task_does_not_run_again() {
     let harness = with_undo_plan().await;
-    add_task(&mut harness.server.world.lock(), "u", json!({"undo": {"target": "key=a"}}));
+    add_task(&mut harness.world(), "u", json!({"undo": {"target": "key=a"}}));
     harness.settle().await;
     assert_eq!(harness.get("metastoretasks/u")["status"]["phase"], "Succeeded");
     let identity = harness.get("configmaps/c-identity");
     // In the first iteration, only the task's annotation records the earlier run. In the second, only the identity
     // ConfigMap does, as when a manifest is reapplied from Git.
-    harness.server.world.lock().object_mut("configmaps/c-identity")["data"]["startedTasks"] =
-        json!("[]");
+    harness.world().object_mut("configmaps/c-identity")["data"]["startedTasks"] = json!("[]");
     for _ in 0..2 {
         let task = serde_json::from_value(recreate(&harness, "metastoretasks/u")).unwrap();
         harness.settle().await;
@@ -151,7 +149,7 @@ async fn restored_or_reapplied_task_does_not_run_again() {
         let status = &harness.get("metastoretasks/u")["status"];
         assert_eq!(status["phase"], "Rejected");
         assert!(is_superset(&status["conditions"][1], &json!({"type": "Ready", "status": "True"})));
-        let mut world = harness.server.world.lock();
+        let mut world = harness.world();
         *world.object_mut("configmaps/c-identity") = identity.clone();
         world.object_mut("metastoretasks/u")["metadata"]["annotations"] = json!({});
     }
@@ -161,7 +159,7 @@ async fn restored_or_reapplied_task_does_not_run_again() {
 async fn recreated_failed_task_is_stalled() {
     // The task fails because its undo Job leaves no termination message.
     let harness = three_member_cluster().await;
-    add_task(&mut harness.server.world.lock(), "t", json!({"undo": {"target": "key=a"}}));
+    add_task(&mut harness.world(), "t", json!({"undo": {"target": "key=a"}}));
     *harness.server.crash_policy.lock() = CrashPolicy::AfterEachWrite;
     harness.settle().await;
     assert_eq!(harness.get("metastoretasks/t")["status"]["phase"], "Failed");
@@ -188,7 +186,7 @@ async fn recreated_backup_keeps_its_artifact_unless_it_is_foreign() {
             "spec": {"clusterRef": {"name": "c"}, "store": {"pvc": {"claimName": "backups"}}},
             "status": {"phase": "Succeeded", "artifact": artifact, "clusterID": "7777"},
         });
-        harness.server.world.lock().objects.insert("metastorebackups/b".into(), backup.clone());
+        harness.insert("metastorebackups/b", backup.clone());
         reconcile_backup_once(&serde_json::from_value(backup).unwrap(), &harness.context)
             .await
             .unwrap();

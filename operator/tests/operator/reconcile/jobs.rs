@@ -8,23 +8,20 @@ use super::*;
 /// Returns the state of a Job with the given Pod status and warning Event.
 async fn state_with(pod_status: Option<Value>, warning: &str) -> JobState {
     let harness = Harness::new(Server::default()).await;
-    {
-        let mut world = harness.server.world.lock();
-        let owner =
-            json!([{"apiVersion": "v1", "kind": "MetaStoreBackup", "name": "b", "uid": "owner"}]);
-        let job = json!({"metadata": {
-            "name": "b-verify", "namespace": "n", "uid": "job", "ownerReferences": owner,
-        }});
-        world.objects.insert("jobs/b-verify".into(), job);
-        if let Some(status) = pod_status {
-            let metadata = json!({"name": "b-verify-x", "namespace": "n", "uid": "pod"});
-            let pod = json!({"metadata": metadata, "status": status});
-            world.objects.insert("pods/b-verify-x".into(), pod);
-        }
-        if !warning.is_empty() {
-            let event = json!({"metadata": {"name": "e"}, "reason": "Failed", "note": warning});
-            world.objects.insert("events/e".into(), event);
-        }
+    let owner =
+        json!([{"apiVersion": "v1", "kind": "MetaStoreBackup", "name": "b", "uid": "owner"}]);
+    let job = json!({"metadata": {
+        "name": "b-verify", "namespace": "n", "uid": "job", "ownerReferences": owner,
+    }});
+    harness.insert("jobs/b-verify", job);
+    if let Some(status) = pod_status {
+        let metadata = json!({"name": "b-verify-x", "namespace": "n", "uid": "pod"});
+        let pod = json!({"metadata": metadata, "status": status});
+        harness.insert("pods/b-verify-x", pod);
+    }
+    if !warning.is_empty() {
+        let event = json!({"metadata": {"name": "e"}, "reason": "Failed", "note": warning});
+        harness.insert("events/e", event);
     }
     let state = job_state(&harness.client, "n", "b-verify", "owner", JobPurpose::Verify);
     state.await.unwrap()

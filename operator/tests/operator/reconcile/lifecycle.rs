@@ -48,7 +48,7 @@ const LIFECYCLE: &[Scenario] = &[
             let id = follower(world);
             world.lose_volume(id);
         },
-        is_done: |world| has_voters(world, 3) && world.all_claims_bound(),
+        is_done: has_replaced_lost_volume,
     },
     Scenario {
         title: "raise a CORRUPT alarm",
@@ -150,14 +150,10 @@ pub(super) async fn three_member_cluster() -> Harness {
     harness
 }
 
-/// Triggers an event and runs passes until the expected state is reached.
-pub(super) async fn run_scenario(
-    harness: &Harness,
-    title: &'static str,
-    trigger: fn(&mut World),
-    is_done: fn(&World) -> bool,
-) {
-    let scenario = Scenario { title, trigger, is_done };
+/// Bumps the cluster's generation and reconciles until `is_done` holds and the operator is idle. `title` describes
+/// what the test has just changed.
+pub(super) async fn converge(harness: &Harness, title: &'static str, is_done: fn(&World) -> bool) {
+    let scenario = Scenario { title, trigger: |_| {}, is_done };
     scenario.begin(harness);
     scenario.run(harness, "no faults").await;
 }
@@ -190,6 +186,10 @@ pub(super) fn has_voters(world: &World, count: usize) -> bool {
         && world.all("statefulsets").count() == count
 }
 
+pub(super) fn has_replaced_lost_volume(world: &World) -> bool {
+    has_voters(world, 3) && world.all_claims_bound()
+}
+
 pub(super) fn condition_is(world: &World, kind: &str, status: &str) -> bool {
     let cluster = world.object("metastoreclusters/c");
     let mut conditions = cluster["status"]["conditions"].as_array().into_iter().flatten();
@@ -212,7 +212,7 @@ fn is_defragmented(world: &World) -> bool {
 
 impl Scenario {
     fn begin(&self, harness: &Harness) {
-        let mut world = harness.server.world.lock();
+        let mut world = harness.world();
         (self.trigger)(&mut world);
         let cluster = world.object_mut("metastoreclusters/c");
         let generation = cluster["metadata"]["generation"].as_i64().unwrap();
@@ -263,7 +263,7 @@ struct Checkpoint {
 
 impl Checkpoint {
     fn capture(harness: &Harness) -> Self {
-        let world = harness.server.world.lock();
+        let world = harness.world();
         Self { objects: world.objects.clone(), state: world.state.clone() }
     }
 
@@ -277,7 +277,7 @@ impl Checkpoint {
             ..Server::default()
         })
         .await;
-        harness.server.simulate(&mut harness.server.world.lock());
+        harness.server.simulate(&mut harness.world());
         harness
     }
 }
@@ -359,13 +359,10 @@ async fn lifecycle_survives_api_server_faults() {
 async fn alarms_are_reported_when_they_cannot_be_listed() {
     for method in ["Alarm", "MemberList"] {
         let harness = three_member_cluster().await;
-        {
-            let mut world = harness.server.world.lock();
-            world.failing_rpc = Some(method);
-            // The member IDs in these alarms do not exist, so the operator does not replace any member.
-            raise_alarm(&mut world, pb::AlarmType::Corrupt, 0);
-            raise_alarm(&mut world, pb::AlarmType::Corrupt, 0xff);
-        }
+        harness.world().failing_rpc = Some(method);
+        // The member IDs in these alarms do not exist, so the operator does not replace any member.
+        raise_alarm(&mut harness.world(), pb::AlarmType::Corrupt, 0);
+        raise_alarm(&mut harness.world(), pb::AlarmType::Corrupt, 0xff);
         harness.pass().await;
         let cluster = harness.get("metastoreclusters/c");
         let expected = json!(["CORRUPT on 0", "CORRUPT on ff"]);
@@ -376,20 +373,20 @@ async fn alarms_are_reported_when_they_cannot_be_listed() {
 /// A cluster with a `defrag` task.
 async fn with_defrag_task() -> Harness {
     let harness = three_member_cluster().await;
-    add_task(&mut harness.server.world.lock(), "defrag", json!({"defrag": {}}));
+    add_task(&mut harness.world(), "defrag", json!({"defrag": {}}));
     harness
 }
 
 #[tokio::test]
 async fn failing_long_running_call_backs_off() {
     let harness = with_defrag_task().await;
-    harness.server.world.lock().failing_rpc = Some("Defragment");
+    harness.world().failing_rpc = Some("Defragment");
     let mut failures = 0;
     for _ in 0..20 {
         failures += u32::from(harness.try_pass().await.unwrap().is_err());
     }
     assert!((2..=4).contains(&failures), "{failures}");
-    let conditions = harness.get("metastoreclusters/c")["status"]["conditions"].to_string();
+    let conditions = harness.status()["conditions"].to_string();
     assert!(conditions.contains("disk failure"), "{conditions}");
 }
 
@@ -397,20 +394,16 @@ async fn failing_long_running_call_backs_off() {
 #[tokio::test]
 async fn long_running_call_is_sent_once_and_polled() {
     let harness = with_defrag_task().await;
-    harness.server.world.lock().hanging_rpc = Some("Defragment");
+    harness.world().hanging_rpc = Some("Defragment");
     for _ in 0..5 {
         assert!(harness.pass().await);
     }
     assert_eq!(*harness.server.hanging_calls.lock(), 1);
-    let lost = {
-        let mut world = harness.server.world.lock();
-        let id = follower(&world);
-        world.lose_volume(id);
-        id
-    };
+    let lost = follower(&harness.world());
+    harness.world().lose_volume(lost);
     for _ in 0..MAX_PASSES {
         harness.pass().await;
-        let world = harness.server.world.lock();
+        let world = harness.world();
         let mut list = world.state.list.iter();
         if has_voters(&world, 3) && list.all(|member| member.id != lost) {
             return;
@@ -424,19 +417,19 @@ async fn long_running_call_is_sent_once_and_polled() {
 async fn api_errors_are_reported_in_the_status_until_they_clear() {
     let harness = three_member_cluster().await;
     let progressing = || {
-        let status = &harness.get("metastoreclusters/c")["status"];
+        let status = &harness.status();
         let conditions = status["conditions"].as_array().unwrap();
         let found = conditions.iter().find(|condition| condition["type"] == "Progressing");
         found.unwrap().clone()
     };
-    let state = harness.server.world.lock().state.clone();
+    let state = harness.world().state.clone();
     for (rejected_method, part, code, reason, expected) in [
         ("PATCH", "/statefulsets/", 500, "ReconcileFailed", "rejected with 500"),
         ("PATCH", "/statefulsets/", 429, "ReconcileFailed", "rejected with 429"),
         ("GET", "/pods", 503, "ObservationFailed", "rejected with 503"),
     ] {
         harness.server.faults.lock().always_reject = Some((rejected_method, part, code));
-        spec(&mut harness.server.world.lock())["config"] = json!({"logLevel": "error"});
+        harness.spec()["config"] = json!({"logLevel": "error"});
         for _ in 0..5 {
             assert!(harness.try_pass().await.unwrap().is_err());
         }
@@ -444,12 +437,12 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
         assert_eq!(condition["reason"], reason, "{condition}");
         let message = condition["message"].as_str().unwrap();
         assert!(message.contains(expected), "{message}");
-        assert_eq!(harness.server.world.lock().state, state);
+        assert_eq!(harness.world().state, state);
     }
     harness.server.faults.lock().always_reject = None;
     let is_updated =
         |world: &World| condition_is(world, "AllMembersUpdated", "True") && has_voters(world, 3);
-    run_scenario(&harness, "the API server recovers", |_| {}, is_updated).await;
+    converge(&harness, "the API server recovers", is_updated).await;
     assert_eq!(progressing()["reason"], "Idle");
 }
 
@@ -457,18 +450,18 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
 async fn storage_repair_is_observed_via_peers_and_reported_once() {
     let harness = three_member_cluster().await;
     {
-        let mut world = harness.server.world.lock();
+        let mut world = harness.world();
         world.repairing = Some(follower(&world));
         world.events.clear();
     }
     harness.settle().await;
-    let members = harness.get("metastoreclusters/c")["status"]["members"].clone();
+    let members = harness.status()["members"].clone();
     let repairing = members.as_array().unwrap().iter().filter(|m| m["state"] == "Repairing");
     assert_eq!(repairing.count(), 1, "{members}");
-    assert!(condition_is(&harness.server.world.lock(), "StorageHealthy", "False"));
-    harness.server.world.lock().repairing = None;
+    assert!(condition_is(&harness.world(), "StorageHealthy", "False"));
+    harness.world().repairing = None;
     harness.settle().await;
-    let world = harness.server.world.lock();
+    let world = harness.world();
     assert!(condition_is(&world, "StorageHealthy", "True"));
     assert_eq!(world.events, ["StorageRepairing", "StorageRepaired"]);
 }
@@ -476,13 +469,13 @@ async fn storage_repair_is_observed_via_peers_and_reported_once() {
 #[tokio::test]
 async fn recreating_a_cluster_resets_backoff() {
     let harness = three_member_cluster().await;
-    harness.server.world.lock().objects.remove("services/c-read");
+    harness.world().objects.remove("services/c-read");
     harness.server.faults.lock().always_reject = Some(("PATCH", "/services/", 403));
     assert!(harness.try_pass().await.unwrap().is_err());
     harness.server.faults.lock().always_reject = None;
     harness.pass().await;
     assert!(harness.get("services/c-read").is_null(), "the retry is delayed by backoff");
-    harness.server.world.lock().object_mut("metastoreclusters/c")["metadata"]["uid"] = json!("new");
+    harness.world().object_mut("metastoreclusters/c")["metadata"]["uid"] = json!("new");
     harness.pass().await;
     assert!(!harness.get("services/c-read").is_null());
 }

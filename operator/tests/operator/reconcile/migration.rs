@@ -1,6 +1,6 @@
 //! Live migration: redirecting the Service of a mirrored etcd, and cutting over.
 
-use super::lifecycle::{run_scenario, spec, three_member_cluster};
+use super::lifecycle::{converge, three_member_cluster};
 use super::*;
 
 fn phase(world: &World, task: &str) -> Value {
@@ -20,19 +20,11 @@ async fn etcd_service_can_be_redirected_and_reverted_until_cutover() {
             ],
         },
     });
-    {
-        let mut world = harness.server.world.lock();
-        let path = "services/etcd".to_owned();
-        world.objects.insert(path, service.clone());
-        spec(&mut world)["bootstrap"] = json!({"mirror": {"endpoints": ["http://etcd:2379"]}});
-    }
-    run_scenario(
-        &harness,
-        "redirect the Service",
-        |world| add_task(world, "redirect", json!({"redirectService": {"service": "etcd"}})),
-        |world| phase(world, "redirect") == "Succeeded",
-    )
-    .await;
+    harness.insert("services/etcd", service.clone());
+    harness.spec()["bootstrap"] = json!({"mirror": {"endpoints": ["http://etcd:2379"]}});
+    add_task(&mut harness.world(), "redirect", json!({"redirectService": {"service": "etcd"}}));
+    converge(&harness, "redirect the Service", |world| phase(world, "redirect") == "Succeeded")
+        .await;
     let redirected = harness.get("services/etcd")["spec"].clone();
     assert_eq!(redirected["ports"][0]["targetPort"], 2379, "{redirected}");
     let pods = harness.paths("pods");
@@ -41,27 +33,18 @@ async fn etcd_service_can_be_redirected_and_reverted_until_cutover() {
         assert!(is_superset(labels, &redirected["selector"]), "{labels} {redirected}");
     }
     assert_eq!(pods.len(), 3);
-    run_scenario(
-        &harness,
-        "revert the Service",
-        |world| add_task(world, "revert", json!({"revertService": {"service": "etcd"}})),
-        |world| phase(world, "revert") == "Succeeded",
-    )
-    .await;
+    add_task(&mut harness.world(), "revert", json!({"revertService": {"service": "etcd"}}));
+    converge(&harness, "revert the Service", |world| phase(world, "revert") == "Succeeded").await;
     assert_eq!(harness.get("services/etcd")["spec"], service["spec"]);
 
-    run_scenario(
-        &harness,
-        "cut over",
-        |world| add_task(world, "cutover", json!({"cutover": {}})),
-        |world| phase(world, "cutover") == "Succeeded" && world.state.has_cut_over,
-    )
+    add_task(&mut harness.world(), "cutover", json!({"cutover": {}}));
+    converge(&harness, "cut over", |world| {
+        phase(world, "cutover") == "Succeeded" && world.state.has_cut_over
+    })
     .await;
-    run_scenario(
-        &harness,
-        "revert the Service after the cutover",
-        |world| add_task(world, "late", json!({"revertService": {"service": "etcd"}})),
-        |world| phase(world, "late") == "Failed",
-    )
+    add_task(&mut harness.world(), "late", json!({"revertService": {"service": "etcd"}}));
+    converge(&harness, "revert the Service after the cutover", |world| {
+        phase(world, "late") == "Failed"
+    })
     .await;
 }

@@ -2,14 +2,14 @@
 
 use kube::runtime::watcher::Event;
 
-use super::lifecycle::{has_voters, run_scenario, spec, three_member_cluster};
+use super::lifecycle::{converge, has_voters, three_member_cluster};
 use super::*;
 
 /// Node drains must bypass the default limit of one member replacement per hour.
 #[tokio::test]
 async fn members_with_local_volumes_move_off_cordoned_nodes() {
     let harness = three_member_cluster().await;
-    spec(&mut harness.server.world.lock())["recovery"] = json!({});
+    harness.spec()["recovery"] = json!({});
     let set_node = |name: &str, is_cordoned: bool| {
         let node = json!({"metadata": {"name": name}, "spec": {"unschedulable": is_cordoned}});
         harness.context.nodes.apply(&Event::Apply(serde_json::from_value(node).unwrap()));
@@ -20,13 +20,10 @@ async fn members_with_local_volumes_move_off_cordoned_nodes() {
         let node = format!("node-of-{}", names::pod(member));
         let field = json!({"key": "metadata.name", "operator": "In", "values": [node]});
         let affinity = json!({"required": {"nodeSelectorTerms": [{"matchFields": [field]}]}});
-        {
-            let mut world = harness.server.world.lock();
-            let claim = format!("persistentvolumeclaims/{}", names::claim(member));
-            world.object_mut(&claim)["spec"]["volumeName"] = json!(member);
-            let volume = json!({"metadata": {"name": member}, "spec": {"nodeAffinity": affinity}});
-            world.objects.insert(format!("persistentvolumes/{member}"), volume);
-        }
+        let claim = format!("persistentvolumeclaims/{}", names::claim(member));
+        harness.world().object_mut(&claim)["spec"]["volumeName"] = json!(member);
+        let volume = json!({"metadata": {"name": member}, "spec": {"nodeAffinity": affinity}});
+        harness.insert(&format!("persistentvolumes/{member}"), volume);
         set_node(&node, true);
         let is_done = |world: &World| {
             let mut volumes = world.all("persistentvolumes");
@@ -34,6 +31,6 @@ async fn members_with_local_volumes_move_off_cordoned_nodes() {
                 && volumes
                     .all(|(member, _)| world.object(&format!("statefulsets/{member}")).is_null())
         };
-        run_scenario(&harness, "a node is cordoned", |_| {}, is_done).await;
+        converge(&harness, "a node is cordoned", is_done).await;
     }
 }

@@ -57,7 +57,7 @@ pub(super) async fn plugin_with_input(
 async fn restart_rolls_each_member_once_and_the_leader_last() {
     let harness = three_member_cluster().await;
     let leader = {
-        let state = &harness.server.world.lock().state;
+        let state = &harness.world().state;
         let mut list = state.list.iter();
         let leader = list.find(|member| member.id == state.leader).unwrap();
         format!("PATCH statefulsets/{}", leader.name)
@@ -78,15 +78,11 @@ async fn restart_rolls_each_member_once_and_the_leader_last() {
 #[tokio::test]
 async fn the_plugin_shows_nodes_and_zones() {
     let harness = three_member_cluster().await;
-    let leader =
-        harness.get("metastoreclusters/c")["status"]["leader"].as_str().unwrap().to_owned();
-    {
-        let mut world = harness.server.world.lock();
-        let node =
-            json!({"metadata": {"name": "n1", "labels": {"topology.kubernetes.io/zone": "west"}}});
-        world.objects.insert("nodes/n1".to_owned(), node);
-        world.object_mut(&format!("pods/{leader}-0"))["spec"]["nodeName"] = json!("n1");
-    }
+    let leader = harness.status()["leader"].as_str().unwrap().to_owned();
+    let node =
+        json!({"metadata": {"name": "n1", "labels": {"topology.kubernetes.io/zone": "west"}}});
+    harness.insert("nodes/n1", node);
+    harness.world().object_mut(&format!("pods/{leader}-0"))["spec"]["nodeName"] = json!("n1");
     harness.pass().await;
     let text = plugin(&harness, &["status", "c"]).await;
     let row = text.lines().find(|line| line.starts_with(&leader)).unwrap();

@@ -3,7 +3,8 @@
 use metastore_operator::testing::{reconcile_backup_once, reconcile_schedule_once};
 
 use super::lifecycle::{
-    condition_is, has_voters, is_restored, restore, run_scenario, spec, three_member_cluster,
+    condition_is, converge, has_replaced_lost_volume, has_voters, is_restored, restore, spec,
+    three_member_cluster,
 };
 use super::*;
 
@@ -26,15 +27,11 @@ fn password_matches(world: &World, secret: &str, user: &str) -> bool {
 
 async fn with_authentication() -> Harness {
     let harness = three_member_cluster().await;
-    run_scenario(
-        &harness,
-        "enable auth",
-        |world| spec(world)["auth"] = json!({"enabled": true}),
-        |world| {
-            let stored = world.object("secrets/c-operator");
-            world.state.auth.is_enabled && stored["data"]["rootPassword"].is_string()
-        },
-    )
+    harness.spec()["auth"] = json!({"enabled": true});
+    converge(&harness, "enable auth", |world| {
+        let stored = world.object("secrets/c-operator");
+        world.state.auth.is_enabled && stored["data"]["rootPassword"].is_string()
+    })
     .await;
     harness
 }
@@ -43,12 +40,10 @@ async fn with_authentication() -> Harness {
 async fn deleted_root_secret_is_restored() {
     let harness = with_authentication().await;
     let before = password(&harness, "c-root");
-    run_scenario(
-        &harness,
-        "the root Secret is deleted",
-        |world| drop(world.objects.remove("secrets/c-root")),
-        |world| !world.object("secrets/c-root").is_null(),
-    )
+    harness.world().objects.remove("secrets/c-root");
+    converge(&harness, "the root Secret is deleted", |world| {
+        !world.object("secrets/c-root").is_null()
+    })
     .await;
     assert_eq!(password(&harness, "c-root"), before);
 }
@@ -56,12 +51,10 @@ async fn deleted_root_secret_is_restored() {
 #[tokio::test]
 async fn changed_root_password_is_applied() {
     let harness = with_authentication().await;
-    run_scenario(
-        &harness,
-        "the password in the root Secret changes",
-        |world| world.object_mut("secrets/c-root")["data"]["password"] = base64("another"),
-        |world| world.state.auth.users["root"] == "another",
-    )
+    harness.world().object_mut("secrets/c-root")["data"]["password"] = base64("another");
+    converge(&harness, "the password in the root Secret changes", |world| {
+        world.state.auth.users["root"] == "another"
+    })
     .await;
 }
 
@@ -70,30 +63,15 @@ async fn operator_regains_access_after_losing_its_user_or_a_password() {
     let operator_can_log_in =
         |world: &World| password_matches(world, "secrets/c-operator", names::OPERATOR_USER);
     let harness = with_authentication().await;
-    run_scenario(
-        &harness,
-        "the operator's user is deleted",
-        |world| drop(world.state.auth.users.remove(names::OPERATOR_USER)),
-        operator_can_log_in,
-    )
-    .await;
-    run_scenario(
-        &harness,
-        "the operator's Secret is deleted",
-        |world| drop(world.objects.remove("secrets/c-operator")),
-        operator_can_log_in,
-    )
-    .await;
-    run_scenario(
-        &harness,
-        "the root password is changed and its Secret deleted",
-        |world| {
-            let users = &mut world.state.auth.users;
-            users.insert("root".to_owned(), "forgotten".to_owned());
-            world.objects.remove("secrets/c-root");
-        },
-        |world| password_matches(world, "secrets/c-root", "root"),
-    )
+    harness.world().state.auth.users.remove(names::OPERATOR_USER);
+    converge(&harness, "the operator's user is deleted", operator_can_log_in).await;
+    harness.world().objects.remove("secrets/c-operator");
+    converge(&harness, "the operator's Secret is deleted", operator_can_log_in).await;
+    harness.world().state.auth.users.insert("root".to_owned(), "forgotten".to_owned());
+    harness.world().objects.remove("secrets/c-root");
+    converge(&harness, "the root password is changed and its Secret deleted", |world| {
+        password_matches(world, "secrets/c-root", "root")
+    })
     .await;
 }
 
@@ -101,16 +79,13 @@ async fn operator_regains_access_after_losing_its_user_or_a_password() {
 async fn transient_login_failure_resets_no_password() {
     for is_root_rejected in [false, true] {
         let harness = with_authentication().await;
-        {
-            let mut world = harness.server.world.lock();
-            world.failing_login = Some(names::OPERATOR_USER);
-            if is_root_rejected {
-                world.state.auth.users.insert("root".to_owned(), "changed".to_owned());
-            }
-            world.events.clear();
+        harness.world().failing_login = Some(names::OPERATOR_USER);
+        if is_root_rejected {
+            harness.world().state.auth.users.insert("root".to_owned(), "changed".to_owned());
         }
+        harness.world().events.clear();
         harness.pass().await;
-        assert_eq!(harness.server.world.lock().events, Vec::<String>::new());
+        assert_eq!(harness.world().events, Vec::<String>::new());
     }
 }
 
@@ -126,30 +101,23 @@ fn passwords_match_secrets(world: &World) -> bool {
 #[tokio::test]
 async fn cluster_survives_deletion_of_all_secrets() {
     let harness = with_authentication().await;
-    run_scenario(
-        &harness,
-        "kubectl delete secret -l metastore.io/cluster=c",
-        |world| world.objects.retain(|path, _| !path.starts_with("secrets/")),
-        passwords_match_secrets,
-    )
-    .await;
+    harness.world().objects.retain(|path, _| !path.starts_with("secrets/"));
+    converge(&harness, "kubectl delete secret -l metastore.io/cluster=c", passwords_match_secrets)
+        .await;
 }
 
 /// The Kubernetes control plane is rebuilt, or the volumes move to another Kubernetes cluster.
 #[tokio::test]
 async fn cluster_recovers_from_its_volumes_and_spec() {
     let harness = with_authentication().await;
-    run_scenario(
+    harness.world().objects.retain(|path, _| {
+        path.starts_with("persistentvolumeclaims/") || path.starts_with("metastoreclusters/")
+    });
+    harness.world().object_mut("metastoreclusters/c")["status"] = Value::Null;
+    harness.spec()["image"]["repository"] = json!("nowhere");
+    converge(
         &harness,
         "only the volumes are left, and the cluster is recreated with a mistyped image",
-        |world| {
-            world.objects.retain(|path, _| {
-                path.starts_with("persistentvolumeclaims/")
-                    || path.starts_with("metastoreclusters/")
-            });
-            world.object_mut("metastoreclusters/c")["status"] = Value::Null;
-            spec(world)["image"]["repository"] = json!("nowhere");
-        },
         |world| world.all("statefulsets").count() == 3,
     )
     .await;
@@ -159,20 +127,15 @@ async fn cluster_recovers_from_its_volumes_and_spec() {
         let urls = lines.find(|line| line.contains("listen-peer-urls")).unwrap();
         assert!(!urls.contains("http://"), "{urls}");
     }
-    run_scenario(
-        &harness,
-        "the typo is corrected",
-        |world| spec(world)["image"]["repository"] = json!("a"),
-        passwords_match_secrets,
-    )
-    .await;
+    harness.spec()["image"]["repository"] = json!("a");
+    converge(&harness, "the typo is corrected", passwords_match_secrets).await;
 }
 
 /// Argo CD prunes objects that have its tracking label and no owner reference.
 #[tokio::test]
 async fn persistent_objects_are_safe_from_gitops_pruning() {
     let harness = with_authentication().await;
-    let world = harness.server.world.lock();
+    let world = harness.world();
     let persistent: Vec<_> = world
         .objects
         .iter()
@@ -190,22 +153,16 @@ async fn persistent_objects_are_safe_from_gitops_pruning() {
 #[tokio::test]
 async fn obsolete_objects_are_deleted() {
     let harness = three_member_cluster().await;
-    run_scenario(
-        &harness,
-        "enable the NetworkPolicy",
-        |world| spec(world)["networkPolicy"] = json!({"enabled": true}),
-        |world| exists(world, "networkpolicies/c") && exists(world, "poddisruptionbudgets/c"),
-    )
+    harness.spec()["networkPolicy"] = json!({"enabled": true});
+    converge(&harness, "enable the NetworkPolicy", |world| {
+        exists(world, "networkpolicies/c") && exists(world, "poddisruptionbudgets/c")
+    })
     .await;
-    run_scenario(
-        &harness,
-        "disable the NetworkPolicy and scale down to one member",
-        |world| {
-            spec(world)["networkPolicy"] = json!({"enabled": false});
-            spec(world)["replicas"] = json!(1);
-        },
-        |world| !exists(world, "networkpolicies/c") && !exists(world, "poddisruptionbudgets/c"),
-    )
+    harness.spec()["networkPolicy"] = json!({"enabled": false});
+    harness.spec()["replicas"] = json!(1);
+    converge(&harness, "disable the NetworkPolicy and scale down to one member", |world| {
+        !exists(world, "networkpolicies/c") && !exists(world, "poddisruptionbudgets/c")
+    })
     .await;
 }
 
@@ -213,13 +170,11 @@ async fn obsolete_objects_are_deleted() {
 async fn unmanaged_service_is_not_adopted() {
     let harness = Harness::new(Server::default()).await;
     let service = json!({"metadata": {"name": "c-peer"}, "spec": {"selector": {"app": "etcd"}}});
-    let path = "services/c-peer".to_owned();
-    harness.server.world.lock().objects.insert(path, service.clone());
+    harness.insert("services/c-peer", service.clone());
     harness.settle().await;
     assert_eq!(harness.get("services/c-peer"), service);
     assert_eq!(harness.paths("statefulsets"), Vec::<String>::new());
-    let conditions = harness.get("metastoreclusters/c")["status"]["conditions"].clone();
-    let accepted = &conditions.as_array().unwrap()[0];
+    let accepted = &harness.status()["conditions"][0];
     assert_eq!(accepted["reason"], "NameConflict", "{accepted}");
 }
 
@@ -227,42 +182,32 @@ async fn unmanaged_service_is_not_adopted() {
 /// Service.
 #[tokio::test]
 async fn service_of_another_managed_cluster_is_not_redirected() {
-    fn service() -> Value {
-        let labels =
-            json!({(names::MANAGED_BY_LABEL): names::MANAGED_BY, (names::CLUSTER_LABEL): "other"});
-        json!({
-            "metadata": {"name": "other", "labels": labels},
-            "spec": {"selector": {"app": "other"}, "ports": [{"port": 2379}]},
-        })
-    }
+    let labels =
+        json!({(names::MANAGED_BY_LABEL): names::MANAGED_BY, (names::CLUSTER_LABEL): "other"});
+    let service = json!({
+        "metadata": {"name": "other", "labels": labels},
+        "spec": {"selector": {"app": "other"}, "ports": [{"port": 2379}]},
+    });
     let harness = three_member_cluster().await;
-    run_scenario(
-        &harness,
-        "redirect the Service of a mirrored MetaStore",
-        |world| {
-            spec(world)["bootstrap"] = json!({"mirror": {"endpoints": ["http://other:2379"]}});
-            world.objects.insert("services/other".to_owned(), service());
-            add_task(world, "redirect", json!({"redirectService": {"service": "other"}}));
-        },
-        |world| world.object("metastoretasks/redirect")["status"]["phase"] == "Failed",
-    )
+    harness.spec()["bootstrap"] = json!({"mirror": {"endpoints": ["http://other:2379"]}});
+    harness.insert("services/other", service.clone());
+    add_task(&mut harness.world(), "redirect", json!({"redirectService": {"service": "other"}}));
+    converge(&harness, "redirect the Service of a mirrored MetaStore", |world| {
+        world.object("metastoretasks/redirect")["status"]["phase"] == "Failed"
+    })
     .await;
-    assert_eq!(harness.get("services/other"), service());
+    assert_eq!(harness.get("services/other"), service);
 }
 
 /// The operator falls back to the last known good spec.
 #[tokio::test]
 async fn members_are_managed_while_the_spec_is_rejected() {
     let harness = three_member_cluster().await;
-    run_scenario(
-        &harness,
-        "an invalid spec and a lost volume",
-        |world| {
-            spec(world)["maintenance"] = json!({"window": {"schedule": "never", "duration": "1h"}});
-            world.lose_any_volume();
-        },
-        |world| world.state.list.len() == 3 && world.all_claims_bound(),
-    )
+    harness.spec()["maintenance"] = json!({"window": {"schedule": "never", "duration": "1h"}});
+    harness.world().lose_any_volume();
+    converge(&harness, "an invalid spec and a lost volume", |world| {
+        world.state.list.len() == 3 && world.all_claims_bound()
+    })
     .await;
 }
 
@@ -271,25 +216,19 @@ async fn members_are_managed_while_the_spec_is_rejected() {
 async fn members_are_replaced_while_a_webhook_is_down() {
     let harness = three_member_cluster().await;
     harness.server.faults.lock().always_reject = Some(("PATCH", "/services/", 500));
-    run_scenario(
+    harness.world().object_mut("services/c-peer")["spec"]["clusterIP"] = json!("10.0.0.1");
+    harness.world().lose_any_volume();
+    converge(
         &harness,
         "a drifted Service cannot be updated, and a volume is lost",
-        |world| {
-            world.object_mut("services/c-peer")["spec"]["clusterIP"] = json!("10.0.0.1");
-            world.lose_any_volume();
-        },
-        |world| has_voters(world, 3) && world.all_claims_bound(),
+        has_replaced_lost_volume,
     )
     .await;
-    let status = harness.get("metastoreclusters/c")["status"].to_string();
-    assert!(status.contains("rejected with 500"), "{status}");
+    harness.assert_status_contains("rejected with 500");
     harness.server.faults.lock().always_reject = None;
-    run_scenario(
-        &harness,
-        "the webhook is back",
-        |_| {},
-        |world| world.object("services/c-peer")["spec"]["clusterIP"] == "None",
-    )
+    converge(&harness, "the webhook is back", |world| {
+        world.object("services/c-peer")["spec"]["clusterIP"] == "None"
+    })
     .await;
 }
 
@@ -297,66 +236,47 @@ async fn members_are_replaced_while_a_webhook_is_down() {
 #[tokio::test]
 async fn members_are_replaced_while_other_objects_cannot_converge() {
     let harness = three_member_cluster().await;
-    run_scenario(
-        &harness,
-        "enable the NetworkPolicy",
-        |world| spec(world)["networkPolicy"] = json!({"enabled": true}),
-        |world| exists(world, "networkpolicies/c"),
-    )
-    .await;
-    run_scenario(
+    harness.spec()["networkPolicy"] = json!({"enabled": true});
+    converge(&harness, "enable the NetworkPolicy", |world| exists(world, "networkpolicies/c"))
+        .await;
+    harness.world().object_mut("networkpolicies/c")["metadata"]["finalizers"] =
+        json!(["example.org/audit"]);
+    harness.spec()["networkPolicy"] = json!({"enabled": false});
+    let fields = json!({"spec": {"clusterIP": "10.0.0.1"}});
+    merge(harness.world().object_mut("services/c-peer"), fields.clone());
+    harness.world().webhook = Some(("services/c-peer", fields));
+    harness.world().lose_any_volume();
+    converge(
         &harness,
         "a finalizer blocks the policy, a webhook mutates a Service, and a volume is lost",
-        |world| {
-            world.object_mut("networkpolicies/c")["metadata"]["finalizers"] =
-                json!(["example.org/audit"]);
-            spec(world)["networkPolicy"] = json!({"enabled": false});
-            let fields = json!({"spec": {"clusterIP": "10.0.0.1"}});
-            merge(world.object_mut("services/c-peer"), fields.clone());
-            world.webhook = Some(("services/c-peer", fields));
-            world.lose_any_volume();
-        },
-        |world| has_voters(world, 3) && world.all_claims_bound(),
+        has_replaced_lost_volume,
     )
     .await;
     let policy = harness.get("networkpolicies/c");
     assert!(!policy["metadata"]["deletionTimestamp"].is_null());
-    let status = harness.get("metastoreclusters/c")["status"].to_string();
-    assert!(status.contains("Service/c-peer: a mutating webhook"), "{status}");
+    harness.assert_status_contains("Service/c-peer: a mutating webhook");
 }
 
 /// The Secret belongs to the user, so the operator does not recreate it.
 #[tokio::test]
 async fn members_are_managed_while_the_user_provided_secret_is_missing() {
     let harness = with_authentication().await;
-    run_scenario(
-        &harness,
-        "a user-provided Secret",
-        |world| {
-            let secret = world.object("secrets/c-root");
-            world.objects.insert("secrets/own".to_owned(), secret);
-            spec(world)["auth"]["rootSecretRef"] = json!({"name": "own"});
-        },
-        |world| {
-            let identity = world.object("configmaps/c-identity");
-            let good = identity["data"]["goodSpec"].as_str().unwrap_or_default();
-            good.contains("rootSecretRef")
-        },
-    )
+    let secret = harness.world().object("secrets/c-root");
+    harness.insert("secrets/own", secret);
+    harness.spec()["auth"]["rootSecretRef"] = json!({"name": "own"});
+    converge(&harness, "a user-provided Secret", |world| {
+        let identity = world.object("configmaps/c-identity");
+        let good = identity["data"]["goodSpec"].as_str().unwrap_or_default();
+        good.contains("rootSecretRef")
+    })
     .await;
-    run_scenario(
-        &harness,
-        "the user-provided Secret and a member's ConfigMap are deleted",
-        |world| {
-            world.objects.remove("secrets/own");
-            let name = world.state.list[0].name.clone();
-            world.objects.remove(&format!("configmaps/{name}"));
-        },
-        |world| {
-            let mut members = world.state.list.iter();
-            members.all(|member| exists(world, &format!("configmaps/{}", member.name)))
-        },
-    )
+    harness.world().objects.remove("secrets/own");
+    let name = harness.world().state.list[0].name.clone();
+    harness.world().objects.remove(&format!("configmaps/{name}"));
+    converge(&harness, "the user-provided Secret and a member's ConfigMap are deleted", |world| {
+        let mut members = world.state.list.iter();
+        members.all(|member| exists(world, &format!("configmaps/{}", member.name)))
+    })
     .await;
 }
 
@@ -364,24 +284,19 @@ async fn members_are_managed_while_the_user_provided_secret_is_missing() {
 #[tokio::test]
 async fn replacing_a_cert_manager_secret_keeps_its_type() {
     let harness = three_member_cluster().await;
-    run_scenario(
+    let secret = json!({
+        "metadata": {
+            "name": "c-server-tls",
+            "annotations": {"cert-manager.io/certificate-name": "c-server-tls"},
+        },
+        "type": "kubernetes.io/tls",
+        "data": {"tls.crt": base64("old"), "tls.key": base64("old")},
+    });
+    harness.insert("secrets/c-server-tls", secret);
+    harness.spec()["tls"] = json!({"client": {"mode": "Permissive"}, "issuer": {"operatorCA": {}}});
+    converge(
         &harness,
         "TLS with the operator's CA, over an existing cert-manager Secret",
-        |world| {
-            let secret = json!({
-                "metadata": {
-                    "name": "c-server-tls",
-                    "annotations": {"cert-manager.io/certificate-name": "c-server-tls"},
-                },
-                "type": "kubernetes.io/tls",
-                "data": {"tls.crt": base64("old"), "tls.key": base64("old")},
-            });
-            let path = "secrets/c-server-tls".to_owned();
-            world.objects.insert(path, secret);
-            spec(world)["tls"] = json!({
-                "client": {"mode": "Permissive"}, "issuer": {"operatorCA": {}},
-            });
-        },
         |world| {
             let secret = world.object("secrets/c-server-tls");
             let certificate = &secret["data"]["tls.crt"];
@@ -399,16 +314,10 @@ async fn members_keep_their_certificates_when_the_issuer_changes() {
     let harness = three_member_cluster().await;
     let before = harness.get("secrets/c-peer-tls");
     assert!(!before.is_null());
-    run_scenario(
-        &harness,
-        "TLS for clients",
-        |world| {
-            spec(world)["tls"] = json!({
-                "client": {"mode": "Permissive"}, "issuer": {"operatorCA": {}},
-            });
-        },
-        |world| exists(world, "secrets/c-server-tls") && exists(world, "secrets/c-ca"),
-    )
+    harness.spec()["tls"] = json!({"client": {"mode": "Permissive"}, "issuer": {"operatorCA": {}}});
+    converge(&harness, "TLS for clients", |world| {
+        exists(world, "secrets/c-server-tls") && exists(world, "secrets/c-ca")
+    })
     .await;
     assert_eq!(harness.get("secrets/c-peer-tls"), before);
 }
@@ -419,30 +328,22 @@ async fn unmanaged_certificate_is_not_overwritten() {
     let secret = json!({
         "metadata": {"name": "c-server-tls"}, "data": {"tls.crt": base64("own"), "tls.key": base64("own")},
     });
-    {
-        let mut world = harness.server.world.lock();
-        let path = "secrets/c-server-tls".to_owned();
-        world.objects.insert(path, secret.clone());
-        spec(&mut world)["tls"] =
-            json!({"client": {"mode": "Permissive"}, "issuer": {"operatorCA": {}}});
-    }
+    harness.insert("secrets/c-server-tls", secret.clone());
+    harness.spec()["tls"] = json!({"client": {"mode": "Permissive"}, "issuer": {"operatorCA": {}}});
     harness.settle().await;
     assert_eq!(harness.get("secrets/c-server-tls"), secret);
-    let status = harness.get("metastoreclusters/c")["status"].to_string();
-    assert!(status.contains("c-server-tls was not created by the operator"), "{status}");
+    harness.assert_status_contains("c-server-tls was not created by the operator");
 }
 
 #[tokio::test]
 async fn password_removed_from_its_secret_is_restored() {
     let harness = with_authentication().await;
     let before = password(&harness, "c-root");
-    run_scenario(
+    harness.world().object_mut("secrets/c-root")["data"] = json!({"key": "eA=="});
+    harness.spec()["config"] = json!({"logLevel": "warn"});
+    converge(
         &harness,
         "the root Secret loses its password, and the configuration changes",
-        |world| {
-            world.object_mut("secrets/c-root")["data"] = json!({"key": "eA=="});
-            spec(world)["config"] = json!({"logLevel": "warn"});
-        },
         |world| {
             let data = &world.object("secrets/c-root")["data"];
             let mut pods = world.all("pods");
@@ -468,12 +369,9 @@ fn delete_with_data(world: &mut World) {
 #[tokio::test]
 async fn only_operator_owned_secrets_are_deleted_with_the_data() {
     let harness = with_authentication().await;
-    {
-        let mut world = harness.server.world.lock();
-        let stored = json!({"metadata": {"name": "c-ca"}, "data": {"tls.key": "eA=="}});
-        world.objects.insert("secrets/c-ca".to_owned(), stored);
-        delete_with_data(&mut world);
-    }
+    let stored = json!({"metadata": {"name": "c-ca"}, "data": {"tls.key": "eA=="}});
+    harness.insert("secrets/c-ca", stored);
+    delete_with_data(&mut harness.world());
     harness.settle().await;
     assert_eq!(harness.paths("persistentvolumeclaims"), Vec::<String>::new());
     assert!(harness.get("secrets/c-root").is_null());
@@ -486,7 +384,7 @@ async fn cluster_can_be_deleted_after_other_crds_are_removed() {
     for kind in ["/metastoretasks", "/metastorebackup"] {
         let harness = three_member_cluster().await;
         harness.server.faults.lock().always_reject = Some(("GET", kind, 404));
-        delete_with_data(&mut harness.server.world.lock());
+        delete_with_data(&mut harness.world());
         harness.settle().await;
         assert_eq!(harness.paths("persistentvolumeclaims"), Vec::<String>::new());
     }
@@ -496,21 +394,16 @@ async fn cluster_can_be_deleted_after_other_crds_are_removed() {
 #[tokio::test]
 async fn orphaned_members_are_adopted() {
     let harness = three_member_cluster().await;
-    run_scenario(
-        &harness,
-        "no StatefulSet has an owner",
-        |world| {
-            for (path, object) in &mut world.objects {
-                if path.starts_with("statefulsets/") {
-                    object["metadata"]["ownerReferences"] = json!([]);
-                }
-            }
-        },
-        |world| {
-            let mut sets = world.all("statefulsets");
-            sets.all(|(_, set)| set["metadata"]["ownerReferences"][0]["kind"] == "MetaStoreCluster")
-        },
-    )
+    for (path, object) in &mut harness.world().objects {
+        if path.starts_with("statefulsets/") {
+            object["metadata"]["ownerReferences"] = json!([]);
+        }
+    }
+    converge(&harness, "no StatefulSet has an owner", |world| {
+        world
+            .all("statefulsets")
+            .all(|(_, set)| set["metadata"]["ownerReferences"][0]["kind"] == "MetaStoreCluster")
+    })
     .await;
 }
 
@@ -518,26 +411,20 @@ async fn orphaned_members_are_adopted() {
 #[tokio::test]
 async fn deleting_volume_claims_loses_no_data() {
     let harness = three_member_cluster().await;
-    run_scenario(
-        &harness,
-        "all claims are deleted, and hibernation is requested",
-        |world| {
-            for (path, object) in &mut world.objects {
-                if path.starts_with("persistentvolumeclaims/") {
-                    object["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-                }
-            }
-            spec(world)["hibernated"] = json!(true);
-            spec(world)["recovery"]["memberReplacement"]["maxPerHour"] = json!(100);
-        },
-        |world| {
-            let mut sets = world.all("statefulsets");
-            let mut claims = world.all("persistentvolumeclaims");
-            world.state.list.len() == 3
-                && sets.all(|(_, set)| set["spec"]["replicas"] == 0)
-                && claims.all(|(_, claim)| claim["metadata"]["deletionTimestamp"].is_null())
-        },
-    )
+    for (path, object) in &mut harness.world().objects {
+        if path.starts_with("persistentvolumeclaims/") {
+            object["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        }
+    }
+    harness.spec()["hibernated"] = json!(true);
+    harness.spec()["recovery"]["memberReplacement"]["maxPerHour"] = json!(100);
+    converge(&harness, "all claims are deleted, and hibernation is requested", |world| {
+        let mut sets = world.all("statefulsets");
+        let mut claims = world.all("persistentvolumeclaims");
+        world.state.list.len() == 3
+            && sets.all(|(_, set)| set["spec"]["replicas"] == 0)
+            && claims.all(|(_, claim)| claim["metadata"]["deletionTimestamp"].is_null())
+    })
     .await;
 }
 
@@ -558,40 +445,28 @@ async fn cluster_without_a_version_keeps_its_current_version() {
     harness.settle().await;
     assert_eq!(image(&harness), before);
     let identity = "configmaps/c-identity";
-    harness.server.world.lock().objects.remove(identity);
+    harness.world().objects.remove(identity);
     harness.settle().await;
     assert!(!harness.get(identity).is_null());
     assert_eq!(image(&harness), before, "after losing the identity ConfigMap");
-    run_scenario(
-        &harness,
-        "the user sets the new version",
-        |world| spec(world)["version"] = json!("0.2.0"),
-        |world| {
-            let mut pods = world.all("pods");
-            pods.all(|(_, pod)| pod["spec"]["containers"][0]["image"] == "a:0.2.0")
-        },
-    )
+    harness.spec()["version"] = json!("0.2.0");
+    converge(&harness, "the user sets the new version", |world| {
+        world.all("pods").all(|(_, pod)| pod["spec"]["containers"][0]["image"] == "a:0.2.0")
+    })
     .await;
 }
 
 #[tokio::test]
 async fn backup_and_restore_work_while_the_spec_is_rolled_back() {
     let harness = three_member_cluster().await;
-    spec(&mut harness.server.world.lock())["recovery"]["memberReplacement"]["unhealthyAfter"] =
-        json!("0s");
+    harness.spec()["recovery"]["memberReplacement"]["unhealthyAfter"] = json!("0s");
     harness.settle().await;
-    run_scenario(
-        &harness,
-        "a missing image, and a memory limit above the namespace quota",
-        |world| {
-            spec(world)["image"]["repository"] = json!("nowhere");
-            spec(world)["resources"] = json!({"limits": {"memory": "30Gi"}});
-        },
-        |world| {
-            let status = &world.object("metastoreclusters/c")["status"];
-            status["conditions"][0]["reason"] == "RolledBack" && status["ready"] == "3/3"
-        },
-    )
+    harness.spec()["image"]["repository"] = json!("nowhere");
+    harness.spec()["resources"] = json!({"limits": {"memory": "30Gi"}});
+    converge(&harness, "a missing image, and a memory limit above the namespace quota", |world| {
+        let status = &world.object("metastoreclusters/c")["status"];
+        status["conditions"][0]["reason"] == "RolledBack" && status["ready"] == "3/3"
+    })
     .await;
     let backup = json!({
         "apiVersion": "metastore.io/v1alpha1",
@@ -599,9 +474,7 @@ async fn backup_and_restore_work_while_the_spec_is_rolled_back() {
         "metadata": {"name": "b", "namespace": "n", "uid": "b"},
         "spec": {"clusterRef": {"name": "c"}, "store": {"pvc": {"claimName": "backups"}}},
     });
-    let path = "metastorebackups/b".to_owned();
-    let previous = (harness.server.world.lock().objects).insert(path, backup.clone());
-    assert_eq!(previous, None);
+    harness.insert("metastorebackups/b", backup.clone());
     let backup = serde_json::from_value(backup).unwrap();
     harness.server.faults.lock().always_reject = Some(("PATCH", "/jobs/", 403));
     reconcile_backup_once(&backup, &harness.context).await.unwrap();
@@ -614,14 +487,14 @@ async fn backup_and_restore_work_while_the_spec_is_rolled_back() {
     assert_eq!(container["resources"], Value::Null);
 
     // Do not bump the generation, or the operator would retry the bad spec.
-    restore(&mut harness.server.world.lock());
+    restore(&mut harness.world());
     for _ in 0..3 * MAX_PASSES {
         harness.try_pass().await;
-        if is_restored(&harness.server.world.lock()) {
+        if is_restored(&harness.world()) {
             return;
         }
     }
-    panic!("{:#}", harness.get("metastoreclusters/c")["status"]);
+    panic!("{:#}", harness.status());
 }
 
 #[tokio::test]
@@ -629,30 +502,23 @@ async fn restore_keeps_the_members_until_its_volume_can_be_created() {
     let harness = three_member_cluster().await;
     let members = harness.paths("statefulsets");
     harness.server.faults.lock().always_reject = Some(("PATCH", "/persistentvolumeclaims/", 403));
-    restore(&mut harness.server.world.lock());
+    restore(&mut harness.world());
     harness.settle().await;
     assert_eq!(harness.paths("statefulsets"), members);
-    let status = harness.get("metastoreclusters/c")["status"].to_string();
-    assert!(
-        status.contains("a new volume in addition to the old ones: rejected with 403"),
-        "{status}"
-    );
+    harness.assert_status_contains("a new volume in addition to the old ones: rejected with 403");
     harness.server.faults.lock().always_reject = None;
-    run_scenario(&harness, "the quota is raised", |_| {}, is_restored).await;
+    converge(&harness, "the quota is raised", is_restored).await;
 }
 
 #[tokio::test]
 async fn test_restore_completes_despite_a_sidecar() {
     for safety_backup in [true, false] {
         let harness = three_member_cluster().await;
-        {
-            let mut world = harness.server.world.lock();
-            world.has_sidecars = true;
-            restore(&mut world);
-            world.object_mut("metastoretasks/f")["spec"]["restoreInPlace"]["safetyBackup"] =
-                json!(safety_backup);
-        }
-        run_scenario(&harness, "a restore", |_| {}, |world| world.state.bootstraps == 2).await;
+        harness.world().has_sidecars = true;
+        restore(&mut harness.world());
+        harness.world().object_mut("metastoretasks/f")["spec"]["restoreInPlace"]["safetyBackup"] =
+            json!(safety_backup);
+        converge(&harness, "a restore", |world| world.state.bootstraps == 2).await;
         assert_eq!(harness.paths("jobs"), [""; 0]);
     }
 }
@@ -683,16 +549,11 @@ async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
             "status": {"phase": "Succeeded", "finishedAt": finished_at, "conditions": [complete]},
         })
     };
-    {
-        let mut world = harness.server.world.lock();
-        for (name, finished_at) in
-            [("old", "2026-01-01T03:00:00Z"), ("new", "2026-01-02T03:00:00Z")]
-        {
-            let path = format!("metastorebackups/{name}");
-            world.objects.insert(path, backup(name, finished_at));
-        }
-        spec(&mut world)["bootstrap"] = json!({"restore": {"backupRef": {"name": "old"}}});
+    for (name, finished_at) in [("old", "2026-01-01T03:00:00Z"), ("new", "2026-01-02T03:00:00Z")] {
+        let path = format!("metastorebackups/{name}");
+        harness.insert(&path, backup(name, finished_at));
     }
+    harness.spec()["bootstrap"] = json!({"restore": {"backupRef": {"name": "old"}}});
     let schedule = serde_json::from_value(schedule).unwrap();
     let is_expired = async || {
         reconcile_schedule_once(&schedule, &harness.context).await.unwrap();
@@ -700,8 +561,7 @@ async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
         metadata["annotations"][names::EXPIRED_ANNOTATION] == "true"
     };
     assert!(!is_expired().await, "a backup must not expire while it is being restored");
-    harness.server.world.lock().object_mut("metastoreclusters/c")["status"] =
-        json!({"clusterID": "7"});
+    harness.world().object_mut("metastoreclusters/c")["status"] = json!({"clusterID": "7"});
     assert!(is_expired().await);
 }
 
@@ -709,8 +569,7 @@ async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
 #[tokio::test]
 async fn wrong_operator_registry_is_rolled_back_without_losing_volumes() {
     let mut harness = three_member_cluster().await;
-    spec(&mut harness.server.world.lock())["recovery"]["memberReplacement"]["unhealthyAfter"] =
-        json!("0s");
+    harness.spec()["recovery"]["memberReplacement"]["unhealthyAfter"] = json!("0s");
     harness.settle().await;
     let claims = harness.paths("persistentvolumeclaims");
     harness.context =
@@ -719,19 +578,13 @@ async fn wrong_operator_registry_is_rolled_back_without_losing_volumes() {
         let status = world.object("metastoreclusters/c")["status"].clone();
         status["conditions"][0]["reason"] == "OperatorRolledBack" && status["ready"] == "3/3"
     };
-    run_scenario(&harness, "an operator with a wrong registry", |_| {}, is_rolled_back).await;
+    converge(&harness, "an operator with a wrong registry", is_rolled_back).await;
     assert_eq!(harness.paths("persistentvolumeclaims"), claims);
     let fixed = operator("b", "0.1.0", harness.client.clone(), harness.client_port);
     harness.context = fixed.await;
-    run_scenario(
-        &harness,
-        "the registry is fixed",
-        |_| {},
-        |world| {
-            let mut pods = world.all("pods");
-            pods.all(|(_, pod)| pod["spec"]["containers"][0]["image"] == "b:0.1.0")
-        },
-    )
+    converge(&harness, "the registry is fixed", |world| {
+        world.all("pods").all(|(_, pod)| pod["spec"]["containers"][0]["image"] == "b:0.1.0")
+    })
     .await;
     assert_eq!(harness.paths("persistentvolumeclaims"), claims);
 }
@@ -739,24 +592,18 @@ async fn wrong_operator_registry_is_rolled_back_without_losing_volumes() {
 #[tokio::test]
 async fn storage_class_change_replaces_members() {
     let harness = three_member_cluster().await;
-    run_scenario(
-        &harness,
-        "the storage class changes from slow to fast",
-        |world| {
-            for (path, object) in &mut world.objects {
-                if path.starts_with("persistentvolumeclaims/") {
-                    object["spec"]["storageClassName"] = json!("slow");
-                }
-            }
-            spec(world)["storage"]["storageClassName"] = json!("fast");
-        },
-        |world| {
-            let mut claims = world.all("persistentvolumeclaims");
-            world.state.list.len() == 3
-                && world.all("persistentvolumeclaims").count() == 3
-                && claims.all(|(_, claim)| claim["spec"]["storageClassName"] == "fast")
-        },
-    )
+    for (path, object) in &mut harness.world().objects {
+        if path.starts_with("persistentvolumeclaims/") {
+            object["spec"]["storageClassName"] = json!("slow");
+        }
+    }
+    harness.spec()["storage"]["storageClassName"] = json!("fast");
+    converge(&harness, "the storage class changes from slow to fast", |world| {
+        let mut claims = world.all("persistentvolumeclaims");
+        world.state.list.len() == 3
+            && world.all("persistentvolumeclaims").count() == 3
+            && claims.all(|(_, claim)| claim["spec"]["storageClassName"] == "fast")
+    })
     .await;
 }
 
@@ -771,47 +618,34 @@ async fn quota_tracks_actual_volume_capacity() {
         quotas.map(|quota| quota.parse().unwrap()).collect()
     }
     let harness = three_member_cluster().await;
-    run_scenario(
-        &harness,
-        "the quota is set close to the volume size",
-        |world| spec(world)["config"]["quota"] = json!("8Gi"),
-        |world| quotas(world) == [8 << 30; 3] && condition_is(world, "AllMembersUpdated", "True"),
-    )
+    harness.spec()["config"]["quota"] = json!("8Gi");
+    converge(&harness, "the quota is set close to the volume size", |world| {
+        quotas(world) == [8 << 30; 3] && condition_is(world, "AllMembersUpdated", "True")
+    })
     .await;
-    run_scenario(
-        &harness,
-        "larger volumes are requested but cannot be expanded",
-        |world| {
-            world.state.forbids_volume_expansion = true;
-            spec(world)["storage"]["size"] = json!("50Gi");
-            spec(world)["config"]["quota"] = json!("40Gi");
-        },
-        |world| {
-            let mut claims = world.all("persistentvolumeclaims");
-            claims.all(|(_, claim)| claim["spec"]["resources"]["requests"]["storage"] == "50Gi")
-        },
-    )
+    harness.world().state.forbids_volume_expansion = true;
+    harness.spec()["storage"]["size"] = json!("50Gi");
+    harness.spec()["config"]["quota"] = json!("40Gi");
+    converge(&harness, "larger volumes are requested but cannot be expanded", |world| {
+        world
+            .all("persistentvolumeclaims")
+            .all(|(_, claim)| claim["spec"]["resources"]["requests"]["storage"] == "50Gi")
+    })
     .await;
-    assert_eq!(quotas(&harness.server.world.lock()), [8 << 30; 3]);
-    run_scenario(
-        &harness,
-        "the volumes are expanded",
-        |world| world.state.forbids_volume_expansion = false,
-        |world| quotas(world) == [40 << 30; 3],
-    )
-    .await;
+    assert_eq!(quotas(&harness.world()), [8 << 30; 3]);
+    harness.world().state.forbids_volume_expansion = false;
+    converge(&harness, "the volumes are expanded", |world| quotas(world) == [40 << 30; 3]).await;
 }
 
 /// A new MetaStoreCluster bootstraps from a backup, but the previous cluster's volumes still exist.
 #[tokio::test]
 async fn bootstrap_backup_is_rejected_when_volumes_already_exist() {
     let harness = three_member_cluster().await;
-    spec(&mut harness.server.world.lock())["bootstrap"] = json!({"restore": {
+    harness.spec()["bootstrap"] = json!({"restore": {
         "source": {"store": {"pvc": {"claimName": "backups"}}, "artifact": "n/c/7/old.db"},
     }});
     harness.settle().await;
-    let conditions = harness.get("metastoreclusters/c")["status"]["conditions"].clone();
-    let accepted = &conditions.as_array().unwrap()[0];
+    let accepted = &harness.status()["conditions"][0];
     assert_eq!(accepted["reason"], "InvalidSpec", "{accepted}");
     let message = accepted["message"].as_str().unwrap();
     assert!(message.contains("n/c/7/old.db"), "{message}");
@@ -828,9 +662,7 @@ async fn two_installations_do_not_roll_members_back_and_forth() {
         "--max-concurrent-rollouts=0",
         "--lease-namespace=other",
     ]);
-    let client = harness.client.clone();
-    let other = make_context(&settings, client, harness.client_port);
-    let other = other.await.unwrap();
+    let other = make_context(&settings, harness.client.clone(), harness.client_port).await.unwrap();
     harness.settle().await;
     let sets = harness.paths("statefulsets");
     let before: Vec<_> = sets.iter().map(|set| harness.get(set)).collect();
@@ -844,6 +676,5 @@ async fn two_installations_do_not_roll_members_back_and_forth() {
     assert_eq!(before, after);
     let changes = harness.server.changes.lock().clone();
     assert!(changes.len() <= 3, "{changes:?}");
-    let status = harness.get("metastoreclusters/c")["status"].to_string();
-    assert!(status.contains("DuplicateOperator"), "{status}");
+    harness.assert_status_contains("DuplicateOperator");
 }

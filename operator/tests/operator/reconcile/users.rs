@@ -30,7 +30,7 @@ impl Fixture {
         let mut user: Value = serde_saphyr::from_str(&example).unwrap();
         user["metadata"]["namespace"] = json!("n");
         user["metadata"]["uid"] = json!("1");
-        harness.server.world.lock().objects.insert(USER.to_owned(), user);
+        harness.insert(USER, user);
         Self {
             administrator: client.with_token(token.clone()),
             token: token.unwrap(),
@@ -47,7 +47,7 @@ impl Fixture {
     }
 
     fn edit_object(&self, path: &str, edit: impl FnOnce(&mut Value)) {
-        edit(self.harness.server.world.lock().object_mut(path));
+        edit(self.harness.world().object_mut(path));
     }
 
     fn ready_condition(&self) -> (Value, Value) {
@@ -133,7 +133,7 @@ async fn user_is_created_updated_and_deleted() {
     fixture.sync().await;
     assert!(fixture.log_in("another").await.is_some());
 
-    fixture.harness.server.world.lock().objects.remove(USER);
+    fixture.harness.world().objects.remove(USER);
     fixture.sync().await;
     assert_eq!(fixture.log_in("another").await, None);
     let revision = fixture.auth_revision().await;
@@ -153,7 +153,7 @@ async fn manually_created_user_is_left_alone() {
     client.user_add(authenticated(&fixture.token, user)).await.unwrap();
     fixture.sync().await;
     assert_eq!(fixture.ready_condition(), (json!("False"), json!("NameConflict")));
-    fixture.harness.server.world.lock().objects.remove(USER);
+    fixture.harness.world().objects.remove(USER);
     fixture.sync().await;
     assert!(fixture.log_in("own").await.is_some());
 }
