@@ -38,10 +38,8 @@ async fn faulty_member(disconnects: bool) -> MemberClient {
         };
         ([("content-type", "application/grpc")], body).into_response()
     };
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
     let router = axum::Router::new().fallback(response);
-    tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
+    let url = crate::spawn_server(router).await;
     MemberClient::new(&url, "localhost", None).unwrap()
 }
 

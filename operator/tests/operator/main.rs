@@ -7,3 +7,11 @@ mod certificates;
 mod history;
 mod reconcile;
 mod units;
+
+/// Serves `router` on a loopback port and returns its URL.
+async fn spawn_server(router: axum::Router) -> String {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
+    url
+}

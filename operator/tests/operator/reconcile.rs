@@ -540,10 +540,8 @@ impl Harness {
             world.addresses.port
         };
         let server = Arc::new(server);
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
         let router = axum::Router::new().fallback(serve).with_state(server.clone());
-        tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
+        let url = crate::spawn_server(router).await;
         let mut config = kube::Config::new(url.parse().unwrap());
         // Loading the system root CAs takes longer than a pass, and nothing here uses TLS.
         config.root_cert = Some(Vec::new());

@@ -188,12 +188,16 @@ fn field_missing_from_an_older_crd_is_found_at_any_depth() {
     assert_eq!(missing.as_deref(), Some("a.c"));
 }
 
+async fn client_for(api_server: axum::Router) -> kube::Client {
+    let mut config = kube::Config::new(crate::spawn_server(api_server).await.parse().unwrap());
+    config.root_cert = Some(Vec::new());
+    client_with_timeout(&config, std::time::Duration::from_secs(20)).unwrap()
+}
+
 /// The operator's Role was deleted along with a watched namespace, so requests for that namespace get 403. The operator
 /// must still manage the other namespaces.
 #[tokio::test]
 async fn a_deleted_namespace_does_not_keep_the_operator_from_starting() {
-    let listener = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
     let router = axum::Router::new().fallback(|uri: axum::http::Uri| async move {
         let code = match uri.path().split('/').nth(5) {
             Some("gone") => 403,
@@ -206,10 +210,7 @@ async fn a_deleted_namespace_does_not_keep_the_operator_from_starting() {
         let code = axum::http::StatusCode::from_u16(code).unwrap();
         (code, axum::Json(body))
     });
-    tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
-    let mut config = kube::Config::new(url.parse().unwrap());
-    config.root_cert = Some(Vec::new());
-    let client = client_with_timeout(&config, std::time::Duration::from_secs(20)).unwrap();
+    let client = client_for(router).await;
     let check = async |namespaces: &[&str]| {
         let namespaces: Vec<_> = namespaces.iter().map(ToString::to_string).collect();
         check_crds(&namespaces, &client).await
@@ -221,14 +222,9 @@ async fn a_deleted_namespace_does_not_keep_the_operator_from_starting() {
 
 #[tokio::test]
 async fn discovery_error_keeps_the_previous_capability() {
-    let listener = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
     let fails = axum::routing::get(async || axum::http::StatusCode::INTERNAL_SERVER_ERROR);
     let router = axum::Router::new().route("/apis/cert-manager.io/v1", fails);
-    tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
-    let mut config = kube::Config::new(url.parse().unwrap());
-    config.root_cert = Some(Vec::new());
-    let client = client_with_timeout(&config, std::time::Duration::from_secs(20)).unwrap();
+    let client = client_for(router).await;
     let found = capabilities(&client, Capabilities { cert_manager: true, prometheus: true }).await;
     assert_eq!((found.cert_manager, found.prometheus), (true, false));
 }
