@@ -47,6 +47,11 @@ pub async fn eventually<T>(reason: &str, probe: impl FnMut() -> Option<T>) -> T 
     probed.unwrap_or_else(|| panic!("timed out waiting for: {reason}"))
 }
 
+/// Polls until `condition` holds. Panics with `reason` on timeout.
+pub async fn wait_until(reason: &str, mut condition: impl FnMut() -> bool) {
+    eventually(reason, || condition().then_some(())).await;
+}
+
 async fn eventually_or_none<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + TIMEOUT;
     loop {

@@ -4,31 +4,28 @@ use std::thread;
 
 use metastore_consensus::completion::{Batch, Dropped, Mailbox, channel};
 
-#[test]
-fn a_mailbox_delivers_single_and_batched_responses() {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    runtime.block_on(async {
-        Mailbox::install();
-        for batched in [false, true] {
-            let mut receivers = Vec::new();
-            let mut senders = Vec::new();
-            for _ in 0..100_u32 {
-                let (sender, receiver) = channel();
-                senders.push(sender);
-                receivers.push(tokio::spawn(receiver));
-            }
-            let sending = thread::spawn(move || {
-                let _batch = batched.then(Batch::begin);
-                for (number, sender) in senders.into_iter().enumerate() {
-                    sender.send(number);
-                }
-            });
-            for (number, receiver) in receivers.into_iter().enumerate() {
-                assert_eq!(receiver.await.unwrap(), Ok(number));
-            }
-            sending.join().unwrap();
+#[tokio::test]
+async fn a_mailbox_delivers_single_and_batched_responses() {
+    Mailbox::install();
+    for batched in [false, true] {
+        let mut receivers = Vec::new();
+        let mut senders = Vec::new();
+        for _ in 0..100_u32 {
+            let (sender, receiver) = channel();
+            senders.push(sender);
+            receivers.push(tokio::spawn(receiver));
         }
-    });
+        let sending = thread::spawn(move || {
+            let _batch = batched.then(Batch::begin);
+            for (number, sender) in senders.into_iter().enumerate() {
+                sender.send(number);
+            }
+        });
+        for (number, receiver) in receivers.into_iter().enumerate() {
+            assert_eq!(receiver.await.unwrap(), Ok(number));
+        }
+        sending.join().unwrap();
+    }
 }
 
 #[tokio::test]

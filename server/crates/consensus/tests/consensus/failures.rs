@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::cluster::{
     CLUSTER, Cluster, ECHO, TIMEOUT, eventually, new_log, start_member_with, test_options,
-    with_timeout,
+    wait_until, with_timeout,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,7 +76,7 @@ async fn a_dead_follower_is_retried_with_backoff() {
     };
     // Skip the first attempts, which have a short backoff.
     let before = attempts(&cluster);
-    eventually("several retries", || (attempts(&cluster) > before + 5).then_some(())).await;
+    wait_until("several retries", || attempts(&cluster) > before + 5).await;
     let (before, started) = (attempts(&cluster), Instant::now());
     while started.elapsed() < Duration::from_secs(2) {
         cluster.propose("meanwhile").await;
@@ -94,9 +94,9 @@ async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
     let leader = cluster.leader().await;
     cluster.propose("before").await;
     cluster.network.isolate(leader);
-    eventually("the isolated leader reports no leader", || {
+    wait_until("the isolated leader reports no leader", || {
         let status = cluster.consensus(leader).status();
-        (status.leader.is_none() && !status.is_leader).then_some(())
+        status.leader.is_none() && !status.is_leader
     })
     .await;
     let read =
@@ -112,7 +112,7 @@ async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
     );
     let others: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
     let next = cluster.leader_among(others).await;
-    cluster.consensus(next).propose(Bytes::from_static(b"during")).await.unwrap();
+    cluster.consensus(next).propose("during".into()).await.unwrap();
     cluster.network.heal();
     cluster.converge().await;
     assert_eq!(cluster.leader().await, next);
@@ -126,10 +126,8 @@ async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster
     let follower = leader % 3 + 1;
     let term = cluster.consensus(leader).term();
     cluster.network.isolate(follower);
-    eventually("the follower reports no leader", || {
-        cluster.consensus(follower).leader().is_none().then_some(())
-    })
-    .await;
+    wait_until("the follower reports no leader", || cluster.consensus(follower).leader().is_none())
+        .await;
     assert_eq!(
         with_timeout("a follower read", cluster.consensus(follower).read_index()).await,
         Err(ReadIndexError::NoLeader)
@@ -137,7 +135,7 @@ async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster
     // Long enough for the follower to attempt an election.
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(2) {
-        cluster.consensus(leader).propose(Bytes::from_static(b"meanwhile")).await.unwrap();
+        cluster.consensus(leader).propose("meanwhile".into()).await.unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     cluster.network.heal();
@@ -151,8 +149,8 @@ async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster
         (peer.active_for? > 2 * test_options().election_timeout).then_some(())
     })
     .await;
-    eventually("the follower receives heartbeats", || {
-        (cluster.consensus(follower).leader() == Some(MemberId(leader))).then_some(())
+    wait_until("the follower receives heartbeats", || {
+        cluster.consensus(follower).leader() == Some(MemberId(leader))
     })
     .await;
 }
@@ -332,7 +330,7 @@ async fn a_failing_log_is_fatal_and_acknowledges_nothing() {
     let (cluster, log) = start_with_failing_log();
     cluster.propose("before").await;
     log.failed.store(true, Ordering::Relaxed);
-    let proposed = cluster.consensus(1).propose(Bytes::from_static(b"after"));
+    let proposed = cluster.consensus(1).propose("after".into());
     assert!(with_timeout("a response", proposed).await.is_err());
     let message = eventually("the fatal error is reported", || cluster.fatal_error(1)).await;
     assert!(message.contains("the disk is gone"), "{message}");
@@ -367,8 +365,8 @@ async fn a_member_of_another_cluster_is_rejected() {
     let log = new_log(&other_directory.path().join("log"), 2, [1, 2].into());
     let network = &cluster.network;
     let foreign = start_member_with(&options, 2, other_directory.path(), network, log).unwrap();
-    eventually("the foreign member is rejected", || {
-        (cluster.consensus(1).counters().connections_rejected > 0).then_some(())
+    wait_until("the foreign member is rejected", || {
+        cluster.consensus(1).counters().connections_rejected > 0
     })
     .await;
     assert!(!*foreign.handler_calls.removed.lock());

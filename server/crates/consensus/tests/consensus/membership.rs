@@ -4,14 +4,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use metastore_consensus::{ChangeError, ConsensusOptions, MembershipChange, ReadIndexError};
+use metastore_consensus::MembershipChange::{AddLearner, Promote, Remove};
+use metastore_consensus::{ChangeError, ConsensusOptions, ReadIndexError};
 use metastore_proto::MemberId;
 
-use super::cluster::{Cluster, ECHO, TIMEOUT, eventually, test_options, with_timeout};
+use super::cluster::{Cluster, ECHO, TIMEOUT, eventually, test_options, wait_until, with_timeout};
 
 async fn wait_for_removal_notice(cluster: &Cluster, member: u64) {
     let calls = &cluster.member(member).handler_calls;
-    eventually("the removed member is notified", || calls.removed.lock().then_some(())).await;
+    wait_until("the removed member is notified", || *calls.removed.lock()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -20,7 +21,7 @@ async fn a_single_member_grows_to_three_by_promoting_learners() {
     cluster.propose_many(100).await;
     for member in [2, 3] {
         cluster.start(member);
-        cluster.change(1, MembershipChange::AddLearner(MemberId(member))).await.unwrap();
+        cluster.change(1, AddLearner(MemberId(member))).await.unwrap();
         let last = cluster.propose(format!("learner {member}")).await;
         eventually("the learner has caught up", || {
             let progress = cluster.consensus(1).progress();
@@ -28,14 +29,14 @@ async fn a_single_member_grows_to_three_by_promoting_learners() {
             (learner.matched? >= last).then_some(())
         })
         .await;
-        eventually("the learner reports its role", || {
+        wait_until("the learner reports its role", || {
             let status = cluster.consensus(member).status();
-            (status.is_learner && status.leader == Some(MemberId(1))).then_some(())
+            status.is_learner && status.leader == Some(MemberId(1))
         })
         .await;
         // The consensus layer also allows linearizable reads on learners.
         assert!(!cluster.read(member).await.is_empty());
-        cluster.change(1, MembershipChange::Promote(MemberId(member))).await.unwrap();
+        cluster.change(1, Promote(MemberId(member))).await.unwrap();
     }
     cluster.converge().await;
     let status = cluster.consensus(1).status();
@@ -50,7 +51,6 @@ async fn a_single_member_grows_to_three_by_promoting_learners() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_changes_are_rejected_with_a_reason() {
     let mut cluster = Cluster::with_voters(1, test_options()).await;
-    use MembershipChange::{AddLearner, Promote, Remove};
     for (invalid, error) in [
         (AddLearner(MemberId(1)), ChangeError::Exists(MemberId(1))),
         (Promote(MemberId(1)), ChangeError::NotLearner(MemberId(1))),
@@ -62,8 +62,8 @@ async fn invalid_changes_are_rejected_with_a_reason() {
     }
     cluster.start(2);
     cluster.change(1, AddLearner(MemberId(2))).await.unwrap();
-    eventually("the learner discovers the leader", || {
-        (cluster.consensus(2).leader() == Some(MemberId(1))).then_some(())
+    wait_until("the learner discovers the leader", || {
+        cluster.consensus(2).leader() == Some(MemberId(1))
     })
     .await;
     assert_eq!(
@@ -78,11 +78,8 @@ async fn a_change_without_a_quorum_times_out() {
         ConsensusOptions { change_timeout: Some(Duration::from_millis(500)), ..test_options() };
     let cluster = Cluster::with_voters(1, options).await;
     // Member 9 is not running, so the new quorum of two is unreachable.
-    cluster.change(1, MembershipChange::AddLearner(MemberId(9))).await.unwrap();
-    assert_eq!(
-        cluster.change(1, MembershipChange::Promote(MemberId(9))).await,
-        Err(ChangeError::TimedOut)
-    );
+    cluster.change(1, AddLearner(MemberId(9))).await.unwrap();
+    assert_eq!(cluster.change(1, Promote(MemberId(9))).await, Err(ChangeError::TimedOut));
     // The single-member read fast path must be disabled now.
     let read = with_timeout("a read", cluster.consensus(1).read_index()).await;
     assert!(matches!(read, Err(ReadIndexError::TimedOut | ReadIndexError::NoLeader)), "{read:?}");
@@ -93,9 +90,9 @@ async fn a_removed_voter_is_notified() {
     let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let removed = leader % 3 + 1;
-    cluster.change(leader, MembershipChange::Remove(MemberId(removed))).await.unwrap();
+    cluster.change(leader, Remove(MemberId(removed))).await.unwrap();
     wait_for_removal_notice(&cluster, removed).await;
-    cluster.consensus(leader).propose(Bytes::from_static(b"on")).await.unwrap();
+    cluster.consensus(leader).propose("on".into()).await.unwrap();
     assert!(!*cluster.member(leader).handler_calls.removed.lock());
 }
 
@@ -107,7 +104,7 @@ async fn a_removed_member_is_notified_on_an_existing_connection() {
     let call =
         || cluster.consensus(removed).call_peer(MemberId(leader), ECHO, Bytes::new(), TIMEOUT);
     call().await.unwrap();
-    cluster.change(leader, MembershipChange::Remove(MemberId(removed))).await.unwrap();
+    cluster.change(leader, Remove(MemberId(removed))).await.unwrap();
     call().await.unwrap_err();
     assert!(*cluster.member(removed).handler_calls.removed.lock());
 }
@@ -116,12 +113,12 @@ async fn a_removed_member_is_notified_on_an_existing_connection() {
 async fn a_removed_learner_is_notified() {
     let mut cluster = Cluster::with_voters(1, test_options()).await;
     cluster.start(2);
-    cluster.change(1, MembershipChange::AddLearner(MemberId(2))).await.unwrap();
-    eventually("the learner discovers the leader", || {
-        (cluster.consensus(2).leader() == Some(MemberId(1))).then_some(())
+    cluster.change(1, AddLearner(MemberId(2))).await.unwrap();
+    wait_until("the learner discovers the leader", || {
+        cluster.consensus(2).leader() == Some(MemberId(1))
     })
     .await;
-    cluster.change(1, MembershipChange::Remove(MemberId(2))).await.unwrap();
+    cluster.change(1, Remove(MemberId(2))).await.unwrap();
     wait_for_removal_notice(&cluster, 2).await;
 }
 
@@ -129,10 +126,10 @@ async fn a_removed_learner_is_notified() {
 async fn a_leader_that_removes_itself_steps_down() {
     let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
-    cluster.change(leader, MembershipChange::Remove(MemberId(leader))).await.unwrap();
+    cluster.change(leader, Remove(MemberId(leader))).await.unwrap();
     // The removed member briefly remains the Raft leader.
     assert_eq!(
-        cluster.change(leader, MembershipChange::AddLearner(MemberId(4))).await,
+        cluster.change(leader, AddLearner(MemberId(4))).await,
         Err(ChangeError::NotLeader { leader: None }),
         "a removed leader must reject membership changes"
     );
@@ -143,9 +140,7 @@ async fn a_leader_that_removes_itself_steps_down() {
             .then_some(reported)
     })
     .await;
-    with_timeout("a proposal", cluster.consensus(next).propose(Bytes::from_static(b"on")))
-        .await
-        .unwrap();
+    with_timeout("a proposal", cluster.consensus(next).propose("on".into())).await.unwrap();
     wait_for_removal_notice(&cluster, leader).await;
 }
 
@@ -168,11 +163,11 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
     })
     .await;
     let changing = consensus.clone();
-    let change = MembershipChange::Remove(MemberId(removed));
+    let change = Remove(MemberId(removed));
     let changing =
         tokio::spawn(async move { changing.change_membership(change, Bytes::new()).await });
-    eventually("the leader is the only voter", || {
-        consensus.voters().eq(&[MemberId(leader)].into()).then_some(())
+    wait_until("the leader is the only voter", || {
+        consensus.voters().eq(&[MemberId(leader)].into())
     })
     .await;
     let read = with_timeout("a read", consensus.read_index()).await.unwrap();
@@ -187,7 +182,7 @@ async fn a_sole_voter_serves_no_read_older_than_its_learner() {
     let mut cluster = Cluster::with_voters(1, test_options()).await;
     cluster.propose("first").await;
     cluster.start(2);
-    cluster.change(1, MembershipChange::AddLearner(MemberId(2))).await.unwrap();
+    cluster.change(1, AddLearner(MemberId(2))).await.unwrap();
     // Restart, so that the leader knows of the learner only from its log.
     cluster.stop(1).await;
     cluster.start(1);

@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use metastore_consensus::{ProposeError, ReadIndexError, bootstrap_cluster};
 use metastore_proto::{MemberId, Term};
 
@@ -13,8 +12,8 @@ use super::cluster::{Cluster, eventually, open_log, test_options, with_timeout};
 async fn a_sole_member_elects_itself_proposes_and_reads() {
     let mut cluster = Cluster::with_voters(1, test_options()).await;
     let consensus = cluster.consensus(1);
-    let first = consensus.propose(Bytes::from_static(b"a")).await.unwrap();
-    let second = consensus.propose(Bytes::from_static(b"b")).await.unwrap();
+    let first = consensus.propose("a".into()).await.unwrap();
+    let second = consensus.propose("b".into()).await.unwrap();
     assert_eq!(second.index, first.index + 1);
     let read = consensus.read_index().await.unwrap();
     assert!(read.index.unwrap().index >= second.index);
@@ -65,9 +64,8 @@ async fn a_proposal_for_another_term_is_rejected() {
     let cluster = Cluster::with_voters(1, test_options()).await;
     let consensus = cluster.consensus(1);
     let term = consensus.term();
-    consensus.propose_in_term(Bytes::from_static(b"now"), term).await.unwrap();
-    let rejected =
-        consensus.propose_in_term(Bytes::from_static(b"then"), Term(term.0 - 1)).await.err();
+    consensus.propose_in_term("now".into(), term).await.unwrap();
+    let rejected = consensus.propose_in_term("then".into(), Term(term.0 - 1)).await.err();
     assert_eq!(rejected, Some(ProposeError::NotLeader { leader: None }));
     assert_eq!(cluster.read(1).await, ["now"]);
 }
@@ -77,11 +75,10 @@ async fn a_stopped_member_returns_stopped() {
     let mut cluster = Cluster::with_voters(1, test_options()).await;
     let consensus = cluster.consensus(1).clone();
     cluster.stop(1).await;
-    let proposed = with_timeout("a response", consensus.propose(Bytes::from_static(b"late"))).await;
+    let proposed = with_timeout("a response", consensus.propose("late".into())).await;
     assert!(matches!(proposed.err(), Some(ProposeError::Stopped | ProposeError::NotLeader { .. })));
     let in_term =
-        with_timeout("a response", consensus.propose_in_term(Bytes::from_static(b"late"), Term(1)))
-            .await;
+        with_timeout("a response", consensus.propose_in_term("late".into(), Term(1))).await;
     assert_eq!(in_term.err(), Some(ProposeError::Stopped));
     let read = with_timeout("a response", consensus.quorum_read_index()).await;
     assert_eq!(read.err(), Some(ReadIndexError::Stopped));
@@ -91,7 +88,7 @@ async fn a_stopped_member_returns_stopped() {
 async fn a_failing_state_machine_is_fatal() {
     let cluster = Cluster::with_voters(1, test_options()).await;
     let consensus = cluster.consensus(1);
-    let failed = with_timeout("a response", consensus.propose(Bytes::from_static(b"fail"))).await;
+    let failed = with_timeout("a response", consensus.propose("fail".into())).await;
     assert!(matches!(failed.err(), Some(ProposeError::Unknown | ProposeError::Stopped)));
     let message = eventually("the fatal error is reported", || cluster.fatal_error(1)).await;
     assert!(message.contains("injected failure"), "{message}");

@@ -22,7 +22,9 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::cluster::{CLUSTER, ECHO, RecordingHandler, Resolver, eventually, with_timeout};
+use super::cluster::{
+    CLUSTER, ECHO, RecordingHandler, Resolver, eventually, wait_until, with_timeout,
+};
 use super::network::Network;
 use super::state_machine::TestStateMachine;
 
@@ -259,6 +261,13 @@ impl SimulatedCluster {
     }
 }
 
+/// Starts a cluster without latency and commits one write. Returns the cluster and its leader.
+async fn start_with_leader(options: ConsensusOptions, seed: u64) -> (SimulatedCluster, u64) {
+    let cluster = SimulatedCluster::start(options, Duration::ZERO, seed).await;
+    let leader = cluster.leader_after_first_write().await;
+    (cluster, leader)
+}
+
 /// Asserts that three members with this latency keep their leader for 20 seconds, and that each write and linearizable
 /// read takes little more than a round trip.
 async fn assert_stable_leader(latency: Duration, heartbeat: Duration, election: Duration) {
@@ -366,8 +375,7 @@ async fn distant_members_do_not_keep_splitting_the_vote() {
 async fn measure_outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
     let mut cluster = SimulatedCluster::start(default_options(), latency, seed).await;
     let leader = eventually("a leader", || cluster.members[&1].leader()).await.0;
-    let reply = cluster.members[&leader].propose("simulated".into()).await;
-    reply.unwrap();
+    cluster.members[&leader].propose("simulated".into()).await.unwrap();
     if is_refusing {
         cluster.pipes.listeners.lock().remove(&(leader as u16));
     }
@@ -381,9 +389,9 @@ async fn measure_outage(seed: u64, is_refusing: bool, latency: Duration) -> Dura
     })
     .await;
     let outage = stopped_at.elapsed();
-    eventually("the survivors have applied the command", || {
+    wait_until("the survivors have applied the command", || {
         let has_applied = |id: &u64| cluster.state_machines[id].commands() == ["simulated"];
-        cluster.members.keys().all(has_applied).then_some(())
+        cluster.members.keys().all(has_applied)
     })
     .await;
     outage
@@ -493,8 +501,7 @@ async fn a_leader_that_cannot_receive_is_replaced() {
 /// The leader's heartbeats keep arriving over new connections, so followers time out only once CheckQuorum fails.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
-    let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, 1).await;
-    let leader = cluster.leader_after_first_write().await;
+    let (cluster, leader) = start_with_leader(default_options(), 1).await;
     *cluster.pipes.blocked_after_handshake.lock() = Some(leader);
     let follower = &cluster.members[&(leader % 3 + 1)];
     eventually("another leader", || follower.leader().filter(|next| next.0 != leader)).await;
@@ -503,8 +510,7 @@ async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
 /// The leader must step down even though followers acknowledge its extra heartbeats on the control connection.
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_append_connections_steps_down() {
-    let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, 1).await;
-    let leader = cluster.leader_after_first_write().await;
+    let (cluster, leader) = start_with_leader(default_options(), 1).await;
     *cluster.pipes.appends_blocked.lock() = Some(leader);
     let former = &cluster.members[&leader];
     let next = eventually("another leader", || former.leader().filter(|next| next.0 != leader));
@@ -532,8 +538,7 @@ async fn a_large_write_on_a_slow_link_is_limited_only_by_bandwidth() {
     const BYTES: usize = 1_400_000;
     for bytes_per_second in [2_000_000, 200_000] {
         let seed = metastore_mutations::seed();
-        let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
-        let leader = cluster.leader_after_first_write().await;
+        let (cluster, leader) = start_with_leader(default_options(), seed).await;
         for member in 1..=3 {
             cluster.pipes.limit_bandwidth(member, bytes_per_second);
         }
@@ -556,8 +561,7 @@ async fn a_large_write_on_a_slow_link_is_limited_only_by_bandwidth() {
 async fn a_small_call_does_not_wait_for_large_ones() {
     const LARGE_CALLS: usize = 20;
     let seed = metastore_mutations::seed();
-    let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
-    let leader = cluster.leader_after_first_write().await;
+    let (cluster, leader) = start_with_leader(default_options(), seed).await;
     let follower = &cluster.members[&(leader % 3 + 1)];
     let limit = Duration::from_secs(60);
     let call = |bytes| follower.call_peer(MemberId(leader), ECHO, vec![7; bytes].into(), limit);
@@ -592,8 +596,7 @@ fn write_continuously(consensus: &Consensus) -> tokio::task::JoinHandle<()> {
 #[tokio::test(start_paused = true)]
 async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     let seed = metastore_mutations::seed();
-    let cluster = SimulatedCluster::start(frequent_snapshots(), Duration::ZERO, seed).await;
-    let leader = cluster.leader_after_first_write().await;
+    let (cluster, leader) = start_with_leader(frequent_snapshots(), seed).await;
     let consensus = &cluster.members[&leader];
     let lagging_id = leader % 3 + 1;
     let lagging = &cluster.members[&lagging_id];
@@ -607,9 +610,9 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     .await;
     cluster.pipes.limit_bandwidth(lagging_id, 200_000);
     *cluster.pipes.inbound_blocked.lock() = None;
-    eventually("the follower catches up", || {
+    wait_until("the follower catches up", || {
         let installed = state_machine.installed.load(Ordering::Relaxed) > 0;
-        (installed && lagging.applied_index().0 + 20 > consensus.applied_index().0).then_some(())
+        installed && lagging.applied_index().0 + 20 > consensus.applied_index().0
     })
     .await;
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -620,8 +623,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
 
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_needs_no_new_connection() {
-    let cluster = SimulatedCluster::start(frequent_snapshots(), Duration::ZERO, 1).await;
-    let leader = cluster.leader_after_first_write().await;
+    let (cluster, leader) = start_with_leader(frequent_snapshots(), 1).await;
     let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let lagging = &cluster.members[&lagging_id];
     let state_machine = &cluster.state_machines[&lagging_id];
@@ -636,18 +638,14 @@ async fn a_snapshot_needs_no_new_connection() {
     .await;
     writing.abort();
     cluster.members[&leader].transfer_leader(MemberId(next), Duration::from_secs(2)).await.unwrap();
-    eventually("a snapshot", || {
-        (state_machine.installed.load(Ordering::Relaxed) > 0).then_some(())
-    })
-    .await;
+    wait_until("a snapshot", || state_machine.installed.load(Ordering::Relaxed) > 0).await;
 }
 
 /// The sender hangs mid-transfer, and the next leader needs the receiver for its quorum.
 #[tokio::test(start_paused = true)]
 async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let seed = metastore_mutations::seed();
-    let cluster = SimulatedCluster::start(frequent_snapshots(), Duration::ZERO, seed).await;
-    let leader = cluster.leader_after_first_write().await;
+    let (cluster, leader) = start_with_leader(frequent_snapshots(), seed).await;
     let consensus = &cluster.members[&leader];
     let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     *cluster.pipes.inbound_blocked.lock() = Some(lagging_id);
@@ -684,8 +682,7 @@ async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
     const LOG_BYTES_MAX: u64 = 1 << 20;
     let seed = metastore_mutations::seed();
     let options = ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..default_options() };
-    let cluster = SimulatedCluster::start(options, Duration::ZERO, seed).await;
-    let leader = cluster.leader_after_first_write().await;
+    let (cluster, leader) = start_with_leader(options, seed).await;
     let consensus = &cluster.members[&leader];
     cluster.pipes.limit_bandwidth(leader % 3 + 1, 5_000);
     let log = cluster.directory.path().join(leader.to_string()).join("log");
@@ -706,8 +703,7 @@ async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
 #[tokio::test(start_paused = true)]
 async fn writes_resume_immediately_after_a_failed_transfer() {
     let seed = metastore_mutations::seed();
-    let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
-    let leader = cluster.leader_after_first_write().await;
+    let (cluster, leader) = start_with_leader(default_options(), seed).await;
     let consensus = &cluster.members[&leader];
     let target = leader % 3 + 1;
     *cluster.pipes.inbound_blocked.lock() = Some(target);
@@ -726,8 +722,7 @@ async fn writes_resume_immediately_after_a_failed_transfer() {
 #[tokio::test(start_paused = true)]
 async fn a_false_leader_loss_does_not_shorten_the_election_timeout() {
     let seed = metastore_mutations::seed();
-    let cluster = SimulatedCluster::start(default_options(), Duration::ZERO, seed).await;
-    let leader = cluster.leader_after_first_write().await;
+    let (cluster, leader) = start_with_leader(default_options(), seed).await;
     let consensus = &cluster.members[&leader];
     let term = consensus.status().term;
     let follower = leader % 3 + 1;

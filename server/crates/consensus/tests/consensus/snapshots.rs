@@ -3,13 +3,14 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use metastore_consensus::MembershipChange::{AddLearner, Promote};
 use metastore_consensus::state_machine::StateMachine;
-use metastore_consensus::{ConsensusOptions, MembershipChange, set_tcp_options};
+use metastore_consensus::{ConsensusOptions, set_tcp_options};
 use metastore_proto::MemberId;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
-use super::cluster::{Cluster, TIMEOUT, eventually, test_options, with_timeout};
+use super::cluster::{Cluster, TIMEOUT, eventually, test_options, wait_until, with_timeout};
 
 fn options() -> ConsensusOptions {
     ConsensusOptions { snapshot_entries: 100, snapshot_catchup_entries: 20, ..test_options() }
@@ -21,8 +22,8 @@ async fn propose_until_purged(cluster: &Cluster) {
     for _ in 0..4 {
         let before = cluster.consensus(leader).counters().snapshots_built;
         cluster.propose_many(150).await;
-        eventually("a snapshot is built", || {
-            (cluster.consensus(leader).counters().snapshots_built > before).then_some(())
+        wait_until("a snapshot is built", || {
+            cluster.consensus(leader).counters().snapshots_built > before
         })
         .await;
     }
@@ -72,11 +73,11 @@ async fn a_member_that_restarts_often_does_not_fill_the_disk() {
 
 async fn assert_log_shrinks(cluster: &Cluster, bytes_max: u64) {
     let log = cluster.log_directory(1);
-    eventually("the log shrinks below its limit", || {
+    wait_until("the log shrinks below its limit", || {
         let files = std::fs::read_dir(&log).unwrap();
         let sizes = files.map(|file| file.unwrap().metadata().map_or(0, |file| file.len()));
         // Allow for the active segment and the preallocated one.
-        (sizes.sum::<u64>() <= bytes_max + (2 << 20)).then_some(())
+        sizes.sum::<u64>() <= bytes_max + (2 << 20)
     })
     .await;
 }
@@ -107,21 +108,16 @@ async fn a_new_learner_begins_with_a_snapshot() {
     let mut cluster = Cluster::with_voters(1, options()).await;
     propose_until_purged(&cluster).await;
     cluster.start(2);
-    cluster.change(1, MembershipChange::AddLearner(MemberId(2))).await.unwrap();
+    cluster.change(1, AddLearner(MemberId(2))).await.unwrap();
     cluster.propose("more").await;
     cluster.converge().await;
     assert!(cluster.member(2).state_machine.installed.load(Ordering::Relaxed) >= 1);
-    eventually("the learner reports its role", || {
-        cluster.consensus(2).status().is_learner.then_some(())
-    })
-    .await;
+    wait_until("the learner reports its role", || cluster.consensus(2).status().is_learner).await;
 }
 
 /// Adds a voter that has to catch up from a snapshot.
 async fn add_by_snapshot(cluster: &Cluster, leader: u64, added: u64) {
-    for change in
-        [MembershipChange::AddLearner(MemberId(added)), MembershipChange::Promote(MemberId(added))]
-    {
+    for change in [AddLearner(MemberId(added)), Promote(MemberId(added))] {
         cluster.change(leader, change).await.unwrap();
         cluster.converge().await;
     }

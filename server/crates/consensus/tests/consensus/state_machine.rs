@@ -21,6 +21,7 @@ struct State {
 }
 
 /// Keeps everything in memory, and restarts from the last snapshot.
+#[derive(Default)]
 pub struct TestStateMachine {
     directory: PathBuf,
     state: Mutex<State>,
@@ -48,15 +49,8 @@ impl TestStateMachine {
         fs::create_dir_all(directory).expect("create the state machine directory");
         let state_machine = Self {
             directory: directory.to_owned(),
-            state: Mutex::default(),
-            snapshot: Mutex::default(),
             next_directory: AtomicU64::new(rand::random::<u32>().into()),
-            installed: AtomicU64::new(0),
-            discards_installed: AtomicBool::new(false),
-            gaps_allowed: AtomicBool::new(false),
-            is_blocked: AtomicBool::new(false),
-            largest_batch: AtomicU64::new(0),
-            stopped: Mutex::default(),
+            ..Self::default()
         };
         if let Ok(name) = fs::read_to_string(directory.join(CURRENT)) {
             let current = directory.join(name);
@@ -146,10 +140,7 @@ fn read_state(directory: &Path) -> Result<State, StateMachineError> {
     let membership = read()?;
     let removed = read()?;
     let removed = removed.chunks(8).map(|mut id| id.get_u64()).collect();
-    let mut commands = Vec::new();
-    while let Ok(command) = read() {
-        commands.push(command);
-    }
+    let commands = std::iter::from_fn(|| read().ok()).collect();
     Ok(State { applied: AppliedState { position, membership }, commands, removed })
 }
 

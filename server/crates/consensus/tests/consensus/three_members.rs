@@ -7,7 +7,7 @@ use metastore_consensus::{PeerError, ProposeError, TransferError};
 use metastore_proto::MemberId;
 
 use super::cluster::{
-    Cluster, ECHO, FORWARD, HANG, TIMEOUT, eventually, stable_options, test_options, with_timeout,
+    Cluster, ECHO, FORWARD, HANG, TIMEOUT, stable_options, test_options, wait_until, with_timeout,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,13 +35,9 @@ async fn direct_and_forwarded_writes_are_readable_on_all_members() {
     let progress = cluster.consensus(leader).progress();
     assert_eq!(progress.len(), 2);
     assert!(cluster.consensus(follower).progress().is_empty());
-    eventually("both followers are known to be active", || {
-        cluster
-            .consensus(leader)
-            .progress()
-            .iter()
-            .all(|peer| peer.active_for.is_some() && peer.last_contact.is_some())
-            .then_some(())
+    wait_until("both followers are known to be active", || {
+        let progress = cluster.consensus(leader).progress();
+        progress.iter().all(|peer| peer.active_for.is_some() && peer.last_contact.is_some())
     })
     .await;
 }
@@ -135,6 +131,5 @@ async fn leadership_is_transferred() {
     );
     cluster.propose("after").await;
     cluster.converge().await;
-    eventually("the change is counted", || (old.counters().leader_changes >= 2).then_some(()))
-        .await;
+    wait_until("the change is counted", || old.counters().leader_changes >= 2).await;
 }
