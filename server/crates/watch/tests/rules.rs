@@ -43,8 +43,7 @@ fn the_created_response_precedes_live_events() {
 #[test]
 fn separate_changes_get_separate_responses() {
     let mut store = Fixture::new();
-    let mut client = store.client();
-    client.create(&watch_prefix("k"));
+    let mut client = store.client_watching(&watch_prefix("k"));
     store.put("k1", "a");
     store.run_until_idle();
     store.put("k2", "b");
@@ -57,8 +56,7 @@ fn separate_changes_get_separate_responses() {
 fn changes_published_together_are_batched_only_if_many() {
     for (changes, separate) in [(1, true), (16, true), (17, false), (100, false)] {
         let mut store = Fixture::new();
-        let mut client = store.client();
-        client.create(&watch("k"));
+        let mut client = store.client_watching(&watch("k"));
         let mut events = Vec::new();
         for change in 0..changes {
             let revision = store.put("k", &change.to_string());
@@ -144,8 +142,7 @@ fn ids_are_assigned_from_zero_and_skip_those_in_use() {
 #[test]
 fn a_duplicate_id_is_rejected_until_canceled() {
     let store = Fixture::new();
-    let mut client = store.client();
-    client.create(&with_id(watch("a"), 7));
+    let mut client = store.client_watching(&with_id(watch("a"), 7));
     client.stream.create(&with_id(watch("b"), 7));
     assert_eq!(
         client.all(),
@@ -259,8 +256,7 @@ fn a_past_start_replays_the_history_and_continues_live() {
 #[test]
 fn a_future_start_revision_skips_earlier_events() {
     let mut store = Fixture::new();
-    let mut client = store.client();
-    client.create(&starting_at(watch("k"), 4));
+    let mut client = store.client_watching(&starting_at(watch("k"), 4));
     for value in ["2", "3", "4", "5"] {
         client.stream.request_progress();
         store.run_until_idle();
@@ -277,8 +273,10 @@ fn a_future_start_revision_skips_earlier_events() {
 fn a_future_start_gets_no_progress_before_it_is_reached() {
     // Regression test for etcd issue #20221.
     let mut store = Fixture::new();
-    let mut client = store.client();
-    client.create(&WatchCreateRequest { progress_notify: true, ..starting_at(watch("k"), 10) });
+    let mut client = store.client_watching(&WatchCreateRequest {
+        progress_notify: true,
+        ..starting_at(watch("k"), 10)
+    });
     store.put("k", "2");
     store.run_until_idle();
     client.stream.request_progress();
@@ -325,8 +323,7 @@ fn stream_progress_is_sent_only_when_all_watchers_are_synced() {
 fn progress_never_overtakes_events() {
     // Regression test for etcd issue #15220.
     let mut store = Fixture::new();
-    let mut client = store.client();
-    client.create(&watch("k"));
+    let mut client = store.client_watching(&watch("k"));
     store.put("k", "2");
     // The hub has not seen revision 2 yet: the response waits for it.
     client.stream.request_progress();
@@ -341,8 +338,7 @@ fn rejected_and_compacted_watchers_do_not_block_progress() {
     store.put("k", "2");
     store.put("k", "3");
     store.compact(3);
-    let mut client = store.client();
-    client.create(&watch("k"));
+    let mut client = store.client_watching(&watch("k"));
     client.stream.create(&starting_at(watch("k"), 1));
     client.stream.reject(&watch("k"), "no");
     client.all();
@@ -392,8 +388,7 @@ fn periodic_progress_does_not_pile_up_for_a_client_that_does_not_read() {
 #[test]
 fn all_events_of_a_revision_come_in_one_response() {
     let mut store = Fixture::new();
-    let mut client = store.client();
-    client.create(&watch_prefix(""));
+    let mut client = store.client_watching(&watch_prefix(""));
     store.apply(txn(&[("a", Some("1")), ("b", Some("2")), ("c", Some("3"))]));
     store.run_until_idle();
     assert_eq!(client.all(), ["0 @2: PUT a=1 (2) PUT b=2 (2) PUT c=3 (2)"]);
@@ -405,8 +400,7 @@ fn a_response_has_at_most_a_thousand_revisions() {
     let requests: Vec<_> = (0..2_500).map(|_| put("k", "v")).collect();
     store.commit(requests);
     store.publish();
-    let mut client = store.client();
-    client.create(&starting_at(watch("k"), 1));
+    let mut client = store.client_watching(&starting_at(watch("k"), 1));
     store.run_until_idle();
     let sizes: Vec<usize> =
         std::iter::from_fn(|| client.next()).map(|response| response.events.len()).collect();
@@ -480,8 +474,7 @@ fn prev_kv_is_sent_on_request_except_for_creations() {
         ]
     );
     // A replay from the history yields the same events.
-    let mut client = store.client();
-    client.create(&with_prev_kv(starting_at(watch("k"), 1)));
+    let mut client = store.client_watching(&with_prev_kv(starting_at(watch("k"), 1)));
     store.run_until_idle();
     assert_eq!(
         client.all(),
@@ -500,8 +493,7 @@ fn previous_values_that_are_compacted_are_left_out() {
     store.compact(3);
     // The result is the same before and after garbage collection.
     for _ in 0..2 {
-        let mut client = store.client();
-        client.create(&with_prev_kv(starting_at(watch("k"), 3)));
+        let mut client = store.client_watching(&with_prev_kv(starting_at(watch("k"), 3)));
         store.run_until_idle();
         assert_eq!(client.all(), ["0 @4: PUT k=3 (3) PUT k=4 (4) prev 3"]);
         store.collect_garbage();
@@ -527,8 +519,7 @@ fn dropping_a_stream_removes_its_watchers() {
 #[test]
 fn a_closed_hub_ends_its_streams_and_threads() {
     let store = Fixture::new();
-    let mut client = store.client();
-    client.create(&watch("k"));
+    let mut client = store.client_watching(&watch("k"));
     let threads = [Hub::run, Hub::run_catch_up].map(|body| {
         let hub = store.hub.clone();
         std::thread::spawn(move || body(&hub))
@@ -574,10 +565,7 @@ fn a_slow_client_gets_all_events_with_bounded_memory() {
 }
 
 fn record(revisions: &mut [Vec<i64>; 2], response: &metastore_proto::etcdserverpb::WatchResponse) {
-    for event in &response.events {
-        let pair = event.kv.as_ref().unwrap().decode().unwrap();
-        revisions[response.watch_id as usize].push(pair.mod_revision);
-    }
+    revisions[response.watch_id as usize].extend(response.events.iter().map(mod_revision));
 }
 
 #[test]
@@ -587,8 +575,7 @@ fn a_slow_client_that_falls_behind_compaction_is_canceled() {
         recent_bytes_max: 10_000,
         ..HubOptions::default()
     });
-    let mut client = store.client();
-    client.create(&watch("k"));
+    let mut client = store.client_watching(&watch("k"));
     let value = "v".repeat(500);
     for _ in 0..200 {
         store.put("k", &value);
@@ -669,8 +656,7 @@ fn watchers_resume_at_their_revision_after_a_snapshot_install() {
 #[test]
 fn a_snapshot_install_cancels_watchers_below_its_compact_revision() {
     let mut store = Fixture::new();
-    let mut client = store.client();
-    client.create(&watch("k"));
+    let mut client = store.client_watching(&watch("k"));
     store.commit([put("k", "2"), put("k", "3"), put("k", "4"), compaction(4)]);
     store.unpublished.clear();
     store.hub.replace_reader(store.reader.clone());
@@ -695,10 +681,7 @@ fn unread_responses_apply_backpressure() {
 #[test]
 fn identical_watchers_share_their_events() {
     let mut store = Fixture::new();
-    let mut clients: Vec<_> = (0..100).map(|_| store.client()).collect();
-    for client in &mut clients {
-        client.create(&watch_prefix("k"));
-    }
+    let mut clients: Vec<_> = (0..100).map(|_| store.client_watching(&watch_prefix("k"))).collect();
     let value = "v".repeat(1_000);
     store.apply(txn(&[("k1", Some(&value)), ("k2", Some(&value))]));
     store.run_until_idle();
@@ -732,11 +715,10 @@ fn the_background_threads_deliver_events() {
         let mut last = [1, 2];
         while last != [count + 2, count + 2] {
             let response = client.wait_next(Duration::from_secs(30));
-            for event in &response.events {
-                let pair = event.kv.as_ref().unwrap().decode().unwrap();
+            for revision in response.events.iter().map(mod_revision) {
                 let last = &mut last[response.watch_id as usize];
-                assert_eq!(pair.mod_revision, *last + 1);
-                *last = pair.mod_revision;
+                assert_eq!(revision, *last + 1);
+                *last = revision;
             }
         }
     });
@@ -770,8 +752,7 @@ fn changes_are_batched_only_if_all_watchers_accept_it() {
     while batched.wait_next(timeout).header.unwrap().revision < store.revision() {}
 
     store.put("k", "waits for an unbatched watcher");
-    let mut unbatched = store.client();
-    unbatched.create(&watch("k"));
+    let mut unbatched = store.client_watching(&watch("k"));
     assert_eq!(batched.wait_next(timeout).events.len(), 1);
     for _ in 0..3 {
         let revision = store.put("k", "at once");
@@ -785,11 +766,7 @@ fn changes_are_batched_only_if_all_watchers_accept_it() {
 
 #[test]
 fn catch_up_reads_the_history_once_for_a_slow_client() {
-    let mut store = Fixture::with(HubOptions {
-        stream_queue_bytes_max: 10_000,
-        history_bytes_max: 40_000,
-        ..HubOptions::default()
-    });
+    let mut store = Fixture::with(small_queues());
     store.commit((0..400).map(|number| put(["a", "b"][number % 2], &"v".repeat(1000))));
     store.publish();
     store.run_until_idle();
@@ -845,8 +822,7 @@ fn previous_values_loaded_on_demand_count_against_the_size_limits() {
     let mut store = Fixture::with(small_queues());
     store.commit((0..100).map(|number| put(&format!("k{number}"), &"v".repeat(3000))));
     store.publish();
-    let mut client = store.client();
-    client.create(&with_prev_kv(watch_prefix("k")));
+    let mut client = store.client_watching(&with_prev_kv(watch_prefix("k")));
     store.reader.set_preload_prev_kv(false);
     store.commit((0..100).map(|number| delete(&format!("k{number}"))));
     store.publish();
@@ -883,8 +859,7 @@ fn no_watcher_of_a_slow_stream_starves() {
 #[test]
 fn a_watcher_without_events_syncs_on_a_full_stream() {
     let mut store = Fixture::with(small_queues());
-    let mut client = store.client();
-    client.create(&watch("k"));
+    let client = store.client_watching(&watch("k"));
     store.put("k", &"v".repeat(10_000));
     store.run_until_idle();
     client.stream.create(&starting_at(watch("quiet"), 1));

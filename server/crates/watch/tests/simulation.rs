@@ -585,10 +585,6 @@ fn expected_events<'a>(
         .filter(|change| !watcher.request.filters.contains(&change.event.r#type))
 }
 
-fn mod_revision(event: &Event) -> i64 {
-    event.kv.as_ref().unwrap().decode().unwrap().mod_revision
-}
-
 #[test]
 fn watches_keep_their_guarantees() {
     for seed in metastore_mutations::seeds(RUNS) {
