@@ -869,7 +869,7 @@ fn a_watcher_without_events_syncs_on_a_full_stream() {
 }
 
 #[test]
-fn small_responses_of_large_turns_count_against_the_memory_budget() {
+fn small_responses_of_large_catch_up_scans_count_against_the_memory_budget() {
     let mut store = Fixture::with(HubOptions { inbox_bytes_max: 50_000, ..small_queues() });
     store.commit((0..400).map(|number| put(&format!("k{}", number % 20), &"v".repeat(1000))));
     store.publish();
