@@ -72,6 +72,8 @@ pub mod reasons {
     pub const UNSUPPORTED_VERSION_CHANGE: &str = "UnsupportedVersionChange";
     /// The operator lacks a permission.
     pub const FORBIDDEN_BY_RBAC: &str = "ForbiddenByRBAC";
+    /// An admission controller denied one of the operator's requests, for example because of a ResourceQuota.
+    pub const FORBIDDEN_BY_ADMISSION: &str = "ForbiddenByAdmission";
     /// The spec requires cert-manager, which is not installed.
     pub const CERT_MANAGER_MISSING: &str = "CertManagerMissing";
     /// Fewer than a quorum of the voters respond.

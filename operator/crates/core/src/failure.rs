@@ -9,8 +9,6 @@ use crate::action::Action;
 use crate::readiness::{Readiness, condition};
 use crate::step::Decision;
 
-/// Prefix of the Accepted condition's message after a 403 response.
-const FORBIDDEN_PREFIX: &str = "the API server denied the request: ";
 /// Longer errors are truncated.
 const MAX_MESSAGE_CHARS: usize = 1000;
 
@@ -32,7 +30,7 @@ pub fn status_after_action(
 ) -> ClusterStatus {
     let mut status = decision.status.clone();
     let old = previous.conditions.as_slice();
-    let mut forbidden = old.iter().find_map(forbidden_message);
+    let mut forbidden = old.iter().find_map(Forbidden::from_condition);
     match failure {
         Some(failure) => {
             // A promotion is expected to fail until the learner has caught up, so do not report it.
@@ -40,7 +38,7 @@ pub fn status_after_action(
                 let message = format!("{}: {}", decision.why, failure.message);
                 set_progress_error(&mut status, reasons::RECONCILE_FAILED, message);
             }
-            forbidden = failure.forbidden.as_deref().or(forbidden);
+            forbidden = failure.forbidden.as_deref().map(Forbidden::from_response).or(forbidden);
         }
         None if decision.in_backoff => {
             let failed = old.iter().find(|old| old.reason == reasons::RECONCILE_FAILED);
@@ -50,8 +48,8 @@ pub fn status_after_action(
         }
         None => forbidden = None,
     }
-    if let Some(message) = forbidden {
-        set_forbidden(&mut status, message, old, now);
+    if let Some(forbidden) = forbidden {
+        set_forbidden(&mut status, forbidden, old, now);
     }
     status
 }
@@ -66,7 +64,7 @@ pub fn status_after_failed_observation(
     let old = previous.conditions.as_slice();
     set_progress_error(&mut status, reasons::OBSERVATION_FAILED, failure.message.clone());
     if let Some(message) = &failure.forbidden {
-        set_forbidden(&mut status, message, old, now);
+        set_forbidden(&mut status, Forbidden::from_response(message), old, now);
     } else if !old.iter().any(|c| c.type_ == conditions::READY && c.status == "False") {
         let message: String = failure.message.chars().take(MAX_MESSAGE_CHARS).collect();
         let generation = status.observed_generation.unwrap_or(0);
@@ -91,18 +89,37 @@ fn set_progress_error(status: &mut ClusterStatus, reason: &str, message: String)
     condition.message = condition.message.chars().take(MAX_MESSAGE_CHARS).collect();
 }
 
-/// Returns the message that `set_forbidden` recorded. Matches the prefix, because `InvalidSpec` has other causes too.
-fn forbidden_message(condition: &Condition) -> Option<&str> {
-    let message = condition.message.strip_prefix(FORBIDDEN_PREFIX);
-    message.filter(|_| condition.type_ == conditions::ACCEPTED)
+/// A 403 response, as reported in the Accepted condition.
+struct Forbidden {
+    reason: &'static str,
+    message: String,
 }
 
-/// Reports a 403. RBAC and admission (of a volume expansion, say) return the same status, so only the message tells
-/// them apart.
-fn set_forbidden(status: &mut ClusterStatus, message: &str, old: &[Condition], now: Timestamp) {
-    let is_rbac = message.contains("User ") && message.contains(" cannot ");
-    let reason = if is_rbac { reasons::FORBIDDEN_BY_RBAC } else { reasons::INVALID_SPEC };
-    let message = format!("{FORBIDDEN_PREFIX}{message}");
+impl Forbidden {
+    /// RBAC and admission return the same status code, so only the API server's message tells them apart.
+    fn from_response(message: &str) -> Self {
+        let is_rbac = message.contains("User ") && message.contains(" cannot ");
+        let reason =
+            if is_rbac { reasons::FORBIDDEN_BY_RBAC } else { reasons::FORBIDDEN_BY_ADMISSION };
+        Self { reason, message: format!("the API server denied the request: {message}") }
+    }
+
+    fn from_condition(condition: &Condition) -> Option<Self> {
+        let reason =
+            [reasons::FORBIDDEN_BY_RBAC, reasons::FORBIDDEN_BY_ADMISSION].into_iter().find(
+                |reason| condition.type_ == conditions::ACCEPTED && condition.reason == *reason,
+            )?;
+        Some(Self { reason, message: condition.message.clone() })
+    }
+}
+
+fn set_forbidden(
+    status: &mut ClusterStatus,
+    forbidden: Forbidden,
+    old: &[Condition],
+    now: Timestamp,
+) {
+    let Forbidden { reason, message } = forbidden;
     let generation = status.observed_generation.unwrap_or(0);
     let kind = conditions::ACCEPTED;
     let accepted = condition(kind, Some(false), reason, message.clone(), generation, old, now);

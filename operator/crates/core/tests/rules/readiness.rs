@@ -95,7 +95,10 @@ fn an_operation_stalls_at_its_deadline_or_when_it_is_forbidden() {
     let forbidden = Some("exceeded quota".to_owned());
     let failure = ReconcileFailure { message: "403".into(), forbidden };
     let status = status_after_action(&decision, &observed.previous_status, Some(&failure), now());
-    assert_eq!(kstatus(&status), "Stalled InvalidSpec");
+    assert_eq!(kstatus(&status), "Stalled ForbiddenByAdmission");
+    let backing_off = Decision { in_backoff: true, ..decision.clone() };
+    let kept = status_after_action(&backing_off, &status, None, now());
+    assert_eq!(kstatus(&kept), "Stalled ForbiddenByAdmission");
     assert_eq!(
         kstatus(&status_after_action(&decision, &status, None, now())),
         "Reconciling ScalingOut"
