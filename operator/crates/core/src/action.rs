@@ -174,8 +174,7 @@ pub enum Action {
 
 impl Action {
     pub(crate) fn create_member(name: &str, start: StartMode) -> Self {
-        let name = name.to_owned();
-        Self::CreateMember { name, start }
+        Self::CreateMember { name: name.to_owned(), start }
     }
 
     pub(crate) fn set_start_mode(name: &str, start: StartMode, member_id: Option<u64>) -> Self {
@@ -183,33 +182,23 @@ impl Action {
     }
 
     pub(crate) fn roll(name: &str) -> Self {
-        let name = name.to_owned();
-        Self::Roll { name }
+        Self::Roll { name: name.to_owned() }
     }
 
     pub(crate) fn scale(name: &str, replicas: i32) -> Self {
-        let name = name.to_owned();
-        Self::Scale { name, replicas }
+        Self::Scale { name: name.to_owned(), replicas }
     }
 
     pub(crate) fn remove_member(id: u64, name: &str) -> Self {
-        let name = name.to_owned();
-        Self::RemoveMember { id, name }
-    }
-
-    pub(crate) fn expand_volume(name: &str, bytes: u64) -> Self {
-        let name = name.to_owned();
-        Self::ExpandVolume { name, bytes }
+        Self::RemoveMember { id, name: name.to_owned() }
     }
 
     pub(crate) fn defragment(name: &str) -> Self {
-        let name = name.to_owned();
-        Self::Defragment { name }
+        Self::Defragment { name: name.to_owned() }
     }
 
     pub(crate) fn task(name: &str, step: TaskStep) -> Self {
-        let name = name.to_owned();
-        Self::Task { name, step }
+        Self::Task { name: name.to_owned(), step }
     }
 
     pub(crate) fn finish_task(name: &str, phase: JobPhase, result: impl Into<String>) -> Self {

@@ -4,9 +4,10 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterSpec, ClusterStatus};
 
-use crate::action::{Action, TaskStep};
+use crate::action::{Action, IdentityChange, TaskStep};
 use crate::classify::{ClusterHealth, classify};
 use crate::observation::{Identity, Observation};
 use crate::rejection::spec_rejection;
@@ -141,6 +142,15 @@ impl Step {
         Self::Act { action, why }
     }
 
+    pub(crate) fn update_identity(change: IdentityChange, why: impl Into<String>) -> Self {
+        Self::act(Action::UpdateIdentity(change), why)
+    }
+
+    /// Records a change that starts the replacement of a member.
+    pub(crate) fn replace_member(name: &str, change: IdentityChange, why: String) -> Self {
+        Self::update_identity(change, why).member_operation(reasons::REPLACING_MEMBER, name)
+    }
+
     /// Waits for something that is in progress.
     pub(crate) fn hold(scope: Scope, why: impl Into<String>) -> Self {
         Self::Hold { scope, why: Explanation::new(why), interval: BUSY_INTERVAL, in_backoff: false }
@@ -174,10 +184,7 @@ impl Step {
     /// Cluster-wide rules are only blocked by a cluster-wide hold, because the rule that protects a cluster without a
     /// quorum must always run.
     pub(crate) fn blocks(&self, rule_scope: Scope) -> bool {
-        match self {
-            Self::Act { .. } => false,
-            Self::Hold { scope, .. } => *scope == Scope::Cluster || *scope == rule_scope,
-        }
+        matches!(self, Self::Hold { scope, .. } if *scope == Scope::Cluster || *scope == rule_scope)
     }
 
     /// Turns the action into a hold if it is backing off. `rule_scope` is what the rule changes.

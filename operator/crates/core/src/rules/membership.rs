@@ -37,10 +37,7 @@ pub(crate) fn add_voter(context: &Context<'_>) -> Option<Step> {
     let why = format!("the member count is {members}, and the spec requires {desired}");
     // Omit the new member's name from the operation: the name changes on every pass until it is recorded, which would
     // churn the status.
-    Some(
-        Step::act(Action::UpdateIdentity(change), why)
-            .cluster_operation(member_add_reason(context)),
-    )
+    Some(Step::update_identity(change, why).cluster_operation(member_add_reason(context)))
 }
 
 /// Adds the pending member to the cluster and starts it.
@@ -51,10 +48,7 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let name = context.identity.pending_member.as_ref()?;
     let is_needed = observed.member_list.as_ref()?.len() < desired_voters(context);
-    let clear_pending = |why| {
-        let change = IdentityChange::SetPendingMember(None);
-        Step::act(Action::UpdateIdentity(change), why)
-    };
+    let clear_pending = |why| Step::update_identity(IdentityChange::SetPendingMember(None), why);
     let step = match (list_entry_by_name(observed, name), observed.member(name)) {
         // The servers reject a new member while a voter is down, so the voter must recover or be replaced first.
         (None, None) if is_needed && context.health != ClusterHealth::Healthy => return None,
@@ -235,7 +229,7 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
         Step::act(Action::remove_member(voter.id, name), why)
     } else if is_under_replacement_limit(context) {
         let change = IdentityChange::ReplacementStarted(name.to_owned());
-        Step::act(Action::UpdateIdentity(change), why)
+        Step::update_identity(change, why)
     } else {
         let limit = policy.max_per_hour;
         let why = format!(
@@ -264,10 +258,7 @@ pub(crate) fn replace_for_deleted_claim(context: &Context<'_>) -> Option<Step> {
     let change = IdentityChange::SetReplacedMember(Some(name.clone()));
     let why =
         format!("the volume of {name} will be deleted with its Pod: adding a new member first");
-    Some(
-        Step::act(Action::UpdateIdentity(change), why)
-            .member_operation(reasons::REPLACING_MEMBER, name),
-    )
+    Some(Step::replace_member(name, change, why))
 }
 
 /// Replaces a member whose volume is pinned to a cordoned node, without waiting for the drain to evict its Pod. The new
@@ -277,17 +268,11 @@ pub(crate) fn replace_for_cordoned_node(context: &Context<'_>) -> Option<Step> {
     if !may_relocate(context) || !is_membership_stable(context) || !has_spare_node(context) {
         return None;
     }
-    let name = &prefer_follower(
-        observed,
-        observed.members.iter().filter(|m| is_volume_stranded(observed, m)),
-    )?
-    .name;
+    let stranded = observed.members.iter().filter(|m| is_volume_stranded(observed, m));
+    let name = &prefer_follower(observed, stranded)?.name;
     let change = IdentityChange::Relocate(name.clone());
     let why = format!("the volume of {name} is pinned to a cordoned node: adding a new member");
-    Some(
-        Step::act(Action::UpdateIdentity(change), why)
-            .member_operation(reasons::REPLACING_MEMBER, name),
-    )
+    Some(Step::replace_member(name, change, why))
 }
 
 /// Whether members may be moved to other nodes. False for a while after an abandoned attempt, so that tasks and
@@ -313,7 +298,7 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     let learners = observed.member_list.iter().flatten().filter(|listed| listed.is_learner);
     if learners.filter_map(|m| observation_of(observed, m)).any(|m| is_learner_stuck(context, m)) {
         let why = format!("the replacement of {name} is stuck: keeping {name} for now");
-        let step = Step::act(Action::UpdateIdentity(IdentityChange::RelocationAbandoned), why);
+        let step = Step::update_identity(IdentityChange::RelocationAbandoned, why);
         return Some(step.degraded(reasons::LEARNER_STUCK));
     }
     // Placement is unknown while the Pod is being recreated, and until a restarted operator has listed the nodes.
@@ -357,10 +342,7 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
     let name = &prefer_follower(observed, domain.members.iter().copied())?.name;
     let change = IdentityChange::Rebalance(Some(name.clone()));
     let why = format!("{} holds a quorum: replacing {name} with a member elsewhere", domain.value);
-    Some(
-        Step::act(Action::UpdateIdentity(change), why)
-            .member_operation(reasons::REPLACING_MEMBER, name),
-    )
+    Some(Step::replace_member(name, change, why))
 }
 
 /// Replaces a voter that has been slow for a long time, adding the new one first. Only acts on an otherwise stable
@@ -393,10 +375,7 @@ pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
         return None;
     };
     let why = format!("{name} has been slow since {since}: adding a new member first");
-    Some(
-        Step::act(Action::UpdateIdentity(change), why)
-            .member_operation(reasons::REPLACING_MEMBER, name),
-    )
+    Some(Step::replace_member(name, change, why))
 }
 
 /// Replaces members whose storage class differs from the spec, one at a time, since a volume's class is immutable. The
@@ -416,10 +395,7 @@ pub(crate) fn replace_for_storage_class(context: &Context<'_>) -> Option<Step> {
     let change = IdentityChange::SetReplacedMember(Some(name.clone()));
     let why =
         format!("the volume of {name} has a different storage class: adding a new member first");
-    Some(
-        Step::act(Action::UpdateIdentity(change), why)
-            .member_operation(reasons::REPLACING_MEMBER, name),
-    )
+    Some(Step::replace_member(name, change, why))
 }
 
 /// Marks a replacement as finished once the old member has left the cluster.
@@ -428,7 +404,7 @@ pub(crate) fn end_replacement(context: &Context<'_>) -> Option<Step> {
     let name = context.identity.member_to_replace.as_ref()?;
     let has_left = observed.member_list.is_some() && list_entry_by_name(observed, name).is_none();
     let change = IdentityChange::SetReplacedMember(None);
-    has_left.then(|| Step::act(Action::UpdateIdentity(change), format!("{name} was replaced")))
+    has_left.then(|| Step::update_identity(change, format!("{name} was replaced")))
 }
 
 /// Corrects a stale peer URL, as left behind when the MetaStoreCluster is recreated over the same volumes with a

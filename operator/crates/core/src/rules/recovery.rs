@@ -203,8 +203,7 @@ fn begin_recovery(
         return Step::act(Action::task(&task.name, TaskStep::Begin), why);
     }
     let change = IdentityChange::SetSurvivor(Some(request.survivor.clone()));
-    Step::act(Action::UpdateIdentity(change), why)
-        .member_operation(reasons::QUORUM_LOST, &request.survivor)
+    Step::update_identity(change, why).member_operation(reasons::QUORUM_LOST, &request.survivor)
 }
 
 /// Returns why the recovery request is invalid, or `None` if it is valid.

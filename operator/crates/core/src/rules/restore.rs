@@ -32,7 +32,7 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
                 if observed.members.is_empty() {
                     let change = IdentityChange::Rebootstrap(observed.next_member_name.clone());
                     let why = "bootstrapping the cluster from the backup";
-                    Step::act(Action::UpdateIdentity(change), why)
+                    Step::update_identity(change, why)
                 } else {
                     Step::hold(Scope::Cluster, "the old members are being deleted")
                 }
@@ -140,7 +140,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         is_retiring_members: true,
     }));
     let why = "the backup is verified: retiring the members";
-    Some(Step::act(Action::UpdateIdentity(change), why))
+    Some(Step::update_identity(change, why))
 }
 
 /// Whether the status has reported a lost quorum for at least `QUORUM_LOSS_TIMEOUT`.

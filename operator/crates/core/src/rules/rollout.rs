@@ -134,8 +134,8 @@ pub(crate) fn record_good_spec(context: &Context<'_>) -> Option<Step> {
     if !is_good || is_recorded {
         return None;
     }
-    Some(Step::act(
-        Action::UpdateIdentity(IdentityChange::RecordGoodSpec),
+    Some(Step::update_identity(
+        IdentityChange::RecordGoodSpec,
         "all members are serving with this spec",
     ))
 }
@@ -172,10 +172,7 @@ pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
         ),
     });
     let why = format!("{name} is not serving with the new template: rolling back");
-    Some(
-        Step::act(Action::UpdateIdentity(change), why)
-            .member_operation(reasons::ROLLING_UPDATE, name),
-    )
+    Some(Step::update_identity(change, why).member_operation(reasons::ROLLING_UPDATE, name))
 }
 
 fn is_in_setup(pod: &PodObservation) -> bool {

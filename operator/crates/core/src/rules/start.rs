@@ -162,8 +162,8 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
                 "the first member is serving: it must never start without its data",
             )
         } else {
-            Step::act(
-                Action::UpdateIdentity(IdentityChange::RecordClusterId(response.cluster_id)),
+            Step::update_identity(
+                IdentityChange::RecordClusterId(response.cluster_id),
                 "the first member is serving",
             )
         };

@@ -83,7 +83,7 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
         }
         None if compaction_threshold(used_percent) < threshold => {
             let change = IdentityChange::UsageDropped(used_percent);
-            Some(Step::act(Action::UpdateIdentity(change), "the store has shrunk"))
+            Some(Step::update_identity(change, "the store has shrunk"))
         }
         _ => None,
     }
@@ -161,10 +161,7 @@ fn expand_full_store(context: &Context<'_>) -> Option<Step> {
     }
     let name = &voting_members(observed).next()?.name;
     let why = "the store is full, and reclaiming space did not help: expanding its volumes";
-    Some(
-        Step::act(Action::expand_volume(name, next), why)
-            .member_operation(reasons::EXPANDING_STORAGE, name),
-    )
+    Some(expand_volume(name, next, why))
 }
 
 /// Expands a volume that is smaller than desired.
@@ -177,10 +174,12 @@ pub(crate) fn expand_undersized_volume(context: &Context<'_>) -> Option<Step> {
     })?;
     let name = &member.name;
     let why = format!("expanding the volume of {name}");
-    Some(
-        Step::act(Action::expand_volume(name, size), why)
-            .member_operation(reasons::EXPANDING_STORAGE, name),
-    )
+    Some(expand_volume(name, size, why))
+}
+
+fn expand_volume(name: &str, bytes: u64, why: impl Into<String>) -> Step {
+    let action = Action::ExpandVolume { name: name.to_owned(), bytes };
+    Step::act(action, why).member_operation(reasons::EXPANDING_STORAGE, name)
 }
 
 /// Defragments members to return free space to their volumes, one at a time and the leader last.

@@ -8,7 +8,7 @@ use metastore_operator_api::{ClusterStatus, JobPhase, MirrorPhase, TaskSpec};
 use crate::action::{Action, IdentityChange, TaskStep};
 use crate::classify::{ClusterHealth, is_healthy, observation_of};
 use crate::damage::damage;
-use crate::observation::{LoginState, TaskObservation};
+use crate::observation::{LoginState, MemberObservation, TaskObservation};
 use crate::queries::{
     failing_since, failure_reason, list_entry_by_name, may_remove, pick_transferee, prefer_follower,
 };
@@ -207,25 +207,15 @@ fn defragment(context: &Context<'_>, task: &TaskObservation) -> Step {
     let observed = context.observed;
     let completed = &task.status.completed_members;
     let remaining = observed.members.iter().filter(|m| !completed.contains(&m.name));
-    match prefer_follower(observed, remaining) {
-        Some(member) => {
-            let defragment = TaskStep::Defragment(member.name.clone());
-            step(task, defragment, "defragmenting")
-        }
-        None => {
-            let sizes =
-                observed.members.iter().filter(|member| completed.contains(&member.name)).map(
-                    |member| match member.probe.response() {
-                        Some(status) => {
-                            format!("{} ({}Ki)", member.name, status.db_size_bytes >> 10)
-                        }
-                        None => member.name.clone(),
-                    },
-                );
-            let sizes: Vec<_> = sizes.collect();
-            finish(task, JobPhase::Succeeded, format!("defragmented {}", sizes.join(", ")))
-        }
+    if let Some(member) = prefer_follower(observed, remaining) {
+        return step(task, TaskStep::Defragment(member.name.clone()), "defragmenting");
     }
+    let name_and_size = |member: &MemberObservation| match member.probe.response() {
+        Some(status) => format!("{} ({}Ki)", member.name, status.db_size_bytes >> 10),
+        None => member.name.clone(),
+    };
+    let sizes: Vec<_> = observed.members.iter().map(name_and_size).collect();
+    finish(task, JobPhase::Succeeded, format!("defragmented {}", sizes.join(", ")))
 }
 
 /// Runs a `moveLeader` task. An empty `to` means any healthy follower.
@@ -266,8 +256,5 @@ fn replace_member(context: &Context<'_>, task: &TaskObservation, member: &str) -
     }
     let change = IdentityChange::SetReplacedMember(Some(member.to_owned()));
     let why = format!("task {}: adding a new member first", task.name);
-    Some(
-        Step::act(Action::UpdateIdentity(change), why)
-            .member_operation(reasons::REPLACING_MEMBER, member),
-    )
+    Some(Step::replace_member(member, change, why))
 }
