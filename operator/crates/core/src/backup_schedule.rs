@@ -69,12 +69,8 @@ pub fn decide_schedule(
     let mut status = observed.status.clone();
     status.observed_generation = Some(observed.generation);
     let report = |readiness: Readiness, status: &mut ScheduleStatus| {
-        readiness.write(
-            &mut status.conditions,
-            observed.generation,
-            &observed.status.conditions,
-            now,
-        );
+        let previous = &observed.status.conditions;
+        readiness.write(&mut status.conditions, observed.generation, previous, now);
     };
     let cron_schedule = match Schedule::parse(&spec.schedule, &spec.time_zone) {
         Ok(cron_schedule) => cron_schedule,

@@ -1,7 +1,7 @@
 //! Classifies the health of a cluster, which determines what the operator may do.
 
 use crate::damage::damage;
-use crate::observation::{AlarmKind, ListedMember, MemberObservation, Observation};
+use crate::observation::{Alarm, AlarmKind, ListedMember, MemberObservation, Observation};
 
 /// The overall health of a cluster.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -22,18 +22,24 @@ pub enum ClusterHealth {
     SplitBrain,
 }
 
+impl ClusterHealth {
+    pub(crate) fn has_quorum(self) -> bool {
+        matches!(self, Self::Healthy | Self::Degraded)
+    }
+}
+
 /// Classifies an observed cluster.
-pub fn classify(observation: &Observation) -> ClusterHealth {
-    let Some(identity) = &observation.identity else {
+pub fn classify(observed: &Observation) -> ClusterHealth {
+    let Some(identity) = &observed.identity else {
         return ClusterHealth::Uninitialized;
     };
-    let mut ids = observation.responses().map(|response| response.cluster_id);
+    let mut ids = observed.responses().map(|response| response.cluster_id);
     let first_id = ids.next();
     let expected = identity.cluster_id.or(first_id);
     if first_id.into_iter().chain(ids).any(|id| Some(id) != expected) {
         return ClusterHealth::SplitBrain;
     }
-    let any_pod_ready = observation
+    let any_pod_ready = observed
         .members
         .iter()
         .filter_map(|member| member.pod.as_ref())
@@ -44,23 +50,22 @@ pub fn classify(observation: &Observation) -> ClusterHealth {
     if identity.cluster_id.is_none() {
         return ClusterHealth::Bootstrapping;
     }
-    let Some(list) = &observation.member_list else {
+    let Some(list) = &observed.member_list else {
         return ClusterHealth::QuorumLost;
     };
-    let voters: Vec<_> = list.iter().filter(|member| !member.is_learner).collect();
-    let healthy = voters.iter().filter(|voter| is_healthy(observation, voter)).count();
+    let all_voters_healthy = list.iter().all(|m| m.is_learner || is_healthy(observed, m));
     // The member list comes from a linearizable read, so there is a quorum even if the operator reaches only one
     // member.
-    if healthy < voters.len() { ClusterHealth::Degraded } else { ClusterHealth::Healthy }
+    if all_voters_healthy { ClusterHealth::Healthy } else { ClusterHealth::Degraded }
 }
 
 /// Whether a listed member is serving.
-pub(crate) fn is_healthy(observation: &Observation, listed: &ListedMember) -> bool {
-    let Some(member) = observation_of(observation, listed) else {
+pub(crate) fn is_healthy(observed: &Observation, listed: &ListedMember) -> bool {
+    let Some(member) = observation_of(observed, listed) else {
         return false;
     };
     // While the CORRUPT alarm is raised, every member reports that it is not ready, so ignore readiness.
-    let check_readiness = observation.alarm(AlarmKind::Corrupt).is_none();
+    let check_readiness = observed.alarm(AlarmKind::Corrupt).is_none();
     let is_unavailable = member
         .pod
         .as_ref()
@@ -69,57 +74,45 @@ pub(crate) fn is_healthy(observation: &Observation, listed: &ListedMember) -> bo
         .probe
         .response()
         .is_some_and(|response| response.member_id == listed.id && response.leader_id != 0);
-    let is_corrupt = observation
-        .alarms
-        .iter()
-        .any(|alarm| alarm.kind == AlarmKind::Corrupt && alarm.member_id == listed.id);
-    is_serving && !is_unavailable && !is_corrupt && damage(observation, member).is_none()
+    let is_corrupt =
+        observed.alarms.contains(&Alarm { member_id: listed.id, kind: AlarmKind::Corrupt });
+    is_serving && !is_unavailable && !is_corrupt && damage(observed, member).is_none()
 }
 
 /// Finds the StatefulSet of a listed member: by recorded id, then by name, or by peer URL if it has never started.
 pub(crate) fn observation_of<'a>(
-    observation: &'a Observation,
+    observed: &'a Observation,
     listed: &ListedMember,
 ) -> Option<&'a MemberObservation> {
-    observation.members.iter().find(|member| is_same_member(observation, member, listed))
+    observed.members.iter().find(|member| is_same_member(observed, member, listed))
 }
 
 /// Finds the member list entry for a StatefulSet.
 pub(crate) fn list_entry_of<'a>(
-    observation: &'a Observation,
+    observed: &'a Observation,
     member: &MemberObservation,
 ) -> Option<&'a ListedMember> {
-    observation
-        .member_list
-        .as_ref()?
-        .iter()
-        .find(|listed| is_same_member(observation, member, listed))
+    observed.member_list.as_ref()?.iter().find(|listed| is_same_member(observed, member, listed))
 }
 
 fn is_same_member(
-    observation: &Observation,
+    observed: &Observation,
     member: &MemberObservation,
     listed: &ListedMember,
 ) -> bool {
     if let Some(id) = member.recorded_id {
         return id == listed.id;
     }
-    if !listed.name.is_empty() {
-        return listed.name == member.name;
-    }
-    listed_name(observation, listed) == Some(member.name.as_str())
+    listed_name(observed, listed) == Some(member.name.as_str())
 }
 
 /// Returns a member's name, falling back to the one in its peer URL.
-pub(crate) fn listed_name<'a>(
-    observation: &Observation,
-    listed: &'a ListedMember,
-) -> Option<&'a str> {
+pub(crate) fn listed_name<'a>(observed: &Observation, listed: &'a ListedMember) -> Option<&'a str> {
     if !listed.name.is_empty() {
         return Some(&listed.name);
     }
     // http://NAME-0.CLUSTER-peer.…
     let host = listed.peer_urls.first()?.split("://").nth(1)?;
-    let suffix = format!("-0.{}-peer.", observation.cluster);
+    let suffix = format!("-0.{}-peer.", observed.cluster);
     host.find(&suffix).map(|end| &host[..end])
 }

@@ -1,6 +1,5 @@
 //! Members whose storage is corrupt or being repaired.
 
-use jiff::Timestamp;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterStatus, MemberState};
 
@@ -46,8 +45,7 @@ pub(crate) fn damage<'a>(
         StorageState::Intact | StorageState::Unknown => {
             let pod = member.pod.as_ref()?;
             let is_running = !pod.is_terminating && pod.waiting_reason.is_none();
-            let last =
-                observed.previous_status.members.iter().find(|last| last.name == member.name)?;
+            let last = observed.previous_member_status(&member.name)?;
             if !lacks_storage_report(member)
                 || !is_running
                 || pod.is_ready
@@ -59,15 +57,6 @@ pub(crate) fn damage<'a>(
         }
     };
     Some(StorageDamage { state, message })
-}
-
-/// Returns when a damaged member stopped serving, or `None` if it was serving in the last pass.
-pub(crate) fn damaged_since(
-    observed: &Observation,
-    member: &MemberObservation,
-) -> Option<Timestamp> {
-    let last = observed.previous_status.members.iter().find(|last| last.name == member.name)?;
-    Some(last.since.as_ref().filter(|_| FAILING_STATES.contains(&last.state))?.0)
 }
 
 /// An event about the storage of a member.
@@ -83,7 +72,7 @@ pub struct StorageEvent {
 pub fn storage_events(observed: &Observation, status: &ClusterStatus) -> Vec<StorageEvent> {
     let events = status.members.iter().filter_map(|member| {
         let name = &member.name;
-        let last = observed.previous_status.members.iter().find(|last| last.name == *name);
+        let last = observed.previous_member_status(name);
         let last = last.and_then(|last| damage_reason(last.state));
         let (reason, message) = match damage_reason(member.state) {
             reason if reason == last => return None,

@@ -2,7 +2,6 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use crate::AlarmKind;
 use crate::action::{Action, IdentityChange, StartMode, TaskStep};
 
 impl Display for Action {
@@ -51,11 +50,7 @@ impl Display for Action {
             }
             Self::Defragment { name } => write!(f, "defragment {name}"),
             Self::Disarm(alarm) => {
-                let kind = match alarm.kind {
-                    AlarmKind::Nospace => "NOSPACE",
-                    AlarmKind::Corrupt => "CORRUPT",
-                };
-                write!(f, "disarm the {kind} alarm of {:x}", alarm.member_id)
+                write!(f, "disarm the {} alarm of {:x}", alarm.kind, alarm.member_id)
             }
             Self::EnableAuth => f.write_str("enable authentication"),
             Self::SetRootPassword => f.write_str("set the root password from its Secret"),

@@ -66,4 +66,4 @@ pub use status_change::StatusChange;
 pub use step::Decision;
 pub use task_status::*;
 pub use user::*;
-pub use version::{Version, is_version_change_allowed};
+pub use version::Version;

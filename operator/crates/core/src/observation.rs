@@ -6,7 +6,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{NodeSelector, Taint};
 use metastore_operator_api::{
-    ClusterSpec, ClusterStatus, JobPhase, MirrorStatus, RestoreSource, TaskSpec, TaskStatus,
+    ClusterSpec, ClusterStatus, JobPhase, MemberStatus, MirrorStatus, RestoreSource, TaskSpec,
+    TaskStatus,
 };
 use serde::Deserialize;
 
@@ -107,6 +108,10 @@ impl Observation {
     /// Returns the member with this name, or `None` if it has no StatefulSet.
     pub fn member(&self, name: &str) -> Option<&MemberObservation> {
         self.members.iter().find(|member| member.name == name)
+    }
+
+    pub(crate) fn previous_member_status(&self, name: &str) -> Option<&MemberStatus> {
+        self.previous_status.members.iter().find(|member| member.name == name)
     }
 
     /// Returns the probe responses of all members that responded.

@@ -8,7 +8,7 @@ use metastore_operator_api::{MemberState, RetainPolicy, names};
 
 use crate::action::Action;
 use crate::classify::{is_healthy, list_entry_of, listed_name, observation_of};
-use crate::damage::{damage, damaged_since};
+use crate::damage::{FAILING_STATES, damage};
 use crate::observation::{
     ListedMember, MemberObservation, MemberPhase, Observation, PodObservation, Probe, ProbeResponse,
 };
@@ -56,7 +56,7 @@ pub(crate) fn voting_members(observed: &Observation) -> impl Iterator<Item = &Me
     observed.members.iter().filter(is_voter)
 }
 
-/// Returns the listed member with this name, or `None` if there is none or the list is unavailable.
+/// Returns the member list entry with this name, or `None` if there is none or the list is unavailable.
 pub(crate) fn list_entry_by_name<'a>(
     observed: &'a Observation,
     name: &str,
@@ -310,7 +310,7 @@ pub(crate) fn is_repairing(context: &Context<'_>, member: &MemberObservation) ->
     if damage(observed, member).is_none_or(|damage| damage.message.contains(FAILING_DISK_MESSAGE)) {
         return false;
     }
-    let Some(since) = damaged_since(observed, member) else {
+    let Some(since) = entered_state_at(observed, &member.name, &FAILING_STATES) else {
         return true;
     };
     // A repair needs a quorum, so its timeout restarts when the quorum returns.
@@ -364,8 +364,7 @@ pub(crate) fn entered_state_at(
     name: &str,
     states: &[MemberState],
 ) -> Option<Timestamp> {
-    let mut members = observed.previous_status.members.iter();
-    let member = members.find(|member| member.name == name)?;
+    let member = observed.previous_member_status(name)?;
     let since = member.since.as_ref()?;
     states.contains(&member.state).then_some(since.0)
 }
@@ -379,7 +378,7 @@ pub(crate) fn failing_since(
     let observed = context.observed;
     let since = match damage(observed, member) {
         Some(_) if is_repairing(context, member) => return None,
-        Some(_) => damaged_since(observed, member)?,
+        Some(_) => entered_state_at(observed, &member.name, &FAILING_STATES)?,
         None => entered_state_at(observed, &member.name, &[MemberState::Unhealthy])?,
     };
     let started_at = match &member.pod {

@@ -67,7 +67,8 @@ pub struct Alarm {
 }
 
 /// Kind of an alarm.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, strum::Display)]
+#[strum(serialize_all = "UPPERCASE")]
 pub enum AlarmKind {
     /// The storage quota is exhausted.
     Nospace,

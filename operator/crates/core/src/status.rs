@@ -90,7 +90,7 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
     let response = member.probe.response();
     let listed = list_entry_of(observed, member);
     let (state, message) = member_state(context, member);
-    let previous = observed.previous_status.members.iter().find(|m| m.name == member.name);
+    let previous = observed.previous_member_status(&member.name);
     // Keep `since` while a member moves between failing states. Reset it after a successful repair, so that the member
     // has time to become ready before it is replaced.
     let is_still_failing = damage_reason(state).is_some()
@@ -180,17 +180,7 @@ fn capacity(observed: &Observation) -> Option<CapacityStatus> {
 }
 
 fn alarms(observed: &Observation) -> Vec<String> {
-    observed
-        .alarms
-        .iter()
-        .map(|alarm| {
-            let kind = match alarm.kind {
-                AlarmKind::Nospace => "NOSPACE",
-                AlarmKind::Corrupt => "CORRUPT",
-            };
-            format!("{kind} on {:x}", alarm.member_id)
-        })
-        .collect()
+    observed.alarms.iter().map(|alarm| format!("{} on {:x}", alarm.kind, alarm.member_id)).collect()
 }
 
 fn backup(observed: &Observation) -> Option<BackupSummary> {
@@ -512,12 +502,7 @@ fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) ->
         since.is_some_and(|since| context.has_elapsed(since.0, context.unhealthy_after()))
     };
     if let Some(slow) = status.members.iter().find(is_slow) {
-        let message = slow.message.as_deref().unwrap_or_default();
-        return ConditionDraft::new(
-            true,
-            reasons::MEMBER_SLOW,
-            format!("{}: {message}", slow.name),
-        );
+        return ConditionDraft::new(true, reasons::MEMBER_SLOW, format_name_and_message(slow));
     }
     if let Some(duplicate_operator) = &observed.duplicate_operator {
         let message = format!(

@@ -8,7 +8,7 @@ use metastore_operator_api::{
     Access, AppliedPassword, ClusterSpec, MetaStoreCluster, MetaStoreUser, UserStatus,
 };
 
-use crate::classify::{ClusterHealth, classify};
+use crate::classify::classify;
 use crate::observation::{LoginState, Observation};
 use crate::readiness::Readiness;
 
@@ -60,7 +60,7 @@ pub fn may_change_users(spec: &ClusterSpec, observed: &Observation) -> bool {
     let is_paused = spec.paused || observed.is_paused_by_annotation;
     spec.auth.enabled
         && observed.login == LoginState::Operator
-        && matches!(classify(observed), ClusterHealth::Healthy | ClusterHealth::Degraded)
+        && classify(observed).has_quorum()
         && !observed.is_mirroring()
         && !observed.is_deleting
         && !is_paused
@@ -128,11 +128,8 @@ pub fn user_changes(
     if observed.permissions.is_none() {
         changes.push(UserChange::AddRole);
     }
-    change_permissions(
-        permissions,
-        observed.permissions.as_deref().unwrap_or_default(),
-        &mut changes,
-    );
+    let granted = observed.permissions.as_deref().unwrap_or_default();
+    change_permissions(permissions, granted, &mut changes);
     match &observed.roles {
         None => changes.push(UserChange::AddUser),
         Some(_) if !is_password_current => changes.push(UserChange::SetPassword),

@@ -32,7 +32,7 @@ impl Version {
 
 /// Whether members may move from `running` to `desired`: within the minor version or to the next one. An older patch
 /// release requires `allow_downgrade`.
-pub fn is_version_change_allowed(
+pub(crate) fn is_version_change_allowed(
     running: Version,
     desired: Version,
     allow_downgrade: bool,

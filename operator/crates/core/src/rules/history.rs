@@ -44,8 +44,7 @@ fn undo_step(
             fail("it could not start within an hour, and has written nothing".into())
         }
         JobState::Missing if is_pending => {
-            let has_quorum =
-                matches!(context.health, ClusterHealth::Healthy | ClusterHealth::Degraded);
+            let has_quorum = context.health.has_quorum();
             let is_serving = has_quorum && context.observed.may_serve_clients(context.spec);
             is_serving.then_some((TaskStep::StartUndo, "starting its Job"))
         }

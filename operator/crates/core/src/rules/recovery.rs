@@ -36,22 +36,15 @@ pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
     Some(step.member_operation(reasons::QUORUM_LOST, survivor))
 }
 
-/// Stops all members, and then retires them: deletes their StatefulSets, but keeps their volumes. Returns `None` when
-/// done.
-pub(crate) fn retire_all_members(observed: &Observation) -> Option<Step> {
-    stop_members(observed, None).or_else(|| retire_members(observed, None))
-}
-
 fn non_survivors<'a>(
     observed: &'a Observation,
     survivor: Option<&str>,
 ) -> impl Iterator<Item = &'a MemberObservation> {
-    let mut members = observed.members.iter();
-    std::iter::from_fn(move || members.find(|m| Some(m.name.as_str()) != survivor))
+    observed.members.iter().filter(move |m| Some(m.name.as_str()) != survivor)
 }
 
 /// Stops all members except the survivor. Returns `None` once their Pods are gone.
-fn stop_members(observed: &Observation, survivor: Option<&str>) -> Option<Step> {
+pub(crate) fn stop_members(observed: &Observation, survivor: Option<&str>) -> Option<Step> {
     if let Some(other) = non_survivors(observed, survivor).find(|m| m.desired_replicas != 0) {
         let why = format!("stopping {} to retire it", other.name);
         return Some(Step::act(Action::scale(&other.name, 0), why));
@@ -62,8 +55,9 @@ fn stop_members(observed: &Observation, survivor: Option<&str>) -> Option<Step> 
     Some(Step::hold(Scope::Cluster, why))
 }
 
-/// Retires all members except the survivor. Returns `None` when done.
-fn retire_members(observed: &Observation, survivor: Option<&str>) -> Option<Step> {
+/// Retires all members except the survivor: deletes their StatefulSets, but keeps their volumes.
+/// Returns `None` when done.
+pub(crate) fn retire_members(observed: &Observation, survivor: Option<&str>) -> Option<Step> {
     if let Some(other) = non_survivors(observed, survivor).find(|m| !m.is_deleting) {
         let action = Action::DeleteMember {
             name: other.name.clone(),

@@ -10,7 +10,7 @@ use crate::classify::{ClusterHealth, is_healthy, list_entry_of};
 use crate::job::JobState;
 use crate::observation::{LoginState, MemberObservation, MemberPhase, Observation, RestoreRecord};
 use crate::queries::is_pod_current;
-use crate::rules::recovery::retire_all_members;
+use crate::rules::recovery::{retire_members, stop_members};
 use crate::step::{Context, Scope, Step};
 
 /// After this long, a quorum loss is no longer treated as transient.
@@ -28,7 +28,8 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
     observed.identity.as_ref()?;
     let step = match &context.identity.restore {
         Some(record) if record.is_retiring_members => {
-            retire_all_members(observed).unwrap_or_else(|| {
+            let step = stop_members(observed, None).or_else(|| retire_members(observed, None));
+            step.unwrap_or_else(|| {
                 if observed.members.is_empty() {
                     let change = IdentityChange::Rebootstrap(observed.next_member_name.clone());
                     let why = "bootstrapping the cluster from the backup";
@@ -102,7 +103,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
             "the restore needs a new volume in addition to the old ones: {rejection}"
         ));
     }
-    let is_serving = matches!(context.health, ClusterHealth::Healthy | ClusterHealth::Degraded);
+    let is_serving = context.health.has_quorum();
     match restore.safety_backup {
         _ if !request.safety_backup => {}
         Some(JobPhase::Succeeded) => {}

@@ -48,7 +48,7 @@ pub(crate) fn quota_used_percent(observed: &Observation) -> u64 {
 fn compactable_revision(context: &Context<'_>) -> Option<i64> {
     let observed = context.observed;
     let is_auto = context.spec.recovery.alarms.nospace == NospacePolicy::Auto;
-    let has_quorum = matches!(context.health, ClusterHealth::Healthy | ClusterHealth::Degraded);
+    let has_quorum = context.health.has_quorum();
     let revisions =
         voting_members(observed).filter_map(|member| Some(member.probe.response()?.revision));
     revisions.max().filter(|_| is_auto && has_quorum && !observed.is_mirroring())

@@ -187,7 +187,7 @@ fn finish(task: &TaskObservation, phase: JobPhase, result: impl Into<String>) ->
 
 /// Finishes a recovery task once there is a quorum. Until then, `recover_quorum` handles it.
 pub(crate) fn end_recovery(context: &Context<'_>) -> Option<Step> {
-    if !matches!(context.health, ClusterHealth::Healthy | ClusterHealth::Degraded) {
+    if !context.health.has_quorum() {
         return None;
     }
     let task = context.observed.tasks.iter().find(|task| task.spec.recover_quorum.is_some())?;
