@@ -126,7 +126,7 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
         revision: response
             .map(|response| response.revision)
             .or(previous.and_then(|previous| previous.revision)),
-        raft_lag: response.map(|a| a.raft_index.saturating_sub(a.raft_applied_index)),
+        raft_lag: response.map(|r| r.raft_index.saturating_sub(r.raft_applied_index)),
         db_size_bytes: response.map(|response| response.db_size_bytes),
         db_in_use_bytes: response.map(|response| response.db_in_use_bytes),
         message,
@@ -231,18 +231,20 @@ struct ConditionDraft {
     message: String,
 }
 
-impl ConditionDraft {
-    fn new(is_true: bool, reason: &str, message: impl Into<String>) -> Self {
-        Self { is_true: Some(is_true), reason: reason.to_owned(), message: message.into() }
-    }
+fn true_condition(reason: &str, message: impl Into<String>) -> ConditionDraft {
+    ConditionDraft { is_true: Some(true), reason: reason.to_owned(), message: message.into() }
+}
 
-    fn as_expected(message: impl Into<String>) -> Self {
-        Self::new(true, reasons::AS_EXPECTED, message)
-    }
+fn false_condition(reason: &str, message: impl Into<String>) -> ConditionDraft {
+    ConditionDraft { is_true: Some(false), reason: reason.to_owned(), message: message.into() }
+}
 
-    fn unknown(reason: &str, message: impl Into<String>) -> Self {
-        Self { is_true: None, reason: reason.to_owned(), message: message.into() }
-    }
+fn unknown_condition(reason: &str, message: impl Into<String>) -> ConditionDraft {
+    ConditionDraft { is_true: None, reason: reason.to_owned(), message: message.into() }
+}
+
+fn as_expected(message: impl Into<String>) -> ConditionDraft {
+    true_condition(reasons::AS_EXPECTED, message)
 }
 
 fn all_conditions(
@@ -335,34 +337,28 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
 
 fn members_spread(context: &Context<'_>) -> ConditionDraft {
     if context.spec.scheduling.spread == Spread::Off || context.spec.replicas == 1 {
-        return ConditionDraft::new(true, reasons::DISABLED, "spreading is disabled");
+        return true_condition(reasons::DISABLED, "spreading is disabled");
     }
     match domains_with_quorum(context).first() {
-        Some(FailureDomain { key: HOSTNAME, value, .. }) => ConditionDraft::new(
-            false,
-            reasons::QUORUM_ON_ONE_NODE,
-            format!("a quorum runs on {value}"),
-        ),
-        Some(FailureDomain { key, value, .. }) => ConditionDraft::new(
-            false,
-            reasons::QUORUM_IN_ONE_ZONE,
-            format!("a quorum runs in {key}={value}"),
-        ),
-        None => {
-            ConditionDraft::as_expected("no quorum shares a node, or a zone if there are several")
+        Some(FailureDomain { key: HOSTNAME, value, .. }) => {
+            false_condition(reasons::QUORUM_ON_ONE_NODE, format!("a quorum runs on {value}"))
         }
+        Some(FailureDomain { key, value, .. }) => {
+            false_condition(reasons::QUORUM_IN_ONE_ZONE, format!("a quorum runs in {key}={value}"))
+        }
+        None => as_expected("no quorum shares a node, or a zone if there are several"),
     }
 }
 
 fn accepted(context: &Context<'_>) -> ConditionDraft {
     let observed = context.observed;
     match (&context.rejection, &observed.rollback) {
-        (Some((reason, message)), _) => ConditionDraft::new(false, reason, message.clone()),
+        (Some((reason, message)), _) => false_condition(reason, message.clone()),
         (None, Some((reason, message))) => {
             let message = format!("{message}; using the last known good spec and template");
-            ConditionDraft::new(false, reason, message)
+            false_condition(reason, message)
         }
-        (None, None) => ConditionDraft::as_expected("the spec is accepted"),
+        (None, None) => as_expected("the spec is accepted"),
     }
 }
 
@@ -370,10 +366,10 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
     let observed = context.observed;
     match context.health {
         _ if context.spec.hibernated => {
-            ConditionDraft::new(false, reasons::HIBERNATED, "the cluster is hibernated")
+            false_condition(reasons::HIBERNATED, "the cluster is hibernated")
         }
         ClusterHealth::Uninitialized | ClusterHealth::Bootstrapping => {
-            ConditionDraft::new(false, reasons::BOOTSTRAPPING, why.text.clone())
+            false_condition(reasons::BOOTSTRAPPING, why.text.clone())
         }
         ClusterHealth::Healthy | ClusterHealth::Degraded => {
             let service = format!("Service/{}", observed.cluster);
@@ -382,21 +378,15 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
                 || observed.missing_objects.contains(&service)
             {
                 let message = "the Service for clients does not exist yet";
-                ConditionDraft::new(false, reasons::BOOTSTRAPPING, message)
+                false_condition(reasons::BOOTSTRAPPING, message)
             } else if status.ready_replicas == 0 {
-                ConditionDraft::new(
-                    false,
-                    reasons::MEMBERS_NOT_READY,
-                    "the Service has no ready member",
-                )
+                false_condition(reasons::MEMBERS_NOT_READY, "the Service has no ready member")
             } else {
-                ConditionDraft::as_expected("the cluster has a quorum")
+                as_expected("the cluster has a quorum")
             }
         }
-        ClusterHealth::Unreachable => {
-            ConditionDraft::unknown(reasons::UNREACHABLE, UNREACHABLE_MESSAGE)
-        }
-        ClusterHealth::SplitBrain => ConditionDraft::unknown(
+        ClusterHealth::Unreachable => unknown_condition(reasons::UNREACHABLE, UNREACHABLE_MESSAGE),
+        ClusterHealth::SplitBrain => unknown_condition(
             reasons::SPLIT_BRAIN_SUSPECTED,
             "members belong to different clusters",
         ),
@@ -410,7 +400,7 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
                  see \"All volumes are lost\" in the runbooks",
                 observed.cluster
             );
-            ConditionDraft::new(false, reasons::QUORUM_LOST, message)
+            false_condition(reasons::QUORUM_LOST, message)
         }
         ClusterHealth::QuorumLost => {
             let responses = observed.responses().count();
@@ -420,8 +410,7 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
             } else {
                 reasons::QUORUM_LOST
             };
-            ConditionDraft::new(
-                false,
+            false_condition(
                 reason,
                 format!("{responses} of {} members are responding", observed.members.len()),
             )
@@ -431,41 +420,32 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
 
 fn progressing(context: &Context<'_>, status: &ClusterStatus) -> ConditionDraft {
     let Some(operation) = &status.operation else {
-        return ConditionDraft::new(false, reasons::IDLE, "nothing to do");
+        return false_condition(reasons::IDLE, "nothing to do");
     };
     let limit = context.spec.progress_deadline.or(Duration::from_secs(600));
     let started = operation.started_at.as_ref().map_or(context.now, |time| time.0);
     if context.now > started && context.now.duration_since(started).unsigned_abs() > limit {
-        return ConditionDraft::new(
-            false,
+        return false_condition(
             reasons::PROGRESS_DEADLINE_EXCEEDED,
             format!("{} since {started}: {}", operation.operation, operation.step),
         );
     }
-    ConditionDraft::new(true, &operation.operation, operation.step.clone())
+    true_condition(&operation.operation, operation.step.clone())
 }
 
 fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -> ConditionDraft {
     let observed = context.observed;
     if let Some(reason) = why.degraded {
-        return ConditionDraft::new(true, reason, why.text.clone());
+        return true_condition(reason, why.text.clone());
     }
     if context.spec.hibernated {
-        return ConditionDraft::new(false, reasons::HIBERNATED, "the cluster is hibernated");
+        return false_condition(reasons::HIBERNATED, "the cluster is hibernated");
     }
     if observed.alarm(AlarmKind::Corrupt).is_some() {
-        return ConditionDraft::new(
-            true,
-            reasons::CORRUPT,
-            "a member's data differs from the others'",
-        );
+        return true_condition(reasons::CORRUPT, "a member's data differs from the others'");
     }
     if observed.alarm(AlarmKind::Nospace).is_some() {
-        return ConditionDraft::new(
-            true,
-            reasons::NOSPACE,
-            "the store is full and is rejecting writes",
-        );
+        return true_condition(reasons::NOSPACE, "the store is full and is rejecting writes");
     }
     // A member that is restarting for a rolling update will be back shortly.
     let is_restarting = |name: &str| {
@@ -486,32 +466,28 @@ fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) ->
         if !context.spec.recovery.member_replacement.enabled {
             message += ". It is not replaced, because recovery.memberReplacement.enabled is false";
         }
-        return ConditionDraft::new(
-            true,
-            worst_damage(status).unwrap_or(reasons::MEMBER_DOWN),
-            message,
-        );
+        return true_condition(worst_damage(status).unwrap_or(reasons::MEMBER_DOWN), message);
     }
     let is_rolling = status.members.iter().any(|m| is_restarting(&m.name));
     if !is_rolling && matches!(context.health, ClusterHealth::Degraded | ClusterHealth::QuorumLost)
     {
-        return ConditionDraft::new(true, reasons::MEMBER_DOWN, "a member has no StatefulSet");
+        return true_condition(reasons::MEMBER_DOWN, "a member has no StatefulSet");
     }
     let is_slow = |m: &&MemberStatus| {
         let since = m.since.as_ref().filter(|_| m.state == MemberState::Slow);
         since.is_some_and(|since| context.has_elapsed(since.0, context.unhealthy_after()))
     };
     if let Some(slow) = status.members.iter().find(is_slow) {
-        return ConditionDraft::new(true, reasons::MEMBER_SLOW, format_name_and_message(slow));
+        return true_condition(reasons::MEMBER_SLOW, format_name_and_message(slow));
     }
     if let Some(duplicate_operator) = &observed.duplicate_operator {
         let message = format!(
             "the operator is installed twice: another one has its Lease in the namespace {duplicate_operator}; uninstall one of \
              them"
         );
-        return ConditionDraft::new(true, reasons::DUPLICATE_OPERATOR, message);
+        return true_condition(reasons::DUPLICATE_OPERATOR, message);
     }
-    ConditionDraft::new(false, reasons::AS_EXPECTED, "no member has failed")
+    false_condition(reasons::AS_EXPECTED, "no member has failed")
 }
 
 fn format_name_and_message(member: &MemberStatus) -> String {
@@ -535,65 +511,51 @@ fn all_members_ready(context: &Context<'_>, status: &ClusterStatus) -> Condition
         && status.voters == context.spec.replicas
         && status.replicas == context.spec.replicas;
     if is_true {
-        ConditionDraft::as_expected("every member is serving")
+        as_expected("every member is serving")
     } else {
-        ConditionDraft::new(
-            false,
-            reasons::MEMBERS_NOT_READY,
-            format!("{} members are ready", status.ready),
-        )
+        false_condition(reasons::MEMBERS_NOT_READY, format!("{} members are ready", status.ready))
     }
 }
 
 fn all_members_updated(context: &Context<'_>) -> ConditionDraft {
-    let outdated: Vec<_> = context
-        .observed
-        .members
-        .iter()
-        .filter(|m| {
-            m.template_hash != context.observed.desired_template_hash
-                || m.pod.as_ref().is_some_and(|pod| pod.template_hash != m.template_hash)
-        })
-        .map(|m| m.name.as_str())
-        .collect();
+    let observed = context.observed;
+    let outdated = observed.members.iter().filter(|m| {
+        m.template_hash != observed.desired_template_hash
+            || m.pod.as_ref().is_some_and(|pod| pod.template_hash != m.template_hash)
+    });
+    let outdated: Vec<_> = outdated.map(|m| m.name.as_str()).collect();
     if outdated.is_empty() {
-        ConditionDraft::as_expected("every member is running the desired template")
+        as_expected("every member is running the desired template")
     } else {
         let mut message = format!("outdated members: {}", outdated.join(", "));
-        if is_rollout_deferred(context.observed) {
+        if is_rollout_deferred(observed) {
             message = format!("{message}; {ROLLOUT_DEFERRED_MESSAGE}");
         }
-        ConditionDraft::new(false, reasons::MEMBERS_OUTDATED, message)
+        false_condition(reasons::MEMBERS_OUTDATED, message)
     }
 }
 
 fn cluster_id_consistent(context: &Context<'_>) -> ConditionDraft {
     match context.health {
-        ClusterHealth::SplitBrain => ConditionDraft::new(
-            false,
+        ClusterHealth::SplitBrain => false_condition(
             reasons::SPLIT_BRAIN_SUSPECTED,
             "members report the id of another cluster; the operator changes nothing until you have removed them",
         ),
         ClusterHealth::Uninitialized | ClusterHealth::Bootstrapping => {
-            ConditionDraft::unknown(reasons::BOOTSTRAPPING, "there is no cluster yet")
+            unknown_condition(reasons::BOOTSTRAPPING, "there is no cluster yet")
         }
-        _ => ConditionDraft::as_expected("all members that respond belong to this cluster"),
+        _ => as_expected("all members that respond belong to this cluster"),
     }
 }
 
 fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDraft {
     let observed = context.observed;
     if observed.alarm(AlarmKind::Nospace).is_some() {
-        return ConditionDraft::new(
-            false,
-            reasons::NOSPACE,
-            "the store is full and is rejecting writes",
-        );
+        return false_condition(reasons::NOSPACE, "the store is full and is rejecting writes");
     }
     if let Some(reason) = worst_damage(status) {
         let damaged = status.members.iter().filter(|m| damage_reason(m.state).is_some());
-        return ConditionDraft::new(
-            false,
+        return false_condition(
             reason,
             damaged.map(format_name_and_message).collect::<Vec<_>>().join("; "),
         );
@@ -605,7 +567,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
     if !affected.is_empty() {
         let message =
             format!("the volume is gone or will be deleted with its Pod: {}", affected.join(", "));
-        return ConditionDraft::new(false, reasons::CLAIM_DELETED, message);
+        return false_condition(reasons::CLAIM_DELETED, message);
     }
     let members = observed.members.iter();
     let expanding = members.filter_map(|m| Some((&m.name, m.claim.as_ref()?)));
@@ -619,20 +581,18 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
         })
         .collect();
     if !expanding.is_empty() {
-        return ConditionDraft::new(
-            false,
+        return false_condition(
             reasons::RESIZE_PENDING,
             format!("volume expansion is pending: {}", expanding.join(", ")),
         );
     }
     match &status.capacity {
-        Some(capacity) if capacity.quota_used_percent >= NEAR_QUOTA_PERCENT => ConditionDraft::new(
-            false,
+        Some(capacity) if capacity.quota_used_percent >= NEAR_QUOTA_PERCENT => false_condition(
             reasons::NEAR_QUOTA,
             format!("{}% of the quota is in use", capacity.quota_used_percent),
         ),
-        Some(_) => ConditionDraft::as_expected("there is free space"),
-        None => ConditionDraft::unknown(reasons::UNKNOWN, "no member is responding"),
+        Some(_) => as_expected("there is free space"),
+        None => unknown_condition(reasons::UNKNOWN, "no member is responding"),
     }
 }
 
@@ -641,62 +601,42 @@ fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDra
     if let Some((reason, message)) =
         history.and_then(|history| history::health_problem(context, history))
     {
-        return ConditionDraft::new(false, reason, message);
+        return false_condition(reason, message);
     }
     let backups = &context.observed.backups;
     if let Some(name) = &backups.verification_failed {
-        return ConditionDraft::new(
-            false,
-            reasons::VERIFICATION_FAILED,
-            format!("see the backup {name}"),
-        );
+        return false_condition(reasons::VERIFICATION_FAILED, format!("see the backup {name}"));
     }
     if let Some(name) = &backups.last_failed {
-        return ConditionDraft::new(
-            false,
-            reasons::BACKUP_FAILED,
-            format!("see the backup {name}"),
-        );
+        return false_condition(reasons::BACKUP_FAILED, format!("see the backup {name}"));
     }
     if !backups.has_schedule {
         return match history.map(|history| &history.from) {
-            Some(Some(_)) => ConditionDraft::as_expected("the history is being archived"),
-            Some(None) => {
-                ConditionDraft::unknown(reasons::UNKNOWN, "archiving has not started yet")
-            }
-            None => {
-                ConditionDraft::unknown(reasons::NO_SCHEDULE, "there is no MetaStoreBackupSchedule")
-            }
+            Some(Some(_)) => as_expected("the history is being archived"),
+            Some(None) => unknown_condition(reasons::UNKNOWN, "archiving has not started yet"),
+            None => unknown_condition(reasons::NO_SCHEDULE, "there is no MetaStoreBackupSchedule"),
         };
     }
     let is_late = backups.next_due.is_some_and(|due| {
         context.now > due && context.now.duration_since(due).as_hours() >= BACKUP_GRACE_HOURS
     });
     match (&backups.last_complete, is_late) {
-        (_, true) => {
-            ConditionDraft::new(false, reasons::BACKUP_OVERDUE, "a scheduled backup is missing")
-        }
-        (None, false) => ConditionDraft::unknown(reasons::UNKNOWN, "there is no backup yet"),
-        (Some((name, ..)), false) => {
-            ConditionDraft::as_expected(format!("the last backup is {name}"))
-        }
+        (_, true) => false_condition(reasons::BACKUP_OVERDUE, "a scheduled backup is missing"),
+        (None, false) => unknown_condition(reasons::UNKNOWN, "there is no backup yet"),
+        (Some((name, ..)), false) => as_expected(format!("the last backup is {name}")),
     }
 }
 
 fn certificates_ready(context: &Context<'_>) -> ConditionDraft {
     let certificates = &context.observed.certificates;
     if !certificates.is_enabled {
-        return ConditionDraft::new(true, reasons::DISABLED, "TLS is off");
+        return true_condition(reasons::DISABLED, "TLS is off");
     }
     if let Some((reason, message)) = &certificates.problem {
-        return ConditionDraft::new(false, reason, message.clone());
+        return false_condition(reason, message.clone());
     }
     if !certificates.is_ready {
-        return ConditionDraft::new(
-            false,
-            reasons::ISSUING,
-            "the certificates have not been issued yet",
-        );
+        return false_condition(reasons::ISSUING, "the certificates have not been issued yet");
     }
     // A short-lived certificate is always close to expiry, so warn only once its renewal is overdue. If `renewBefore`
     // exceeds the lifetime, cert-manager renews with a third of the lifetime left.
@@ -704,26 +644,20 @@ fn certificates_ready(context: &Context<'_>) -> ConditionDraft {
     let renew_before = tls.renew_before.or(Duration::MAX).min(tls.duration.or(Duration::MAX) / 3);
     match certificates.next_expiry {
         Some(expiry) if expiry < context.now + MAX_EXPIRY_WARNING.min(renew_before / 2) => {
-            ConditionDraft::new(
-                false,
-                reasons::RENEWAL_FAILED,
-                format!("a certificate expires at {expiry}"),
-            )
+            false_condition(reasons::RENEWAL_FAILED, format!("a certificate expires at {expiry}"))
         }
-        Some(expiry) => {
-            ConditionDraft::as_expected(format!("the next certificate expires at {expiry}"))
-        }
-        None => ConditionDraft::as_expected("the certificates are valid"),
+        Some(expiry) => as_expected(format!("the next certificate expires at {expiry}")),
+        None => as_expected("the certificates are valid"),
     }
 }
 
 fn paused(context: &Context<'_>) -> ConditionDraft {
     if context.spec.paused {
-        ConditionDraft::new(true, reasons::SPEC, "spec.paused is set")
+        true_condition(reasons::SPEC, "spec.paused is set")
     } else if context.observed.is_paused_by_annotation {
-        ConditionDraft::new(true, reasons::ANNOTATION, "the cluster is paused by an annotation")
+        true_condition(reasons::ANNOTATION, "the cluster is paused by an annotation")
     } else {
-        ConditionDraft::new(false, reasons::AS_EXPECTED, "the operator manages the cluster")
+        false_condition(reasons::AS_EXPECTED, "the operator manages the cluster")
     }
 }
 
