@@ -492,7 +492,7 @@ pub struct CertificatesObservation {
 }
 
 /// A task.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct TaskObservation {
     /// Its name.
     pub name: String,

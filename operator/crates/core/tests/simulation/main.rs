@@ -38,13 +38,14 @@ fn run_with_faults(world: &mut World, random: &mut StdRng, probability: f64) {
         if random.random_bool(probability) {
             inject_random_fault(world, random);
         }
-        maybe_crash(world, random);
-        world.step();
+        step_or_crash(world, random);
     }
 }
 
-fn maybe_crash(world: &mut World, random: &mut StdRng) {
+/// Takes one step, in which the operator may crash.
+fn step_or_crash(world: &mut World, random: &mut StdRng) {
     world.crash_after = random.random_bool(0.1).then(|| random.random_range(0..2));
+    world.step();
 }
 
 /// Injects a random fault, but never one that loses the quorum permanently.
@@ -96,138 +97,115 @@ fn inject_random_fault(world: &mut World, random: &mut StdRng) {
     }
 }
 
-fn for_each_seed(runs: u64, run: impl Fn(u64)) {
-    metastore_mutations::seeds(runs).with_regressions(&[57]).for_each(run);
+/// Runs a scenario once per seed, in a new world with one of the given cluster sizes.
+fn for_each_seed(runs: u64, sizes: &[i32], scenario: impl Fn(&mut World, &mut StdRng)) {
+    for seed in metastore_mutations::seeds(runs).with_regressions(&[57]) {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut world = World::new(sizes[(seed % sizes.len() as u64) as usize]);
+        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| scenario(world, &mut random));
+    }
 }
 
 #[test]
 fn random_faults_preserve_the_quorum_and_converge() {
-    for_each_seed(RUNS, |seed| {
-        let mut random = StdRng::seed_from_u64(seed);
-        let mut world = World::new([1, 3, 5][(seed % 3) as usize]);
+    for_each_seed(RUNS, &[1, 3, 5], |world, random| {
         if random.random_bool(0.5) {
             world.tls = TlsMode::Disabled;
         }
-        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| {
-            run_with_faults(world, &mut random, 0.2);
-            world.fix_template();
-            world.converge();
-        });
+        run_with_faults(world, random, 0.2);
+        world.fix_template();
+        world.converge();
     });
 }
 
 /// The model asserts that a repairing member is not restarted, and that no other member is removed meanwhile.
 #[test]
 fn only_stalled_repairs_are_interrupted() {
-    for_each_seed(RUNS / 2, |seed| {
-        let mut random = StdRng::seed_from_u64(seed);
-        let mut world = World::new([3, 5][(seed % 2) as usize]);
-        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| {
-            world.converge();
-            for _ in 0..FAULT_STEPS {
-                let name = world.sets.keys().choose(&mut random).cloned();
-                match (random.random_range(0..50), name) {
-                    (0..5, _) => inject_random_fault(world, &mut random),
-                    (5..9, Some(name)) => _ = world.corrupt(&name, LONG_REPAIR_STEPS),
-                    (9, Some(name)) => _ = world.corrupt(&name, ENDLESS_REPAIR_STEPS),
-                    _ => {}
-                }
-                maybe_crash(world, &mut random);
-                world.step();
+    for_each_seed(RUNS / 2, &[3, 5], |world, random| {
+        world.converge();
+        for _ in 0..FAULT_STEPS {
+            let name = world.sets.keys().choose(random).cloned();
+            match (random.random_range(0..50), name) {
+                (0..5, _) => inject_random_fault(world, random),
+                (5..9, Some(name)) => _ = world.corrupt(&name, LONG_REPAIR_STEPS),
+                (9, Some(name)) => _ = world.corrupt(&name, ENDLESS_REPAIR_STEPS),
+                _ => {}
             }
-            world.fix_template();
-            world.converge();
-        });
+            step_or_crash(world, random);
+        }
+        world.fix_template();
+        world.converge();
     });
 }
 
 #[test]
 fn members_leave_cordoned_nodes_despite_faults() {
-    for_each_seed(RUNS / 4, |seed| {
-        let mut random = StdRng::seed_from_u64(seed);
-        let mut world = World::new([1, 3, 5][(seed % 3) as usize]);
-        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| {
-            world.converge();
-            world.stranded = world.sets.keys().cloned().collect();
-            run_with_faults(world, &mut random, 0.1);
-            world.fix_template();
-            world.converge();
-            assert!(!world.stranded.iter().any(|name| world.sets.contains_key(name)));
-        });
+    for_each_seed(RUNS / 4, &[1, 3, 5], |world, random| {
+        world.converge();
+        world.stranded = world.sets.keys().cloned().collect();
+        run_with_faults(world, random, 0.1);
+        world.fix_template();
+        world.converge();
+        assert!(!world.stranded.iter().any(|name| world.sets.contains_key(name)));
     });
 }
 
 /// After random faults, a quorum of members lose their volumes, and the user picks a survivor.
 #[test]
 fn lost_quorum_is_recovered_from_the_survivor() {
-    for_each_seed(RUNS / 4, |seed| {
-        let mut random = StdRng::seed_from_u64(seed);
-        let mut world = World::new([3, 5][(seed % 2) as usize]);
-        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| {
-            run_with_faults(world, &mut random, 0.1);
-            if !world.lose_quorum() {
-                return;
+    for_each_seed(RUNS / 4, &[3, 5], |world, random| {
+        run_with_faults(world, random, 0.1);
+        if !world.lose_quorum() {
+            return;
+        }
+        for _ in 0..model::CONVERGENCE_STEPS {
+            // The operator may crash between any two calls, and members may crash, but no further data is lost.
+            if random.random_bool(0.05)
+                && let Some(set) = world.sets.values_mut().next()
+            {
+                set.down_steps = 3;
             }
-            for _ in 0..model::CONVERGENCE_STEPS {
-                // The operator may crash between any two calls, and members may crash, but no further data is lost.
-                if random.random_bool(0.05)
-                    && let Some(set) = world.sets.values_mut().next()
-                {
-                    set.down_steps = 3;
-                }
-                maybe_crash(world, &mut random);
-                world.step();
-            }
-            world.fix_template();
-            world.converge();
-        });
+            step_or_crash(world, random);
+        }
+        world.fix_template();
+        world.converge();
     });
 }
 
 /// After random faults, and possibly the loss of all volumes, the user restores a backup.
 #[test]
 fn in_place_restore_succeeds_from_any_state() {
-    for_each_seed(RUNS / 4, |seed| {
-        let mut random = StdRng::seed_from_u64(seed);
-        let mut world = World::new([1, 3, 5][(seed % 3) as usize]);
-        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| {
-            run_with_faults(world, &mut random, 0.1);
-            world.fix_template();
-            if !world.restore_in_place(random.random_bool(0.5)) {
-                return;
-            }
-            for _ in 0..model::CONVERGENCE_STEPS {
-                maybe_crash(world, &mut random);
-                world.step();
-            }
-            world.converge();
-            assert_eq!(world.bootstraps, 2);
-        });
+    for_each_seed(RUNS / 4, &[1, 3, 5], |world, random| {
+        run_with_faults(world, random, 0.1);
+        world.fix_template();
+        if !world.restore_in_place(random.random_bool(0.5)) {
+            return;
+        }
+        for _ in 0..model::CONVERGENCE_STEPS {
+            step_or_crash(world, random);
+        }
+        world.converge();
+        assert_eq!(world.bootstraps, 2);
     });
 }
 
 /// Only the volumes and the spec are left. The spec may require peer TLS that the members did not have.
 #[test]
 fn cluster_recovers_from_volumes_alone() {
-    for_each_seed(RUNS / 4, |seed| {
-        let mut random = StdRng::seed_from_u64(seed);
-        let mut world = World::new([1, 3, 5][(seed % 3) as usize]);
+    for_each_seed(RUNS / 4, &[1, 3, 5], |world, random| {
         if random.random_bool(0.5) {
             world.tls = TlsMode::Disabled;
         }
-        trace_on_panic(&format!("SEED={seed}"), &mut world, |world| {
-            run_with_faults(world, &mut random, 0.1);
-            world.fix_template();
-            world.converge();
-            world.delete_all_but_volumes();
-            world.tls = TlsMode::Required;
-            for _ in 0..model::CONVERGENCE_STEPS {
-                maybe_crash(world, &mut random);
-                world.step();
-            }
-            world.converge();
-            assert_eq!(world.bootstraps, 1);
-        });
+        run_with_faults(world, random, 0.1);
+        world.fix_template();
+        world.converge();
+        world.delete_all_but_volumes();
+        world.tls = TlsMode::Required;
+        for _ in 0..model::CONVERGENCE_STEPS {
+            step_or_crash(world, random);
+        }
+        world.converge();
+        assert_eq!(world.bootstraps, 1);
     });
 }
 
@@ -298,10 +276,7 @@ fn bad_template_is_rolled_back_without_losing_volumes() {
                 world.generation += 1
             }
             world.bad_generation = Some(world.generation);
-            let mut restarts = 0;
-            for _ in 0..60 {
-                restarts += u32::from(matches!(world.step(), Action::Roll { .. }));
-            }
+            let restarts = (0..60).filter(|_| matches!(world.step(), Action::Roll { .. })).count();
             assert_eq!(restarts, 2, "one member is updated and rolled back");
             assert_eq!(classify(&world.observe()), ClusterHealth::Healthy);
             world.generation += 1;
@@ -321,11 +296,8 @@ fn bad_operator_template_is_retried_with_backoff() {
         let old = world.hash();
         world.upgrade_operator();
         world.bad_generation = Some(world.generation);
-        let mut restarts = 0;
         // Seven hours.
-        for _ in 0..7 * 360 {
-            restarts += u32::from(matches!(world.step(), Action::Roll { .. }));
-        }
+        let restarts = (0..7 * 360).filter(|_| matches!(world.step(), Action::Roll { .. })).count();
         assert_eq!(restarts, 2 * 4, "tried immediately, then after 1, 2 and 4 hours");
         assert_eq!(world.hash(), old);
         world.bad_generation = None;

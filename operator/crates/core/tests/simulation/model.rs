@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use metastore_operator_api::{
     BackupStore, ClusterSpec, ClusterStatus, DurationText, JobPhase, RecoverQuorumTask,
-    RestoreInPlaceTask, RestoreSource, TaskSpec, TaskStatus, TlsMode, names,
+    RestoreInPlaceTask, RestoreSource, TaskSpec, TlsMode, names,
 };
 use metastore_operator_core::{
     Action, ClaimObservation, ClusterHealth, FORCE_NEW_CLUSTER_HASH, Identity, IdentityChange,
@@ -57,7 +57,7 @@ pub struct Volume {
 }
 
 /// The complete state of the simulation.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct World {
     pub now: Timestamp,
     pub spec: ClusterSpec,
@@ -99,27 +99,9 @@ impl World {
         Self {
             now: Timestamp::from_second(1_800_000_000).unwrap(),
             spec,
-            generation: 0,
-            operator_upgrades: 0,
             tls: TlsMode::Required,
-            bad_generation: None,
-            status: ClusterStatus::default(),
-            identity: None,
-            sets: BTreeMap::new(),
-            volumes: BTreeMap::new(),
-            list: Vec::new(),
-            leader: None,
-            bootstraps: 0,
             next_id: 1,
-            next_name: 0,
-            task: None,
-            restores: 0,
-            test_restore: JobState::Missing,
-            safety_backup: None,
-            crash_after: None,
-            operator_crashes: 0,
-            stranded: Vec::new(),
-            trace: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -191,6 +173,15 @@ impl World {
         self.log("operator upgraded");
     }
 
+    fn is_bootstrapped(&self) -> bool {
+        self.identity.as_ref().is_some_and(|identity| identity.cluster_id.is_some())
+    }
+
+    /// Returns the member ID on the member's volume, or `None` if the volume is empty or lost.
+    fn stored_id(&self, name: &str) -> Option<u64> {
+        self.volumes.get(name)?.member_id
+    }
+
     /// Returns the member's ID if it is running with intact data.
     fn serving_id(&self, name: &str) -> Option<u64> {
         self.running_id(name).filter(|_| self.volumes[name].repair_steps == 0)
@@ -216,12 +207,14 @@ impl World {
     /// Like `serving_id`, but includes a member that is repairing its storage.
     fn running_id(&self, name: &str) -> Option<u64> {
         let set = self.sets.get(name)?;
-        let volume = self.volumes.get(name)?;
-        let is_running = set.replicas == 1
+        self.stored_id(name).filter(|_| self.is_running(set))
+    }
+
+    fn is_running(&self, set: &StatefulSet) -> bool {
+        set.replicas == 1
             && set.down_steps == 0
             && set.lost_at.is_none()
-            && !self.has_bad_image(set);
-        volume.member_id.filter(|_| is_running)
+            && !self.has_bad_image(set)
     }
 
     fn has_bad_image(&self, set: &StatefulSet) -> bool {
@@ -281,8 +274,7 @@ impl World {
         let starts: Vec<_> = self
             .sets
             .iter()
-            .filter(|(_, set)| set.replicas == 1 && set.down_steps == 0 && set.lost_at.is_none())
-            .filter(|(_, set)| !self.has_bad_image(set))
+            .filter(|(_, set)| self.is_running(set))
             .map(|(name, set)| (name.clone(), set.start.clone()))
             .collect();
         for (name, start) in starts {
@@ -308,24 +300,23 @@ impl World {
         }
     }
 
+    /// Adds an entry to the member list, and returns its ID.
+    fn add_member(&mut self, name: &str, peer_url: String, is_learner: bool) -> u64 {
+        let (id, name) = (self.next_id, name.to_owned());
+        self.next_id += 1;
+        self.list.push(ListedMember { id, name, peer_urls: vec![peer_url], is_learner });
+        id
+    }
+
     /// Starts a server with an empty volume.
     fn start_empty(&mut self, name: &str, start: &StartMode) {
         let id = match start {
             StartMode::Bootstrap => {
                 self.bootstraps += 1;
-                let id = self.next_id;
-                self.next_id += 1;
-                self.list = vec![ListedMember {
-                    id,
-                    name: name.to_owned(),
-                    peer_urls: vec![format!(
-                        "{}://{}",
-                        self.effective_spec().1.schemes()[0],
-                        address(name)
-                    )],
-                    is_learner: false,
-                }];
-                id
+                let peer_url =
+                    format!("{}://{}", self.effective_spec().1.schemes()[0], address(name));
+                self.list.clear();
+                self.add_member(name, peer_url, false)
             }
             StartMode::Join(initial_cluster) => {
                 let mut known: Vec<_> = self.list.iter().map(|m| m.peer_urls[0].clone()).collect();
@@ -350,63 +341,60 @@ impl World {
         self.volumes.get_mut(name).unwrap().member_id = Some(id);
     }
 
+    fn observe_member(&self, name: &str, has_quorum: bool) -> MemberObservation {
+        let set = &self.sets[name];
+        let id = self.serving_id(name);
+        let is_listed = id.is_some_and(|id| self.list.iter().any(|m| m.id == id));
+        let is_up = id.is_some_and(|id| self.is_up(id));
+        let probe = match id {
+            Some(id) if is_listed => Probe::Responded(ProbeResponse {
+                member_id: id,
+                cluster_id: 7,
+                leader_id: self.leader.filter(|_| is_up).unwrap_or(0),
+                is_learner: self.list.iter().any(|m| m.id == id && m.is_learner),
+                version: "1.0.0".into(),
+                ..ProbeResponse::default()
+            }),
+            _ => Probe::Failed("no response".into()),
+        };
+        let storage = match self.running_id(name) {
+            Some(_) if id.is_none() => StorageState::Repairing("it is being repaired".into()),
+            Some(_) => StorageState::Intact,
+            None => StorageState::Unknown,
+        };
+        MemberObservation {
+            storage,
+            name: name.to_owned(),
+            desired_replicas: set.replicas,
+            template_hash: set.hash.clone(),
+            phase: set.phase,
+            recorded_id: set.id,
+            join_list: set.join.clone(),
+            pod: (set.replicas == 1 || set.lost_at.is_some()).then(|| PodObservation {
+                is_ready: is_listed && is_up && has_quorum,
+                is_terminating: set.lost_at.is_some(),
+                template_hash: set.pod_hash.clone(),
+                node_unresponsive_since: set.lost_at,
+                started_at: Some(set.pod_created_at),
+                node: Some(format!("node-of-{name}")),
+                ..PodObservation::default()
+            }),
+            claim: self.volumes.get(name).map(|_| ClaimObservation {
+                requested_bytes: 10 << 30,
+                capacity_bytes: 10 << 30,
+                // An empty selector matches no node.
+                node_affinity: self.stranded.iter().any(|m| m == name).then(Default::default),
+                ..ClaimObservation::default()
+            }),
+            probe,
+            ..MemberObservation::default()
+        }
+    }
+
     pub fn observe(&mut self) -> Observation {
         self.next_name += 1;
         let has_quorum = self.has_quorum();
-        let members = self
-            .sets
-            .iter()
-            .map(|(name, set)| {
-                let id = self.serving_id(name);
-                let is_listed = id.is_some_and(|id| self.list.iter().any(|m| m.id == id));
-                let is_up = id.is_some_and(|id| self.is_up(id));
-                let probe = match id {
-                    Some(id) if is_listed => Probe::Responded(ProbeResponse {
-                        member_id: id,
-                        cluster_id: 7,
-                        leader_id: self.leader.filter(|_| is_up).unwrap_or(0),
-                        is_learner: self.list.iter().any(|m| m.id == id && m.is_learner),
-                        version: "1.0.0".into(),
-                        ..ProbeResponse::default()
-                    }),
-                    _ => Probe::Failed("no response".into()),
-                };
-                let storage = match self.running_id(name) {
-                    Some(_) if id.is_none() => {
-                        StorageState::Repairing("it is being repaired".into())
-                    }
-                    Some(_) => StorageState::Intact,
-                    None => StorageState::Unknown,
-                };
-                MemberObservation {
-                    storage,
-                    name: name.clone(),
-                    desired_replicas: set.replicas,
-                    template_hash: set.hash.clone(),
-                    phase: set.phase,
-                    recorded_id: set.id,
-                    join_list: set.join.clone(),
-                    pod: (set.replicas == 1 || set.lost_at.is_some()).then(|| PodObservation {
-                        is_ready: is_listed && is_up && has_quorum,
-                        is_terminating: set.lost_at.is_some(),
-                        template_hash: set.pod_hash.clone(),
-                        node_unresponsive_since: set.lost_at,
-                        started_at: Some(set.pod_created_at),
-                        node: Some(format!("node-of-{name}")),
-                        ..PodObservation::default()
-                    }),
-                    claim: self.volumes.get(name).map(|_| ClaimObservation {
-                        requested_bytes: 10 << 30,
-                        capacity_bytes: 10 << 30,
-                        // An empty selector matches no node.
-                        node_affinity: self.stranded.contains(name).then(Default::default),
-                        ..ClaimObservation::default()
-                    }),
-                    probe,
-                    ..MemberObservation::default()
-                }
-            })
-            .collect();
+        let members = self.sets.keys().map(|name| self.observe_member(name, has_quorum)).collect();
         Observation {
             cluster: "c".into(),
             namespace: "n".into(),
@@ -496,19 +484,8 @@ impl World {
             Action::AddLearner { peer_url, .. } => {
                 let all_up = self.voters().iter().all(|id| self.is_up(*id));
                 if self.has_quorum() && all_up {
-                    let id = self.next_id;
-                    self.next_id += 1;
-                    self.list.push(ListedMember {
-                        id,
-                        name: String::new(),
-                        peer_urls: vec![peer_url.clone()],
-                        is_learner: true,
-                    });
-                    assert_eq!(
-                        self.list.iter().filter(|m| m.is_learner).count(),
-                        1,
-                        "two learners"
-                    );
+                    assert!(!self.list.iter().any(|m| m.is_learner), "two learners");
+                    self.add_member("", peer_url.clone(), true);
                 }
             }
             Action::Promote { id, .. } => {
@@ -580,8 +557,7 @@ impl World {
 
     fn create(&mut self, observed: &Observation, name: &str, start: &StartMode) {
         if *start == StartMode::Bootstrap {
-            let is_bootstrapped = self.identity.as_ref().is_some_and(|i| i.cluster_id.is_some());
-            assert!(!is_bootstrapped, "bootstrapped twice");
+            assert!(!self.is_bootstrapped(), "bootstrapped twice");
         }
         // The first call writes the ConfigMap, which has no effect without a StatefulSet.
         if self.crashes_here() {
@@ -682,7 +658,7 @@ impl World {
         if (is_restoring || survivor.is_some_and(|survivor| survivor != name)) && !deletes {
             return;
         }
-        let Some(id) = self.volumes.get(name).and_then(|volume| volume.member_id) else {
+        let Some(id) = self.stored_id(name) else {
             return;
         };
         assert!(
@@ -738,9 +714,8 @@ impl World {
     /// Takes down a member's node, and with it the member's data. The first member is exempt until the cluster has
     /// bootstrapped, because it cannot be replaced before then.
     pub fn lose_node(&mut self, name: &str) -> bool {
-        let is_bootstrapped = self.identity.as_ref().is_some_and(|i| i.cluster_id.is_some());
-        let has_data = self.volumes.get(name).is_some_and(|v| v.member_id.is_some());
-        let is_lost = is_bootstrapped && (!has_data || self.has_quorum_without(name));
+        let has_data = self.stored_id(name).is_some();
+        let is_lost = self.is_bootstrapped() && (!has_data || self.has_quorum_without(name));
         if is_lost {
             self.sets.get_mut(name).unwrap().lost_at = Some(self.now);
             self.log(&format!("node of {name} lost"));
@@ -758,10 +733,9 @@ impl World {
 
     /// Whether the other voters with intact data still form a quorum.
     pub fn has_quorum_without(&self, name: &str) -> bool {
-        let Some(id) = self.volumes.get(name).and_then(|volume| volume.member_id) else {
+        let Some(id) = self.stored_id(name) else {
             return false;
         };
-        let is_bootstrapped = self.identity.as_ref().is_some_and(|i| i.cluster_id.is_some());
         let voters = self.voters();
         let intact_voters = voters
             .iter()
@@ -773,7 +747,7 @@ impl World {
                 })
             })
             .count();
-        is_bootstrapped && intact_voters >= quorum(voters.len())
+        self.is_bootstrapped() && intact_voters >= quorum(voters.len())
     }
 
     pub fn step(&mut self) -> Action {
@@ -793,10 +767,7 @@ impl World {
     /// Whether the operator crashes here, between two calls of an action.
     fn crashes_here(&mut self) -> bool {
         let should_crash = self.crash_after == Some(0);
-        self.crash_after = match self.crash_after {
-            Some(calls) if !should_crash => Some(calls - 1),
-            _ => None,
-        };
+        self.crash_after = self.crash_after.and_then(|calls| calls.checked_sub(1));
         self.operator_crashes += u32::from(should_crash);
         should_crash
     }
@@ -842,16 +813,8 @@ impl World {
     /// Returns false if no voter has data.
     pub fn lose_quorum(&mut self) -> bool {
         let voters = self.voters();
-        let mut names = self
-            .sets
-            .keys()
-            .filter(|name| {
-                let volume = self.volumes.get(*name).and_then(|volume| volume.member_id);
-                volume.is_some_and(|id| voters.contains(&id))
-            })
-            .cloned()
-            .collect::<Vec<_>>()
-            .into_iter();
+        let is_voter = |name: &&String| self.stored_id(name).is_some_and(|id| voters.contains(&id));
+        let mut names = self.sets.keys().filter(is_voter).cloned().collect::<Vec<_>>().into_iter();
         let Some(survivor) = names.next() else {
             return false;
         };
@@ -863,28 +826,17 @@ impl World {
             self.volumes.remove(&other);
             self.log(&format!("volume of {other} lost"));
         }
-        self.task = Some(TaskObservation {
-            created_at: None,
-            job: JobState::Missing,
-            name: "recover".into(),
-            uid: "1".into(),
-            spec: TaskSpec {
-                recover_quorum: Some(RecoverQuorumTask {
-                    accept_data_loss: "7".into(),
-                    survivor: survivor.clone(),
-                }),
-                ..TaskSpec::default()
-            },
-            status: TaskStatus::default(),
-        });
+        let request =
+            RecoverQuorumTask { accept_data_loss: "7".into(), survivor: survivor.clone() };
+        let spec = TaskSpec { recover_quorum: Some(request), ..TaskSpec::default() };
+        self.task = Some(TaskObservation { name: "recover".into(), spec, ..Default::default() });
         self.log(&format!("quorum recovery from {survivor} requested"));
         true
     }
 
     /// Requests an in-place restore, optionally after losing all volumes. Returns false if there is no cluster yet.
     pub fn restore_in_place(&mut self, is_all_lost: bool) -> bool {
-        let identity = self.identity.as_ref();
-        if identity.is_none_or(|identity| identity.cluster_id.is_none()) {
+        if !self.is_bootstrapped() {
             return false;
         }
         // The user has deleted the lost nodes and thus their Pods.
@@ -895,23 +847,14 @@ impl World {
             self.volumes.clear();
         }
         self.restores += 1;
-        let store = BackupStore::default();
-        self.task = Some(TaskObservation {
-            created_at: None,
-            job: JobState::Missing,
-            name: "restore".into(),
-            uid: "1".into(),
-            spec: TaskSpec {
-                restore_in_place: Some(RestoreInPlaceTask {
-                    accept_data_loss: "7".into(),
-                    source: Some(RestoreSource::from_artifact(store, "a")),
-                    safety_backup: true,
-                    ..RestoreInPlaceTask::default()
-                }),
-                ..TaskSpec::default()
-            },
-            status: TaskStatus::default(),
-        });
+        let request = RestoreInPlaceTask {
+            accept_data_loss: "7".into(),
+            source: Some(RestoreSource::from_artifact(BackupStore::default(), "a")),
+            safety_backup: true,
+            ..RestoreInPlaceTask::default()
+        };
+        let spec = TaskSpec { restore_in_place: Some(request), ..TaskSpec::default() };
+        self.task = Some(TaskObservation { name: "restore".into(), spec, ..Default::default() });
         self.log("in-place restore requested");
         true
     }
