@@ -105,18 +105,23 @@ fn kept_by_rules<'a>(
 mod tests {
     use super::*;
 
-    fn backups(times: &[&str]) -> Vec<RetentionCandidate> {
-        times
-            .iter()
-            .map(|time| RetentionCandidate {
-                name: (*time).to_owned(),
-                taken_at: time.parse().unwrap(),
-                is_complete: true,
-                has_failed_verification: false,
-                is_verified: false,
-                cluster_id: "a".to_owned(),
-            })
-            .collect()
+    fn backup(time: &str) -> RetentionCandidate {
+        RetentionCandidate {
+            name: time.to_owned(),
+            taken_at: time.parse().unwrap(),
+            is_complete: true,
+            has_failed_verification: false,
+            is_verified: false,
+            cluster_id: "a".to_owned(),
+        }
+    }
+
+    fn daily_backups(days: u32) -> Vec<RetentionCandidate> {
+        (1..=days).map(|day| backup(&format!("2026-01-{day:02}T00:00:00Z"))).collect()
+    }
+
+    fn expired(backups: &[RetentionCandidate], rules: &RetentionSpec) -> Vec<String> {
+        expired_backups(backups, rules, &TimeZone::UTC)
     }
 
     fn rules(keep_last: u32, hourly: u32, daily: u32, weekly: u32, monthly: u32) -> RetentionSpec {
@@ -125,13 +130,13 @@ mod tests {
 
     #[test]
     fn the_newest_of_each_period_is_kept() {
-        let all = backups(&[
-            "2026-01-31T23:00:00Z",
-            "2026-02-01T01:00:00Z",
-            "2026-02-01T02:00:00Z",
-            "2026-02-02T01:00:00Z",
-        ]);
-        let pruned = |rules| expired_backups(&all, &rules, &TimeZone::UTC);
+        let all = [
+            backup("2026-01-31T23:00:00Z"),
+            backup("2026-02-01T01:00:00Z"),
+            backup("2026-02-01T02:00:00Z"),
+            backup("2026-02-02T01:00:00Z"),
+        ];
+        let pruned = |rules| expired(&all, &rules);
         assert_eq!(pruned(rules(4, 0, 0, 0, 0)), Vec::<String>::new());
         assert_eq!(pruned(rules(0, 0, 2, 0, 0)), ["2026-01-31T23:00:00Z", "2026-02-01T01:00:00Z"]);
         assert_eq!(pruned(rules(0, 0, 0, 0, 2)), ["2026-02-01T01:00:00Z", "2026-02-01T02:00:00Z"]);
@@ -140,62 +145,40 @@ mod tests {
 
     #[test]
     fn newest_complete_backup_is_always_kept() {
-        let mut all =
-            backups(&["2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z", "2026-01-03T00:00:00Z"]);
+        let mut all = daily_backups(3);
         all[0].is_complete = false;
         all[2].is_complete = false;
         // A failed backup expires if it is older than the newest complete backup. Otherwise it is kept for inspection.
-        assert_eq!(
-            expired_backups(&all, &rules(0, 0, 0, 0, 0), &TimeZone::UTC),
-            ["2026-01-01T00:00:00Z"]
-        );
+        assert_eq!(expired(&all, &rules(0, 0, 0, 0, 0)), ["2026-01-01T00:00:00Z"]);
     }
 
     /// Verification may fail for weeks, for example if its Pods keep being evicted.
     #[test]
     fn backups_that_failed_verification_are_retained_separately() {
-        let mut all = backups(&[
-            "2026-01-01T00:00:00Z",
-            "2026-01-02T00:00:00Z",
-            "2026-01-03T00:00:00Z",
-            "2026-01-04T00:00:00Z",
-            "2026-01-05T00:00:00Z",
-        ]);
+        let mut all = daily_backups(5);
         for backup in &mut all[1..4] {
             backup.is_complete = false;
             backup.has_failed_verification = true;
         }
-        assert_eq!(
-            expired_backups(&all, &rules(2, 0, 0, 0, 0), &TimeZone::UTC),
-            ["2026-01-02T00:00:00Z"]
-        );
-        assert_eq!(expired_backups(&all, &rules(0, 0, 3, 0, 0), &TimeZone::UTC).len(), 0);
+        assert_eq!(expired(&all, &rules(2, 0, 0, 0, 0)), ["2026-01-02T00:00:00Z"]);
+        assert_eq!(expired(&all, &rules(0, 0, 3, 0, 0)).len(), 0);
     }
 
     #[test]
     fn retention_applies_per_cluster_id() {
-        let mut all = backups(&[
-            "2026-01-01T00:00:00Z",
-            "2026-01-02T00:00:00Z",
-            "2026-01-03T00:00:00Z",
-            "2026-01-04T00:00:00Z",
-        ]);
+        let mut all = daily_backups(4);
         all[2].cluster_id = "b".to_owned();
         all[3].cluster_id = "b".to_owned();
         assert_eq!(
-            expired_backups(&all, &rules(1, 0, 0, 0, 0), &TimeZone::UTC),
+            expired(&all, &rules(1, 0, 0, 0, 0)),
             ["2026-01-01T00:00:00Z", "2026-01-03T00:00:00Z"]
         );
     }
 
     #[test]
     fn newest_verified_backup_is_kept() {
-        let mut all =
-            backups(&["2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z", "2026-01-03T00:00:00Z"]);
+        let mut all = daily_backups(3);
         all[1].is_verified = true;
-        assert_eq!(
-            expired_backups(&all, &rules(1, 0, 0, 0, 0), &TimeZone::UTC),
-            ["2026-01-01T00:00:00Z"]
-        );
+        assert_eq!(expired(&all, &rules(1, 0, 0, 0, 0)), ["2026-01-01T00:00:00Z"]);
     }
 }

@@ -192,18 +192,14 @@ fn corrupt_learner_is_not_promoted_and_intact_learner_is_kept() {
 fn task_replaces_a_corrupt_member_immediately() {
     let mut reconciler = Reconciler::new(3);
     reconciler.start_repair(3);
-    let replace_member = Some(ReplaceMemberTask { member: "m3".into() });
-    reconciler.observed.tasks = vec![task(TaskSpec { replace_member, ..TaskSpec::default() })];
-    reconciler.observed.tasks[0].status.phase = JobPhase::Running;
+    reconciler.observed.tasks = vec![running(replacement_task("m3"))];
     assert!(matches!(reconciler.reconcile_after(0).action, Action::RemoveMember { id: 3, .. }));
 }
 
 #[test]
 fn corrupt_member_can_be_the_survivor_only_if_no_intact_member_responds() {
     let step_for = |reconciler: &mut Reconciler, survivor: &str| {
-        let request = RecoverQuorumTask { accept_data_loss: "7".into(), survivor: survivor.into() };
-        let spec = TaskSpec { recover_quorum: Some(request), ..TaskSpec::default() };
-        reconciler.observed.tasks = vec![task(spec)];
+        reconciler.observed.tasks = vec![recovery_task("7", survivor)];
         match reconciler.reconcile_after(1).action {
             Action::Task { step, .. } => step,
             other => panic!("{other:?}"),

@@ -202,8 +202,7 @@ fn undo_runs_one_job_and_reports_its_result() {
 fn an_undo_does_not_start_after_it_has_expired() {
     let (spec, mut observed) = healthy(3);
     let mut task = undo();
-    let expiry = k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(now());
-    task.spec.undo.as_mut().unwrap().expires_at = Some(expiry);
+    task.spec.undo.as_mut().unwrap().expires_at = Some(Time(now()));
     observed.tasks = vec![task];
     let step = |now| match decide(&spec, &observed, now).action {
         Action::Task { step, .. } => step,

@@ -39,8 +39,7 @@ fn a_member_is_replaced_when_its_volume_cannot_leave_a_cordoned_node() {
     pin_m2_volume(&mut observed, &["n1", "n3"]);
     assert!(is_wait(&decide(&spec, &observed, now())), "the Pod can move to n3");
     pin_m2_volume(&mut observed, &["n1"]);
-    let replace = Action::UpdateIdentity(IdentityChange::Relocate("m2".into()));
-    assert_eq!(next_action(&spec, &observed), replace);
+    assert_eq!(next_change(&spec, &observed), IdentityChange::Relocate("m2".into()));
     spec.recovery.member_replacement.enabled = false;
     assert_waits(&spec, &observed);
     spec.recovery.member_replacement.enabled = true;
@@ -127,8 +126,7 @@ fn rebalancing_needs_an_eligible_node_and_backs_off() {
         assert_eq!(!is_wait(&decide(&spec, &observed, now())), is_due);
     }
     observed.members[1].pod.as_mut().unwrap().node = Some("n2".into());
-    let reset = Action::UpdateIdentity(IdentityChange::Rebalance(None));
-    assert_eq!(next_action(&spec, &observed), reset);
+    assert_eq!(next_change(&spec, &observed), IdentityChange::Rebalance(None));
 }
 
 #[test]
@@ -142,10 +140,8 @@ fn a_cordon_does_not_move_a_quorum_onto_one_node() {
 /// Expects the next action to change the cluster's `Identity` (the state that the operator persists), and applies that
 /// change.
 fn apply_next_change(spec: &ClusterSpec, observed: &mut Observation) -> IdentityChange {
-    let action = next_action(spec, observed);
-    let Action::UpdateIdentity(change) = action else { panic!("{action:?}") };
-    observed.identity =
-        Some(change_identity(observed.identity.clone().unwrap(), &change, observed, now()));
+    let change = next_change(spec, observed);
+    apply_change(observed, &change, now());
     change
 }
 

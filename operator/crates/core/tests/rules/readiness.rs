@@ -14,10 +14,8 @@ fn kstatus(status: &ClusterStatus) -> String {
     all.map(|c| format!("{} {}", c.type_, c.reason)).collect::<Vec<_>>().join(", ")
 }
 
-fn set_closed_window(spec: &mut ClusterSpec) {
-    let (schedule, time_zone) = ("0 2 * * *".into(), "UTC".into());
-    spec.maintenance.window =
-        Some(MaintenanceWindow { schedule, duration: "1h".into(), time_zone });
+fn roll_back(observed: &mut Observation, reason: &str) {
+    observed.rollback = Some((reason.into(), "an error".into()));
 }
 
 fn change_template(observed: &mut Observation) {
@@ -51,7 +49,7 @@ fn kstatus_reflects_the_cluster_state() {
         ),
         (
             |spec, observed| {
-                set_closed_window(spec);
+                spec.maintenance.window = Some(one_hour_window("0 2 * * *"));
                 change_template(observed);
             },
             "Ready UpdateDeferred",
@@ -63,18 +61,9 @@ fn kstatus_reflects_the_cluster_state() {
         ),
         (|_, observed| observed.backups.last_failed = Some("b".into()), "Ready AsExpected"),
         (|_, observed| observed.template_error = Some("no".into()), "Stalled InvalidOverlay"),
-        (
-            |_, observed| observed.rollback = Some(("RolledBack".into(), "no".into())),
-            "Stalled RolledBack",
-        ),
-        (
-            |_, observed| observed.rollback = Some(("OperatorRolledBack".into(), "no".into())),
-            "Ready AsExpected",
-        ),
-        (
-            |_, observed| observed.rollback = Some(("SecretNotFound".into(), "no".into())),
-            "Reconciling SecretNotFound",
-        ),
+        (|_, observed| roll_back(observed, "RolledBack"), "Stalled RolledBack"),
+        (|_, observed| roll_back(observed, "OperatorRolledBack"), "Ready AsExpected"),
+        (|_, observed| roll_back(observed, "SecretNotFound"), "Reconciling SecretNotFound"),
         (
             |_, observed| observed.identity.as_mut().unwrap().cluster_id = Some(8),
             "Stalled SplitBrainSuspected",

@@ -9,12 +9,10 @@ const ALARM: Alarm = Alarm { member_id: 2, kind: AlarmKind::Nospace };
 
 /// Sets each member's revision, and its in-use size to `percent` of the quota. The size on disk exceeds the quota.
 fn set_usage(observed: &mut Observation, revision: i64, percent: i64) {
-    for member in &mut observed.members {
-        if let Probe::Responded(response) = &mut member.probe {
-            response.revision = revision;
-            response.db_in_use_bytes = (9 << 30) * percent / 100 + 1;
-            response.db_size_bytes = response.db_in_use_bytes.max(10 << 30);
-        }
+    for response in observed.members.iter_mut().map(response_mut) {
+        response.revision = revision;
+        response.db_in_use_bytes = (9 << 30) * percent / 100 + 1;
+        response.db_size_bytes = response.db_in_use_bytes.max(10 << 30);
     }
 }
 
@@ -27,8 +25,7 @@ fn reconcile(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> Ac
         Action::CompactForSpace { revision } => IdentityChange::Compacted(*revision),
         _ => return action,
     };
-    observed.identity =
-        Some(change_identity(observed.identity.clone().unwrap(), &change, observed, now));
+    apply_change(observed, &change, now);
     action
 }
 
@@ -59,10 +56,8 @@ fn larger_quota_disarms_the_alarm_once_members_apply_it() {
     set_recently_compacted(&mut observed);
     observed.quota_bytes = 90 << 30;
     for (quota, is_disarmed) in [(9 << 30, false), (90 << 30, true)] {
-        for member in &mut observed.members {
-            if let Probe::Responded(response) = &mut member.probe {
-                response.db_quota_bytes = quota;
-            }
+        for response in observed.members.iter_mut().map(response_mut) {
+            response.db_quota_bytes = quota;
         }
         assert_eq!(reconcile(&spec, &mut observed, 0) == Action::Disarm(ALARM), is_disarmed);
     }
@@ -108,7 +103,7 @@ fn failed_compaction_backs_off_across_revisions_without_blocking_replacement() {
     for _ in 0..4 {
         observed.backed_off = backoff.next_pass(&name);
         let replace = IdentityChange::ReplacementStarted("m3".into());
-        assert_eq!(next_action(&spec, &observed), Action::UpdateIdentity(replace));
+        assert_eq!(next_change(&spec, &observed), replace);
     }
     assert_eq!(backoff.next_pass(&name), []);
 }
@@ -132,8 +127,7 @@ fn slow_compaction_is_measured_against_the_usage_at_its_start() {
     observed.alarms = vec![ALARM];
     set_usage(&mut observed, 100, 190);
     let in_flight = IdentityChange::PlanCompaction(Some(100));
-    observed.identity =
-        Some(change_identity(observed.identity.clone().unwrap(), &in_flight, &observed, now()));
+    apply_change(&mut observed, &in_flight, now());
     set_usage(&mut observed, 100, 130);
     assert_eq!(reconcile(&spec, &mut observed, 5), Action::CompactForSpace { revision: 100 });
     assert_eq!(reconcile(&spec, &mut observed, 6), Action::Disarm(ALARM));

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use metastore_operator_api::{
     AuthSpec, AutoGrow, BackupStore, BootstrapSpec, CertManagerIssuer, ClusterSpec, CompactTask,
     CutoverTask, DefragTask, JobPhase, LocalReference, MaintenanceWindow, MemberState,
@@ -19,15 +20,10 @@ use metastore_operator_core::{
     StartMode, TaskObservation, TaskStep, change_identity, decide, task_wait_reason,
 };
 
-#[path = "rules/corruption.rs"]
 mod corruption;
-#[path = "rules/history.rs"]
 mod history;
-#[path = "rules/nodes.rs"]
 mod nodes;
-#[path = "rules/readiness.rs"]
 mod readiness;
-#[path = "rules/space.rs"]
 mod space;
 
 const HASH: &str = "hash";
@@ -115,6 +111,13 @@ fn fail(observed: &mut Observation, id: usize) {
     member.pod.as_mut().unwrap().is_ready = false;
 }
 
+/// Fails m2 and m3 of a three-member cluster.
+fn lose_quorum(observed: &mut Observation) {
+    fail(observed, 2);
+    fail(observed, 3);
+    observed.member_list = None;
+}
+
 fn set_unhealthy_for(observed: &mut Observation, name: &str, seconds: u64) {
     set_state_for(observed, name, MemberState::Unhealthy, seconds);
 }
@@ -124,7 +127,7 @@ fn set_state_for(observed: &mut Observation, name: &str, state: MemberState, sec
     observed.previous_status.members.push(MemberStatus {
         name: name.into(),
         state,
-        since: Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(ago(seconds))),
+        since: Some(Time(ago(seconds))),
         ..MemberStatus::default()
     });
 }
@@ -147,6 +150,18 @@ fn is_wait(decision: &Decision) -> bool {
 
 fn next_action(spec: &ClusterSpec, observed: &Observation) -> Action {
     decide(spec, observed, now()).action
+}
+
+#[track_caller]
+fn next_change(spec: &ClusterSpec, observed: &Observation) -> IdentityChange {
+    let action = next_action(spec, observed);
+    let Action::UpdateIdentity(change) = action else { panic!("{action:?}") };
+    change
+}
+
+fn apply_change(observed: &mut Observation, change: &IdentityChange, now: Timestamp) {
+    let identity = observed.identity.clone().unwrap();
+    observed.identity = Some(change_identity(identity, change, observed, now));
 }
 
 #[track_caller]
@@ -202,7 +217,7 @@ fn status_is_stable_across_passes() {
     let (spec, mut observed) = healthy(3);
     let first = decide(&spec, &observed, now());
     observed.previous_status = first.status.clone();
-    let later = now().checked_add(Duration::from_secs(100)).unwrap();
+    let later = now() + Duration::from_secs(100);
     assert_eq!(decide(&spec, &observed, later).status, first.status);
 }
 
@@ -286,9 +301,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
             "cert-manager.io/v1 API is not installed",
         ),
         (
-            |spec, _| {
-                spec.maintenance.window = Some(one_hour_window("at night"));
-            },
+            |spec, _| spec.maintenance.window = Some(one_hour_window("at night")),
             "InvalidSpec",
             "at night",
         ),
@@ -336,38 +349,35 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
     let (a, b) = (("n".into(), "a".into()), ("n".into(), "b".into()));
     let roll = Action::Roll { name: "m2".into() };
     let mut rollouts = RolloutLimiter::new(1);
-    let may_roll = |rollouts: &mut RolloutLimiter, name: &(String, String), observed: &_, now| {
-        rollouts.may_roll(name, &spec, observed, now)
-    };
     assert!(
-        !may_roll(&mut rollouts, &a, &observed, now()),
+        !rollouts.may_roll(&a, &spec, &observed, now()),
         "the operator has not seen all clusters yet"
     );
-    let later = now().checked_add(Duration::from_secs(60)).unwrap();
-    assert!(may_roll(&mut rollouts, &a, &observed, later));
-    assert!(may_roll(&mut rollouts, &b, &observed, later));
+    let later = now() + Duration::from_secs(60);
+    assert!(rollouts.may_roll(&a, &spec, &observed, later));
+    assert!(rollouts.may_roll(&b, &spec, &observed, later));
     assert!(rollouts.admit(&a, &observed, &roll));
     assert!(!rollouts.admit(&b, &observed, &roll), "cluster a holds the only slot");
     rollouts.forget(&a);
-    assert!(may_roll(&mut rollouts, &b, &observed, later), "a deleted cluster holds no slot");
+    assert!(rollouts.may_roll(&b, &spec, &observed, later), "a deleted cluster holds no slot");
     assert!(rollouts.admit(&a, &observed, &roll));
-    assert!(!may_roll(&mut rollouts, &b, &observed, later));
+    assert!(!rollouts.may_roll(&b, &spec, &observed, later));
     let mut updated = observed.clone();
     for member in &mut updated.members {
         member.template_hash = "new".into();
     }
-    assert!(may_roll(&mut rollouts, &a, &updated, later));
-    assert!(may_roll(&mut rollouts, &b, &observed, later), "cluster a has finished its rollout");
+    assert!(rollouts.may_roll(&a, &spec, &updated, later));
+    assert!(rollouts.may_roll(&b, &spec, &observed, later), "cluster a has finished its rollout");
     // Cluster `a` has rolled back the new template, so cluster `b` must not get it.
     updated.rollback = Some(("OperatorRolledBack".into(), String::new()));
     updated.identity.as_mut().unwrap().bad_template =
         Some(BadTemplate { first_failure: later, last_failure: later, ..BadTemplate::default() });
-    assert!(may_roll(&mut rollouts, &a, &updated, later));
-    assert!(!may_roll(&mut rollouts, &b, &observed, later));
+    assert!(rollouts.may_roll(&a, &spec, &updated, later));
+    assert!(!rollouts.may_roll(&b, &spec, &observed, later));
     // The failure may be specific to that cluster, caused by its `podOverlay` for example.
     let much_later = later.checked_add(Duration::from_secs(3600)).unwrap();
-    may_roll(&mut rollouts, &a, &updated, much_later);
-    assert!(may_roll(&mut rollouts, &b, &observed, much_later));
+    rollouts.may_roll(&a, &spec, &updated, much_later);
+    assert!(rollouts.may_roll(&b, &spec, &observed, much_later));
 }
 
 /// An operator that was suspended may resume and apply a stale decision.
@@ -440,8 +450,7 @@ fn root_password_is_synced_from_its_secret() {
     observed.login = LoginState::Rejected;
     observed.member_list = None;
     observed.root_secret_version = "5".into();
-    let name = "m2".to_owned();
-    let reset = Action::ResetRootPassword { name };
+    let reset = Action::ResetRootPassword { name: "m2".into() };
     assert_eq!(next_action(&spec, &observed), reset);
     observed.members[1].template_hash = "password-5".into();
     let decision = assert_waits(&spec, &observed);
@@ -454,8 +463,7 @@ fn root_password_is_synced_from_its_secret() {
     observed.member_list = healthy.member_list;
     observed.login = LoginState::Operator;
     observed.members[1].pod.as_mut().unwrap().template_hash = "password-5".into();
-    let name = "m2".to_owned();
-    assert_eq!(next_action(&spec, &observed), Action::Roll { name });
+    assert_eq!(next_action(&spec, &observed), Action::Roll { name: "m2".into() });
 }
 
 /// Rolling to the desired template too early would interrupt the password reset every time.
@@ -477,8 +485,7 @@ fn single_member_gets_time_to_reset_the_password() {
     });
     assert!(is_wait(&decide(&spec, &observed, now())), "the Pod is starting");
     observed.members[0].template_applied_at = Some(ago(300));
-    let name = "m1".to_owned();
-    assert_eq!(next_action(&spec, &observed), Action::Roll { name });
+    assert_eq!(next_action(&spec, &observed), Action::Roll { name: "m1".into() });
 }
 
 /// The Pod is ready, but the operator cannot reach it.
@@ -587,11 +594,8 @@ fn cluster_never_bootstraps_twice() {
     observed.members.clear();
     observed.member_list = None;
     for _ in 0..2 {
-        let decision = decide(&spec, &observed, now());
-        assert!(!matches!(
-            decision.action,
-            Action::CreateMember { start: StartMode::Bootstrap, .. }
-        ));
+        let action = next_action(&spec, &observed);
+        assert!(!matches!(action, Action::CreateMember { start: StartMode::Bootstrap, .. }));
         observed.orphan_claims = vec!["m1".into()];
     }
     assert_eq!(
@@ -621,11 +625,9 @@ fn hibernation_stops_the_leader_last() {
 #[test]
 fn quorum_loss_triggers_no_automatic_recovery() {
     let (spec, mut observed) = healthy(3);
-    fail(&mut observed, 2);
-    fail(&mut observed, 3);
+    lose_quorum(&mut observed);
     set_unhealthy_for(&mut observed, "m2", 100_000);
     set_unhealthy_for(&mut observed, "m3", 100_000);
-    observed.member_list = None;
     let decision = assert_waits(&spec, &observed);
     assert_condition(&decision, "Available", "False", "QuorumLost");
 }
@@ -645,14 +647,17 @@ fn status_reports_the_loss_of_all_volumes() {
 }
 
 fn task(spec: TaskSpec) -> TaskObservation {
-    TaskObservation {
-        created_at: None,
-        job: JobState::Missing,
-        uid: String::new(),
-        name: "t".into(),
-        spec: TaskSpec { cluster_ref: LocalReference { name: "c".into() }, ..spec },
-        status: TaskStatus::default(),
-    }
+    TaskObservation { name: "t".into(), spec, ..TaskObservation::default() }
+}
+
+fn running(mut task: TaskObservation) -> TaskObservation {
+    task.status.phase = JobPhase::Running;
+    task
+}
+
+fn replacement_task(member: &str) -> TaskObservation {
+    let replace_member = Some(ReplaceMemberTask { member: member.into() });
+    task(TaskSpec { replace_member, ..TaskSpec::default() })
 }
 
 fn recovery_task(cluster_id: &str, survivor: &str) -> TaskObservation {
@@ -679,9 +684,7 @@ fn unneeded_quorum_recovery_is_rejected_while_an_older_task_waits() {
 #[test]
 fn quorum_recovery_rejects_a_learner_even_if_no_voter_responds() {
     let (spec, mut observed) = healthy(3);
-    fail(&mut observed, 2);
-    fail(&mut observed, 3);
-    observed.member_list = None;
+    lose_quorum(&mut observed);
     response_mut(&mut observed.members[0]).is_learner = true;
     observed.tasks = vec![recovery_task("7", "m1")];
     let step = next_task_step(&spec, &observed);
@@ -691,9 +694,7 @@ fn quorum_recovery_rejects_a_learner_even_if_no_voter_responds() {
 #[test]
 fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
     let (spec, mut observed) = healthy(3);
-    fail(&mut observed, 2);
-    fail(&mut observed, 3);
-    observed.member_list = None;
+    lose_quorum(&mut observed);
     // m4 has lost its volume, and m5's log is behind the others.
     observed.members.push(MemberObservation { claim: None, probe: Probe::Skipped, ..member(4) });
     observed.members.push(member(5));
@@ -707,15 +708,10 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
         let step = next_task_step(&spec, &observed);
         assert!(matches!(step, TaskStep::Finish { phase: JobPhase::Rejected, .. }), "{step:?}");
     }
-    let mut task = recovery_task("7", "m1");
-    observed.tasks = vec![task.clone()];
+    observed.tasks = vec![recovery_task("7", "m1")];
     assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
-    task.status.phase = JobPhase::Running;
-    observed.tasks = vec![task];
-    assert_eq!(
-        next_action(&spec, &observed),
-        Action::UpdateIdentity(IdentityChange::SetSurvivor(Some("m1".into())))
-    );
+    observed.tasks[0].status.phase = JobPhase::Running;
+    assert_eq!(next_change(&spec, &observed), IdentityChange::SetSurvivor(Some("m1".into())));
     // All other members are stopped before the survivor forces a new cluster.
     observed.identity.as_mut().unwrap().survivor = Some("m1".into());
     assert_eq!(next_action(&spec, &observed), Action::Scale { name: "m2".into(), replicas: 0 });
@@ -738,10 +734,7 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
     assert!(is_failed && name != "other", "{:?}", decision.action);
     observed.tasks.remove(0);
     observed.tasks[0].status.phase = JobPhase::Running;
-    assert_eq!(
-        next_action(&spec, &observed),
-        Action::UpdateIdentity(IdentityChange::SetSurvivor(Some("m2".into())))
-    );
+    assert_eq!(next_change(&spec, &observed), IdentityChange::SetSurvivor(Some("m2".into())));
 }
 
 /// Clients cannot write until the alarm is cleared, and the member may be down for hours.
@@ -867,10 +860,7 @@ fn corrupt_member_is_fenced_and_replaced() {
     for member in &mut observed.members[..2] {
         member.pod.as_mut().unwrap().is_ready = true;
     }
-    assert_eq!(
-        next_action(&spec, &observed),
-        Action::UpdateIdentity(IdentityChange::ReplacementStarted("m3".into()))
-    );
+    assert_eq!(next_change(&spec, &observed), IdentityChange::ReplacementStarted("m3".into()));
     observed.identity.as_mut().unwrap().replacements = vec![("m3".into(), now())];
     assert_eq!(next_action(&spec, &observed), Action::RemoveMember { id: 3, name: "m3".into() });
 }
@@ -1016,8 +1006,7 @@ fn member_is_not_replaced_while_replacement_is_disabled_or_paused() {
     let (mut spec, mut observed) = healthy(3);
     fail(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 86_400);
-    let start_replacement = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m3".into()));
-    assert_eq!(next_action(&spec, &observed), start_replacement);
+    assert_eq!(next_change(&spec, &observed), IdentityChange::ReplacementStarted("m3".into()));
     spec.recovery.member_replacement.enabled = false;
     let decision = assert_waits(&spec, &observed);
     let mut conditions = decision.status.conditions.iter();
@@ -1051,12 +1040,10 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
     assert_eq!(decision.status.ready, "3/3", "a slow member is still ready");
     let identity = observed.identity.as_mut().unwrap();
     identity.replacements = vec![("m3".into(), now())];
-    let mark_replacing =
-        Action::UpdateIdentity(IdentityChange::SetReplacedMember(Some("m3".into())));
-    assert_eq!(next_action(&spec, &observed), mark_replacing);
+    assert_eq!(next_change(&spec, &observed), IdentityChange::SetReplacedMember(Some("m3".into())));
     observed.identity.as_mut().unwrap().member_to_replace = Some("m3".into());
     let add_member = IdentityChange::SetPendingMember(Some("c-fresh".into()));
-    assert_eq!(next_action(&spec, &observed), Action::UpdateIdentity(add_member));
+    assert_eq!(next_change(&spec, &observed), add_member);
 
     let (spec, mut observed) = healthy(3);
     set_state_for(&mut observed, "m2", MemberState::Slow, 1801);
@@ -1119,8 +1106,7 @@ fn pending_member_is_removed_when_its_storage_class_is_reverted() {
 
     // The member was removed while its StatefulSet was missing.
     observed.orphan_claims = vec!["m4".into()];
-    let clear_pending = Action::UpdateIdentity(IdentityChange::SetPendingMember(None));
-    assert_eq!(next_action(&spec, &observed), clear_pending);
+    assert_eq!(next_change(&spec, &observed), IdentityChange::SetPendingMember(None));
 }
 
 #[test]
@@ -1189,14 +1175,8 @@ fn move_leader_task_without_a_target_transfers_once() {
 fn clock_moving_back_does_not_trigger_a_replacement() {
     let (spec, mut observed) = healthy(3);
     fail(&mut observed, 3);
-    observed.previous_status.members.push(MemberStatus {
-        name: "m3".into(),
-        state: MemberState::Unhealthy,
-        since: Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(
-            now().checked_add(Duration::from_secs(100_000)).unwrap(),
-        )),
-        ..MemberStatus::default()
-    });
+    set_unhealthy_for(&mut observed, "m3", 0);
+    observed.previous_status.members[0].since = Some(Time(now() + Duration::from_secs(100_000)));
     assert_waits(&spec, &observed);
 }
 
@@ -1238,9 +1218,7 @@ fn external_changes_to_a_member_are_reverted() {
     let rewrite =
         Action::SetStartMode { name: "m2".into(), start: StartMode::Run, member_id: Some(2) };
     assert_eq!(next_action(&spec, &observed), rewrite);
-    fail(&mut observed, 2);
-    fail(&mut observed, 3);
-    observed.member_list = None;
+    lose_quorum(&mut observed);
     assert_eq!(next_action(&spec, &observed), rewrite);
     // The member's StatefulSet has been scaled.
     for (is_fenced, actual, desired) in [(false, 0, 1), (false, 2, 1), (true, 1, 0)] {
@@ -1259,18 +1237,12 @@ fn config_of_a_removed_member_is_not_recreated() {
     spec.replicas = 2;
     observed.member_list.as_mut().unwrap().remove(1);
     observed.members[1].has_config_drift = true;
-    let decision = decide(&spec, &observed, now());
-    let Action::DeleteMember { name, .. } = decision.action else {
-        panic!("{:?}", decision.action);
-    };
-    assert_eq!(name, "m2");
+    let action = next_action(&spec, &observed);
+    assert!(matches!(&action, Action::DeleteMember { name, .. } if name == "m2"), "{action:?}");
     // Without a member list, assume that the member still needs to start.
     observed.member_list = None;
-    let decision = decide(&spec, &observed, now());
-    let Action::SetStartMode { name, .. } = decision.action else {
-        panic!("{:?}", decision.action);
-    };
-    assert_eq!(name, "m2");
+    let action = next_action(&spec, &observed);
+    assert!(matches!(&action, Action::SetStartMode { name, .. } if name == "m2"), "{action:?}");
 }
 
 #[test]
@@ -1348,19 +1320,13 @@ fn rollout_waits_for_certificates() {
 #[test]
 fn tasks_run_step_by_step() {
     let (spec, mut observed) = healthy(3);
-    let mut compact =
-        task(TaskSpec { compact: Some(CompactTask { revision: 5 }), ..TaskSpec::default() });
-    observed.tasks = vec![compact.clone()];
+    observed.tasks =
+        vec![task(TaskSpec { compact: Some(CompactTask { revision: 5 }), ..TaskSpec::default() })];
     assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
-    compact.status.phase = JobPhase::Running;
-    observed.tasks = vec![compact];
+    observed.tasks[0].status.phase = JobPhase::Running;
     assert_eq!(next_task_step(&spec, &observed), TaskStep::Compact(5));
-    let mut transfer = task(TaskSpec {
-        move_leader: Some(MoveLeaderTask { to: "m3".into() }),
-        ..TaskSpec::default()
-    });
-    transfer.status.phase = JobPhase::Running;
-    observed.tasks = vec![transfer];
+    let move_leader = Some(MoveLeaderTask { to: "m3".into() });
+    observed.tasks = vec![running(task(TaskSpec { move_leader, ..TaskSpec::default() }))];
     assert_eq!(next_task_step(&spec, &observed), TaskStep::MoveLeader { from: 1, to: 3 });
     // Tasks wait while a member is down.
     fail(&mut observed, 2);
@@ -1370,11 +1336,7 @@ fn tasks_run_step_by_step() {
 #[test]
 fn cutover_is_idempotent_and_prevents_reverting_the_service() {
     let (mut spec, mut observed) = healthy(3);
-    let running_task = |desired: TaskSpec| {
-        let mut task = task(desired);
-        task.status.phase = JobPhase::Running;
-        vec![task]
-    };
+    let running_task = |spec| vec![running(task(spec))];
     let cutover =
         running_task(TaskSpec { cutover: Some(CutoverTask::default()), ..TaskSpec::default() });
     let revert = running_task(TaskSpec {
@@ -1417,28 +1379,21 @@ fn cutover_is_idempotent_and_prevents_reverting_the_service() {
 fn task_replaces_an_unhealthy_member() {
     let (mut spec, mut observed) = healthy(3);
     spec.recovery.member_replacement.enabled = false;
-    let replace = |member: &str| {
-        task(TaskSpec {
-            replace_member: Some(ReplaceMemberTask { member: member.into() }),
-            ..TaskSpec::default()
-        })
-    };
     fail(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 30);
-    observed.tasks = vec![replace("m3")];
+    observed.tasks = vec![replacement_task("m3")];
     assert!(is_wait(&decide(&spec, &observed, now())), "the member may just be restarting");
     observed.previous_status.members.clear();
     set_unhealthy_for(&mut observed, "m3", 90);
     assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
     observed.tasks[0].status.phase = JobPhase::Running;
-    let name = "m3".to_owned();
-    let remove = Action::RemoveMember { id: 3, name };
+    let remove = Action::RemoveMember { id: 3, name: "m3".into() };
     assert_eq!(next_action(&spec, &observed), remove);
     // The task waits if the removal would lose the quorum.
     fail(&mut observed, 2);
     assert_waits(&spec, &observed);
 
-    observed.tasks = vec![replace("m4")];
+    observed.tasks = vec![replacement_task("m4")];
     let TaskStep::Finish { phase, result } = next_task_step(&spec, &observed) else {
         panic!("expected the task to fail");
     };
@@ -1554,8 +1509,10 @@ fn new_member_is_removed_when_the_scale_out_is_reverted() {
     for has_started in [false, true] {
         let (mut spec, observed) = with_new_member(has_started, None);
         spec.replicas = 3;
-        let name = "m4".into();
-        assert_eq!(next_action(&spec, &observed), Action::RemoveMember { id: 4, name });
+        assert_eq!(
+            next_action(&spec, &observed),
+            Action::RemoveMember { id: 4, name: "m4".into() }
+        );
     }
 }
 
@@ -1568,8 +1525,7 @@ fn uncreatable_member_is_removed_when_it_blocks_other_changes() {
     assert!(matches!(creation, Action::CreateMember { .. }), "{creation:?}");
     observed.backed_off = vec![creation];
     assert_waits(&spec, &observed);
-    let name = "m4".into();
-    let removal = Action::RemoveMember { id: 4, name };
+    let removal = Action::RemoveMember { id: 4, name: "m4".into() };
     let mut without_voter = observed.clone();
     fail(&mut without_voter, 3);
     assert_eq!(next_action(&spec, &without_voter), removal);
@@ -1580,7 +1536,7 @@ fn uncreatable_member_is_removed_when_it_blocks_other_changes() {
 #[test]
 fn new_member_is_kept_while_its_node_may_recover() {
     // The kubelet's deadline is in the future, passed only a minute ago, or is unset.
-    let ahead = now().checked_add(Duration::from_secs(30)).unwrap();
+    let ahead = now() + Duration::from_secs(30);
     for node_unresponsive_since in [Some(ahead), Some(ago(60)), None] {
         for has_started in [false, true] {
             let (spec, observed) = with_new_member(has_started, node_unresponsive_since);
@@ -1607,10 +1563,7 @@ fn seed_bootstrap_is_disabled_before_the_cluster_id_is_recorded() {
     );
     observed.members[0].phase = MemberPhase::Running;
     observed.members[0].recorded_id = Some(1);
-    assert_eq!(
-        next_action(&spec, &observed),
-        Action::UpdateIdentity(IdentityChange::RecordClusterId(7))
-    );
+    assert_eq!(next_change(&spec, &observed), IdentityChange::RecordClusterId(7));
 }
 
 /// m4 is a responsive learner that has `entries` of the leader's 1,000 log entries.
@@ -1718,7 +1671,7 @@ fn bad_template_is_identified_by_generation_and_hash() {
     assert_eq!(roll_back(3, "bad", &desired), None, "a new generation is retried");
     let ((reason, _), _) = roll_back(2, "bad", &good).unwrap();
     assert_eq!(reason, "OperatorRolledBack", "the spec is unchanged");
-    let later = now().checked_add(Duration::from_secs(3600)).unwrap();
+    let later = now() + Duration::from_secs(3600);
     let is_retried = |spec: &ClusterSpec| roll_back_at(later, 2, "bad", spec).is_none();
     assert!(is_retried(&good), "an operator template is retried");
     assert!(!is_retried(&desired), "a bad spec must be fixed by the user");
