@@ -61,7 +61,7 @@ pub fn classify(observed: &Observation) -> ClusterHealth {
 
 /// Whether a listed member is serving.
 pub(crate) fn is_healthy(observed: &Observation, listed: &ListedMember) -> bool {
-    let Some(member) = observation_of(observed, listed) else {
+    let Some(member) = observed_member(observed, listed) else {
         return false;
     };
     // While the CORRUPT alarm is raised, every member reports that it is not ready, so ignore readiness.
@@ -80,7 +80,7 @@ pub(crate) fn is_healthy(observed: &Observation, listed: &ListedMember) -> bool 
 }
 
 /// Finds the StatefulSet of a listed member: by recorded id, then by name, or by peer URL if it has never started.
-pub(crate) fn observation_of<'a>(
+pub(crate) fn observed_member<'a>(
     observed: &'a Observation,
     listed: &ListedMember,
 ) -> Option<&'a MemberObservation> {

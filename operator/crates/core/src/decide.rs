@@ -40,7 +40,7 @@ const RULES: &[(Scope, Rule)] = &[
     (Scope::Cluster, recovery::recover_from_survivor),
     // Must not wait for members or other tasks: an unfinished `recoverQuorum` task would mistake the next election for
     // quorum loss, and force a new cluster.
-    (Scope::Jobs, tasks::end_recovery),
+    (Scope::Jobs, tasks::finish_recovery_task),
     // Must run before any work on members, because the next compaction may remove the values that the undo needs.
     (Scope::Jobs, history::run_undo),
     (Scope::Members, start::prevent_rejoin),
@@ -62,7 +62,7 @@ const RULES: &[(Scope, Rule)] = &[
     (Scope::Members, tasks::replace_failed_on_request),
     (Scope::Members, membership::replace_failed_voter),
     (Scope::Members, membership::update_peer_url),
-    (Scope::Members, membership::end_replacement),
+    (Scope::Members, membership::finish_replacement),
     (Scope::Members, membership::remove_surplus_voter),
     // Must run before any rule terminates the member's Pod, because Kubernetes then removes its deleted PVC.
     (Scope::Members, membership::replace_for_deleted_claim),

@@ -7,7 +7,7 @@ use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{MemberState, RetainPolicy, names};
 
 use crate::action::Action;
-use crate::classify::{is_healthy, list_entry_of, listed_name, observation_of};
+use crate::classify::{is_healthy, list_entry_of, listed_name, observed_member};
 use crate::damage::{FAILING_STATES, damage};
 use crate::observation::{
     ListedMember, MemberObservation, MemberPhase, Observation, PodObservation, Probe, ProbeResponse,
@@ -81,19 +81,19 @@ pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
     let others = voters.iter().filter(|other| other.id != listed.id);
     let healthy_others = others.filter(|other| is_healthy(observed, other)).count();
     (listed.is_learner || removal_keeps_quorum(voters.len(), healthy_others))
-        && !damage_blocks_removal(context, listed)
+        && !corruption_blocks_removal(context, listed)
 }
 
 /// Whether this member must stay because another voter is corrupt. If this member is failing too, its removal is
 /// blocked only while the corrupt voter can still be expected to repair itself. Otherwise, two failing disks would
 /// block each other's replacement.
-pub(crate) fn damage_blocks_removal(context: &Context<'_>, listed: &ListedMember) -> bool {
+pub(crate) fn corruption_blocks_removal(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
-    let is_intact_copy = observation_of(observed, listed).is_some_and(|member| {
+    let is_intact_copy = observed_member(observed, listed).is_some_and(|member| {
         member.probe.response().is_some() && damage(observed, member).is_none()
     });
     let others = voters(observed).into_iter().filter(|other| other.id != listed.id);
-    others.filter_map(|other| observation_of(observed, other)).any(|other| {
+    others.filter_map(|other| observed_member(observed, other)).any(|other| {
         is_repairing(context, other) || (is_intact_copy && damage(observed, other).is_some())
     })
 }
@@ -147,7 +147,7 @@ pub(crate) fn pick_transferee(context: &Context<'_>, from: u64) -> Option<u64> {
         .into_iter()
         .filter(|listed| listed.id != from && is_healthy(observed, listed))
         .max_by_key(|listed| {
-            let member = observation_of(observed, listed);
+            let member = observed_member(observed, listed);
             let response = member.and_then(|member| member.probe.response());
             (
                 member.is_some_and(|member| member.template_hash == observed.desired_template_hash),
@@ -333,7 +333,7 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
         return None;
     }
     let name = listed_name(observed, voter).unwrap_or("a member");
-    let Some(member) = observation_of(observed, voter) else {
+    let Some(member) = observed_member(observed, voter) else {
         // If it still had a volume, `recreate_stateful_set` would have recreated its StatefulSet.
         return Some(format!("{name} has neither a StatefulSet nor a volume"));
     };

@@ -65,9 +65,9 @@ impl RolloutLimiter {
         } else if observed.members.iter().any(has_new_template) {
             self.clusters.insert(name.clone());
         }
-        let all_were_observed = now.duration_since(first_pass) >= STARTUP_DELAY;
+        let has_startup_delay_elapsed = now.duration_since(first_pass) >= STARTUP_DELAY;
         self.has_slot(name)
-            && (self.max_clusters == 0 || self.clusters.contains(name) || all_were_observed)
+            && (self.max_clusters == 0 || self.clusters.contains(name) || has_startup_delay_elapsed)
     }
 
     fn has_slot(&self, name: &ClusterName) -> bool {

@@ -7,11 +7,11 @@ use metastore_operator_api::MemberState;
 use metastore_operator_api::conditions::{MEMBERS_SPREAD, reasons};
 
 use crate::action::{Action, IdentityChange, StartMode};
-use crate::classify::{ClusterHealth, is_healthy, list_entry_of, listed_name, observation_of};
+use crate::classify::{ClusterHealth, is_healthy, list_entry_of, listed_name, observed_member};
 use crate::damage::damage;
 use crate::observation::{ListedMember, MemberObservation, MemberPhase, Observation};
 use crate::queries::{
-    damage_blocks_removal, deletes_claims, desired_voters, entered_state_at, failure_reason,
+    corruption_blocks_removal, deletes_claims, desired_voters, entered_state_at, failure_reason,
     has_lost_volume, is_being_replaced, is_catching_up, is_claim_terminating, is_learner_stuck,
     is_on_lost_node, is_pending_on_old_storage_class, is_under_replacement_limit, join_list,
     list_entry_by_name, may_remove, member_add_reason, peer_url, prefer_follower, slow_reason,
@@ -142,7 +142,7 @@ pub(crate) fn delete_orphans(context: &Context<'_>) -> Option<Step> {
     }
     let unstarted = list
         .iter()
-        .find(|listed| listed.name.is_empty() && observation_of(observed, listed).is_none())?;
+        .find(|listed| listed.name.is_empty() && observed_member(observed, listed).is_none())?;
     Some(Step::act(
         Action::remove_member(unstarted.id, name_or_unknown(observed, unstarted)),
         "an unstarted member has no StatefulSet",
@@ -158,17 +158,17 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     // `start_new_member` handles learners that have never started.
     let has_started = |listed: &ListedMember| {
-        let member = observation_of(observed, listed);
+        let member = observed_member(observed, listed);
         !listed.name.is_empty() || member.is_some_and(|m| m.phase == MemberPhase::Running)
     };
     let mut list = observed.member_list.as_ref()?.iter();
     let learner = list.find(|listed| listed.is_learner && has_started(listed))?;
     let name = listed_name(observed, learner)?;
     let remove = |why| Step::act(Action::remove_member(learner.id, name), why);
-    let step = match observation_of(observed, learner) {
+    let step = match observed_member(observed, learner) {
         _ if voters(observed).len() >= desired_voters(context) => {
             // The learner may have the only intact copy of the data.
-            if damage_blocks_removal(context, learner) {
+            if corruption_blocks_removal(context, learner) {
                 return None;
             }
             remove("the learner is no longer needed")
@@ -223,7 +223,7 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
     let name = name_or_unknown(observed, voter);
     // Drains bypass the rate limit: a node upgrade is not a failure, and cannot continue until this replacement.
     let is_drained = policy.max_per_hour > 0
-        && observation_of(observed, voter)
+        && observed_member(observed, voter)
             .is_some_and(|member| is_volume_stranded(observed, member));
     let step = if is_drained || is_being_replaced(context, name) {
         Step::act(Action::remove_member(voter.id, name), why)
@@ -296,7 +296,7 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
         return None;
     }
     let learners = observed.member_list.iter().flatten().filter(|listed| listed.is_learner);
-    if learners.filter_map(|m| observation_of(observed, m)).any(|m| is_learner_stuck(context, m)) {
+    if learners.filter_map(|m| observed_member(observed, m)).any(|m| is_learner_stuck(context, m)) {
         let why = format!("the replacement of {name} is stuck: keeping {name} for now");
         let step = Step::update_identity(IdentityChange::RelocationAbandoned, why);
         return Some(step.degraded(reasons::LEARNER_STUCK));
@@ -399,7 +399,7 @@ pub(crate) fn replace_for_storage_class(context: &Context<'_>) -> Option<Step> {
 }
 
 /// Marks a replacement as finished once the old member has left the cluster.
-pub(crate) fn end_replacement(context: &Context<'_>) -> Option<Step> {
+pub(crate) fn finish_replacement(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let name = context.identity.member_to_replace.as_ref()?;
     let has_left = observed.member_list.is_some() && list_entry_by_name(observed, name).is_none();
@@ -417,7 +417,7 @@ pub(crate) fn update_peer_url(context: &Context<'_>) -> Option<Step> {
     let (listed, peer_url) = observed.member_list.as_ref()?.iter().find_map(|listed| {
         let desired = peer_url(context, &listed.name);
         let is_stale = !listed.name.is_empty() && listed.peer_urls != [desired.as_str()];
-        (is_stale && observation_of(observed, listed).is_some()).then_some((listed, desired))
+        (is_stale && observed_member(observed, listed).is_some()).then_some((listed, desired))
     })?;
     let name = listed.name.clone();
     let why = format!("the peer URL of {name} is outdated");
@@ -456,7 +456,7 @@ fn surplus_voter<'a>(context: &Context<'a>) -> Option<&'a ListedMember> {
     let replacing = context.identity.member_to_replace.as_deref();
     let node = |member: &MemberObservation| member.pod.as_ref()?.node.clone();
     voters(observed).into_iter().min_by_key(|voter| {
-        let member = observation_of(observed, voter);
+        let member = observed_member(observed, voter);
         let name = listed_name(observed, voter);
         let colocated = member.and_then(node).map_or(0, |node_name| {
             let others = observed.members.iter().filter_map(node);

@@ -4,7 +4,7 @@ use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{CorruptPolicy, JobPhase, RecoverQuorumTask};
 
 use crate::action::{Action, FORCE_NEW_CLUSTER_HASH, IdentityChange, StartMode, TaskStep};
-use crate::classify::{ClusterHealth, observation_of};
+use crate::classify::{ClusterHealth, observed_member};
 use crate::damage::damage;
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation, TaskObservation};
 use crate::queries::{
@@ -23,7 +23,7 @@ pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
         // Finish the task first: an unfinished task would force another recovery when the only member restarts.
         let result = format!("{survivor} is serving; scaling back up");
         let finish = || Action::UpdateIdentity(IdentityChange::SetSurvivor(None));
-        let action = finish_recovery(observed, survivor, JobPhase::Succeeded, result);
+        let action = finish_survivor_task(observed, survivor, JobPhase::Succeeded, result);
         Step::act(action.unwrap_or_else(finish), "the survivor is serving as the only member")
     };
     let step = if is_serving_as_only_member(observed, survivor) {
@@ -127,7 +127,7 @@ fn force_new_cluster_on_survivor(observed: &Observation, survivor: &str) -> Step
 }
 
 /// Finishes the task that named the survivor. Returns `None` if the task has already finished.
-fn finish_recovery(
+fn finish_survivor_task(
     observed: &Observation,
     survivor: &str,
     phase: JobPhase,
@@ -188,7 +188,7 @@ fn begin_recovery(
     let why = format!("the task {} names a survivor", task.name);
     if let Some(previous) = &context.identity.survivor {
         let result = format!("{why}, {}, instead", request.survivor);
-        let action = finish_recovery(context.observed, previous, JobPhase::Failed, result);
+        let action = finish_survivor_task(context.observed, previous, JobPhase::Failed, result);
         if let Some(action) = action {
             return Step::act(action, why);
         }
@@ -256,7 +256,7 @@ pub(crate) fn fence_corrupt_member(context: &Context<'_>) -> Option<Step> {
         let mut list = observed.member_list.iter().flatten();
         Some((alarm, list.find(|listed| listed.id == alarm.member_id)?))
     })?;
-    let member = observation_of(observed, listed)?;
+    let member = observed_member(observed, listed)?;
     if member.is_fenced && member.pod.is_none() {
         return Some(Step::act(Action::Disarm(*alarm), "the corrupt member is stopped"));
     }

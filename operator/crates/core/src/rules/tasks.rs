@@ -6,7 +6,7 @@ use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{ClusterStatus, JobPhase, MirrorPhase, TaskSpec};
 
 use crate::action::{Action, IdentityChange, TaskStep};
-use crate::classify::{ClusterHealth, is_healthy, observation_of};
+use crate::classify::{ClusterHealth, is_healthy, observed_member};
 use crate::damage::damage;
 use crate::observation::{LoginState, MemberObservation, TaskObservation};
 use crate::queries::{
@@ -60,7 +60,7 @@ pub(crate) fn replace_failed_on_request(context: &Context<'_>) -> Option<Step> {
         return (!has_started).then(|| finish(task, JobPhase::Failed, result));
     };
     let has_failed = || {
-        let member = observation_of(observed, voter);
+        let member = observed_member(observed, voter);
         let since = member.and_then(|member| failing_since(context, member));
         // An explicit request replaces a corrupt member without waiting for it to repair itself.
         member.is_some_and(|member| damage(observed, member).is_some())
@@ -104,7 +104,7 @@ pub fn task_wait_reason(spec: &TaskSpec, cluster: &ClusterStatus) -> Option<Stri
 pub(crate) fn run_task(context: &Context<'_>) -> Option<Step> {
     let task = context.observed.tasks.first()?;
     let spec = &task.spec;
-    // Handled by `end_recovery`, `restore_in_place` and `run_undo`.
+    // Handled by `finish_recovery_task`, `restore_in_place` and `run_undo`.
     if spec.recover_quorum.is_some()
         || spec.restore_in_place.is_some()
         || spec.undo.is_some()
@@ -186,7 +186,7 @@ fn finish(task: &TaskObservation, phase: JobPhase, result: impl Into<String>) ->
 }
 
 /// Finishes a recovery task once there is a quorum. Until then, `recover_quorum` handles it.
-pub(crate) fn end_recovery(context: &Context<'_>) -> Option<Step> {
+pub(crate) fn finish_recovery_task(context: &Context<'_>) -> Option<Step> {
     if !context.health.has_quorum() {
         return None;
     }
