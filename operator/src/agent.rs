@@ -36,44 +36,28 @@ pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(45);
 const CONNECT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 struct AgentSettings {
-    #[serde(default)]
     store: BackupStore,
-    #[serde(default)]
     artifact: String,
     /// Arguments for `metastore-history`. Empty if the Job operates on a backup instead of a history archive.
-    #[serde(default)]
     history_flags: Vec<String>,
-    #[serde(default)]
     cluster: String,
-    #[serde(default)]
     endpoint: String,
-    #[serde(default)]
     tls_directory: Option<PathBuf>,
-    #[serde(default)]
     scratch_directory: PathBuf,
-    #[serde(default)]
     data_directory: PathBuf,
-    #[serde(default)]
     name: String,
-    #[serde(default)]
     peer_url: String,
-    #[serde(default)]
     config_file: PathBuf,
-    #[serde(default)]
     bump_revision: i64,
-    #[serde(default)]
     min_revision: i64,
-    #[serde(default)]
     key_file: Option<PathBuf>,
     /// If set, `artifact` names the directory that holds a cluster's backups. The agent restores the newest backup, or
     /// nothing if there is no backup.
-    #[serde(default)]
     latest_or_empty: bool,
     /// The directory of this cluster's own backups, which take precedence over those in `artifact`.
-    #[serde(default)]
     own_backups: Option<String>,
 }
 

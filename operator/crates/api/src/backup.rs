@@ -53,28 +53,22 @@ pub struct BackupSpec {
 
 /// Settings for a cluster's backup Pods, derived from its spec.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct JobPods {
     /// Service account. Defaults to the cluster's, or to `default` once the cluster is deleted.
-    #[serde(default)]
     pub service_account_name: String,
     /// Additional labels.
-    #[serde(default)]
     pub labels: BTreeMap<String, String>,
     /// Additional annotations.
-    #[serde(default)]
     pub annotations: BTreeMap<String, String>,
     /// CPU and memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourceRequirements>,
     /// Node selector.
-    #[serde(default)]
     pub node_selector: BTreeMap<String, String>,
     /// Tolerations.
-    #[serde(default)]
     pub tolerations: Vec<Toleration>,
     /// Names of image pull Secrets.
-    #[serde(default)]
     pub pull_secrets: Vec<String>,
     /// A volume for temporary data. Defaults to the node's disk.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -101,7 +95,7 @@ pub(crate) fn default_verify() -> bool {
 #[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("[has(self.s3), has(self.gcs), has(self.azure), has(self.pvc)].filter(x, x).size() == 1").message("exactly one of s3, gcs, azure and pvc must be set"))]
-#[serde(rename_all = "camelCase")]
+#[serde(default = "BackupStore::default", rename_all = "camelCase")]
 pub struct BackupStore {
     /// Amazon S3 and compatible stores.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -116,7 +110,6 @@ pub struct BackupStore {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pvc: Option<PvcStore>,
     /// How artifacts are compressed.
-    #[serde(default)]
     pub compression: Compression,
     /// Secret with the output of `age-keygen` under the key `age.key`. Artifacts are encrypted with it and cannot be
     /// restored without it, so keep a copy elsewhere. If unset, artifacts are not encrypted.

@@ -1,4 +1,7 @@
 //! `MetaStoreCluster` and its spec. The status is in `cluster_status.rs`.
+//!
+//! `KubeSchema` copies serde attributes to a generated struct without `Default`, so structs that derive it must spell
+//! out `#[serde(default = "Type::default")]`.
 
 use std::collections::BTreeMap;
 
@@ -234,19 +237,16 @@ fn opaque_object(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
 
 /// Settings for all Pods of a cluster.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct PodsSpec {
     /// An existing service account, for example one with access to a backup store. Defaults to `<cluster>`, which the
     /// operator creates without any permissions.
-    #[serde(default)]
     #[schemars(length(max = 253))]
     pub service_account_name: String,
     /// Additional labels. They cannot override the operator's labels.
-    #[serde(default)]
     #[schemars(extend("maxProperties" = 64))]
     pub labels: BTreeMap<String, String>,
     /// Additional annotations, for example to opt out of a service mesh.
-    #[serde(default)]
     #[schemars(extend("maxProperties" = 64))]
     pub annotations: BTreeMap<String, String>,
 }
@@ -272,21 +272,17 @@ pub struct JobsSpec {
 
 /// A container image.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct ImageSpec {
     /// Registry and repository. If empty, the operator's default is used.
-    #[serde(default)]
     #[schemars(length(max = 512))]
     pub repository: String,
     /// Digest, such as `sha256:…`. If set, it is used instead of the tag.
-    #[serde(default)]
     #[schemars(length(max = 128))]
     pub digest: String,
     /// Image pull policy.
-    #[serde(default)]
     pub pull_policy: PullPolicy,
     /// Names of image pull Secrets.
-    #[serde(default)]
     #[schemars(length(max = 16))]
     pub pull_secrets: Vec<String>,
 }
@@ -430,10 +426,9 @@ impl RestoreSource {
 #[derive(KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("!has(self.autoGrow) || quantity(self.autoGrow.maxSize).compareTo(quantity(self.size)) >= 0").message("autoGrow.maxSize must not be smaller than size").field_path(".autoGrow.maxSize"))]
-#[serde(rename_all = "camelCase")]
+#[serde(default = "StorageSpec::default", rename_all = "camelCase")]
 pub struct StorageSpec {
     /// Volume size. Increasing it requires a storage class that allows expansion. Decreasing it has no effect.
-    #[serde(default = "default_storage_size")]
     pub size: QuantityText,
     /// Storage class. If unset, the Kubernetes default is used. Mutable: members with another class are replaced one
     /// at a time, each after its replacement has become a voter.
@@ -444,7 +439,6 @@ pub struct StorageSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auto_grow: Option<AutoGrow>,
     /// Retention policy for the volumes of former members.
-    #[serde(default)]
     pub retain: RetainSpec,
 }
 
@@ -465,14 +459,10 @@ fn default_step_percent() -> u32 {
     25
 }
 
-fn default_storage_size() -> QuantityText {
-    "10Gi".into()
-}
-
 impl Default for StorageSpec {
     fn default() -> Self {
         Self {
-            size: default_storage_size(),
+            size: "10Gi".into(),
             storage_class_name: None,
             auto_grow: None,
             retain: RetainSpec::default(),
@@ -482,69 +472,53 @@ impl Default for StorageSpec {
 
 /// Retention policy for the volumes of former members.
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct RetainSpec {
     /// Applies when a member is replaced or removed.
-    #[serde(default = "default_delete")]
     pub when_replaced: RetainPolicy,
-}
-
-fn default_delete() -> RetainPolicy {
-    RetainPolicy::Delete
 }
 
 impl Default for RetainSpec {
     fn default() -> Self {
-        Self { when_replaced: default_delete() }
+        Self { when_replaced: RetainPolicy::Delete }
     }
 }
 
 /// Pod placement of the members.
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct SchedulingSpec {
     /// Whether to spread members across nodes and zones.
-    #[serde(default)]
     pub spread: Spread,
     /// Node labels that define failure domains. With `Required`, nodes missing any of them are not used.
-    #[serde(default = "default_topology_keys")]
     #[schemars(length(max = 4))]
     pub topology_keys: Vec<String>,
     /// How long one node or zone may hold a quorum before the operator replaces a member there, if another node is
     /// available. The new member is added first. `0s` disables rebalancing.
-    #[serde(default = "default_rebalance_after")]
     pub rebalance_after: DurationText,
     /// Priority class of the Pods, if any.
-    #[serde(default)]
     #[schemars(length(max = 253))]
     pub priority_class_name: String,
     /// Node selector of the Pods.
-    #[serde(default)]
     pub node_selector: BTreeMap<String, String>,
     /// Tolerations of the Pods.
-    #[serde(default)]
     #[schemars(length(max = 32))]
     pub tolerations: Vec<Toleration>,
     /// Affinity of the Pods, as in a PodSpec.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "opaque_object")]
     pub affinity: Option<Affinity>,
-}
-
-fn default_rebalance_after() -> DurationText {
-    "10m".into()
-}
-
-fn default_topology_keys() -> Vec<String> {
-    vec!["topology.kubernetes.io/zone".into(), "kubernetes.io/hostname".into()]
 }
 
 impl Default for SchedulingSpec {
     fn default() -> Self {
         Self {
             spread: Spread::default(),
-            topology_keys: default_topology_keys(),
-            rebalance_after: default_rebalance_after(),
+            topology_keys: vec![
+                "topology.kubernetes.io/zone".into(),
+                "kubernetes.io/hostname".into(),
+            ],
+            rebalance_after: "10m".into(),
             priority_class_name: String::new(),
             node_selector: BTreeMap::new(),
             tolerations: Vec::new(),
@@ -570,40 +544,26 @@ pub enum Spread {
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.extraConfig.all(key, !(key in ['name', 'data-dir', 'wal-dir', 'initial-cluster', 'initial-cluster-state', 'initial-cluster-token', 'initial-advertise-peer-urls', 'advertise-client-urls', 'listen-client-urls', 'listen-peer-urls', 'listen-metrics-urls', 'force-new-cluster', 'client-transport-security', 'peer-transport-security', 'discovery', 'discovery-srv']))").message("extraConfig must not contain keys that the operator sets: identity, addresses, TLS and bootstrap").field_path(".extraConfig"))]
 #[x_kube(validation = Rule::new("[duration(self.heartbeatInterval)].all(beat, beat + beat + beat + beat + beat <= duration(self.electionTimeout))").message("electionTimeout must be at least five heartbeats").field_path(".electionTimeout"))]
-#[serde(rename_all = "camelCase")]
+#[serde(default = "ServerConfig::default", rename_all = "camelCase")]
 pub struct ServerConfig {
     /// Store size above which writes are rejected. If unset or larger than the smallest volume, the quota is 20% of
     /// that volume's actual capacity, because the files on disk can reach five times the quota.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota: Option<QuantityText>,
     /// Automatic compaction by the server.
-    #[serde(default)]
     pub compaction: CompactionSpec,
     /// Raft heartbeat interval.
-    #[serde(default = "default_heartbeat_interval")]
     pub heartbeat_interval: DurationText,
     /// Raft election timeout. Must be at least five heartbeat intervals.
-    #[serde(default = "default_election_timeout")]
     pub election_timeout: DurationText,
     /// Log level.
-    #[serde(default)]
     pub log_level: LogLevel,
     /// Additional keys for the server's config file. Identity, address, TLS and bootstrap keys are rejected.
-    #[serde(default)]
     #[schemars(extend("maxProperties" = 64))]
     pub extra_config: BTreeMap<String, String>,
     /// Additional environment variables for the server.
-    #[serde(default)]
     #[schemars(extend("maxProperties" = 64))]
     pub extra_environment: BTreeMap<String, String>,
-}
-
-fn default_heartbeat_interval() -> DurationText {
-    "100ms".into()
-}
-
-fn default_election_timeout() -> DurationText {
-    "1s".into()
 }
 
 impl Default for ServerConfig {
@@ -611,8 +571,8 @@ impl Default for ServerConfig {
         Self {
             quota: None,
             compaction: CompactionSpec::default(),
-            heartbeat_interval: default_heartbeat_interval(),
-            election_timeout: default_election_timeout(),
+            heartbeat_interval: "100ms".into(),
+            election_timeout: "1s".into(),
             log_level: LogLevel::default(),
             extra_config: BTreeMap::new(),
             extra_environment: BTreeMap::new(),
@@ -624,25 +584,19 @@ impl Default for ServerConfig {
 #[derive(KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.mode != 'Revision' || self.retention.matches('^[0-9]+$')").message("retention must be a number without a unit when mode is Revision").field_path(".retention"))]
-#[serde(rename_all = "camelCase")]
+#[serde(default = "CompactionSpec::default", rename_all = "camelCase")]
 pub struct CompactionSpec {
     /// Whether `retention` is a duration or a number of revisions.
-    #[serde(default)]
     pub mode: CompactionMode,
     /// How much history to keep: a duration (`1h`) for Periodic, a count (`10000`) for Revision. The operator compacts
     /// earlier if the database reaches 80% of its quota. `0` disables compaction until the store is full.
-    #[serde(default = "default_compaction_retention")]
     #[schemars(regex(pattern = r"^[0-9]+(ms|s|m|h)?$"), length(max = 32))]
     pub retention: String,
 }
 
-fn default_compaction_retention() -> String {
-    "1h".into()
-}
-
 impl Default for CompactionSpec {
     fn default() -> Self {
-        Self { mode: CompactionMode::default(), retention: default_compaction_retention() }
+        Self { mode: CompactionMode::default(), retention: "1h".into() }
     }
 }
 
@@ -676,32 +630,20 @@ pub enum LogLevel {
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.client.mode == 'Disabled' || has(self.issuer)").message("issuer must be set when clients use TLS").field_path(".issuer"))]
 #[x_kube(validation = Rule::new("self.peer.mode == 'Required' || oldSelf.peer.mode == 'Disabled'").message("peer.mode cannot go back to Disabled").field_path(".peer.mode"))]
-#[serde(rename_all = "camelCase")]
+#[serde(default = "TlsSpec::default", rename_all = "camelCase")]
 pub struct TlsSpec {
     /// TLS between clients and members.
-    #[serde(default)]
     pub client: ClientTls,
     /// TLS between members.
-    #[serde(default)]
     pub peer: PeerTls,
     /// Issuer of the certificates for client connections. Peer certificates are always signed by the operator's own
     /// CA, unless `secrets` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub issuer: Option<TlsIssuer>,
     /// How long before expiry a certificate is renewed.
-    #[serde(default = "default_renew_before")]
     pub renew_before: DurationText,
     /// Lifetime of the certificates that the operator signs.
-    #[serde(default = "default_certificate_duration")]
     pub duration: DurationText,
-}
-
-fn default_renew_before() -> DurationText {
-    "720h".into()
-}
-
-fn default_certificate_duration() -> DurationText {
-    "2160h".into()
 }
 
 impl Default for TlsSpec {
@@ -710,8 +652,8 @@ impl Default for TlsSpec {
             client: ClientTls::default(),
             peer: PeerTls::default(),
             issuer: None,
-            renew_before: default_renew_before(),
-            duration: default_certificate_duration(),
+            renew_before: "720h".into(),
+            duration: "2160h".into(),
         }
     }
 }
@@ -720,18 +662,15 @@ impl Default for TlsSpec {
 #[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.mode == oldSelf.mode || self.mode == 'Permissive' || oldSelf.mode == 'Permissive'").message("change mode between Disabled and Required in two steps, with Permissive in between, so that clients can connect at all times").field_path(".mode"))]
-#[serde(rename_all = "camelCase")]
+#[serde(default = "ClientTls::default", rename_all = "camelCase")]
 pub struct ClientTls {
     /// Whether clients must use TLS. A change triggers a rolling restart. For a cluster in use, set `Permissive`
     /// first, switch the clients, then set `Required`.
-    #[serde(default)]
     pub mode: ClientTlsMode,
     /// Whether clients must present a certificate signed by the CA. Applies only to TLS connections.
-    #[serde(default)]
     pub client_auth: bool,
     /// Additional subject alternative names for the server certificate, such as a load balancer's name or address.
     /// Ignored with `issuer.secrets`. Mutable; members reload the certificate without a restart.
-    #[serde(default)]
     #[schemars(length(max = 64))]
     pub alt_names: Vec<String>,
 }
@@ -766,12 +705,11 @@ impl ClientTlsMode {
 
 /// Mutual TLS between members.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct PeerTls {
     /// Whether peer connections use TLS. With `Disabled`, anyone who can reach port 2380 has full access, so
     /// `auth.enabled` is rejected. It can be changed to `Required`, but not back. The change takes two rolling
     /// restarts, without downtime.
-    #[serde(default)]
     pub mode: TlsMode,
 }
 
@@ -865,26 +803,20 @@ fn default_issuer_kind() -> String {
 
 /// A CA managed by the operator.
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct OperatorCa {
     /// Increment to rotate the CA. The operator also rotates it a year before it expires. Members first trust both
     /// CAs, then get certificates from the new one, and finally stop trusting the old one.
-    #[serde(default)]
     #[schemars(range(min = 0))]
     pub rotation: i64,
     /// Delay between rotation steps. It must exceed both the time a kubelet takes to update a mounted Secret (two
     /// minutes) and the time your clients take to reload their CAs.
-    #[serde(default = "default_rotation_pause")]
     pub rotation_pause: DurationText,
-}
-
-fn default_rotation_pause() -> DurationText {
-    "24h".into()
 }
 
 impl Default for OperatorCa {
     fn default() -> Self {
-        Self { rotation: 0, rotation_pause: default_rotation_pause() }
+        Self { rotation: 0, rotation_pause: "24h".into() }
     }
 }
 
@@ -906,11 +838,10 @@ pub struct ProvidedSecrets {
 
 /// Authentication.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct AuthSpec {
     /// Whether clients must authenticate. Turning it on creates the `root` user and enables authentication. Turning it
     /// off keeps users and roles. Mutable.
-    #[serde(default)]
     pub enabled: bool,
     /// Secret with the `root` password under the key `password`. Defaults to `<cluster>-root`, which the operator
     /// creates with a random password.
@@ -920,91 +851,61 @@ pub struct AuthSpec {
 
 /// Upgrade policy.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct UpgradeSpec {
     /// Whether `version` may be downgraded to an older patch release.
-    #[serde(default)]
     pub allow_downgrade: bool,
 }
 
 /// Automatic failure recovery.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct RecoverySpec {
     /// Replacement of failed members.
-    #[serde(default)]
     pub member_replacement: MemberReplacement,
     /// Alarm handling.
-    #[serde(default)]
     pub alarms: AlarmPolicy,
 }
 
 /// Replacement of failed members.
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct MemberReplacement {
     /// Whether the operator replaces failed members.
-    #[serde(default = "default_true")]
     pub enabled: bool,
     /// How long a member may be down before it is replaced. Also the timeout for a new member's Pod to start.
-    #[serde(default = "default_unhealthy_after")]
     pub unhealthy_after: DurationText,
     /// How long a member may stay slow before it is replaced. A member is slow if, at every check, it lags by more
     /// than 50000 log entries or takes over a second to report its status, while the other voters do not. The new
     /// member is added first. `0s` disables this.
-    #[serde(default = "default_slow_after")]
     pub slow_after: DurationText,
     /// How long a learner may take to catch up, or a member to repair its storage, before it is replaced.
-    #[serde(default = "default_learner_stuck_after")]
     pub learner_stuck_after: DurationText,
     /// Maximum number of replacements per hour. Replacing a member whose volume is on a cordoned or deleted node does
     /// not count towards the limit, but a limit of 0 prevents those replacements too.
-    #[serde(default = "default_max_per_hour")]
     #[schemars(range(min = 0, max = 100))]
     pub max_per_hour: u32,
-}
-
-fn default_true() -> bool {
-    true
-}
-
-fn default_unhealthy_after() -> DurationText {
-    "5m".into()
-}
-
-fn default_slow_after() -> DurationText {
-    "30m".into()
-}
-
-fn default_learner_stuck_after() -> DurationText {
-    "1h".into()
-}
-
-fn default_max_per_hour() -> u32 {
-    1
 }
 
 impl Default for MemberReplacement {
     fn default() -> Self {
         Self {
             enabled: true,
-            unhealthy_after: default_unhealthy_after(),
-            slow_after: default_slow_after(),
-            learner_stuck_after: default_learner_stuck_after(),
-            max_per_hour: default_max_per_hour(),
+            unhealthy_after: "5m".into(),
+            slow_after: "30m".into(),
+            learner_stuck_after: "1h".into(),
+            max_per_hour: 1,
         }
     }
 }
 
 /// Alarm handling.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct AlarmPolicy {
     /// Policy for the NOSPACE alarm: the store is full.
-    #[serde(default)]
     pub nospace: NospacePolicy,
     /// Policy for the CORRUPT alarm: a member's data has diverged.
-    #[serde(default)]
     pub corrupt: CorruptPolicy,
 }
 
@@ -1030,13 +931,12 @@ pub enum CorruptPolicy {
 
 /// Routine maintenance.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct MaintenanceSpec {
     /// When the operator may restart and defragment members on its own initiative. Defaults to any time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub window: Option<MaintenanceWindow>,
     /// When the operator defragments members.
-    #[serde(default)]
     pub defrag: DefragSpec,
 }
 
@@ -1061,40 +961,29 @@ pub(crate) fn default_time_zone() -> String {
 
 /// When the operator defragments members.
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct DefragSpec {
     /// Defragment when at least this percentage of the database is free. 0 disables defragmentation.
-    #[serde(default = "default_when_free_percent")]
     #[schemars(range(min = 0, max = 100))]
     pub when_free_percent: u32,
     /// Defragment only if at least this many bytes of the database are free.
-    #[serde(default = "default_min_free")]
     pub min_free_bytes: QuantityText,
-}
-
-fn default_when_free_percent() -> u32 {
-    45
-}
-
-fn default_min_free() -> QuantityText {
-    "100Mi".into()
 }
 
 impl Default for DefragSpec {
     fn default() -> Self {
-        Self { when_free_percent: default_when_free_percent(), min_free_bytes: default_min_free() }
+        Self { when_free_percent: 45, min_free_bytes: "100Mi".into() }
     }
 }
 
 /// The client Service.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct ServiceSpec {
     /// Service type.
-    #[serde(rename = "type", default)]
+    #[serde(rename = "type")]
     pub service_type: ServiceType,
     /// Annotations of the Service.
-    #[serde(default)]
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -1112,11 +1001,10 @@ pub enum ServiceType {
 
 /// The PodDisruptionBudget.
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct PdbSpec {
     /// Whether to create a PodDisruptionBudget, which protects the quorum during drains. A single member gets one
     /// only if its volume is local to a node.
-    #[serde(default = "default_true")]
     pub enabled: bool,
 }
 
@@ -1128,18 +1016,15 @@ impl Default for PdbSpec {
 
 /// The NetworkPolicy.
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct NetworkPolicySpec {
     /// Whether to create a NetworkPolicy. If the network plugin enforces it, only members can reach the peer port.
-    #[serde(default = "default_true")]
     pub enabled: bool,
     /// Labels of the client Pods in this namespace. If set, only these Pods, members, backups and the operator can
     /// reach the client port. If empty, all ports except 2380 are open to all Pods.
-    #[serde(default)]
     pub client_pod_labels: BTreeMap<String, String>,
     /// With `clientPodLabels`: additional namespaces that may reach the metrics port, such as that of Prometheus. If
     /// empty, the port is open to all Pods.
-    #[serde(default)]
     #[schemars(length(max = 16), inner(length(min = 1, max = 63)))]
     pub metrics_namespaces: Vec<String>,
 }
@@ -1152,13 +1037,11 @@ impl Default for NetworkPolicySpec {
 
 /// Monitoring with Prometheus.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct MonitoringSpec {
     /// Whether to create Prometheus Operator PodMonitors for the members and the archiver.
-    #[serde(default)]
     pub pod_monitor: MonitorMode,
     /// Additional PodMonitor labels for Prometheus to select on. They override the operator's `monitoring.labels`.
-    #[serde(default)]
     pub labels: BTreeMap<String, String>,
 }
 
@@ -1174,10 +1057,9 @@ pub enum MonitorMode {
 
 /// What happens to the volumes when the object is deleted.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct DeletionSpec {
     /// Retain keeps the PVCs, the `<cluster>-identity` ConfigMap and the CA, and a new cluster with the same name
     /// reuses them. Delete removes everything.
-    #[serde(default)]
     pub policy: RetainPolicy,
 }

@@ -207,10 +207,9 @@ pub struct OperationStatus {
 
 /// State of a live migration.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct MirrorStatus {
     /// Which cluster is authoritative.
-    #[serde(default)]
     pub phase: MirrorPhase,
     /// Number of revisions by which this cluster lags the source.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -220,7 +219,6 @@ pub struct MirrorStatus {
     pub compared_revision: Option<i64>,
     /// Number of recent writes that went directly to the source, bypassing this cluster. 0 if there were none in the
     /// last minute.
-    #[serde(default)]
     pub direct_writes: i64,
     /// Final revision of the source. Only set after the cutover.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -244,16 +242,14 @@ pub enum MirrorPhase {
 
 /// Database size and quota.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct CapacityStatus {
     /// Quota in bytes.
-    #[serde(default)]
     pub quota_bytes: i64,
     /// Size of the largest member database, in human-readable form.
-    #[serde(rename = "maxDBSize", default)]
+    #[serde(rename = "maxDBSize")]
     pub max_db_size: String,
     /// Percentage of the quota in use.
-    #[serde(default)]
     pub quota_used_percent: i64,
 }
 

@@ -57,7 +57,7 @@ fn default_replicas() -> i32 {
 
 /// State of the history archive, as last reported by the archiver.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct HistoryStatus {
     /// The earliest restorable time, if there is one yet.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,7 +69,6 @@ pub struct HistoryStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
     /// Number of gaps, caused by compaction of unarchived changes or by a restore.
-    #[serde(default)]
     pub gaps: i64,
     /// When the last gap ended, if any.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -76,37 +76,28 @@ pub enum ConcurrencyPolicy {
 /// not covered by any rule are deleted with their artifacts. The latest completed backup is always kept. To keep
 /// another one indefinitely, remove its `metastore.io/schedule` label.
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct RetentionSpec {
     /// Number of most recent backups to keep.
-    #[serde(default = "default_keep_last")]
     #[schemars(range(min = 0, max = 10000))]
     pub keep_last: u32,
     /// Number of hourly backups to keep.
-    #[serde(default)]
     #[schemars(range(min = 0, max = 10000))]
     pub hourly: u32,
     /// Number of daily backups to keep.
-    #[serde(default)]
     #[schemars(range(min = 0, max = 10000))]
     pub daily: u32,
     /// Number of weekly backups to keep.
-    #[serde(default)]
     #[schemars(range(min = 0, max = 10000))]
     pub weekly: u32,
     /// Number of monthly backups to keep.
-    #[serde(default)]
     #[schemars(range(min = 0, max = 10000))]
     pub monthly: u32,
 }
 
-fn default_keep_last() -> u32 {
-    7
-}
-
 impl Default for RetentionSpec {
     fn default() -> Self {
-        Self { keep_last: default_keep_last(), hourly: 0, daily: 0, weekly: 0, monthly: 0 }
+        Self { keep_last: 7, hourly: 0, daily: 0, weekly: 0, monthly: 0 }
     }
 }
 

@@ -101,20 +101,18 @@ pub struct DefragTask {}
 
 /// Compacts the revision history.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct CompactTask {
     /// The revision to compact to. 0 means the current revision.
-    #[serde(default)]
     #[schemars(range(min = 0))]
     pub revision: i64,
 }
 
 /// Transfers leadership to another member.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct MoveLeaderTask {
     /// Name of the new leader. Defaults to any healthy follower.
-    #[serde(default)]
     #[schemars(length(max = 253))]
     pub to: String,
 }
