@@ -1,7 +1,5 @@
 //! Generates the CRD manifests, the chart's values schema and the reference page.
 
-use std::fmt::Write as _;
-
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSON, ValidationRule,
 };
@@ -30,6 +28,11 @@ pub fn definitions() -> Vec<CustomResourceDefinition> {
     let others = [MetaStoreTask::crd(), MetaStoreUser::crd()];
     let all = limited.into_iter().chain(others);
     all.map(with_default_status).map(without_unknown_formats).collect()
+}
+
+/// Returns the OpenAPI schema of a CRD's only version.
+pub fn root_schema(definition: &CustomResourceDefinition) -> Value {
+    json!(definition.spec.versions[0].schema)["openAPIV3Schema"].clone()
 }
 
 fn with_name_limit(
@@ -69,11 +72,8 @@ fn without_unknown_formats(definition: CustomResourceDefinition) -> CustomResour
     fn strip_formats(value: &mut Value) {
         match value {
             Value::Object(fields) => {
-                if fields
-                    .get("format")
-                    .and_then(Value::as_str)
-                    .is_some_and(|format| format.starts_with("uint"))
-                {
+                let format = fields.get("format").and_then(Value::as_str);
+                if format.is_some_and(|format| format.starts_with("uint")) {
                     fields.remove("format");
                 }
                 fields.values_mut().for_each(strip_formats);
@@ -105,14 +105,10 @@ pub fn generated_files() -> Vec<(String, String)> {
 /// Returns the values schema of the `metastore-cluster` chart, so that Helm rejects a misspelled field before
 /// Kubernetes silently prunes it.
 fn values_schema() -> String {
-    let spec_of = |kind: &str| {
-        let mut definitions = definitions().into_iter();
-        let found = definitions.find(|definition| definition.spec.names.kind == kind);
-        let schema = found.map(|mut definition| definition.spec.versions.remove(0).schema);
-        let schema = serde_json::to_value(schema).expect("schemas are plain data");
-        to_strict_schema(&schema["openAPIV3Schema"]["properties"]["spec"])
+    let spec_of = |definition: CustomResourceDefinition| {
+        to_strict_schema(&root_schema(&definition)["properties"]["spec"])
     };
-    let mut schedule = spec_of("MetaStoreBackupSchedule");
+    let mut schedule = spec_of(MetaStoreBackupSchedule::crd());
     // The chart sets `clusterRef` itself.
     schedule["properties"]["clusterRef"] = json!(false);
     schedule["required"] = json!(["schedule", "store"]);
@@ -127,7 +123,7 @@ fn values_schema() -> String {
             "name": {"type": "string", "pattern": "^([a-z0-9]([-a-z0-9]{0,44}[a-z0-9])?)?$"},
             "labels": string_map,
             "annotations": string_map,
-            "spec": spec_of("MetaStoreCluster"),
+            "spec": spec_of(MetaStoreCluster::crd()),
             "backups": {"type": "object", "additionalProperties": schedule},
             "test": {
                 "type": "object",
@@ -183,38 +179,32 @@ The kinds of `metastore.io/v1alpha1`, field by field. `kubectl explain metastore
 ",
     );
     for definition in definitions() {
-        let schema = &definition.spec.versions[0].schema;
-        let schema = serde_json::to_value(schema).expect("schemas are plain data");
-        let root = &schema["openAPIV3Schema"];
+        let root = &root_schema(&definition);
         let short: Vec<_> = definition.spec.names.short_names.iter().flatten().cloned().collect();
         let kind = &definition.spec.names.kind;
-        write_line(&mut page, &format!("\n## {kind}\n"));
-        write_line(
-            &mut page,
-            &format!("{} Short name: `{}`.", text(root, "description"), short.join("`, `")),
-        );
+        page.push_str(&format!("\n## {kind}\n\n"));
+        page.push_str(&format!(
+            "{} Short name: `{}`.\n",
+            text(root, "description"),
+            short.join("`, `")
+        ));
         for part in ["spec", "status"] {
             let schema = &root["properties"][part];
-            write_line(&mut page, &format!("\n### {kind}: {part}\n"));
-            write_line(&mut page, "| Field | Type | Default | Description |\n|---|---|---|---|");
+            page.push_str(&format!("\n### {kind}: {part}\n\n"));
+            page.push_str("| Field | Type | Default | Description |\n|---|---|---|---|\n");
             write_fields(&mut page, schema, "");
             let rules = collect_rules(schema, part);
             if !rules.is_empty() {
-                write_line(
-                    &mut page,
-                    "\nThe API server rejects an object that violates any of these rules:\n",
+                page.push_str(
+                    "\nThe API server rejects an object that violates any of these rules:\n\n",
                 );
                 for (field_path, message) in rules {
-                    write_line(&mut page, &format!("* `{field_path}`: {message}."));
+                    page.push_str(&format!("* `{field_path}`: {message}.\n"));
                 }
             }
         }
     }
     page
-}
-
-fn write_line(page: &mut String, line: &str) {
-    writeln!(page, "{line}").expect("writing to a string never fails");
 }
 
 fn text<'a>(schema: &'a Value, key: &str) -> &'a str {
@@ -234,7 +224,7 @@ fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
             value => format!("`{value}`"),
         };
         let description = text(field, "description").replace('\n', " ").replace('|', "\\|");
-        write_line(page, &format!("| `{path}` | {kind} | {default} | {description} |"));
+        page.push_str(&format!("| `{path}` | {kind} | {default} | {description} |\n"));
         // Built-in types are documented by Kubernetes.
         let is_builtin =
             ["resources", "affinity", "tolerations", "conditions"].contains(&name.as_str());

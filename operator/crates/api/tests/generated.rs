@@ -1,10 +1,8 @@
 //! Checks that generated files are up to date and small enough for `kubectl apply`.
 
-#![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
-
 use std::path::Path;
 
-use metastore_operator_api::{definitions, generated_files};
+use metastore_operator_api::{definitions, generated_files, root_schema};
 
 /// Above this size, a client-side `kubectl apply` overflows its last-applied-configuration annotation.
 const MAX_SIZE_BYTES: usize = 200_000;
@@ -33,8 +31,7 @@ fn every_field_is_documented() {
     }
     let mut problems = Vec::new();
     for definition in definitions() {
-        let schema = serde_json::to_value(&definition.spec.versions[0].schema).unwrap();
-        let schema = &schema["openAPIV3Schema"]["properties"]["spec"];
+        let schema = &root_schema(&definition)["properties"]["spec"];
         check(schema, &definition.spec.names.kind, &mut problems);
     }
     assert!(problems.is_empty(), "not documented: {}", problems.join(", "));

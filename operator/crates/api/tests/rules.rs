@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use kube_cel::{ErrorKind, Validator};
-use metastore_operator_api::{ClusterSpec, definitions};
+use metastore_operator_api::{ClusterSpec, definitions, root_schema};
 use serde_json::{Value, json};
 
 /// A test case for one rule.
@@ -57,8 +57,7 @@ fn cases() -> Vec<Case> {
     let restore = json!({"backupRef": {"name": "b"}});
     let source = json!({"store": claim, "artifact": "x"});
     let nightly = |cluster: &Value, store: &Value| json!({"clusterRef": cluster, "schedule": "0 3 * * *", "store": store});
-    let named = |spec: Value, length: usize| {
-        let mut spec = spec;
+    let named = |mut spec: Value, length: usize| {
         spec[NAME] = json!("a".repeat(length));
         spec
     };
@@ -319,10 +318,7 @@ fn cases() -> Vec<Case> {
 }
 
 fn schema(kind: &str) -> Value {
-    let all = definitions();
-    let definition = all.iter().find(|d| d.spec.names.kind == kind).unwrap();
-    let schema = serde_json::to_value(&definition.spec.versions[0].schema).unwrap();
-    schema["openAPIV3Schema"].clone()
+    root_schema(definitions().iter().find(|crd| crd.spec.names.kind == kind).unwrap())
 }
 
 /// Returns the messages of the rules that reject a create or update. Panics if a rule cannot be evaluated.
@@ -355,26 +351,19 @@ fn each_rule_accepts_and_rejects_on_create_and_update() {
             let all = rejections(&schema, spec, old);
             all.iter().any(|message| message.starts_with(message_prefix))
         };
-        match &case.old {
-            Some(old) => {
-                let none = Vec::<String>::new();
-                assert_eq!(
-                    rejections(&schema, &case.accepted, Some(old)),
-                    none,
-                    "{message_prefix}"
-                );
-                assert!(is_rejected(&case.rejected, Some(old)), "{kind}: {message_prefix}");
-                // Transition rules do not apply on create, so both objects are valid.
-                assert_eq!(rejections(&schema, &case.accepted, None), none, "{message_prefix}");
-                assert_eq!(rejections(&schema, &case.rejected, None), none, "{message_prefix}");
-            }
-            None => {
-                for old in [None, Some(&case.accepted)] {
-                    let found = rejections(&schema, &case.accepted, old);
-                    assert!(found.is_empty(), "{kind}: {message_prefix}: {found:?}");
-                    assert!(is_rejected(&case.rejected, old), "{kind}: {message_prefix}");
-                }
-            }
+        let assert_accepted = |spec: &Value, old: Option<&Value>| {
+            let found = rejections(&schema, spec, old);
+            assert!(found.is_empty(), "{kind}: {message_prefix}: {found:?}");
+        };
+        let old = case.old.as_ref().unwrap_or(&case.accepted);
+        assert_accepted(&case.accepted, None);
+        assert_accepted(&case.accepted, Some(old));
+        assert!(is_rejected(&case.rejected, Some(old)), "{kind}: {message_prefix}");
+        if case.old.is_some() {
+            // Transition rules do not apply on create.
+            assert_accepted(&case.rejected, None);
+        } else {
+            assert!(is_rejected(&case.rejected, None), "{kind}: {message_prefix}");
         }
     }
 }
