@@ -897,8 +897,7 @@ impl Plugin {
         let mut options: Vec<(&str, String)> = Vec::new();
         let is_encrypted = cluster.spec.tls.client.mode.is_encrypted();
         if is_encrypted {
-            let secret = client_secret(&cluster.spec, name);
-            let secret = self.secret(&secret).await?;
+            let secret = self.secret(&cluster.spec.tls_secrets(name).client).await?;
             for (key, option) in [("ca.crt", "CACERT"), ("tls.crt", "CERT"), ("tls.key", "KEY")] {
                 let file = dir.write(key, &secret_value(&secret, key)?)?;
                 options.push((option, file.display().to_string()));
@@ -989,11 +988,6 @@ fn print_result(status: &TaskStatus) -> anyhow::Result<()> {
     }
     println!("Succeeded: {result}");
     Ok(())
-}
-
-fn client_secret(spec: &ClusterSpec, name: &str) -> String {
-    let secrets = spec.tls.issuer.as_ref().and_then(|i| i.secrets.as_ref());
-    secrets.map_or_else(|| names::client_secret(name), |secrets| secrets.client.clone())
 }
 
 fn secret_value(secret: &Secret, key: &str) -> anyhow::Result<Vec<u8>> {

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::backup::{BackupStore, JobPods, ScratchSpec};
 use crate::cluster_status::ClusterStatus;
 use crate::history::{HistorySpec, RESTORE_POINT_PATTERN};
+use crate::names;
 use crate::scalars::{DurationText, QuantityText};
 use crate::shared::{LocalReference, RetainPolicy};
 
@@ -196,6 +197,16 @@ impl ClusterSpec {
             TlsMode::Allowed | TlsMode::Preferred | TlsMode::Required => TlsMode::Required,
         };
         self
+    }
+
+    /// Returns the names of the user-provided TLS Secrets, or the default names.
+    pub fn tls_secrets(&self, cluster: &str) -> TlsSecrets {
+        let provided = self.tls.issuer.as_ref().and_then(|issuer| issuer.secrets.clone());
+        provided.unwrap_or_else(|| TlsSecrets {
+            server: names::server_secret(cluster),
+            peer: names::peer_secret(cluster),
+            client: names::client_secret(cluster),
+        })
     }
 
     /// Returns the settings for this cluster's backup Pods.
@@ -773,7 +784,7 @@ pub struct TlsIssuer {
     pub operator_ca: Option<OperatorCa>,
     /// Your own Secrets with `tls.crt`, `tls.key` and `ca.crt`. You are responsible for renewal.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub secrets: Option<ProvidedSecrets>,
+    pub secrets: Option<TlsSecrets>,
 }
 
 /// A cert-manager issuer.
@@ -820,10 +831,10 @@ impl Default for OperatorCa {
     }
 }
 
-/// User-provided Secrets.
+/// Names of the TLS Secrets. Each contains `tls.crt`, `tls.key` and `ca.crt`.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ProvidedSecrets {
+pub struct TlsSecrets {
     /// Secret with the server certificate, which must be valid for the Service and member names.
     #[schemars(length(min = 1, max = 253))]
     pub server: String,

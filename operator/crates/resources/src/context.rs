@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{
     EnvVar, EnvVarSource, PodTemplateSpec, ResourceRequirements, SecretKeySelector,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use metastore_operator_api::{ClusterSpec, JobPods, names, quantity_units};
+use metastore_operator_api::{ClusterSpec, JobPods, TlsSecrets, names, quantity_units};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -157,19 +157,7 @@ impl Cluster<'_> {
 
     /// Names of the TLS Secrets.
     pub fn tls_secrets(&self) -> TlsSecrets {
-        let provided = self.spec.tls.issuer.as_ref().and_then(|issuer| issuer.secrets.as_ref());
-        match provided {
-            Some(provided) => TlsSecrets {
-                server: provided.server.clone(),
-                peer: provided.peer.clone(),
-                client: provided.client.clone(),
-            },
-            None => TlsSecrets {
-                server: names::server_secret(self.name),
-                peer: names::peer_secret(self.name),
-                client: names::client_secret(self.name),
-            },
-        }
+        self.spec.tls_secrets(self.name)
     }
 
     /// The service account of all Pods.
@@ -283,15 +271,4 @@ fn password_variable(name: &str, secret: &str) -> EnvVar {
 
 fn client_url(scheme: &str, host: &str) -> String {
     format!("{scheme}://{host}:{}", names::CLIENT_PORT)
-}
-
-/// Names of the TLS Secrets. Each contains `tls.crt`, `tls.key` and `ca.crt`.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct TlsSecrets {
-    /// The server certificate, which members present to clients.
-    pub server: String,
-    /// The peer certificate, which members present to each other.
-    pub peer: String,
-    /// The client certificate, which the operator presents to members.
-    pub client: String,
 }

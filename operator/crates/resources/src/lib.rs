@@ -24,7 +24,7 @@ mod third_party;
 pub use config_file::{
     CONFIG_DIR, CONFIG_FILE, DATA_DIR, MemberStart, VOLUME_DIR, config_file, join_list,
 };
-pub use context::{Capabilities, Cluster, PlatformSettings, TlsSecrets};
+pub use context::{Capabilities, Cluster, PlatformSettings};
 pub use history::{history_objects, history_secrets, history_test_restore};
 pub use jobs::{JobBuilder, JobOwner};
 pub use member::{
