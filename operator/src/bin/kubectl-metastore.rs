@@ -1,23 +1,28 @@
 //! The `kubectl metastore` plugin for day-to-day cluster operations. Install it in your PATH.
 
-use std::path::{Path, PathBuf};
+use std::fmt::Debug;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::{Args, Parser, Subcommand};
 use jiff::Timestamp;
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret};
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use kube::{Client, Config, ResourceExt};
-use metastore_operator::{format_error_chain, table};
+use kube::{Client, Config, Resource, ResourceExt};
+use metastore_operator::{format_error_chain, manager, table};
 use metastore_operator_api::{
     BackupSpec, BackupStore, ClusterSpec, CompactTask, DefragTask, DurationText, JobPhase,
     LocalReference, MetaStoreBackup, MetaStoreCluster, MetaStoreTask, MetaStoreUser,
     MoveLeaderTask, PvcStore, RecoverQuorumTask, ReplaceMemberTask, RestoreInPlaceTask, TaskSpec,
     TaskStatus, UndoStatus, UndoTask, VerifyConsistencyTask, names,
 };
+use serde::de::DeserializeOwned;
 
 /// How often a command checks whether its operation is complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -197,67 +202,52 @@ enum Verb {
         wait: bool,
     },
     /// Defragment every member, the leader last.
-    Defrag {
-        /// The cluster.
-        cluster: String,
-        /// Wait for completion and print the result.
-        #[arg(long)]
-        wait: bool,
-    },
+    Defrag(TaskOptions),
     /// Compact the history below a revision.
     Compact {
-        /// The cluster.
-        cluster: String,
+        #[command(flatten)]
+        options: TaskOptions,
         /// The revision. Default: the current one.
         #[arg(default_value_t = 0)]
         revision: i64,
-        /// Wait for completion and print the result.
-        #[arg(long)]
-        wait: bool,
     },
     /// Transfer leadership to another member.
     MoveLeader {
-        /// The cluster.
-        cluster: String,
+        #[command(flatten)]
+        options: TaskOptions,
         /// The member. Default: any follower.
         #[arg(default_value = "")]
         to: String,
-        /// Wait for completion and print the result.
-        #[arg(long)]
-        wait: bool,
     },
     /// Replace a member with a new one.
     Replace {
-        /// The cluster.
-        cluster: String,
+        #[command(flatten)]
+        options: TaskOptions,
         /// The member.
         member: String,
-        /// Wait for completion and print the result.
-        #[arg(long)]
-        wait: bool,
     },
     /// Check that all members have the same data.
-    Verify {
-        /// The cluster.
-        cluster: String,
-        /// Wait for completion and print the result.
-        #[arg(long)]
-        wait: bool,
-    },
+    Verify(TaskOptions),
     /// Recover from permanent quorum loss using one surviving member. Writes that it has not received are lost.
     Recover {
-        /// The cluster.
-        cluster: String,
         /// The surviving member. Choose the one with the highest revision.
         #[arg(long)]
         survivor: String,
         /// The cluster ID, as shown by `status`, to confirm that you accept the data loss.
         #[arg(long)]
         accept_data_loss: String,
-        /// Wait for completion and print the result.
-        #[arg(long)]
-        wait: bool,
+        #[command(flatten)]
+        options: TaskOptions,
     },
+}
+
+#[derive(Args)]
+struct TaskOptions {
+    /// The cluster.
+    cluster: String,
+    /// Wait for completion and print the result.
+    #[arg(long)]
+    wait: bool,
 }
 
 #[derive(Args)]
@@ -272,9 +262,9 @@ struct Keys {
 }
 
 impl Keys {
-    fn arguments(&self) -> Vec<Option<String>> {
+    fn arguments(&self) -> Vec<String> {
         let namespace = self.object_namespace.as_ref().map(|name| format!("--namespace={name}"));
-        vec![Some(self.target.clone()), namespace]
+        std::iter::once(self.target.clone()).chain(namespace).collect()
     }
 }
 
@@ -327,15 +317,11 @@ struct Undo {
     trust_encryption_keys: bool,
 }
 
-fn main() -> ExitCode {
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let outcome = match runtime {
-        Ok(runtime) => runtime.block_on(run(arguments)),
-        Err(error) => Err(error.into()),
-    };
-    match outcome {
+    match run(arguments).await {
         Ok(code) => code,
         Err(error) => {
             eprintln!("error: {}", format_error_chain(&error));
@@ -353,14 +339,8 @@ async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
     match verb {
         Verb::Status { cluster, all_namespaces, output: Some(format) } => {
             let mut kubectl = plugin.connection.kubectl();
-            kubectl.args([
-                "get",
-                "metastoreclusters",
-                "--namespace",
-                &plugin.namespace,
-                "--output",
-                &format,
-            ]);
+            kubectl.args(["get", "metastoreclusters"]);
+            kubectl.args(["--namespace", &plugin.namespace, "--output", &format]);
             kubectl.args(all_namespaces.then_some("--all-namespaces")).args(cluster);
             return Ok(exit_code(kubectl.status().context("failed to run kubectl")?));
         }
@@ -378,60 +358,47 @@ async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         }
         Verb::Undo(undo) => return plugin.undo(*undo).await,
         Verb::Incidents { cluster, since } => {
-            return plugin
-                .read_history(
-                    &cluster,
-                    "incidents",
-                    [since.map(|since| format!("--since={since}"))],
-                )
-                .await;
+            let since = since.map(|since| format!("--since={since}"));
+            return plugin.read_history(&cluster, "incidents", since).await;
         }
         Verb::Log { keys, since } => {
-            let since = since.map(|since| format!("--since={since}"));
-            return plugin
-                .read_history(&keys.cluster, "log", keys.arguments().into_iter().chain([since]))
-                .await;
+            let mut arguments = keys.arguments();
+            arguments.extend(since.map(|since| format!("--since={since}")));
+            return plugin.read_history(&keys.cluster, "log", arguments).await;
         }
         Verb::Show { keys, at, show_secrets } => {
-            let flags =
-                [at.map(|at| format!("--at={at}")), show_secrets.then(|| "--show-secrets".into())];
-            return plugin
-                .read_history(&keys.cluster, "show", keys.arguments().into_iter().chain(flags))
-                .await;
+            let mut arguments = keys.arguments();
+            arguments.extend(at.map(|at| format!("--at={at}")));
+            arguments.extend(show_secrets.then(|| "--show-secrets".to_owned()));
+            return plugin.read_history(&keys.cluster, "show", arguments).await;
         }
         Verb::Ui { cluster } => plugin.ui(&cluster).await?,
         Verb::Shell { cluster, user, command } => {
             return plugin.shell(&cluster, user.as_deref(), &command).await;
         }
         Verb::Restart { cluster, wait } => plugin.restart(&cluster, wait).await?,
-        Verb::Defrag { cluster, wait } => {
-            let task = TaskSpec { defrag: Some(DefragTask {}), ..task(&cluster) };
-            plugin.run_task("defrag", task, wait).await?;
+        Verb::Defrag(options) => {
+            plugin.run_task("defrag", options, |spec| spec.defrag = Some(DefragTask {})).await?;
         }
-        Verb::Compact { cluster, revision, wait } => {
-            let task = TaskSpec { compact: Some(CompactTask { revision }), ..task(&cluster) };
-            plugin.run_task("compact", task, wait).await?;
+        Verb::Compact { options, revision } => {
+            let task = CompactTask { revision };
+            plugin.run_task("compact", options, |spec| spec.compact = Some(task)).await?;
         }
-        Verb::MoveLeader { cluster, to, wait } => {
-            let task = TaskSpec { move_leader: Some(MoveLeaderTask { to }), ..task(&cluster) };
-            plugin.run_task("move-leader", task, wait).await?;
+        Verb::MoveLeader { options, to } => {
+            let task = MoveLeaderTask { to };
+            plugin.run_task("move-leader", options, |spec| spec.move_leader = Some(task)).await?;
         }
-        Verb::Replace { cluster, member, wait } => {
-            let task =
-                TaskSpec { replace_member: Some(ReplaceMemberTask { member }), ..task(&cluster) };
-            plugin.run_task("replace", task, wait).await?;
+        Verb::Replace { options, member } => {
+            let task = ReplaceMemberTask { member };
+            plugin.run_task("replace", options, |spec| spec.replace_member = Some(task)).await?;
         }
-        Verb::Verify { cluster, wait } => {
-            let task =
-                TaskSpec { verify_consistency: Some(VerifyConsistencyTask {}), ..task(&cluster) };
-            plugin.run_task("verify", task, wait).await?;
+        Verb::Verify(options) => {
+            let task = VerifyConsistencyTask {};
+            plugin.run_task("verify", options, |spec| spec.verify_consistency = Some(task)).await?;
         }
-        Verb::Recover { cluster, survivor, accept_data_loss, wait } => {
-            let task = TaskSpec {
-                recover_quorum: Some(RecoverQuorumTask { accept_data_loss, survivor }),
-                ..task(&cluster)
-            };
-            plugin.run_task("recover", task, wait).await?;
+        Verb::Recover { options, survivor, accept_data_loss } => {
+            let task = RecoverQuorumTask { accept_data_loss, survivor };
+            plugin.run_task("recover", options, |spec| spec.recover_quorum = Some(task)).await?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -452,22 +419,25 @@ struct Plugin {
 }
 
 impl Plugin {
+    fn api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(&self) -> Api<K> {
+        Api::namespaced(self.client.clone(), &self.namespace)
+    }
+
+    async fn get<K>(&self, name: &str) -> anyhow::Result<K>
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
+        K: Clone + Debug + DeserializeOwned,
+    {
+        let object = self.api::<K>().get_opt(name).await?;
+        object.ok_or_else(|| anyhow!("there is no {} {}/{name}", K::kind(&()), self.namespace))
+    }
+
     fn clusters(&self) -> Api<MetaStoreCluster> {
-        Api::namespaced(self.client.clone(), &self.namespace)
-    }
-
-    fn backups(&self) -> Api<MetaStoreBackup> {
-        Api::namespaced(self.client.clone(), &self.namespace)
-    }
-
-    fn tasks(&self) -> Api<MetaStoreTask> {
-        Api::namespaced(self.client.clone(), &self.namespace)
+        self.api()
     }
 
     async fn cluster(&self, name: &str) -> anyhow::Result<MetaStoreCluster> {
-        let namespace = &self.namespace;
-        let object = self.clusters().get_opt(name).await?;
-        object.ok_or_else(|| anyhow!("there is no MetaStoreCluster {namespace}/{name}"))
+        self.get(name).await
     }
 
     async fn list(&self, all_namespaces: bool) -> anyhow::Result<()> {
@@ -553,15 +523,7 @@ impl Plugin {
         if local {
             let args = ["metastore-operator"].into_iter().chain(args);
             let settings = metastore_operator::settings::Settings::try_parse_from(args)?;
-            let namespace = &self.namespace;
-            metastore_operator::manager::plan(
-                self.client.clone(),
-                &settings,
-                namespace,
-                cluster,
-                spec,
-            )
-            .await?;
+            manager::plan(self.client.clone(), &settings, &self.namespace, cluster, spec).await?;
             return Ok(ExitCode::SUCCESS);
         }
         let pods: Api<Pod> = match &operator_namespace {
@@ -604,7 +566,7 @@ impl Plugin {
         };
         // Don't compute the diff in a task: a task's status is size-limited and must not contain object data.
         if options.diff {
-            let arguments = undo.arguments().into_iter().chain(["--diff".to_owned()]).map(Some);
+            let arguments = undo.arguments().into_iter().chain(["--diff".to_owned()]);
             let code = self.read_history(cluster, "undo", arguments).await?;
             if options.dry_run
                 || ![ExitCode::SUCCESS, ExitCode::from(EXIT_INCOMPLETE)].contains(&code)
@@ -656,20 +618,19 @@ impl Plugin {
         &self,
         name: &str,
         command: &str,
-        arguments: impl IntoIterator<Item = Option<String>>,
+        arguments: impl IntoIterator<Item = String>,
     ) -> anyhow::Result<ExitCode> {
         let mut args = vec!["metastore-history".to_owned(), command.to_owned()];
-        args.extend(arguments.into_iter().flatten());
+        args.extend(arguments);
         if self.cluster(name).await?.spec.history.is_none() {
             return self.shell(name, None, &args).await;
         }
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), &self.namespace);
         let labels = format!(
             "{}={name},app.kubernetes.io/component={}",
             names::CLUSTER_LABEL,
             names::HISTORY
         );
-        let pods = pods.list(&ListParams::default().labels(&labels)).await?;
+        let pods = self.api::<Pod>().list(&ListParams::default().labels(&labels)).await?;
         let pod = pods.iter().find(|pod| is_running(pod)).ok_or_else(|| {
             anyhow!(
                 "the Deployment {} has no running Pod; see `kubectl metastore status {name}`",
@@ -700,7 +661,7 @@ impl Plugin {
         let mut object = MetaStoreBackup::new("", spec);
         object.metadata.name = None;
         object.metadata.generate_name = Some(format!("{cluster}-"));
-        let api = self.backups();
+        let api = self.api::<MetaStoreBackup>();
         let name = api.create(&PostParams::default(), &object).await?.name_any();
         println!("metastorebackup/{name} created");
         if !wait {
@@ -723,14 +684,11 @@ impl Plugin {
     }
 
     async fn restore(&self, backup: &str, to: &str, wait: bool) -> anyhow::Result<()> {
-        let namespace = &self.namespace;
-        let backup_object = self.backups().get_opt(backup).await?;
-        let backup_object = backup_object
-            .ok_or_else(|| anyhow!("there is no MetaStoreBackup {namespace}/{backup}"))?;
-        let source = self.clusters().get_opt(&backup_object.spec.cluster_ref.name).await?;
+        let backup_object: MetaStoreBackup = self.get(backup).await?;
+        let original = &backup_object.spec.cluster_ref.name;
+        let source = self.clusters().get_opt(original).await?;
         // Prefer the last good spec, since members may be unable to start with the latest one.
-        let maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), namespace);
-        let identity = maps.get_opt(&names::identity(&backup_object.spec.cluster_ref.name)).await?;
+        let identity = self.api::<ConfigMap>().get_opt(&names::identity(original)).await?;
         let good = identity.and_then(|identity| identity.data?.remove("goodSpec"));
         let good = good.and_then(|text| serde_json::from_str(&text).ok());
         // Deserializing applies the CRD's defaults, unlike `Default`.
@@ -792,9 +750,7 @@ impl Plugin {
         accept_data_loss: Option<String>,
         safety_backup: bool,
     ) -> anyhow::Result<()> {
-        let backup_object = self.backups().get_opt(backup).await?;
-        let backup_object = backup_object
-            .ok_or_else(|| anyhow!("there is no MetaStoreBackup {}/{backup}", self.namespace))?;
+        let backup_object: MetaStoreBackup = self.get(backup).await?;
         let name = backup_object.spec.cluster_ref.name;
         let cluster = self.cluster(&name).await?;
         let status = cluster.status.unwrap_or_default();
@@ -831,7 +787,7 @@ impl Plugin {
         let task = self.create_task("restore", spec).await?;
         let mut last = String::new();
         loop {
-            let status = self.tasks().get(&task).await?.status.unwrap_or_default();
+            let status = self.api::<MetaStoreTask>().get(&task).await?.status.unwrap_or_default();
             if status.finished_at.is_some() {
                 print_result(&status)?;
                 // The first member restarts once more to unmount the backup.
@@ -851,9 +807,16 @@ impl Plugin {
     }
 
     /// Creates a task and, with `wait`, prints its result.
-    async fn run_task(&self, verb: &str, spec: TaskSpec, wait: bool) -> anyhow::Result<()> {
+    async fn run_task(
+        &self,
+        verb: &str,
+        options: TaskOptions,
+        set_operation: impl FnOnce(&mut TaskSpec),
+    ) -> anyhow::Result<()> {
+        let mut spec = task(&options.cluster);
+        set_operation(&mut spec);
         let name = self.create_task(verb, spec).await?;
-        if !wait {
+        if !options.wait {
             return Ok(());
         }
         print_result(&self.wait_for_task(&name).await?)
@@ -863,7 +826,7 @@ impl Plugin {
     async fn wait_for_task(&self, name: &str) -> anyhow::Result<TaskStatus> {
         let mut last = None;
         loop {
-            let status = self.tasks().get(name).await?.status.unwrap_or_default();
+            let status = self.api::<MetaStoreTask>().get(name).await?.status.unwrap_or_default();
             if status.finished_at.is_some() {
                 return Ok(status);
             }
@@ -880,7 +843,7 @@ impl Plugin {
         object.metadata.name = None;
         object.metadata.generate_name = Some(format!("{}-{verb}-", object.spec.cluster_ref.name));
         let parameters = PostParams::default();
-        let name = self.tasks().create(&parameters, &object).await?.name_any();
+        let name = self.api::<MetaStoreTask>().create(&parameters, &object).await?.name_any();
         println!("metastoretask/{name} created");
         Ok(name)
     }
@@ -893,13 +856,14 @@ impl Plugin {
         command: &[String],
     ) -> anyhow::Result<ExitCode> {
         let cluster = self.cluster(name).await?;
-        let dir = ScratchDir::new()?;
+        let dir = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
         let mut options: Vec<(&str, String)> = Vec::new();
         let is_encrypted = cluster.spec.tls.client.mode.is_encrypted();
         if is_encrypted {
-            let secret = self.secret(&cluster.spec.tls_secrets(name).client).await?;
+            let secret: Secret = self.get(&cluster.spec.tls_secrets(name).client).await?;
             for (key, option) in [("ca.crt", "CACERT"), ("tls.crt", "CERT"), ("tls.key", "KEY")] {
-                let file = dir.write(key, &secret_value(&secret, key)?)?;
+                let file = dir.path().join(key);
+                std::fs::write(&file, secret_value(&secret, key)?)?;
                 options.push((option, file.display().to_string()));
             }
         }
@@ -910,9 +874,9 @@ impl Plugin {
                 (None, Some(reference)) => reference.name.clone(),
                 (None, None) => names::root_secret(name),
             };
-            let secret = self.secret(&secret).await?;
+            let secret: Secret = self.get(&secret).await?;
             let name = match user {
-                Some(user) => self.user(user).await?.login_name(),
+                Some(user) => self.get::<MetaStoreUser>(user).await?.login_name(),
                 None => "root".to_owned(),
             };
             let password = secret_value(&secret, "password")?;
@@ -955,18 +919,6 @@ impl Plugin {
         tokio::signal::ctrl_c().await?;
         Ok(())
     }
-
-    async fn user(&self, name: &str) -> anyhow::Result<MetaStoreUser> {
-        let api: Api<MetaStoreUser> = Api::namespaced(self.client.clone(), &self.namespace);
-        let object = api.get_opt(name).await?;
-        object.ok_or_else(|| anyhow!("there is no MetaStoreUser {}/{name}", self.namespace))
-    }
-
-    async fn secret(&self, name: &str) -> anyhow::Result<Secret> {
-        let api: Api<Secret> = Api::namespaced(self.client.clone(), &self.namespace);
-        let object = api.get_opt(name).await?;
-        object.ok_or_else(|| anyhow!("there is no Secret {}/{name}", self.namespace))
-    }
 }
 
 /// Converts a relative age to a timestamp, so that the plan and the undo use the same point in time.
@@ -999,31 +951,6 @@ fn secret_value(secret: &Secret, key: &str) -> anyhow::Result<Vec<u8>> {
 fn exit_code(status: std::process::ExitStatus) -> ExitCode {
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     code.map_or(ExitCode::FAILURE, ExitCode::from)
-}
-
-/// A private temporary directory for TLS files, which is deleted on drop.
-struct ScratchDir(PathBuf);
-
-impl ScratchDir {
-    fn new() -> anyhow::Result<Self> {
-        use std::os::unix::fs::DirBuilderExt;
-        let name = format!("kubectl-metastore-{:016x}", rand::random::<u64>());
-        let path = std::env::temp_dir().join(name);
-        std::fs::DirBuilder::new().mode(0o700).create(&path)?;
-        Ok(Self(path))
-    }
-
-    fn write(&self, name: &str, bytes: &[u8]) -> anyhow::Result<PathBuf> {
-        let path = self.0.join(name);
-        std::fs::write(&path, bytes)?;
-        Ok(path)
-    }
-}
-
-impl Drop for ScratchDir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(Path::new(&self.0));
-    }
 }
 
 /// A `kubectl port-forward` process, which is killed on drop.
