@@ -160,7 +160,7 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
     let created_at = Some(Timestamp::now());
     download_snapshot(&client, &file, SNAPSHOT_IDLE_TIMEOUT).await?;
     let status: SnapshotStatus =
-        run_metastoreutl(&["snapshot", "status", &path_string(&file)?, "--write-out=json"])
+        run_metastoreutl(&["snapshot", "status", path_str(&file)?, "--write-out=json"])
             .await
             .and_then(|output| Ok(serde_json::from_str(&output)?))
             .context("failed to read the snapshot")?;
@@ -300,15 +300,9 @@ async fn restore_and_compare(
     let started = Instant::now();
     let target = settings.scratch_directory.join("restored");
     let _ = std::fs::remove_dir_all(&target);
-    run_metastoreutl(&[
-        "snapshot",
-        "restore",
-        &path_string(file)?,
-        "--data-dir",
-        &path_string(&target)?,
-    ])
-    .await
-    .context("failed to restore the artifact")?;
+    run_metastoreutl(&["snapshot", "restore", path_str(file)?, "--data-dir", path_str(&target)?])
+        .await
+        .context("failed to restore the artifact")?;
     let restore_seconds = i64::try_from(started.elapsed().as_secs()).unwrap_or(i64::MAX);
     // etcdutl expects the database file, whereas metastoreutl expects the data directory.
     let etcd_db_file = target.join("member").join("snap").join("db");
@@ -320,7 +314,7 @@ async fn restore_and_compare(
             // Hash the restored data, not the snapshot file.
             let output = run_metastoreutl(&[
                 "hashkv",
-                &path_string(data)?,
+                path_str(data)?,
                 "--rev",
                 &revision,
                 "--write-out=json",
@@ -407,26 +401,16 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
     let initial_cluster = format!("{}={}", settings.name, settings.peer_url);
     let bump = settings.bump_revision.max(settings.min_revision - report.revision);
     let bump_text = bump.to_string();
-    let (file_text, partial_text, token) =
-        (path_string(&file)?, path_string(&partial)?, read("initial-cluster-token")?);
-    let mut arguments = vec![
-        "snapshot",
-        "restore",
-        &file_text,
-        "--data-dir",
-        &partial_text,
-        "--name",
-        &settings.name,
-        "--initial-cluster",
-        &initial_cluster,
-        "--initial-cluster-token",
-        &token,
-        "--initial-advertise-peer-urls",
-        &settings.peer_url,
-    ];
+    let token = read("initial-cluster-token")?;
+    let mut arguments = vec!["snapshot", "restore", path_str(&file)?];
+    arguments.extend(["--data-dir", path_str(&partial)?]);
+    arguments.extend(["--name", settings.name.as_str()]);
+    arguments.extend(["--initial-cluster", initial_cluster.as_str()]);
+    arguments.extend(["--initial-cluster-token", token.as_str()]);
+    arguments.extend(["--initial-advertise-peer-urls", settings.peer_url.as_str()]);
     // Keep the backup's users, but give root this cluster's password, since the old one may be lost.
     let password_file = settings.scratch_directory.join("password");
-    let password_flag = format!("--root-password-file={}", path_string(&password_file)?);
+    let password_flag = format!("--root-password-file={}", path_str(&password_file)?);
     match std::env::var("METASTORE_ROOT_PASSWORD") {
         Ok(password) => {
             write_secret(&password_file, &password)?;
@@ -507,9 +491,8 @@ fn write_secret(path: &Path, text: &str) -> std::io::Result<()> {
     options.open(path)?.write_all(text.as_bytes())
 }
 
-fn path_string(path: &Path) -> anyhow::Result<String> {
-    let text = path.to_str().ok_or_else(|| anyhow!("{} is not valid UTF-8", path.display()))?;
-    Ok(text.to_owned())
+fn path_str(path: &Path) -> anyhow::Result<&str> {
+    path.to_str().ok_or_else(|| anyhow!("{} is not valid UTF-8", path.display()))
 }
 
 /// Runs `metastoreutl` and returns its standard output.

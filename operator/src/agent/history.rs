@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::{
-    AgentSettings, MAX_MESSAGE_BYTES, SnapshotStatus, connect, path_string, restore_and_compare,
+    AgentSettings, MAX_MESSAGE_BYTES, SnapshotStatus, connect, path_str, restore_and_compare,
 };
 
 /// How long a test restore waits for the current revision to be archived: twice the maximum upload interval.
@@ -26,8 +26,8 @@ pub(super) async fn export(
 ) -> anyhow::Result<BackupReport> {
     // A restarted container may find the file from its previous attempt.
     let _ = std::fs::remove_file(target);
-    let target = path_string(target)?;
-    let exported: SnapshotStatus = run(settings, "export", &[flags, &[&target]].concat()).await?;
+    let target = path_str(target)?;
+    let exported: SnapshotStatus = run(settings, "export", &[flags, &[target]].concat()).await?;
     let artifact = settings.artifact.clone();
     Ok(BackupReport { artifact, revision: exported.revision, ..BackupReport::default() })
 }
