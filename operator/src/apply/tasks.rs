@@ -142,7 +142,7 @@ impl Applier<'_> {
     fn restore_source(&self) -> anyhow::Result<&RestoreSource> {
         let restore = self.observed.observation.restore.as_ref();
         let source = restore.ok_or_else(|| anyhow!("the task no longer exists"))?.source.as_ref();
-        source.map_err(|message| anyhow!("{message}"))
+        source.map_err(|error| error.clone().into())
     }
 
     async fn start_test_restore(&self, task: &MetaStoreTask) -> anyhow::Result<()> {

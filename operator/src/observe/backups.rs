@@ -7,8 +7,8 @@ use metastore_operator_api::{
     JobPhase, LocalReference, MetaStoreBackup, MetaStoreBackupSchedule, RestoreSource, conditions,
     names,
 };
-use metastore_operator_core::BackupsObservation;
 use metastore_operator_core::schedule::Schedule;
+use metastore_operator_core::{BackupUnavailable, BackupsObservation};
 use metastore_operator_resources::{Cluster, SeedRestore};
 
 use crate::context::Context;
@@ -101,7 +101,7 @@ fn summarize_sorted<'a>(
 pub(crate) async fn seed_restore(
     context: &Context,
     cluster: &Cluster<'_>,
-) -> kube::Result<Option<Result<SeedRestore, String>>> {
+) -> kube::Result<Option<Result<SeedRestore, BackupUnavailable>>> {
     let Some(restore) = &cluster.spec.bootstrap.restore else {
         return Ok(None);
     };
@@ -122,27 +122,26 @@ pub(crate) async fn seed_restore(
     })))
 }
 
-/// Resolves the location of the data to restore, which is given directly or as a reference to a MetaStoreBackup. The
-/// inner error explains why the backup is unavailable.
+/// Resolves the location of the data to restore, which is given directly or as a reference to a MetaStoreBackup.
 pub(crate) async fn resolve_source(
     context: &Context,
     namespace: &str,
     backup: Option<&LocalReference>,
     source: Option<&RestoreSource>,
-) -> kube::Result<Result<RestoreSource, String>> {
+) -> kube::Result<Result<RestoreSource, BackupUnavailable>> {
     if let Some(source) = source {
         return Ok(Ok(source.clone()));
     }
     let Some(LocalReference { name }) = backup else {
-        return Ok(Err("no backup is specified".into()));
+        return Ok(Err(BackupUnavailable::Unspecified));
     };
     let api: Api<MetaStoreBackup> = context.api(namespace);
     let Some(backup) = api.get_opt(name).await? else {
-        return Ok(Err(format!("there is no MetaStoreBackup {name}")));
+        return Ok(Err(BackupUnavailable::NotFound(name.clone())));
     };
     let status = backup.status.unwrap_or_default();
     Ok(match status.artifact {
         Some(artifact) => Ok(RestoreSource::from_artifact(backup.spec.store, &artifact)),
-        None => Err(format!("the backup {name} is not complete")),
+        None => Err(BackupUnavailable::Incomplete(name.clone())),
     })
 }

@@ -36,7 +36,7 @@ pub struct Observation {
     /// Why the spec cannot be rendered into a template, if it cannot.
     pub template_error: Option<String>,
     /// The backup artifact to bootstrap from, or why it is unavailable. `None` if the spec names no backup.
-    pub bootstrap_artifact: Option<Result<String, String>>,
+    pub bootstrap_artifact: Option<Result<String, BackupUnavailable>>,
     /// The cert-manager API is installed.
     pub has_cert_manager: bool,
     /// The root Secret contains a password.
@@ -225,13 +225,27 @@ impl BadTemplate {
     }
 }
 
+/// Why the backup that a spec or task refers to cannot be restored.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum BackupUnavailable {
+    /// Neither `backupRef` nor `source` is set.
+    #[error("no backup is specified")]
+    Unspecified,
+    /// The named MetaStoreBackup does not exist.
+    #[error("there is no MetaStoreBackup {0}")]
+    NotFound(String),
+    /// The named MetaStoreBackup has no artifact.
+    #[error("the backup {0} is not complete")]
+    Incomplete(String),
+}
+
 /// The observed state of an in-place restore task.
 #[derive(Clone, Debug)]
 pub struct RestoreObservation {
     /// Name of the task.
     pub task: String,
     /// The backup to restore, or why it cannot be restored.
-    pub source: Result<RestoreSource, String>,
+    pub source: Result<RestoreSource, BackupUnavailable>,
     /// The test restore Job.
     pub test_restore: JobState,
     /// Why the API server would reject the new seed's PVC, if it would.

@@ -63,11 +63,11 @@ fn bootstrap_backup_error(spec: &ClusterSpec, observed: &Observation) -> Option<
     }
     let identity = observed.identity.as_ref();
     match observed.bootstrap_artifact.as_ref()? {
-        Err(message) => {
+        Err(error) => {
             let is_bootstrapped = identity.is_some_and(|identity| {
                 identity.cluster_id.is_some() || identity.restore.is_some()
             });
-            (!is_bootstrapped).then(|| message.clone())
+            (!is_bootstrapped).then(|| error.to_string())
         }
         Ok(desired) => {
             let restored = identity?.restored_from.as_ref()?;

@@ -80,7 +80,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
     }
     let source = match &restore.source {
         Ok(source) => source,
-        Err(message) => return finish_task(JobPhase::Rejected, message.clone()),
+        Err(error) => return finish_task(JobPhase::Rejected, error.to_string()),
     };
     let act = |step, why: &str| Some(Step::act(Action::task(&task.name, step), why));
     if task.status.phase == JobPhase::Pending {

@@ -14,10 +14,10 @@ use metastore_operator_api::{
     TaskSpec, TaskStatus, TlsIssuer, TlsMode, conditions,
 };
 use metastore_operator_core::{
-    Action, Alarm, AlarmKind, BadTemplate, ClaimObservation, Decision, EffectiveSpec, Identity,
-    IdentityChange, JobState, ListedMember, LoginState, MemberObservation, MemberPhase,
-    Observation, PodObservation, Probe, ProbeResponse, RestoreRecord, RolloutLimiter, SpecContext,
-    StartMode, TaskObservation, TaskStep, change_identity, decide, task_wait_reason,
+    Action, Alarm, AlarmKind, BackupUnavailable, BadTemplate, ClaimObservation, Decision,
+    EffectiveSpec, Identity, IdentityChange, JobState, ListedMember, LoginState, MemberObservation,
+    MemberPhase, Observation, PodObservation, Probe, ProbeResponse, RestoreRecord, RolloutLimiter,
+    SpecContext, StartMode, TaskObservation, TaskStep, change_identity, decide, task_wait_reason,
 };
 
 mod corruption;
@@ -276,7 +276,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
         (|_, observed| observed.template_error = Some("no Pod".into()), "InvalidOverlay", "no Pod"),
         (
             |_, observed| {
-                observed.bootstrap_artifact = Some(Err("there is no MetaStoreBackup b".into()));
+                observed.bootstrap_artifact = Some(Err(BackupUnavailable::NotFound("b".into())));
                 observed.identity.as_mut().unwrap().cluster_id = None;
             },
             "InvalidSpec",
