@@ -5,15 +5,14 @@
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
 use std::fmt::Write as _;
+use std::sync::LazyLock;
 
 use k8s_openapi::api::core::v1::Pod;
-use metastore_operator_api::{
-    BackupStore, ClusterSpec, DurationText, LocalReference, PvcStore, RestoreSource, S3Store,
-};
+use metastore_operator_api::{ClusterSpec, DurationText, RestoreSource};
 use metastore_operator_resources::{
     Capabilities, Cluster, JobBuilder, JobOwner, MemberStart, PlatformSettings, SeedRestore, claim,
-    history_objects, history_secrets, join_list, member_template, obsolete_objects, shared_objects,
-    string_map, template_hash, to_json,
+    config_map, history_objects, history_secrets, join_list, member_template, obsolete_objects,
+    shared_objects, stateful_set, string_map, template_hash, to_json,
 };
 use serde_json::{Value, json};
 
@@ -31,17 +30,17 @@ fn spec(value: Value) -> ClusterSpec {
     serde_json::from_value(value).unwrap()
 }
 
-fn with_cluster<T>(spec: &ClusterSpec, build: impl FnOnce(&Cluster<'_>) -> T) -> T {
-    let platform = platform();
-    build(&Cluster {
+fn test_cluster(spec: &ClusterSpec) -> Cluster<'_> {
+    static PLATFORM: LazyLock<PlatformSettings> = LazyLock::new(platform);
+    Cluster {
         name: "prod",
         namespace: "data",
         uid: "0000-1111",
         spec,
         smallest_volume_bytes: None,
         good_template: None,
-        platform: &platform,
-    })
+        platform: &PLATFORM,
+    }
 }
 
 fn secure_spec() -> ClusterSpec {
@@ -79,50 +78,36 @@ fn secure_spec() -> ClusterSpec {
     }))
 }
 
-fn reference(name: &str) -> LocalReference {
-    let name = name.to_owned();
-    LocalReference { name }
+fn source(store: Value, artifact: &str) -> RestoreSource {
+    RestoreSource::from_artifact(serde_json::from_value(store).unwrap(), artifact)
 }
 
 fn pretty(value: &impl serde::Serialize) -> String {
     serde_json::to_string_pretty(&to_json(value)).unwrap()
 }
 
-fn stateful_set(
-    cluster: &Cluster<'_>,
-    member: &str,
-    phase: &str,
-    replicas: i32,
-    restore: Option<&SeedRestore>,
-) -> Result<Value, metastore_operator_resources::InvalidOverlay> {
-    metastore_operator_resources::stateful_set(cluster, member, phase, replicas, restore)
-        .map(to_json)
+fn running_member(cluster: &Cluster<'_>) -> Value {
+    to_json(stateful_set(cluster, "prod-abcde", "running", 1, None).unwrap())
 }
 
-fn config_map(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> Value {
-    to_json(metastore_operator_resources::config_map(cluster, member, start))
+fn config_file(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> String {
+    config_map(cluster, member, start).data.unwrap()["metastore.yaml"].clone()
 }
 
 #[test]
 fn default_member() {
     let spec = spec(json!({}));
-    let text = with_cluster(&spec, |cluster| {
-        let set = stateful_set(cluster, "prod-abcde", "joining", 1, None).unwrap();
-        let start = MemberStart::Join {
-            token: "token".into(),
-            members: vec![
-                ("a".into(), "http://a:2380".into()),
-                ("prod-abcde".into(), "http://b:2380".into()),
-            ],
-        };
-        let map = config_map(cluster, "prod-abcde", &start);
-        format!(
-            "{}\n{}\n{}",
-            pretty(&set),
-            pretty(&claim(cluster, "prod-abcde")),
-            map["data"]["metastore.yaml"].as_str().unwrap()
-        )
-    });
+    let cluster = &test_cluster(&spec);
+    let set = stateful_set(cluster, "prod-abcde", "joining", 1, None).unwrap();
+    let start = MemberStart::Join {
+        token: "token".into(),
+        members: vec![
+            ("a".into(), "http://a:2380".into()),
+            ("prod-abcde".into(), "http://b:2380".into()),
+        ],
+    };
+    let file = config_file(cluster, "prod-abcde", &start);
+    let text = format!("{}\n{}\n{file}", pretty(&set), pretty(&claim(cluster, "prod-abcde")));
     insta::assert_snapshot!(text);
 }
 
@@ -133,8 +118,7 @@ fn custom_anti_affinity_is_merged_with_the_default_spread() {
     }});
     let anti_affinity = |scheduling: Value| {
         let spec = spec(json!({"scheduling": scheduling}));
-        let set =
-            with_cluster(&spec, |cluster| stateful_set(cluster, "a", "running", 1, None)).unwrap();
+        let set = running_member(&test_cluster(&spec));
         let pod = set["spec"]["template"]["spec"].clone();
         let terms =
             pod["affinity"]["podAntiAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"]
@@ -161,26 +145,18 @@ fn custom_anti_affinity_is_merged_with_the_default_spread() {
 #[test]
 fn member_with_all_options() {
     let spec = secure_spec();
-    let store = BackupStore {
-        s3: Some(S3Store {
-            bucket: "b".into(),
-            credentials_secret_ref: Some(reference("keys")),
-            ..S3Store::default()
-        }),
-        encryption_key_ref: Some(reference("age")),
-        ..BackupStore::default()
-    };
+    let s3 = json!({"bucket": "b", "credentialsSecretRef": {"name": "keys"}});
+    let store = json!({"s3": s3, "encryptionKeyRef": {"name": "age"}});
     let restore = SeedRestore {
-        source: RestoreSource::from_artifact(store, "data/prod/1/x.db"),
+        source: source(store, "data/prod/1/x.db"),
         bump_revision: 1000,
         min_revision: 0,
         is_latest_or_empty: false,
     };
-    let text = with_cluster(&spec, |cluster| {
-        let set = stateful_set(cluster, "prod-abcde", "forming", 1, Some(&restore)).unwrap();
-        let map = config_map(cluster, "prod-abcde", &MemberStart::Run);
-        format!("{}\n{}", pretty(&set), map["data"]["metastore.yaml"].as_str().unwrap())
-    });
+    let cluster = &test_cluster(&spec);
+    let set = stateful_set(cluster, "prod-abcde", "forming", 1, Some(&restore)).unwrap();
+    let text =
+        format!("{}\n{}", pretty(&set), config_file(cluster, "prod-abcde", &MemberStart::Run));
     insta::assert_snapshot!(text);
 }
 
@@ -188,23 +164,19 @@ fn member_with_all_options() {
 fn permissive_member_serves_plaintext_and_tls_on_one_port() {
     let spec =
         spec(json!({"tls": {"client": {"mode": "Permissive"}, "issuer": {"operatorCA": {}}}}));
-    with_cluster(&spec, |cluster| {
-        let file = config_map(cluster, "a", &MemberStart::Run)["data"]["metastore.yaml"]
-            .as_str()
-            .unwrap()
-            .to_owned();
-        for line in [
-            r#"listen-client-urls: "https://0.0.0.0:2379,http://0.0.0.0:2379""#,
-            r#"advertise-client-urls: "https://a-0.prod-peer.data.svc:2379,http://a-0.prod-peer.data.svc:2379""#,
-            r#"listen-peer-urls: "https://0.0.0.0:2380""#,
-        ] {
-            assert!(file.contains(line), "{line} is not in\n{file}");
-        }
-        assert!(file.contains("client-transport-security"), "{file}");
-        assert_eq!(cluster.client_url("a"), "https://a-0.prod-peer.data.svc:2379");
-        let set = stateful_set(cluster, "a", "running", 1, None).unwrap();
-        assert!(pretty(&set).contains("prod-server-tls"), "the TLS Secret is not mounted");
-    });
+    let cluster = &test_cluster(&spec);
+    let file = config_file(cluster, "a", &MemberStart::Run);
+    for line in [
+        r#"listen-client-urls: "https://0.0.0.0:2379,http://0.0.0.0:2379""#,
+        r#"advertise-client-urls: "https://a-0.prod-peer.data.svc:2379,http://a-0.prod-peer.data.svc:2379""#,
+        r#"listen-peer-urls: "https://0.0.0.0:2380""#,
+    ] {
+        assert!(file.contains(line), "{line} is not in\n{file}");
+    }
+    assert!(file.contains("client-transport-security"), "{file}");
+    assert_eq!(cluster.client_url("a"), "https://a-0.prod-peer.data.svc:2379");
+    let set = running_member(cluster);
+    assert!(pretty(&set).contains("prod-server-tls"), "the TLS Secret is not mounted");
 }
 
 /// Allowed and Preferred have the same template hash, so switching between them restarts no member.
@@ -212,11 +184,9 @@ fn permissive_member_serves_plaintext_and_tls_on_one_port() {
 fn members_accept_plaintext_and_tls_during_peer_tls_migration() {
     let with_mode = |mode: &str| {
         let spec = spec(json!({"tls": {"peer": {"mode": mode}}}));
-        with_cluster(&spec, |cluster| {
-            let map = config_map(cluster, "a", &MemberStart::Run);
-            let file = map["data"]["metastore.yaml"].as_str().unwrap().to_owned();
-            (file, template_hash(cluster).unwrap())
-        })
+        let cluster = &test_cluster(&spec);
+        let file = config_file(cluster, "a", &MemberStart::Run);
+        (file, template_hash(cluster).unwrap())
     };
     let (allowed, preferred) = (with_mode("Allowed"), with_mode("Preferred"));
     assert_eq!(allowed.1, preferred.1);
@@ -235,7 +205,7 @@ fn members_accept_plaintext_and_tls_during_peer_tls_migration() {
 fn all_shared_objects() {
     let all = Capabilities { cert_manager: true, prometheus: true };
     let spec = secure_spec();
-    let objects = with_cluster(&spec, |cluster| shared_objects(cluster, Some(2), true, all));
+    let objects = shared_objects(&test_cluster(&spec), Some(2), true, all);
     let mut text = String::new();
     for object in &objects {
         writeln!(text, "{}", pretty(object)).unwrap();
@@ -246,29 +216,17 @@ fn all_shared_objects() {
 #[test]
 fn backup_jobs() {
     let spec = secure_spec();
-    let store = BackupStore {
-        pvc: Some(PvcStore { claim_name: "backups".into(), prefix: String::new() }),
-        ..BackupStore::default()
-    };
-    let text = with_cluster(&spec, |cluster| {
-        let builder = JobBuilder {
-            owner: JobOwner {
-                kind: "MetaStoreBackup",
-                name: "first",
-                uid: "2222",
-                namespace: "data",
-            },
-            pods: &cluster.job_pods(),
-            platform: cluster.platform,
-        };
-        let artifact = RestoreSource::from_artifact(store, "data/prod/1/first.db.zst");
-        let jobs = [
-            builder.backup("first-backup", &artifact, cluster, "prod-abcde"),
-            builder.verify("first-verify", &artifact),
-            builder.delete("first-delete", &artifact),
-        ];
-        jobs.each_ref().map(pretty).join("\n")
-    });
+    let store = json!({"pvc": {"claimName": "backups"}});
+    let cluster = &test_cluster(&spec);
+    let owner = JobOwner { kind: "MetaStoreBackup", name: "first", uid: "2222", namespace: "data" };
+    let builder = JobBuilder { owner, pods: &cluster.job_pods(), platform: cluster.platform };
+    let artifact = source(store, "data/prod/1/first.db.zst");
+    let jobs = [
+        builder.backup("first-backup", &artifact, cluster, "prod-abcde"),
+        builder.verify("first-verify", &artifact),
+        builder.delete("first-delete", &artifact),
+    ];
+    let text = jobs.each_ref().map(pretty).join("\n");
     insta::assert_snapshot!(text);
 }
 
@@ -276,75 +234,63 @@ fn backup_jobs() {
 /// ServiceAccount, resources and metadata.
 #[test]
 fn restore_pod_matches_the_backup_and_verify_jobs() {
-    let store = BackupStore::default();
     let restore = SeedRestore {
-        source: RestoreSource::from_artifact(store, "a"),
+        source: source(json!({}), "a"),
         bump_revision: 0,
         min_revision: 0,
         is_latest_or_empty: false,
     };
     let overlay = json!({"podOverlay": {"spec": {"initContainers": [{"name": "own"}]}}});
-    with_cluster(&spec(overlay), |cluster| {
-        let set = stateful_set(cluster, "a", "forming", 1, Some(&restore)).unwrap();
-        let containers = &set["spec"]["template"]["spec"]["initContainers"];
-        assert_eq!([&containers[0]["name"], &containers[1]["name"]], ["own", "restore"]);
-    });
+    let with_overlay = spec(overlay);
+    let set = to_json(
+        stateful_set(&test_cluster(&with_overlay), "a", "forming", 1, Some(&restore)).unwrap(),
+    );
+    let containers = &set["spec"]["template"]["spec"]["initContainers"];
+    assert_eq!([&containers[0]["name"], &containers[1]["name"]], ["own", "restore"]);
     let with_resources = json!({"resources": {"limits": {"memory": "2Gi"}}});
     for spec in [spec(json!({})), spec(with_resources), secure_spec()] {
-        with_cluster(&spec, |cluster| {
-            let builder = JobBuilder {
-                owner: JobOwner {
-                    kind: "MetaStoreTask",
-                    name: "back",
-                    uid: "2222",
-                    namespace: "data",
-                },
-                pods: &cluster.job_pods(),
-                platform: cluster.platform,
-            };
-            let set = stateful_set(cluster, "a", "forming", 1, Some(&restore)).unwrap();
-            let [member, backup, test_restore] = [
-                set,
-                to_json(builder.backup("b", &restore.source, cluster, "a")),
-                to_json(builder.verify("test-restore", &restore.source)),
-            ]
-            .map(|object| object["spec"]["template"].clone());
-            let scratch = |pod: &Value| {
-                let mut volumes = pod["spec"]["volumes"].as_array().unwrap().iter();
-                volumes.find(|volume| volume["name"] == "scratch").cloned()
-            };
-            for job in [backup, test_restore] {
-                let restore_resources = &member["spec"]["initContainers"][0]["resources"];
-                assert_eq!(*restore_resources, job["spec"]["containers"][0]["resources"]);
-                for field in ["serviceAccountName", "imagePullSecrets"] {
-                    let or_empty =
-                        |pod: &Value| pod["spec"].get(field).cloned().unwrap_or(json!([]));
-                    assert_eq!(or_empty(&member), or_empty(&job), "{field}");
-                }
-                assert_eq!(scratch(&member), scratch(&job));
-                assert_eq!(member["metadata"]["labels"]["team"], job["metadata"]["labels"]["team"]);
-                assert_eq!(
-                    member["metadata"]["annotations"]["mesh"],
-                    job["metadata"]["annotations"]["mesh"]
-                );
+        let cluster = &test_cluster(&spec);
+        let owner =
+            JobOwner { kind: "MetaStoreTask", name: "back", uid: "2222", namespace: "data" };
+        let builder = JobBuilder { owner, pods: &cluster.job_pods(), platform: cluster.platform };
+        let set = to_json(stateful_set(cluster, "a", "forming", 1, Some(&restore)).unwrap());
+        let [member, backup, test_restore] = [
+            set,
+            to_json(builder.backup("b", &restore.source, cluster, "a")),
+            to_json(builder.verify("test-restore", &restore.source)),
+        ]
+        .map(|object| object["spec"]["template"].clone());
+        let scratch = |pod: &Value| {
+            let mut volumes = pod["spec"]["volumes"].as_array().unwrap().iter();
+            volumes.find(|volume| volume["name"] == "scratch").cloned()
+        };
+        for job in [backup, test_restore] {
+            let restore_resources = &member["spec"]["initContainers"][0]["resources"];
+            assert_eq!(*restore_resources, job["spec"]["containers"][0]["resources"]);
+            for field in ["serviceAccountName", "imagePullSecrets"] {
+                let or_empty = |pod: &Value| pod["spec"].get(field).cloned().unwrap_or(json!([]));
+                assert_eq!(or_empty(&member), or_empty(&job), "{field}");
             }
-            let has_resources = |container: &Value| container["resources"].is_object();
-            let containers = ["containers", "initContainers"].map(|kind| &member["spec"][kind][0]);
-            assert!(
-                spec.resources.is_none() || containers.into_iter().all(has_resources),
-                "a ResourceQuota would reject the Pod: {member}"
+            assert_eq!(scratch(&member), scratch(&job));
+            assert_eq!(member["metadata"]["labels"]["team"], job["metadata"]["labels"]["team"]);
+            assert_eq!(
+                member["metadata"]["annotations"]["mesh"],
+                job["metadata"]["annotations"]["mesh"]
             );
-        });
+        }
+        let has_resources = |container: &Value| container["resources"].is_object();
+        let containers = ["containers", "initContainers"].map(|kind| &member["spec"][kind][0]);
+        assert!(
+            spec.resources.is_none() || containers.into_iter().all(has_resources),
+            "a ResourceQuota would reject the Pod: {member}"
+        );
     }
 }
 
 /// A node often has room for one member, but not for a second Pod of that size.
 #[test]
 fn job_has_the_member_limits_and_small_requests() {
-    let resources = |spec: Value| {
-        let resources = with_cluster(&self::spec(spec), |cluster| cluster.job_pods().resources);
-        json!(resources)
-    };
+    let resources = |value: Value| json!(test_cluster(&spec(value)).job_pods().resources);
     let member = json!({"requests": {"cpu": "4", "memory": "16Gi"}, "limits": {"memory": "16Gi"}});
     let small = json!({"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "16Gi"}});
     assert_eq!(resources(json!({"resources": member})), small);
@@ -358,18 +304,14 @@ fn job_has_the_member_limits_and_small_requests() {
 fn client_services_are_created_only_after_bootstrap() {
     let spec = spec(json!({}));
     let names = |is_bootstrapped| {
-        with_cluster(&spec, |cluster| {
-            shared_objects(cluster, Some(2), is_bootstrapped, Capabilities::default())
-                .iter()
-                .map(|object| {
-                    format!(
-                        "{}/{}",
-                        object["kind"].as_str().unwrap(),
-                        object["metadata"]["name"].as_str().unwrap()
-                    )
-                })
-                .collect::<Vec<_>>()
-        })
+        let objects =
+            shared_objects(&test_cluster(&spec), Some(2), is_bootstrapped, Capabilities::default());
+        let name = |object: &Value| {
+            [&object["kind"], &object["metadata"]["name"]]
+                .map(|part| part.as_str().unwrap())
+                .join("/")
+        };
+        objects.iter().map(name).collect::<Vec<_>>()
     };
     assert_eq!(
         names(false),
@@ -386,8 +328,7 @@ fn client_services_are_created_only_after_bootstrap() {
 #[test]
 fn member_pod_meets_the_restricted_security_standard() {
     let spec = secure_spec();
-    let set =
-        with_cluster(&spec, |cluster| stateful_set(cluster, "m", "running", 1, None).unwrap());
+    let set = running_member(&test_cluster(&spec));
     let pod: Pod =
         serde_json::from_value(json!({"metadata": {}, "spec": set["spec"]["template"]["spec"]}))
             .unwrap();
@@ -409,10 +350,8 @@ fn member_pod_meets_the_restricted_security_standard() {
 fn pods_omit_user_ids_when_the_platform_assigns_them() {
     let spec = secure_spec();
     let platform = PlatformSettings { assigns_user_ids: true, ..platform() };
-    let text = with_cluster(&spec, |cluster| {
-        let cluster = Cluster { platform: &platform, ..cluster.clone() };
-        pretty(&stateful_set(&cluster, "m", "running", 1, None).unwrap())
-    });
+    let cluster = Cluster { platform: &platform, ..test_cluster(&spec) };
+    let text = pretty(&running_member(&cluster));
     for field in ["runAsUser", "runAsGroup", "fsGroup\""] {
         assert!(!text.contains(field), "{field} is in {text}");
     }
@@ -424,8 +363,7 @@ fn pods_omit_user_ids_when_the_platform_assigns_them() {
 fn pod_annotations_can_disable_sidecar_injection() {
     let annotation = "sidecar.istio.io/inject";
     let spec = spec(json!({"pods": {"annotations": {(annotation): "false"}}}));
-    let set =
-        with_cluster(&spec, |cluster| stateful_set(cluster, "m", "running", 1, None).unwrap());
+    let set = running_member(&test_cluster(&spec));
     let template = &set["spec"]["template"]["metadata"];
     assert_eq!(template["annotations"][annotation], "false");
 }
@@ -435,7 +373,7 @@ fn certificates_include_alt_names_and_ip_addresses() {
     let mut spec = secure_spec();
     spec.tls.client.alt_names = vec!["store.example.org".into(), "192.0.2.7".into()];
     let all = Capabilities { cert_manager: true, prometheus: false };
-    let objects = with_cluster(&spec, |cluster| shared_objects(cluster, Some(2), true, all));
+    let objects = shared_objects(&test_cluster(&spec), Some(2), true, all);
     let server = objects.iter().find(|object| object["metadata"]["name"] == "prod-server-tls");
     let spec = &server.unwrap()["spec"];
     assert_eq!(spec["ipAddresses"], json!(["192.0.2.7"]));
@@ -448,7 +386,7 @@ fn certificates_omit_a_renewal_period_that_cert_manager_rejects() {
         let mut spec = secure_spec();
         spec.tls.duration = duration.into();
         let all = Capabilities { cert_manager: true, prometheus: false };
-        let objects = with_cluster(&spec, |cluster| shared_objects(cluster, Some(2), true, all));
+        let objects = shared_objects(&test_cluster(&spec), Some(2), true, all);
         let certificate = objects.iter().find(|object| object["kind"] == "Certificate");
         assert_eq!(certificate.unwrap()["spec"]["renewBefore"], expected);
     }
@@ -457,7 +395,7 @@ fn certificates_omit_a_renewal_period_that_cert_manager_rejects() {
 #[test]
 fn template_hash_changes_only_when_members_must_restart() {
     let base = spec(json!({}));
-    let hash = |spec: &ClusterSpec| with_cluster(spec, |cluster| template_hash(cluster).unwrap());
+    let hash = |spec: &ClusterSpec| template_hash(&test_cluster(spec)).unwrap();
     let mut other = base.clone();
     other.replicas = 5;
     other.paused = true;
@@ -488,9 +426,7 @@ fn memory_budget_defaults_to_the_container_limit() {
             Some("7"),
         ),
     ] {
-        let file = with_cluster(&spec(desired), |cluster| {
-            metastore_operator_resources::config_file(cluster, "a", &MemberStart::Run)
-        });
+        let file = config_file(&test_cluster(&spec(desired)), "a", &MemberStart::Run);
         assert_eq!(
             file.lines().find_map(|line| line.strip_prefix("memory-budget-bytes: ")),
             budget
@@ -503,11 +439,9 @@ fn default_quota_is_a_fifth_of_the_smallest_volume() {
     const GIBIBYTE: u64 = 1 << 30;
     let quota = |quota: Option<&str>, smallest: Option<u64>| {
         let spec = spec(json!({"storage": {"size": "50Gi"}, "config": {"quota": quota}}));
-        with_cluster(&spec, |cluster| {
-            let smallest_volume_bytes = smallest.map(|size| size * GIBIBYTE);
-            let cluster = Cluster { smallest_volume_bytes, ..cluster.clone() };
-            cluster.quota_bytes() / GIBIBYTE
-        })
+        let smallest_volume_bytes = smallest.map(|size| size * GIBIBYTE);
+        let cluster = Cluster { smallest_volume_bytes, ..test_cluster(&spec) };
+        cluster.quota_bytes() / GIBIBYTE
     };
     for (desired, smallest, expected) in [
         (None, None, 10),
@@ -527,29 +461,27 @@ fn default_quota_is_a_fifth_of_the_smallest_volume() {
 fn members_can_be_rendered_from_a_recorded_template() {
     let spec = secure_spec();
     let render = |cluster: &Cluster<'_>| {
-        let set = stateful_set(cluster, "prod-abcde", "running", 1, None).unwrap();
+        let set = running_member(cluster);
         let map = config_map(cluster, "prod-abcde", &MemberStart::Run);
         (template_hash(cluster).unwrap(), set, map)
     };
-    let (text, before) =
-        with_cluster(&spec, |cluster| (member_template(cluster).unwrap(), render(cluster)));
+    let cluster = &test_cluster(&spec);
+    let (text, before) = (member_template(cluster).unwrap(), render(cluster));
     let newer = PlatformSettings {
         server_repository: "nowhere/metastore".into(),
         assigns_user_ids: true,
         ..platform()
     };
-    with_cluster(&spec, |cluster| {
-        let mut cluster = Cluster { platform: &newer, ..cluster.clone() };
-        assert_ne!(render(&cluster), before);
-        cluster.good_template = Some(&text);
-        assert_eq!(render(&cluster), before);
-    });
+    let mut cluster = Cluster { platform: &newer, ..test_cluster(&spec) };
+    assert_ne!(render(&cluster), before);
+    cluster.good_template = Some(&text);
+    assert_eq!(render(&cluster), before);
 }
 
 #[test]
 fn invalid_overlay_is_rejected_with_a_message() {
     let spec = spec(json!({"podOverlay": {"spec": {"containers": "many"}}}));
-    let error = with_cluster(&spec, |cluster| template_hash(cluster).unwrap_err());
+    let error = template_hash(&test_cluster(&spec)).unwrap_err();
     assert!(error.to_string().contains("podOverlay"), "{error}");
 }
 
@@ -561,9 +493,7 @@ fn join_list_round_trips_through_the_config_file() {
     ];
     let spec = spec(json!({}));
     let start = MemberStart::Join { token: "t".into(), members: members.clone() };
-    let file = with_cluster(&spec, |cluster| {
-        metastore_operator_resources::config_file(cluster, "b", &start)
-    });
+    let file = config_file(&test_cluster(&spec), "b", &start);
     assert_eq!(join_list(&file), members);
 }
 
@@ -576,12 +506,11 @@ fn with_history(mut spec: ClusterSpec, store: Value) -> ClusterSpec {
 fn archiver_manifests() {
     let s3 = json!({"bucket": "b", "prefix": "p/", "endpoint": "http://s3", "credentialsSecretRef": {"name": "keys"}});
     let spec = with_history(secure_spec(), json!({"s3": s3, "encryptionKeyRef": {"name": "age"}}));
-    let text = with_cluster(&spec, |cluster| {
-        let objects = history_objects(cluster, true, "hash");
-        let secrets = history_secrets(cluster, spec.history.as_ref().unwrap());
-        assert_eq!(secrets, ["prod-client-tls", "prod-operator", "keys", "age"]);
-        pretty(&json!(objects))
-    });
+    let cluster = &test_cluster(&spec);
+    let objects = history_objects(cluster, true, "hash");
+    let secrets = history_secrets(cluster, spec.history.as_ref().unwrap());
+    assert_eq!(secrets, ["prod-client-tls", "prod-operator", "keys", "age"]);
+    let text = pretty(&json!(objects));
     insta::assert_snapshot!(text);
 }
 
@@ -595,8 +524,7 @@ fn archiver_cache_size_comes_from_the_spec_or_the_memory_limit() {
     ] {
         let history = json!({"store": {"gcs": {"bucket": "b"}}, "cacheSize": size});
         let spec = spec(json!({"resources": {"limits": {"memory": limit}}, "history": history}));
-        let text =
-            with_cluster(&spec, |cluster| history_objects(cluster, false, "")[0].to_string());
+        let text = history_objects(&test_cluster(&spec), false, "")[0].to_string();
         assert_eq!(text.split('"').find(|word| word.starts_with("--cache-bytes")), flag);
     }
 }
@@ -609,8 +537,7 @@ fn each_store_type_maps_to_an_archive_location() {
         (json!({"pvc": {"claimName": "c", "prefix": "p"}}), "/backups/p"),
     ] {
         let spec = with_history(spec(json!({})), store);
-        let text =
-            with_cluster(&spec, |cluster| history_objects(cluster, false, "")[0].to_string());
+        let text = history_objects(&test_cluster(&spec), false, "")[0].to_string();
         assert!(text.contains(&format!("\"--to={location}/data/prod/history\"")), "{text}");
     }
 }
@@ -620,15 +547,18 @@ fn archiver_lifecycle_follows_the_spec_without_member_restarts() {
     let without_history = spec(json!({"hibernated": true}));
     let archived = with_history(without_history.clone(), json!({"gcs": {"bucket": "b"}}));
     assert_eq!(
-        with_cluster(&archived, template_hash).unwrap(),
-        with_cluster(&without_history, template_hash).unwrap()
+        template_hash(&test_cluster(&archived)).unwrap(),
+        template_hash(&test_cluster(&without_history)).unwrap()
     );
-    let objects = with_cluster(&archived, |cluster| history_objects(cluster, false, ""));
+    let objects = history_objects(&test_cluster(&archived), false, "");
     assert_eq!(objects[0]["spec"]["replicas"], 0);
     for (spec, expected) in [(archived, 0), (without_history, objects.len())] {
-        let obsolete = with_cluster(&spec, |cluster| {
-            obsolete_objects(cluster, &history_objects(cluster, false, ""), Capabilities::default())
-        });
+        let cluster = &test_cluster(&spec);
+        let obsolete = obsolete_objects(
+            cluster,
+            &history_objects(cluster, false, ""),
+            Capabilities::default(),
+        );
         let archiver_objects =
             obsolete.iter().filter(|object| object["metadata"]["name"] == "prod-history");
         assert_eq!(archiver_objects.count(), expected);
@@ -640,10 +570,9 @@ fn metrics_port_is_open_unless_the_spec_restricts_it() {
     let sources = |policy: Value, port: u16| {
         let spec =
             with_history(spec(json!({"networkPolicy": policy})), json!({"gcs": {"bucket": "b"}}));
-        let mut objects = with_cluster(&spec, |cluster| {
-            shared_objects(cluster, Some(2), true, Capabilities::default())
-        });
-        objects.extend(with_cluster(&spec, |cluster| history_objects(cluster, false, "")));
+        let mut objects =
+            shared_objects(&test_cluster(&spec), Some(2), true, Capabilities::default());
+        objects.extend(history_objects(&test_cluster(&spec), false, ""));
         let policies = objects.iter().filter(|object| object["kind"] == "NetworkPolicy");
         let rules = policies.flat_map(|policy| policy["spec"]["ingress"].as_array().unwrap());
         let rules = rules.filter(|rule| rule["ports"][0]["port"] == port);
@@ -666,15 +595,9 @@ fn pod_monitors_have_the_expected_job_names_and_labels() {
     let spec = with_history(spec, json!({"gcs": {"bucket": "b"}}));
     let pod_monitor_labels = string_map([("release", "stack"), ("team", "platform")]);
     let platform = PlatformSettings { pod_monitor_labels, ..platform() };
-    let objects = with_cluster(&spec, |cluster| {
-        let cluster = Cluster { name: "etcd", platform: &platform, ..cluster.clone() };
-        shared_objects(
-            &cluster,
-            Some(2),
-            true,
-            Capabilities { prometheus: true, cert_manager: false },
-        )
-    });
+    let cluster = Cluster { name: "etcd", platform: &platform, ..test_cluster(&spec) };
+    let capabilities = Capabilities { prometheus: true, cert_manager: false };
+    let objects = shared_objects(&cluster, Some(2), true, capabilities);
     let jobs = objects.iter().filter(|object| object["kind"] == "PodMonitor").map(|monitor| {
         let labels = &monitor["metadata"]["labels"];
         assert_eq!([&labels["release"], &labels["team"]], ["stack", "shop"]);
