@@ -1,5 +1,7 @@
 //! Key ranges with etcd's semantics.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 
 /// Where a range of keys ends.
@@ -73,13 +75,18 @@ impl KeyRange {
         match &self.end {
             RangeEnd::Open => None,
             RangeEnd::Before(end) => Some(end.clone()),
-            RangeEnd::Single => {
-                let mut end = Vec::with_capacity(self.start.len() + 1);
-                end.extend_from_slice(&self.start);
-                end.push(0);
-                Some(end.into())
-            }
+            RangeEnd::Single => Some([&self.start[..], b"\0"].concat().into()),
         }
+    }
+
+    /// The bounds for `BTreeMap::range`, which may panic if the range [is empty](Self::is_empty).
+    pub fn to_bounds(&self) -> (Bound<Bytes>, Bound<Bytes>) {
+        let end = match &self.end {
+            RangeEnd::Single => Bound::Included(self.start.clone()),
+            RangeEnd::Open => Bound::Unbounded,
+            RangeEnd::Before(end) => Bound::Excluded(end.clone()),
+        };
+        (Bound::Included(self.start.clone()), end)
     }
 
     /// Whether the two ranges share a key.

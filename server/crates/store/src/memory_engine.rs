@@ -1,12 +1,12 @@
 //! The in-memory engine.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
-use metastore_revision_model::{KeyRange, LatestRow, RangeEnd, Revision, RevisionRecord};
+use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 use parking_lot::RwLock;
 
 use crate::engine::{
@@ -21,6 +21,8 @@ use crate::snapshot_file;
 const CHUNK_ROWS_MAX: usize = 1024;
 /// The first chunk is small, because most scans need a page or less.
 const CHUNK_ROWS_FIRST: usize = 32;
+/// The view sequence number for reading the current state, which is newer than every view.
+const CURRENT_VIEW: u64 = u64::MAX;
 /// An engine that keeps all rows in memory. It persists through the snapshot file that [`Engine::checkpoint`] writes;
 /// later changes are replayed from the Raft log.
 #[derive(Default)]
@@ -34,7 +36,7 @@ pub struct MemoryEngine {
 struct MemoryView<'a> {
     engine: &'a MemoryEngine,
     sequence: u64,
-    newest: Option<Revision>,
+    newest: Revision,
     tables: [BTreeMap<Bytes, Bytes>; Table::ALL.len()],
 }
 
@@ -84,7 +86,7 @@ impl MemoryEngine {
         MemoryView {
             engine: self,
             sequence,
-            newest: rows.revisions.last_key_value().map(|(newest, _)| *newest),
+            newest: rows.revisions.last_key_value().map_or(Revision::NONE, |(newest, _)| *newest),
             // The history index is too large to clone under the lock. Loading a snapshot rebuilds it.
             tables: Table::ALL.map(|table| {
                 if table.is_history_index() {
@@ -96,21 +98,62 @@ impl MemoryEngine {
         }
     }
 
-    /// Calls `copy` with the lock held, then `emit` without it, until either returns false. `copy` gets a row limit.
-    fn scan_in_chunks(
+    /// Visits the rows of a table between two bounds, copying them in chunks.
+    fn scan_table<V: Clone>(
         &self,
-        mut copy: impl FnMut(&Rows, usize) -> bool,
-        mut emit: impl FnMut() -> bool,
+        table: impl Fn(&Rows) -> &BTreeMap<Bytes, V>,
+        (mut start, mut end): (Bound<Bytes>, Bound<Bytes>),
+        direction: Direction,
+        mut visit: impl FnMut(&[u8], V) -> ControlFlow<()>,
     ) {
-        let mut chunk_rows = CHUNK_ROWS_FIRST;
-        loop {
-            let more = copy(&self.rows.read(), chunk_rows);
-            if !emit() || !more {
+        let mut chunk: Vec<(Bytes, V)> = Vec::new();
+        for chunk_rows in chunk_sizes() {
+            {
+                let rows = self.rows.read();
+                let in_range = table(&rows).range((start.clone(), end.clone()));
+                let copies = in_range.map(|(key, value)| (key.clone(), value.clone()));
+                match direction {
+                    Direction::Forward => chunk.extend(copies.take(chunk_rows)),
+                    Direction::Backward => chunk.extend(copies.rev().take(chunk_rows)),
+                }
+            }
+            let resume_after = chunk.get(chunk_rows - 1).map(|(key, _)| key.clone());
+            if chunk.drain(..).any(|(key, value)| visit(&key, value).is_break()) {
                 return;
             }
-            chunk_rows = (chunk_rows * 4).min(CHUNK_ROWS_MAX);
+            match (resume_after, direction) {
+                (None, _) => return,
+                (Some(key), Direction::Forward) => start = Bound::Excluded(key),
+                (Some(key), Direction::Backward) => end = Bound::Excluded(key),
+            }
         }
     }
+
+    /// Visits the records up to `to` that the view with this sequence number sees, copying them in chunks.
+    fn scan_history(
+        &self,
+        view: u64,
+        mut from: Bound<Revision>,
+        to: Revision,
+        visit: &mut RevisionVisitor<'_>,
+    ) {
+        let mut chunk = Vec::new();
+        for chunk_rows in chunk_sizes() {
+            let last = self.rows.read().copy_records(view, from, to, chunk_rows, &mut chunk);
+            if chunk
+                .drain(..)
+                .any(|(at, tombstone, record)| visit(at, tombstone, record).is_break())
+            {
+                return;
+            }
+            let Some(last) = last else { return };
+            from = Bound::Excluded(last);
+        }
+    }
+}
+
+fn chunk_sizes() -> impl Iterator<Item = usize> {
+    std::iter::successors(Some(CHUNK_ROWS_FIRST), |rows| Some(CHUNK_ROWS_MAX.min(rows * 4)))
 }
 
 impl Engine for MemoryEngine {
@@ -134,41 +177,9 @@ impl Engine for MemoryEngine {
         _: RowParts,
         visit: &mut LatestVisitor<'_>,
     ) -> Result<(), EngineError> {
-        if range.is_empty() {
-            return Ok(());
+        if !range.is_empty() {
+            self.scan_table(|rows| &rows.latest, range.to_bounds(), direction, visit);
         }
-        let mut start = Bound::Included(range.start.clone());
-        let mut end = match &range.end {
-            RangeEnd::Single => Bound::Included(range.start.clone()),
-            RangeEnd::Open => Bound::Unbounded,
-            RangeEnd::Before(end) => Bound::Excluded(end.clone()),
-        };
-        let chunk = std::cell::RefCell::new(Vec::new());
-        self.scan_in_chunks(
-            |rows, chunk_rows| {
-                let mut chunk = chunk.borrow_mut();
-                let in_range = rows.latest.range((start.clone(), end.clone()));
-                let copied = |(key, row): (&Bytes, &LatestRow)| (key.clone(), row.clone());
-                match direction {
-                    Direction::Forward => chunk.extend(in_range.take(chunk_rows).map(copied)),
-                    Direction::Backward => {
-                        chunk.extend(in_range.rev().take(chunk_rows).map(copied))
-                    }
-                }
-                let last: Option<&(Bytes, LatestRow)> = chunk.last();
-                let Some((last, _)) = last else { return false };
-                match direction {
-                    Direction::Forward => start = Bound::Excluded(last.clone()),
-                    Direction::Backward => end = Bound::Excluded(last.clone()),
-                }
-                // A single-key range is exhausted after one row.
-                chunk.len() == chunk_rows && !matches!(range.end, RangeEnd::Single)
-            },
-            || {
-                let mut chunk = chunk.take().into_iter();
-                chunk.all(|(key, row)| visit(&key, row).is_continue())
-            },
-        );
         Ok(())
     }
 
@@ -197,36 +208,9 @@ impl Engine for MemoryEngine {
         to: Revision,
         visit: &mut RevisionVisitor<'_>,
     ) -> Result<(), EngineError> {
-        if from > to {
-            return Ok(());
+        if from <= to {
+            self.scan_history(CURRENT_VIEW, Bound::Included(from), to, visit);
         }
-        let mut from = Bound::Included(from);
-        let chunk = std::cell::RefCell::new(Vec::new());
-        self.scan_in_chunks(
-            |rows, chunk_rows| {
-                let mut chunk = chunk.borrow_mut();
-                let in_range = rows.revisions.range((from, Bound::Included(to)));
-                let mut last = None;
-                let mut taken = 0;
-                for (revision, (tombstone, record)) in in_range.take(chunk_rows) {
-                    last = Some(*revision);
-                    taken += 1;
-                    if !rows.is_deleted(*revision) {
-                        chunk.push((*revision, *tombstone, record.clone()));
-                    }
-                }
-                let Some(last) = last else { return false };
-                from = Bound::Excluded(last);
-                // Stop at `to`: the remaining range would be empty.
-                taken == chunk_rows && last < to
-            },
-            || {
-                let mut chunk = chunk.take().into_iter();
-                chunk.all(|(revision, tombstone, record)| {
-                    visit(revision, tombstone, record).is_continue()
-                })
-            },
-        );
         Ok(())
     }
 
@@ -245,34 +229,10 @@ impl Engine for MemoryEngine {
         if upper.is_some_and(|upper| upper <= lower) {
             return Ok(());
         }
-        let mut start = Bound::Included(Bytes::copy_from_slice(lower));
-        let mut end =
-            upper.map_or(Bound::Unbounded, |upper| Bound::Excluded(Bytes::copy_from_slice(upper)));
-        let chunk = std::cell::RefCell::new(Vec::new());
-        self.scan_in_chunks(
-            |rows, chunk_rows| {
-                let mut chunk = chunk.borrow_mut();
-                let in_range = rows.tables[table as usize].range((start.clone(), end.clone()));
-                let copied = |(key, value): (&Bytes, &Bytes)| (key.clone(), value.clone());
-                match direction {
-                    Direction::Forward => chunk.extend(in_range.take(chunk_rows).map(copied)),
-                    Direction::Backward => {
-                        chunk.extend(in_range.rev().take(chunk_rows).map(copied))
-                    }
-                }
-                let last: Option<&Row> = chunk.last();
-                let Some((last, _)) = last else { return false };
-                match direction {
-                    Direction::Forward => start = Bound::Excluded(last.clone()),
-                    Direction::Backward => end = Bound::Excluded(last.clone()),
-                }
-                chunk.len() == chunk_rows
-            },
-            || {
-                let mut chunk = chunk.take().into_iter();
-                chunk.all(|(key, value)| visit(&key, &value).is_continue())
-            },
-        );
+        let start = Bound::Included(Bytes::copy_from_slice(lower));
+        let end = upper.map(Bytes::copy_from_slice).map_or(Bound::Unbounded, Bound::Excluded);
+        let visit = |key: &[u8], value: Bytes| visit(key, &value);
+        self.scan_table(|rows| &rows.tables[table as usize], (start, end), direction, visit);
         Ok(())
     }
 
@@ -326,7 +286,9 @@ impl Engine for MemoryEngine {
         key: &[u8],
     ) -> Result<Option<Bytes>, EngineError> {
         let view = self.view();
-        snapshot_file::write(into, &view.tables, |from, chunk| view.next_records(from, chunk))?;
+        snapshot_file::write(into, &view.tables, |from, chunk| {
+            self.rows.read().copy_records(view.sequence, from, view.newest, CHUNK_ROWS_MAX, chunk)
+        })?;
         Ok(view.tables[table as usize].get(key).cloned())
     }
 
@@ -347,44 +309,10 @@ impl Engine for MemoryEngine {
     }
 }
 
-impl MemoryView<'_> {
-    /// Appends the next records to `chunk`. Returns the last revision scanned if there may be more.
-    fn next_records(
-        &self,
-        from: Bound<Revision>,
-        chunk: &mut Vec<(Revision, bool, RevisionRecord)>,
-    ) -> Option<Revision> {
-        let newest = self.newest?;
-        let rows = self.engine.rows.read();
-        let in_range = rows.revisions.range((from, Bound::Included(newest)));
-        let mut last = None;
-        for (revision, (tombstone, record)) in in_range.take(CHUNK_ROWS_MAX) {
-            last = Some(*revision);
-            let deferred = rows.deferred_deletes.get(revision);
-            if deferred.is_none_or(|last_view| *last_view >= self.sequence) {
-                chunk.push((*revision, *tombstone, record.clone()));
-            }
-        }
-        last.filter(|last| *last < newest)
-    }
-}
-
 impl ReadView for MemoryView<'_> {
     fn scan_revisions(&self, visit: &mut RevisionVisitor<'_>) -> Result<(), EngineError> {
-        let mut from = Bound::Unbounded;
-        let mut chunk = Vec::new();
-        loop {
-            let last = self.next_records(from, &mut chunk);
-            for (revision, tombstone, record) in chunk.drain(..) {
-                if visit(revision, tombstone, record).is_break() {
-                    return Ok(());
-                }
-            }
-            match last {
-                Some(last) => from = Bound::Excluded(last),
-                None => return Ok(()),
-            }
-        }
+        self.engine.scan_history(self.sequence, Bound::Unbounded, self.newest, visit);
+        Ok(())
     }
 
     fn scan_rows(
@@ -409,15 +337,9 @@ impl Drop for MemoryView<'_> {
             let mut rows = self.engine.rows.write();
             rows.views.remove(&self.sequence);
             let oldest = rows.views.first().copied().unwrap_or(u64::MAX);
-            let unreferenced: Vec<Revision> = rows
-                .deferred_deletes
-                .iter()
-                .filter(|(_, last_view)| **last_view < oldest)
-                .map(|(revision, _)| *revision)
-                .collect();
-            for revision in unreferenced {
-                rows.deferred_deletes.remove(&revision);
-                freed.extend(rows.revisions.remove(&revision).map(|(_, record)| record));
+            let Rows { deferred_deletes, revisions, .. } = &mut *rows;
+            for (revision, _) in deferred_deletes.extract_if(|_, last_view| *last_view < oldest) {
+                freed.extend(revisions.remove(&revision).map(|(_, record)| record));
             }
         }
         let bytes = freed.iter().map(record_bytes).sum::<i64>();

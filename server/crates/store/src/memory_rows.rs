@@ -1,6 +1,7 @@
 //! The tables of the in-memory engine.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use metastore_revision_model::{LatestRow, Revision, RevisionRecord};
@@ -25,13 +26,34 @@ pub(crate) struct Rows {
 }
 
 impl Rows {
-    pub fn is_deleted(&self, revision: Revision) -> bool {
+    fn is_deleted(&self, revision: Revision) -> bool {
         !self.deferred_deletes.is_empty() && self.deferred_deletes.contains_key(&revision)
     }
 
     pub fn revision(&self, revision: Revision) -> Option<(bool, RevisionRecord)> {
         let (tombstone, record) = self.revisions.get(&revision)?;
         if self.is_deleted(revision) { None } else { Some((*tombstone, record.clone())) }
+    }
+
+    /// Scans at most `limit` records up to `to`, and appends those that `view` sees to `chunk`. Returns the last
+    /// revision scanned if there may be more.
+    pub fn copy_records(
+        &self,
+        view: u64,
+        from: Bound<Revision>,
+        to: Revision,
+        limit: usize,
+        chunk: &mut Vec<(Revision, bool, RevisionRecord)>,
+    ) -> Option<Revision> {
+        let mut in_range = self.revisions.range((from, Bound::Included(to)));
+        let mut last = None;
+        for (revision, (tombstone, record)) in in_range.by_ref().take(limit) {
+            last = Some(*revision);
+            if self.deferred_deletes.get(revision).is_none_or(|last_view| *last_view >= view) {
+                chunk.push((*revision, *tombstone, record.clone()));
+            }
+        }
+        in_range.next().and(last)
     }
 
     pub fn delete_revision(&mut self, revision: Revision) -> Option<RevisionRecord> {
@@ -49,10 +71,7 @@ impl Rows {
     /// record and counted there.
     pub fn set_latest(&mut self, key: Bytes, row: Option<LatestRow>) -> i64 {
         let Some(row) = row else {
-            return match self.latest.remove(&key) {
-                Some(_) => -latest_bytes(&key),
-                None => 0,
-            };
+            return self.latest.remove(&key).map_or(0, |_| -latest_bytes(&key));
         };
         if let Some(existing) = self.latest.get_mut(&key) {
             *existing = row;
@@ -65,34 +84,26 @@ impl Rows {
     }
 
     pub fn set_row(&mut self, table: Table, key: Bytes, value: Option<Bytes>) -> i64 {
-        let row_bytes = |key: &[u8], value: &[u8]| (key.len() + value.len()) as i64;
+        let added = value.as_ref().map_or(0, |value| row_bytes(&key, value));
         let rows = &mut self.tables[table as usize];
-        match value {
-            Some(value) => {
-                let length = row_bytes(&key, &value);
-                match rows.insert(key.clone(), value) {
-                    Some(old) => length - row_bytes(&key, &old),
-                    None => length + ROW_OVERHEAD_BYTES,
-                }
-            }
-            None => match rows.remove(&key) {
-                Some(old) => -row_bytes(&key, &old) - ROW_OVERHEAD_BYTES,
-                None => 0,
-            },
-        }
+        let old = match value {
+            Some(value) => rows.insert(key.clone(), value),
+            None => rows.remove(&key),
+        };
+        added - old.map_or(0, |old| row_bytes(&key, &old))
     }
 
     pub fn bytes(&self) -> i64 {
         let latest: i64 = self.latest.keys().map(|key| latest_bytes(key)).sum();
         let revisions: i64 = self.revisions.values().map(|(_, record)| record_bytes(record)).sum();
-        let rows: i64 = self
-            .tables
-            .iter()
-            .flatten()
-            .map(|(key, value)| (key.len() + value.len()) as i64 + ROW_OVERHEAD_BYTES)
-            .sum();
+        let rows: i64 =
+            self.tables.iter().flatten().map(|(key, value)| row_bytes(key, value)).sum();
         latest + revisions + rows
     }
+}
+
+fn row_bytes(key: &[u8], value: &[u8]) -> i64 {
+    (key.len() + value.len()) as i64 + ROW_OVERHEAD_BYTES
 }
 
 fn latest_bytes(key: &[u8]) -> i64 {

@@ -1,11 +1,11 @@
 //! Uncommitted writes, layered over the engine.
 
 use std::collections::BTreeMap;
-use std::ops::{Bound, ControlFlow};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use metastore_revision_model::{KeyRange, LatestRow, RangeEnd, Revision, RevisionRecord};
+use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 
 use crate::engine::{
     Direction, EngineError, LatestVisitor, Row, RowParts, RowVisitor, Table, WriteBatch,
@@ -158,13 +158,7 @@ impl Overlay {
         if range.is_empty() || self.keys.is_empty() {
             return Box::new(std::iter::empty());
         }
-        let start = Bound::Included(range.start.clone());
-        let end = match &range.end {
-            RangeEnd::Single => Bound::Included(range.start.clone()),
-            RangeEnd::Open => Bound::Unbounded,
-            RangeEnd::Before(end) => Bound::Excluded(end.clone()),
-        };
-        let keys = self.keys.range((start, end));
+        let keys = self.keys.range(range.to_bounds());
         match direction {
             Direction::Forward => Box::new(keys),
             Direction::Backward => Box::new(keys.rev()),
