@@ -194,8 +194,16 @@ fn merge<'a, T>(
 }
 
 impl View for Overlay {
+    fn shared(&self) -> &Shared {
+        &self.shared
+    }
+
     fn last_deletion(&self) -> i64 {
         self.last_deletion
+    }
+
+    fn deletion_span(&self, range: KeyRange, revision: i64) -> Option<KeyRange> {
+        (self.last_deletion > revision).then_some(range)
     }
 
     fn latest(&self, key: &[u8], parts: RowParts) -> Result<Option<LatestRow>, EngineError> {

@@ -31,63 +31,26 @@ const ROWS_PER_LOOKUP: usize = 16;
 const BYTES_PER_ROW: usize = 256;
 
 /// A source of rows: the engine, with or without uncommitted changes on top.
+/// The default methods read the committed rows.
 pub(crate) trait View {
+    fn shared(&self) -> &Shared;
+
     /// An upper bound on the revision of any deletion that earlier reads of this view may have observed.
-    fn last_deletion(&self) -> i64;
+    fn last_deletion(&self) -> i64 {
+        self.shared().last_deletion.load(Ordering::Acquire)
+    }
 
     /// The part of a range in which earlier reads of this view may have observed a deletion after `revision`.
-    fn deletion_span(&self, range: KeyRange, revision: i64) -> Option<KeyRange> {
-        (self.last_deletion() > revision).then_some(range)
-    }
-
-    fn latest(&self, key: &[u8], parts: RowParts) -> Result<Option<LatestRow>, EngineError>;
-
-    fn scan(
-        &self,
-        range: &KeyRange,
-        direction: Direction,
-        parts: RowParts,
-        visit: &mut LatestVisitor<'_>,
-    ) -> Result<(), ScanError>;
-
-    /// Visits rows of [`Table::DeletedKeys`].
-    fn scan_deleted(
-        &self,
-        lower: &[u8],
-        upper: Option<&[u8]>,
-        direction: Direction,
-        visit: &mut RowVisitor<'_>,
-    ) -> Result<(), EngineError>;
-
-    /// The first row of [`Table::Versions`] at or after each key.
-    fn seek_versions(&self, keys: &[Bytes]) -> Result<Vec<Option<Row>>, EngineError>;
-
-    fn revisions(
-        &self,
-        revisions: &[Revision],
-    ) -> Result<Vec<Option<(bool, RevisionRecord)>>, EngineError>;
-
-    /// Charges the cost of scanning `rows` rows against the budget, if there is one.
-    fn charge(&self, _rows: usize) -> Result<(), ScanError> {
-        Ok(())
-    }
-}
-
-impl View for Shared {
-    fn last_deletion(&self) -> i64 {
-        self.last_deletion.load(Ordering::Acquire)
-    }
-
     fn deletion_span(&self, range: KeyRange, revision: i64) -> Option<KeyRange> {
         let last_deletion = self.last_deletion();
         if last_deletion <= revision {
             return None;
         }
-        self.counts.read().recent_changes.deletion_span(range, revision, last_deletion)
+        self.shared().counts.read().recent_changes.deletion_span(range, revision, last_deletion)
     }
 
     fn latest(&self, key: &[u8], parts: RowParts) -> Result<Option<LatestRow>, EngineError> {
-        self.engine.get_latest(key, parts)
+        self.shared().engine.get_latest(key, parts)
     }
 
     fn scan(
@@ -97,9 +60,10 @@ impl View for Shared {
         parts: RowParts,
         visit: &mut LatestVisitor<'_>,
     ) -> Result<(), ScanError> {
-        Ok(self.engine.scan_latest(range, direction, parts, visit)?)
+        Ok(self.shared().engine.scan_latest(range, direction, parts, visit)?)
     }
 
+    /// Visits rows of [`Table::DeletedKeys`].
     fn scan_deleted(
         &self,
         lower: &[u8],
@@ -107,11 +71,12 @@ impl View for Shared {
         direction: Direction,
         visit: &mut RowVisitor<'_>,
     ) -> Result<(), EngineError> {
-        self.engine.scan_range(Table::DeletedKeys, lower, upper, direction, visit)
+        self.shared().engine.scan_range(Table::DeletedKeys, lower, upper, direction, visit)
     }
 
+    /// The first row of [`Table::Versions`] at or after each key.
     fn seek_versions(&self, keys: &[Bytes]) -> Result<Vec<Option<Row>>, EngineError> {
-        self.engine.seek_rows(Table::Versions, keys)
+        self.shared().engine.seek_rows(Table::Versions, keys)
     }
 
     fn revisions(
@@ -119,9 +84,20 @@ impl View for Shared {
         revisions: &[Revision],
     ) -> Result<Vec<Option<(bool, RevisionRecord)>>, EngineError> {
         match revisions {
-            [one] => Ok(vec![self.engine.get_revision(*one)?]),
-            _ => self.engine.multi_get_revisions(revisions),
+            [one] => Ok(vec![self.shared().engine.get_revision(*one)?]),
+            _ => self.shared().engine.multi_get_revisions(revisions),
         }
+    }
+
+    /// Charges the cost of scanning `rows` rows against the budget, if there is one.
+    fn charge(&self, _rows: usize) -> Result<(), ScanError> {
+        Ok(())
+    }
+}
+
+impl View for Shared {
+    fn shared(&self) -> &Shared {
+        self
     }
 }
 
@@ -138,16 +114,8 @@ impl<'a> BudgetedView<'a> {
 }
 
 impl View for BudgetedView<'_> {
-    fn last_deletion(&self) -> i64 {
-        self.shared.last_deletion()
-    }
-
-    fn deletion_span(&self, range: KeyRange, revision: i64) -> Option<KeyRange> {
-        self.shared.deletion_span(range, revision)
-    }
-
-    fn latest(&self, key: &[u8], parts: RowParts) -> Result<Option<LatestRow>, EngineError> {
-        self.shared.latest(key, parts)
+    fn shared(&self) -> &Shared {
+        self.shared
     }
 
     fn scan(
@@ -168,27 +136,6 @@ impl View for BudgetedView<'_> {
             return Err(ScanError::OverBudget);
         }
         charged
-    }
-
-    fn scan_deleted(
-        &self,
-        lower: &[u8],
-        upper: Option<&[u8]>,
-        direction: Direction,
-        visit: &mut RowVisitor<'_>,
-    ) -> Result<(), EngineError> {
-        self.shared.scan_deleted(lower, upper, direction, visit)
-    }
-
-    fn seek_versions(&self, keys: &[Bytes]) -> Result<Vec<Option<Row>>, EngineError> {
-        self.shared.seek_versions(keys)
-    }
-
-    fn revisions(
-        &self,
-        revisions: &[Revision],
-    ) -> Result<Vec<Option<(bool, RevisionRecord)>>, EngineError> {
-        self.shared.revisions(revisions)
     }
 
     fn charge(&self, rows: usize) -> Result<(), ScanError> {
