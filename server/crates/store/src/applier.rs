@@ -908,12 +908,7 @@ impl Applier {
         };
         let result = range::execute(&self.overlay, request, revision, &mut count)
             .map_err(ScanError::into_engine_error)?;
-        Ok(RangeResponse {
-            header: header(current),
-            kvs: result.key_values,
-            more: result.more,
-            count: result.count,
-        })
+        Ok(result.into_response(header(current)))
     }
 
     /// Counts the live keys in a range, including uncommitted changes.

@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use metastore_proto::EncodedKeyValue;
-use metastore_proto::etcdserverpb::RangeRequest;
 use metastore_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use metastore_revision_model::{KeyRange, Revision};
 
 use crate::encoding::{self, KeyValueRef};
@@ -30,6 +30,10 @@ impl RangeResult {
             self.unloaded.push((self.key_values.len(), live.revision));
         }
         self.key_values.push(live.key_value);
+    }
+
+    pub fn into_response(self, header: Option<ResponseHeader>) -> RangeResponse {
+        RangeResponse { header, kvs: self.key_values, more: self.more, count: self.count }
     }
 
     fn sorted(entries: Vec<SortEntry>, more: bool, count: i64) -> Self {
@@ -78,23 +82,18 @@ pub(crate) fn execute(
         (_, true) => NeededData::Pair,
     };
     let limit = usize::try_from(request.limit).unwrap_or(0);
-    let filtered = has_revision_filters(request);
-    let order = order(request);
-    let mut result = match order {
-        Order::Key(direction) => {
-            let stop_at_limit = !filtered;
-            collect(view, &range, direction, revision, needed, limit, stop_at_limit, request)?
-        }
-        Order::LimitThenSort if limit > 0 && !filtered => {
-            limit_then_sort(view, &range, revision, needed, limit, request)?
-        }
-        Order::LimitThenSort | Order::Target(SortDirection::Ascending) => {
-            let sort_direction = SortDirection::Ascending;
-            sort_then_limit(view, &range, revision, needed, limit, sort_direction, request)?
-        }
-        Order::Target(sort_direction) => {
-            sort_then_limit(view, &range, revision, needed, limit, sort_direction, request)?
-        }
+    let query = Query { view, request, range: &range, revision, needed, limit };
+    let descending = request.sort_order == SortOrder::Descend as i32;
+    let direction = if descending { Direction::Backward } else { Direction::Forward };
+    let stop_at_limit = limit > 0 && !has_revision_filters(request);
+    let mut result = if request.sort_target == SortTarget::Key as i32 {
+        // For descending keys, etcd fetches everything, reverses it and truncates. A reverse scan is equivalent.
+        query.collect(direction, stop_at_limit)?
+    } else if request.sort_order == SortOrder::None as i32 && stop_at_limit {
+        // For a sort target without a sort order, etcd applies the limit in key order first.
+        query.limit_then_sort()?
+    } else {
+        query.sort_then_limit(direction)?
     };
     if result.count < 0 {
         result.count = counter(&range)?;
@@ -110,35 +109,6 @@ pub(crate) fn execute(
     Ok(result)
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SortDirection {
-    Ascending,
-    Descending,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Order {
-    Key(Direction),
-    /// Applies the limit in key order, then sorts. etcd does this for a sort target without a sort order.
-    LimitThenSort,
-    /// Sorts all keys by the request's `sort_target`, then applies the limit.
-    Target(SortDirection),
-}
-
-fn order(request: &RangeRequest) -> Order {
-    let descending = request.sort_order == SortOrder::Descend as i32;
-    if request.sort_target == SortTarget::Key as i32 {
-        // etcd fetches everything, reverses it and truncates. A reverse scan gives the same result.
-        Order::Key(if descending { Direction::Backward } else { Direction::Forward })
-    } else if request.sort_order == SortOrder::None as i32 {
-        Order::LimitThenSort
-    } else if descending {
-        Order::Target(SortDirection::Descending)
-    } else {
-        Order::Target(SortDirection::Ascending)
-    }
-}
-
 fn passes_filters(live: &LiveKey, request: &RangeRequest) -> bool {
     let within = |number: i64, min: i64, max: i64| {
         (max == 0 || number <= max) && (min == 0 || number >= min)
@@ -147,90 +117,83 @@ fn passes_filters(live: &LiveKey, request: &RangeRequest) -> bool {
         && within(live.create_revision, request.min_create_revision, request.max_create_revision)
 }
 
-/// Collects keys in key order. With `stop_at_limit`, the scan ends at the first key past the limit and leaves the
-/// count unknown (-1). Otherwise it visits and counts every key.
-#[allow(clippy::too_many_arguments)]
-fn collect(
-    view: &impl View,
-    range: &KeyRange,
-    direction: Direction,
+/// A range request and the parameters of its scan.
+struct Query<'a, V> {
+    view: &'a V,
+    request: &'a RangeRequest,
+    range: &'a KeyRange,
     revision: i64,
     needed: NeededData,
+    /// 0 means unlimited.
     limit: usize,
-    stop_at_limit: bool,
-    request: &RangeRequest,
-) -> Result<RangeResult, ScanError> {
-    let mut result = RangeResult::default();
-    let expected = if stop_at_limit && limit > 0 { limit.saturating_add(1) } else { 0 };
-    scan_live(view, range, direction, revision, needed, expected, &mut |live| {
-        result.count += 1;
-        if !passes_filters(&live, request) {
-            return ControlFlow::Continue(());
-        }
-        if limit == 0 || result.key_values.len() < limit {
-            result.push(live);
-            return ControlFlow::Continue(());
-        }
-        result.more = true;
-        if stop_at_limit {
-            result.count = -1;
-            return ControlFlow::Break(());
-        }
-        ControlFlow::Continue(())
-    })?;
-    Ok(result)
 }
 
-/// Sorts the first `limit` + 1 keys by `sort_target` and truncates to `limit`. As in etcd, this drops the last key in
-/// sort order, not in key order.
-fn limit_then_sort(
-    view: &impl View,
-    range: &KeyRange,
-    revision: i64,
-    needed: NeededData,
-    limit: usize,
-    request: &RangeRequest,
-) -> Result<RangeResult, ScanError> {
-    let mut entries = Vec::new();
-    let fetched = limit.saturating_add(1);
-    let direction = Direction::Forward;
-    scan_live(view, range, direction, revision, needed, fetched, &mut |live| {
-        entries.push(SortEntry::new(live, entries.len(), SortDirection::Ascending, request));
-        if entries.len() == fetched { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    })?;
-    entries.sort();
-    let more = entries.len() > limit;
-    let count = if more { -1 } else { entries.len() as i64 };
-    entries.truncate(limit);
-    Ok(RangeResult::sorted(entries, more, count))
-}
-
-/// Sorts all keys by `sort_target`. With a limit, a top-k heap bounds memory by the response rather than the range.
-fn sort_then_limit(
-    view: &impl View,
-    range: &KeyRange,
-    revision: i64,
-    needed: NeededData,
-    limit: usize,
-    sort_direction: SortDirection,
-    request: &RangeRequest,
-) -> Result<RangeResult, ScanError> {
-    let mut count = 0;
-    let mut matched = 0;
-    let mut top_k = BinaryHeap::new();
-    let direction = Direction::Forward;
-    scan_live(view, range, direction, revision, needed, 0, &mut |live| {
-        count += 1;
-        if passes_filters(&live, request) {
-            top_k.push(SortEntry::new(live, matched, sort_direction, request));
-            matched += 1;
-            if limit > 0 && top_k.len() > limit {
-                top_k.pop();
+impl<V: View> Query<'_, V> {
+    /// Collects keys in key order. With `stop_at_limit`, the scan ends at the first key past the limit and leaves the
+    /// count unknown (-1). Otherwise it visits and counts every key.
+    fn collect(&self, direction: Direction, stop_at_limit: bool) -> Result<RangeResult, ScanError> {
+        let Self { view, request, range, revision, needed, limit } = *self;
+        let mut result = RangeResult::default();
+        let expected = if stop_at_limit { limit.saturating_add(1) } else { 0 };
+        scan_live(view, range, direction, revision, needed, expected, &mut |live| {
+            result.count += 1;
+            if !passes_filters(&live, request) {
+                return ControlFlow::Continue(());
             }
-        }
-        ControlFlow::Continue(())
-    })?;
-    Ok(RangeResult::sorted(top_k.into_sorted_vec(), limit > 0 && matched > limit, count))
+            if limit == 0 || result.key_values.len() < limit {
+                result.push(live);
+                return ControlFlow::Continue(());
+            }
+            result.more = true;
+            if stop_at_limit {
+                result.count = -1;
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        })?;
+        Ok(result)
+    }
+
+    /// Sorts the first `limit` + 1 keys by `sort_target` and truncates to `limit`. As in etcd, this drops the last key in
+    /// sort order, not in key order.
+    fn limit_then_sort(&self) -> Result<RangeResult, ScanError> {
+        let Self { view, request, range, revision, needed, limit } = *self;
+        let mut entries = Vec::new();
+        let fetched = limit.saturating_add(1);
+        scan_live(view, range, Direction::Forward, revision, needed, fetched, &mut |live| {
+            entries.push(SortEntry::new(live, entries.len(), Direction::Forward, request));
+            if entries.len() == fetched {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        })?;
+        entries.sort();
+        let more = entries.len() > limit;
+        let count = if more { -1 } else { entries.len() as i64 };
+        entries.truncate(limit);
+        Ok(RangeResult::sorted(entries, more, count))
+    }
+
+    /// Sorts all keys by `sort_target`. With a limit, a top-k heap bounds memory by the response rather than the range.
+    fn sort_then_limit(&self, sort_direction: Direction) -> Result<RangeResult, ScanError> {
+        let Self { view, request, range, revision, needed, limit } = *self;
+        let mut count = 0;
+        let mut matched = 0;
+        let mut top_k = BinaryHeap::new();
+        scan_live(view, range, Direction::Forward, revision, needed, 0, &mut |live| {
+            count += 1;
+            if passes_filters(&live, request) {
+                top_k.push(SortEntry::new(live, matched, sort_direction, request));
+                matched += 1;
+                if limit > 0 && top_k.len() > limit {
+                    top_k.pop();
+                }
+            }
+            ControlFlow::Continue(())
+        })?;
+        Ok(RangeResult::sorted(top_k.into_sorted_vec(), limit > 0 && matched > limit, count))
+    }
 }
 
 /// A pair with its sort key. Ties keep their key order.
@@ -239,7 +202,7 @@ struct SortEntry {
     number: i64,
     value: Bytes,
     position: usize,
-    sort_direction: SortDirection,
+    sort_direction: Direction,
     live: LiveKey,
 }
 
@@ -247,7 +210,7 @@ impl SortEntry {
     fn new(
         live: LiveKey,
         position: usize,
-        sort_direction: SortDirection,
+        sort_direction: Direction,
         request: &RangeRequest,
     ) -> Self {
         let number = match SortTarget::try_from(request.sort_target) {
@@ -269,8 +232,8 @@ impl Ord for SortEntry {
     fn cmp(&self, other: &Self) -> Ordering {
         let rank = self.number.cmp(&other.number).then_with(|| self.value.cmp(&other.value));
         match self.sort_direction {
-            SortDirection::Ascending => rank,
-            SortDirection::Descending => rank.reverse(),
+            Direction::Forward => rank,
+            Direction::Backward => rank.reverse(),
         }
         .then_with(|| self.position.cmp(&other.position))
     }

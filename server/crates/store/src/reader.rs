@@ -564,12 +564,7 @@ impl Reader {
     ) -> Result<RangeResponse, AttemptError> {
         let mut counter = |range: &KeyRange| self.count_at(view, range, revision);
         let result = range::execute(view, request, revision, &mut counter)?;
-        Ok(RangeResponse {
-            header: header(current),
-            kvs: result.key_values,
-            more: result.more,
-            count: result.count,
-        })
+        Ok(result.into_response(header(current)))
     }
 
     /// Executes a range in a read-only transaction, at `current` or the older revision that it requests.
