@@ -325,7 +325,7 @@ fn check_lease_keys(directory: &OpenDirectory, findings: &mut Findings) -> Resul
         directory.reader.leases()?.into_iter().map(|lease| lease.id).collect();
     let mut attached = 0u64;
     let mut outcome = Ok(());
-    engine.scan_rows(Table::LeaseKeys, b"", b"", &mut |row, _| {
+    engine.scan_rows(Table::LeaseKeys, b"", &mut |row, _| {
         attached += 1;
         let Some((id, key)) = row.split_first_chunk::<8>() else {
             findings.problem("a row of the lease-to-key index is too short".to_owned());

@@ -413,7 +413,7 @@ impl RocksDbEngine {
             record.encode_to(&mut value);
             raw_batch.put_cf(family, revision.to_key(false).as_bytes(), &value);
         }
-        for (revision, _) in delete_revisions {
+        for revision in delete_revisions {
             raw_batch.delete_cf(family, revision.to_key(false).as_bytes());
         }
         let family = self.family(LATEST);

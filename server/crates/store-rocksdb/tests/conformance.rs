@@ -25,7 +25,7 @@ enum Step {
     GetLatest(Vec<Bytes>),
     ScanRevisions(Revision, Revision),
     GetRevisions(Vec<Revision>),
-    ScanRows(Table, Bytes, Bytes),
+    ScanRows(Table, Bytes),
 }
 
 /// Short keys from a few edge-case bytes, so that keys collide and prefixes overlap.
@@ -67,7 +67,7 @@ fn batch() -> impl Strategy<Value = WriteBatch> {
     (
         vec((key(), prop::option::weighted(0.7, row())), 0..8),
         vec((revision(), any::<bool>(), stored_record()), 0..8),
-        vec((revision(), any::<bool>()), 0..4),
+        vec(revision(), 0..4),
         vec((table(), key(), prop::option::weighted(0.7, value())), 0..8),
     )
         .prop_map(|(latest, put_revisions, delete_revisions, rows)| WriteBatch {
@@ -93,7 +93,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => vec(key(), 0..10).prop_map(Step::GetLatest),
         2 => (revision(), revision()).prop_map(|(from, to)| Step::ScanRevisions(from, to)),
         2 => vec(revision(), 0..10).prop_map(Step::GetRevisions),
-        4 => (table(), key(), key()).prop_map(|(table, prefix, from)| Step::ScanRows(table, prefix, from)),
+        4 => (table(), key()).prop_map(|(table, prefix)| Step::ScanRows(table, prefix)),
     ]
 }
 
@@ -154,9 +154,9 @@ proptest! {
                 Step::GetRevisions(revisions) => {
                     check_get_revisions(&engine, &model, &revisions);
                 }
-                Step::ScanRows(table, prefix, from) => prop_assert_eq!(
-                    scan_rows(&engine, table, &prefix, &from),
-                    model.scan_rows(table, &prefix, &from)
+                Step::ScanRows(table, prefix) => prop_assert_eq!(
+                    scan_rows(&engine, table, &prefix),
+                    model.scan_rows(table, &prefix)
                 ),
             }
         }
@@ -281,7 +281,7 @@ fn compaction_reclaims_the_space_of_deleted_rows() {
     for number in 1..=row_count {
         if number % 100 != 0 {
             let mut batch = WriteBatch::default();
-            batch.delete_revisions.push((Revision::new(number, 0), false));
+            batch.delete_revisions.push(Revision::new(number, 0));
             engine.write(batch).expect("the batch is written");
         }
     }

@@ -195,8 +195,7 @@ fn migration_builds_the_history_index_and_removes_leaked_rows() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let directory = directory.path();
     let index = |engine: &dyn Engine| {
-        [Table::Versions, Table::DeletedKeys]
-            .map(|table| common::scan_rows(engine, table, b"", b""))
+        [Table::Versions, Table::DeletedKeys].map(|table| common::scan_rows(engine, table, b""))
     };
     let latest = |engine: &dyn Engine| {
         common::scan_latest(engine, &KeyRange::all(), Direction::Forward, usize::MAX)

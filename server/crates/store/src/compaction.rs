@@ -77,7 +77,7 @@ pub(crate) fn collect_step(
 
 #[derive(Default)]
 struct GarbageBatch {
-    dead: Vec<(Revision, bool)>,
+    dead: Vec<Revision>,
     /// The history index rows of the scanned changes, to be deleted.
     index_rows: Vec<(Table, Bytes, Option<Bytes>)>,
     bytes: i64,
@@ -86,9 +86,9 @@ struct GarbageBatch {
 }
 
 impl GarbageBatch {
-    fn add_dead(&mut self, revision: Revision, tombstone: bool, bytes: i64) {
+    fn add_dead(&mut self, revision: Revision, bytes: i64) {
         self.bytes += bytes;
-        self.dead.push((revision, tombstone));
+        self.dead.push(revision);
     }
 }
 
@@ -112,11 +112,11 @@ fn scan_window(
         if !tombstone {
             window.sizes.push(revision, &record);
         } else if revision.main < window.to {
-            batch.add_dead(revision, true, record_bytes(&record));
+            batch.add_dead(revision, record_bytes(&record));
         }
         if revision.main > window.from && !record.previous.is_none() {
             match window.sizes.get(record.previous) {
-                Some(bytes) => batch.add_dead(record.previous, false, bytes),
+                Some(bytes) => batch.add_dead(record.previous, bytes),
                 None => superseded.push(record.previous),
             }
             match encoding::fields(&record.key_value) {
@@ -143,7 +143,7 @@ fn scan_window(
         for (revision, stored) in revisions.iter().zip(stored) {
             // Tombstones below the compact revision are deleted when the scan reaches them.
             if let Some((false, record)) = stored {
-                batch.add_dead(*revision, false, record_bytes(&record));
+                batch.add_dead(*revision, record_bytes(&record));
             }
         }
     }

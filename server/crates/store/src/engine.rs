@@ -151,8 +151,8 @@ pub struct WriteBatch {
     pub latest: Vec<(Bytes, Option<LatestRow>)>,
     /// Records to add to `revisions`, each with its tombstone flag.
     pub put_revisions: Vec<(Revision, bool, RevisionRecord)>,
-    /// Records to delete from `revisions`, each with its tombstone flag.
-    pub delete_revisions: Vec<(Revision, bool)>,
+    /// Records to delete from `revisions`.
+    pub delete_revisions: Vec<Revision>,
     /// Rows of the auxiliary tables; `None` deletes the row.
     pub rows: Vec<(Table, Bytes, Option<Bytes>)>,
 }
@@ -286,16 +286,15 @@ pub trait Engine: Send + Sync + 'static {
     /// Reads a row of an auxiliary table.
     fn get_row(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// Visits the rows of an auxiliary table with this key prefix, ascending, starting no earlier than `from`.
+    /// Visits the rows of an auxiliary table with this key prefix, ascending.
     fn scan_rows(
         &self,
         table: Table,
         prefix: &[u8],
-        from: &[u8],
         visit: &mut RowVisitor<'_>,
     ) -> Result<(), EngineError> {
         let upper = Some(prefix_end(prefix)).filter(|end| end[..] != *b"\0");
-        self.scan_range(table, prefix.max(from), upper.as_deref(), Direction::Forward, visit)
+        self.scan_range(table, prefix, upper.as_deref(), Direction::Forward, visit)
     }
 
     /// Visits the rows of an auxiliary table in `lower..upper`.

@@ -82,7 +82,7 @@ pub(crate) fn hash_all(engine: &dyn Engine, revision: i64) -> Result<u32, Engine
     })?;
     for table in [Table::Lease, Table::Auth, Table::Members, Table::Alarms] {
         hash = crc32c::crc32c_append(hash, table.name().as_bytes());
-        engine.scan_rows(table, b"", b"", &mut |key, value| {
+        engine.scan_rows(table, b"", &mut |key, value| {
             hash = crc32c::crc32c_append(hash, key);
             hash = crc32c::crc32c_append(hash, value);
             ControlFlow::Continue(())

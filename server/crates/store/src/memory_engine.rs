@@ -258,7 +258,7 @@ impl Engine for MemoryEngine {
                 size_delta += record_bytes(&record);
                 rows.revisions.insert(revision, (tombstone, record));
             }
-            for (revision, _) in delete_revisions {
+            for revision in delete_revisions {
                 freed.extend(rows.delete_revision(revision));
             }
             for (table, key, value) in table_rows {

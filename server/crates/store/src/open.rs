@@ -91,7 +91,7 @@ fn check_state(
 fn load_counts(engine: &SharedEngine, revision: i64) -> Result<(KeyCounts, bool), EngineError> {
     let mut counts = KeyCounts::new(revision);
     let mut all_are_valid = true;
-    engine.scan_rows(Table::KeyCounts, b"", b"", &mut |fence, stored| {
+    engine.scan_rows(Table::KeyCounts, b"", &mut |fence, stored| {
         let count = KeyCounts::decode(stored);
         all_are_valid &= count.is_ok();
         counts.set(Bytes::copy_from_slice(fence), count.unwrap_or(0));
@@ -104,7 +104,7 @@ fn load_counts(engine: &SharedEngine, revision: i64) -> Result<(KeyCounts, bool)
 fn load_leases(engine: &SharedEngine) -> Result<HashMap<i64, LeaseRecord>, EngineError> {
     let mut leases = HashMap::new();
     let mut result = Ok(None);
-    engine.scan_rows(Table::Lease, b"", b"", &mut |key, value| {
+    engine.scan_rows(Table::Lease, b"", &mut |key, value| {
         result = LeaseRecord::decode(key, value).map(|lease| leases.insert(lease.id, lease));
         if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;

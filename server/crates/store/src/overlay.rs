@@ -75,7 +75,7 @@ impl Overlay {
         prefix: &[u8],
     ) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
         let mut merged = BTreeMap::new();
-        self.shared.engine.scan_rows(table, prefix, prefix, &mut |key, value| {
+        self.shared.engine.scan_rows(table, prefix, &mut |key, value| {
             merged.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
             ControlFlow::Continue(())
         })?;

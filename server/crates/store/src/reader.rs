@@ -451,7 +451,7 @@ impl Reader {
     pub fn try_lease_keys(&self, LeaseId(id): LeaseId) -> Result<Option<Vec<Bytes>>, EngineError> {
         let prefix = id.to_be_bytes();
         let (mut keys, mut bytes) = (Vec::new(), 0);
-        self.shared.engine.scan_rows(Table::LeaseKeys, &prefix, &prefix, &mut |row_key, _| {
+        self.shared.engine.scan_rows(Table::LeaseKeys, &prefix, &mut |row_key, _| {
             bytes += row_key.len();
             if bytes > TRY_LEASE_KEYS_BYTES_MAX {
                 return ControlFlow::Break(());
@@ -482,7 +482,7 @@ impl Reader {
     ) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
         let mut rows = Vec::new();
         let engine = &self.shared.engine;
-        engine.scan_rows(table, prefix, prefix, &mut |key, value| {
+        engine.scan_rows(table, prefix, &mut |key, value| {
             rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             ControlFlow::Continue(())
         })?;

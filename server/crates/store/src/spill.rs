@@ -106,7 +106,7 @@ pub(crate) fn roll_back(engine: &dyn Engine, committed: i64) -> Result<(), Engin
         let row =
             LatestRow { revision, create_revision, version, lease, previous, tombstone, key_value };
         batch.rows.push((Table::DeletedKeys, history_index::row_key(&key, deletion), None));
-        batch.delete_revisions.push((deletion, true));
+        batch.delete_revisions.push(deletion);
         batch.latest.push((key, Some(row)));
         if bytes >= CHUNK_BYTES {
             bytes = 0;

@@ -37,7 +37,7 @@ impl Model {
         for (revision, tombstone, record) in &batch.put_revisions {
             self.revisions.insert(*revision, (*tombstone, record.clone()));
         }
-        for (revision, _) in &batch.delete_revisions {
+        for revision in &batch.delete_revisions {
             self.revisions.remove(revision);
         }
         for (key, row) in &batch.latest {
@@ -66,8 +66,8 @@ impl Model {
         assert_eq!(scan_revisions(engine, from, to), self.scan_revisions(from, to), "revisions");
         for table in Table::ALL {
             assert_eq!(
-                scan_rows(engine, table, b"", b""),
-                self.scan_rows(table, b"", b""),
+                scan_rows(engine, table, b""),
+                self.scan_rows(table, b""),
                 "{}",
                 table.name()
             );
@@ -104,12 +104,10 @@ impl Model {
             .collect()
     }
 
-    pub fn scan_rows(&self, table: Table, prefix: &[u8], from: &[u8]) -> Vec<(Bytes, Bytes)> {
+    pub fn scan_rows(&self, table: Table, prefix: &[u8]) -> Vec<(Bytes, Bytes)> {
         self.rows
             .iter()
-            .filter(|((row_table, key), _)| {
-                *row_table == table && key.starts_with(prefix) && key.as_ref() >= from
-            })
+            .filter(|((row_table, key), _)| *row_table == table && key.starts_with(prefix))
             .map(|((_, key), value)| (key.clone(), value.clone()))
             .collect()
     }
@@ -153,15 +151,10 @@ pub fn scan_revisions(
     scanned
 }
 
-pub fn scan_rows(
-    engine: &dyn Engine,
-    table: Table,
-    prefix: &[u8],
-    from: &[u8],
-) -> Vec<(Bytes, Bytes)> {
+pub fn scan_rows(engine: &dyn Engine, table: Table, prefix: &[u8]) -> Vec<(Bytes, Bytes)> {
     let mut scanned = Vec::new();
     engine
-        .scan_rows(table, prefix, from, &mut |key, value| {
+        .scan_rows(table, prefix, &mut |key, value| {
             scanned.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             ControlFlow::Continue(())
         })
@@ -211,7 +204,7 @@ pub fn numbered_batch(number: i64) -> WriteBatch {
     // Delete most old records, but leave some in between.
     let old = number - 50;
     if old > 0 && old % 5 != 0 {
-        batch.delete_revisions.push((Revision::new(old, 0), false));
+        batch.delete_revisions.push(Revision::new(old, 0));
     }
     for table in Table::ALL {
         let value = Some(Bytes::copy_from_slice(&number.to_be_bytes()));

@@ -109,7 +109,7 @@ pub fn check_wrong_key_counts(engine: SharedEngine) {
     for stored in [&[0; 8][..], &[0, 0, 0, 0, 0, 0, 9, 0], b"?"] {
         let mut batch = WriteBatch::default();
         engine
-            .scan_rows(Table::KeyCounts, b"", b"", &mut |fence, _| {
+            .scan_rows(Table::KeyCounts, b"", &mut |fence, _| {
                 let fence = Bytes::copy_from_slice(fence);
                 let row = Some(Bytes::copy_from_slice(stored));
                 batch.rows.push((Table::KeyCounts, fence, row));
