@@ -17,7 +17,9 @@ use bytes::Bytes;
 use metastore_proto::EncodedKeyValue;
 use metastore_proto::mvccpb::KeyValue;
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
-use metastore_store::engine::{Direction, Engine, EngineError, RowParts, Table, WriteBatch};
+use metastore_store::engine::{
+    Direction, Engine, EngineError, RowParts, Table, WriteBatch, break_if,
+};
 use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
 use prost::Message;
 
@@ -144,31 +146,23 @@ impl Bench {
             Ok(())
         })?;
         let pages = 1000;
-        measure(
-            &format!("{state}: per key, page of {PAGE_KEYS}"),
-            pages * PAGE_KEYS as u64,
-            || {
-                for _ in 0..pages {
-                    let mut left = PAGE_KEYS;
-                    let range =
-                        KeyRange::new(key_name(self.random_key()), Bytes::from_static(b"\0"));
-                    self.engine.scan_latest(
-                        &range,
-                        Direction::Forward,
-                        RowParts::All,
-                        &mut |_, _| {
-                            left -= 1;
-                            if left == 0 {
-                                ControlFlow::Break(())
-                            } else {
-                                ControlFlow::Continue(())
-                            }
-                        },
-                    )?;
-                }
-                Ok(())
-            },
-        )?;
+        let name = format!("{state}: per key, page of {PAGE_KEYS}");
+        measure(&name, pages * PAGE_KEYS as u64, || {
+            for _ in 0..pages {
+                let mut left = PAGE_KEYS;
+                let range = KeyRange::new(key_name(self.random_key()), Bytes::from_static(b"\0"));
+                self.engine.scan_latest(
+                    &range,
+                    Direction::Forward,
+                    RowParts::All,
+                    &mut |_, _| {
+                        left -= 1;
+                        break_if(left == 0)
+                    },
+                )?;
+            }
+            Ok(())
+        })?;
         let mut records = 0;
         let end = Revision::new(i64::MAX, 0);
         measure(&format!("{state}: per record, history scan"), self.revision as u64, || {

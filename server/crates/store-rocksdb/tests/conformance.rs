@@ -6,12 +6,12 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use common::{
-    INLINE_BYTES, Model, break_if, latest_row, numbered_batch, numbered_model, open, record,
-    scan_latest, scan_revisions, scan_rows,
+    INLINE_BYTES, Model, latest_row, numbered_batch, numbered_model, open, record, scan_latest,
+    scan_revisions, scan_rows,
 };
 use metastore_proto::EncodedKeyValue;
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
-use metastore_store::engine::{Direction, Engine, RowParts, Table, WriteBatch};
+use metastore_store::engine::{Direction, Engine, RowParts, Table, WriteBatch, break_if};
 use proptest::collection::vec;
 use proptest::prelude::*;
 

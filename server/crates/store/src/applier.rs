@@ -26,7 +26,7 @@ use crate::encoding::{self, KeyValueRef};
 use crate::engine::{Direction, EngineError, RowParts, Table, WriteBatch};
 use crate::garbage::record_bytes;
 use crate::history_index;
-use crate::key_counts::{BLOCK_KEYS, BlockChanges, KeyCounts, SPLIT_KEYS, count_keys};
+use crate::key_counts::{BlockChanges, KeyCounts, SPLIT_KEYS, count_keys, scan_blocks};
 use crate::lease_rows::{self, LEASE_BYTES, LeaseRecord};
 use crate::metadata_cache::{Metadata, MetadataCache};
 use crate::overlay::{ChangedKey, Overlay};
@@ -490,7 +490,7 @@ impl Applier {
         })
     }
 
-    /// Splits a block of the count index into blocks of [`BLOCK_KEYS`] keys. The rows are written with the next batch;
+    /// Splits a block of the count index into blocks of the standard size. The rows are written with the next batch;
     /// until then, the stored unsplit block is still correct. Returns false and changes nothing if the block's count is
     /// wrong.
     fn split_block(&mut self, fence: Bytes) -> Result<bool, EngineError> {
@@ -498,19 +498,7 @@ impl Applier {
             let counts = self.shared.counts.read();
             (counts.range_of(&fence), counts.count_of(&fence))
         };
-        let mut blocks: Vec<(Bytes, u64)> = vec![(fence, 0)];
-        self.shared.engine.scan_latest(
-            &range,
-            Direction::Forward,
-            RowParts::Metadata,
-            &mut |key, _| {
-                match blocks.last_mut() {
-                    Some((_, count)) if *count < BLOCK_KEYS => *count += 1,
-                    _ => blocks.push((Bytes::copy_from_slice(key), 1)),
-                }
-                ControlFlow::Continue(())
-            },
-        )?;
+        let blocks = scan_blocks(&*self.shared.engine, &range, fence)?;
         if Some(blocks.iter().map(|(_, count)| count).sum::<u64>()) != expected {
             return Ok(false);
         }

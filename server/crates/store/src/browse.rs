@@ -9,7 +9,7 @@ use metastore_proto::etcdserverpb::RangeRequest;
 use metastore_revision_model::{KeyRange, prefix_end};
 
 use crate::encoding;
-use crate::engine::{Direction, EngineError, RowParts, Table};
+use crate::engine::{Direction, EngineError, RowParts, Table, break_if, scan_keys};
 use crate::history_index;
 use crate::reader::{ReadError, Reader};
 
@@ -122,29 +122,20 @@ impl Reader {
         }
         let mut count = 0;
         let mut keys = Vec::new();
-        self.engine().scan_latest(
-            &range,
-            Direction::Forward,
-            RowParts::Metadata,
-            &mut |key, _| {
-                if is_cancelled() {
-                    return ControlFlow::Break(());
-                }
-                if !contains_all(key, words) {
-                    return ControlFlow::Continue(());
-                }
-                count += 1;
-                if key > after && keys.len() < limit {
-                    keys.push(Bytes::copy_from_slice(key));
-                }
-                // Without search words, the total comes from the count index, so the scan can stop at a full page.
-                if words.is_empty() && keys.len() == limit {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                }
-            },
-        )?;
+        scan_keys(&*self.engine(), &range, |key| {
+            if is_cancelled() {
+                return ControlFlow::Break(());
+            }
+            if !contains_all(key, words) {
+                return ControlFlow::Continue(());
+            }
+            count += 1;
+            if key > after && keys.len() < limit {
+                keys.push(Bytes::copy_from_slice(key));
+            }
+            // Without search words, the total comes from the count index, so the scan can stop at a full page.
+            break_if(words.is_empty() && keys.len() == limit)
+        })?;
         if words.is_empty() {
             count = self.count_with_prefix(prefix)?;
         }
@@ -192,18 +183,11 @@ impl Reader {
         if range.is_empty() {
             return Ok(child);
         }
-        self.engine().scan_latest(
-            range,
-            Direction::Forward,
-            RowParts::Metadata,
-            &mut |key, _| match child_prefix_end(key, prefix_bytes) {
-                Some(end) => {
-                    child = Some(Bytes::copy_from_slice(&key[..end]));
-                    ControlFlow::Break(())
-                }
-                None => ControlFlow::Continue(()),
-            },
-        )?;
+        scan_keys(&*self.engine(), range, |key| {
+            child =
+                child_prefix_end(key, prefix_bytes).map(|end| Bytes::copy_from_slice(&key[..end]));
+            break_if(child.is_some())
+        })?;
         Ok(child)
     }
 

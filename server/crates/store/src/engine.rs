@@ -191,6 +191,21 @@ pub type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 /// Receives a [`ReadView`].
 pub type ViewVisitor<'a> = dyn FnMut(&dyn ReadView) -> Result<(), EngineError> + 'a;
 
+/// The result for a visitor that ends its scan if `is_done`.
+#[inline]
+pub const fn break_if(is_done: bool) -> ControlFlow<()> {
+    if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+}
+
+/// Visits the live keys of a range, ascending.
+pub(crate) fn scan_keys(
+    engine: &dyn Engine,
+    range: &KeyRange,
+    mut visit: impl FnMut(&[u8]) -> ControlFlow<()>,
+) -> Result<(), EngineError> {
+    engine.scan_latest(range, Direction::Forward, RowParts::Metadata, &mut |key, _| visit(key))
+}
+
 /// Like [`Engine::scan_revisions`], with a visitor that can fail. Stops at the first error and returns it.
 pub(crate) fn try_for_each_revision(
     engine: &dyn Engine,
@@ -201,7 +216,7 @@ pub(crate) fn try_for_each_revision(
     let mut result = Ok(());
     engine.scan_revisions(from, to, &mut |revision, tombstone, record| {
         result = visit(revision, tombstone, record);
-        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        break_if(result.is_err())
     })?;
     result
 }

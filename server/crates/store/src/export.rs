@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use metastore_revision_model::RecordError;
 
-use crate::engine::{EngineError, ReadView, RevisionVisitor, Table};
+use crate::engine::{EngineError, ReadView, RevisionVisitor, Table, break_if};
 use crate::lease_rows::LeaseRecord;
 use crate::shared::{GC_PROGRESS_ROW, GcProgress, STATE_ROW, StoreState};
 
@@ -84,7 +84,7 @@ fn scan_decoded(
     let mut result = Ok(());
     view.scan_rows(table, b"", &mut |key, value| {
         result = visit(key, value);
-        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        break_if(result.is_err())
     })?;
     Ok(result?)
 }

@@ -6,8 +6,6 @@
 //!
 //! A row serves only reads at earlier revisions, so it is deleted once the compact revision reaches its change.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use metastore_revision_model::{
     KeyRange, LatestRow, REVISION_KEY_LEN, RecordError, Revision, RevisionRecord,
@@ -15,7 +13,7 @@ use metastore_revision_model::{
 
 use crate::encoding;
 use crate::engine::{
-    Direction, Engine, EngineError, RowParts, Table, WriteBatch, try_for_each_revision,
+    Direction, Engine, EngineError, RowParts, Table, WriteBatch, break_if, try_for_each_revision,
 };
 use crate::metadata_cache::Metadata;
 use crate::shared::{STATE_ROW, StoreState};
@@ -121,7 +119,7 @@ pub fn migrate_to_history_index(engine: &dyn Engine) -> Result<(), EngineError> 
             batch.latest.push((Bytes::copy_from_slice(key), None));
             result = write_if_full(engine, &mut batch);
         }
-        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        break_if(result.is_err())
     })?;
     result?;
     engine.write(batch)

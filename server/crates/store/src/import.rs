@@ -4,18 +4,17 @@
 //! attachments, the key counts and the sizes.
 
 use std::collections::{BTreeMap, HashSet};
-use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use metastore_proto::EncodedKeyValue;
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
 
 use crate::encoding;
-use crate::engine::{Direction, EngineError, RowParts, SharedEngine, Table, WriteBatch};
+use crate::engine::{EngineError, RowParts, SharedEngine, Table, WriteBatch};
 use crate::export::StoreRevisions;
 use crate::garbage::record_bytes;
 use crate::history_index;
-use crate::key_counts::{BLOCK_KEYS, KeyCounts};
+use crate::key_counts::{KeyCounts, scan_blocks};
 use crate::lease_rows::{self, LEASE_BYTES, LeaseRecord};
 use crate::metadata_cache::Metadata;
 use crate::shared::{GC_PROGRESS_ROW, GcProgress, STATE_ROW, StoreState};
@@ -195,34 +194,11 @@ impl Importer {
         let mut batch = WriteBatch::default();
         batch.rows.push((Table::Meta, STATE_ROW, Some(state.encode())));
         batch.rows.push((Table::Meta, GC_PROGRESS_ROW, Some(gc_progress.encode())));
-        self.count_keys(&mut batch)?;
+        for (fence, count) in scan_blocks(&*self.engine, &KeyRange::all(), Bytes::new())? {
+            batch.rows.push((Table::KeyCounts, fence, Some(KeyCounts::encode(count))));
+        }
         self.engine.write(batch)?;
         self.engine.flush()?;
         Ok(self.engine)
-    }
-
-    fn count_keys(&self, batch: &mut WriteBatch) -> Result<(), EngineError> {
-        let mut fence = Bytes::new();
-        let mut in_block = 0;
-        let mut put = |fence: Bytes, count: u64| {
-            let row = (Table::KeyCounts, fence, Some(KeyCounts::encode(count)));
-            batch.rows.push(row);
-        };
-        self.engine.scan_latest(
-            &KeyRange::all(),
-            Direction::Forward,
-            RowParts::Metadata,
-            &mut |key, _| {
-                if in_block == BLOCK_KEYS {
-                    let next = Bytes::copy_from_slice(key);
-                    put(std::mem::replace(&mut fence, next), in_block);
-                    in_block = 0;
-                }
-                in_block += 1;
-                ControlFlow::Continue(())
-            },
-        )?;
-        put(fence, in_block);
-        Ok(())
     }
 }

@@ -10,12 +10,12 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 use metastore_revision_model::{KeyRange, RangeEnd, RecordError};
 
-use crate::engine::{Direction, EngineError, RowParts, SharedEngine};
+use crate::engine::{Engine, EngineError, SharedEngine, scan_keys};
 use crate::key_changes::KeyChanges;
 
 /// Live keys in a block after a split. Small enough that scanning the partly covered block at each end of a range costs
 /// little more than seeking to it, and large enough that a million keys need 8000 blocks (600 KB).
-pub(crate) const BLOCK_KEYS: u64 = 128;
+const BLOCK_KEYS: u64 = 128;
 /// A block is split when it reaches this many live keys.
 pub(crate) const SPLIT_KEYS: u64 = 2 * BLOCK_KEYS;
 /// A block with fewer live keys is merged into its predecessor, if together they have at most [`BLOCK_KEYS`] keys.
@@ -209,24 +209,25 @@ impl KeyCounts {
 /// Builds the counts by scanning the engine, which must be at `revision`.
 pub(crate) fn count_keys(engine: &SharedEngine, revision: i64) -> Result<KeyCounts, EngineError> {
     let mut counts = KeyCounts::new(revision);
-    let mut fence = Bytes::new();
-    let mut in_block = 0;
-    engine.scan_latest(
-        &KeyRange::all(),
-        Direction::Forward,
-        RowParts::Metadata,
-        &mut |key, _| {
-            if in_block == BLOCK_KEYS {
-                let next = Bytes::copy_from_slice(key);
-                counts.set(std::mem::replace(&mut fence, next), in_block);
-                in_block = 0;
-            }
-            in_block += 1;
-            ControlFlow::Continue(())
-        },
-    )?;
-    counts.set(fence, in_block);
+    counts.blocks.extend(scan_blocks(&**engine, &KeyRange::all(), Bytes::new())?);
     Ok(counts)
+}
+
+/// Divides the live keys of a range into blocks of [`BLOCK_KEYS`] keys. Returns each block's fence and count.
+pub(crate) fn scan_blocks(
+    engine: &dyn Engine,
+    range: &KeyRange,
+    first_fence: Bytes,
+) -> Result<Vec<(Bytes, u64)>, EngineError> {
+    let mut blocks: Vec<(Bytes, u64)> = vec![(first_fence, 0)];
+    scan_keys(engine, range, |key| {
+        match blocks.last_mut() {
+            Some((_, count)) if *count < BLOCK_KEYS => *count += 1,
+            _ => blocks.push((Bytes::copy_from_slice(key), 1)),
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(blocks)
 }
 
 #[cfg(test)]

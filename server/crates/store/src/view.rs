@@ -15,7 +15,9 @@ use metastore_revision_model::{
 };
 
 use crate::encoding::{self, KeyValueRef};
-use crate::engine::{Direction, EngineError, LatestVisitor, Row, RowParts, RowVisitor, Table};
+use crate::engine::{
+    Direction, EngineError, LatestVisitor, Row, RowParts, RowVisitor, Table, break_if,
+};
 use crate::history_index;
 use crate::shared::Shared;
 
@@ -337,11 +339,7 @@ fn deleted_since(
     let mut result = Ok(());
     view.scan_deleted(&lower, upper.as_deref(), direction, &mut |row_key, value| {
         result = decode(row_key, value).map(|deleted| deleted_keys.extend(deleted));
-        if result.is_ok() && deleted_keys.len() < keys_max {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
+        break_if(result.is_err() || deleted_keys.len() >= keys_max)
     })?;
     result?;
     Ok(deleted_keys)

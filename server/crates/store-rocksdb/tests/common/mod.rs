@@ -9,7 +9,7 @@ use std::path::Path;
 use bytes::Bytes;
 use metastore_proto::EncodedKeyValue;
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
-use metastore_store::engine::{Direction, Engine, RowParts, Table, WriteBatch};
+use metastore_store::engine::{Direction, Engine, RowParts, Table, WriteBatch, break_if};
 use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
 
 /// The inlining threshold in these tests.
@@ -160,10 +160,6 @@ pub fn scan_rows(engine: &dyn Engine, table: Table, prefix: &[u8]) -> Vec<(Bytes
         })
         .expect("the scan succeeds");
     scanned
-}
-
-pub fn break_if(end: bool) -> ControlFlow<()> {
-    if end { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
 }
 
 pub fn latest_row(revision: Revision, value: &[u8]) -> LatestRow {
