@@ -73,13 +73,7 @@ impl Bench {
     fn load(&mut self) -> Result<(), EngineError> {
         let keys = self.keys;
         measure("load, batch 128", keys, || {
-            let mut next = 0;
-            while next < keys {
-                let end = (next + 128).min(keys);
-                self.put(next..end)?;
-                next = end;
-            }
-            Ok(())
+            (0..keys).step_by(128).try_for_each(|first| self.put(first..keys.min(first + 128)))
         })
     }
 
@@ -233,12 +227,9 @@ impl Bench {
     fn reopen(&mut self, path: &Path, options: &RocksDbOptions) -> Result<(), EngineError> {
         // Swap in an engine on another directory first: a directory cannot be opened twice.
         let other = RocksDbEngine::open(&path.with_extension("other"), options)?;
-        let mut old = std::mem::replace(&mut self.engine, other);
+        let old = std::mem::replace(&mut self.engine, other);
         measure("close", 1, || {
-            drop(std::mem::replace(
-                &mut old,
-                RocksDbEngine::open(&path.with_extension("third"), options)?,
-            ));
+            drop(old);
             Ok(())
         })?;
         measure("open", 1, || {

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use metastore_revision_model::{
-    KeyRange, LatestRow, REVISION_KEY_LEN, RecordError, Revision, RevisionRecord,
+    KeyRange, LatestRow, REVISION_KEY_LEN, RecordError, Revision, RevisionRecord, prefix_end,
 };
 use metastore_store::engine::{
     Direction, Engine, EngineError, EngineSize, LatestVisitor, ReadView, RevisionVisitor, Row,
@@ -146,7 +146,7 @@ impl RocksDbEngine {
 
     /// How many flushes and compactions have failed since the database was opened.
     fn background_errors(&self) -> u64 {
-        self.property(properties::BACKGROUND_ERRORS).unwrap_or(0)
+        self.db.property_int_value(properties::BACKGROUND_ERRORS).ok().flatten().unwrap_or(0)
     }
 
     /// The engine's current memory usage.
@@ -178,14 +178,6 @@ impl RocksDbEngine {
             }
             error
         }
-    }
-
-    fn property(&self, name: &rocksdb::properties::PropName) -> Result<u64, EngineError> {
-        let value = self
-            .db
-            .property_int_value(name)
-            .map_err(self.map_error("reading a database property"))?;
-        Ok(value.unwrap_or(0))
     }
 
     fn sum_property(&self, name: &rocksdb::properties::PropName) -> Result<u64, EngineError> {
@@ -440,10 +432,7 @@ impl RocksDbEngine {
 
 impl Engine for RocksDbEngine {
     fn get_latest(&self, key: &[u8], parts: RowParts) -> Result<Option<LatestRow>, EngineError> {
-        match self.get(LATEST, key)? {
-            Some(stored) => Ok(Some(decode_latest(&stored, parts)?)),
-            None => Ok(None),
-        }
+        Ok(self.get(LATEST, key)?.map(|stored| decode_latest(&stored, parts)).transpose()?)
     }
 
     fn multi_get_latest(
@@ -479,10 +468,8 @@ impl Engine for RocksDbEngine {
         &self,
         revision: Revision,
     ) -> Result<Option<(bool, RevisionRecord)>, EngineError> {
-        match self.get(REVISIONS, &revision.to_key(false))? {
-            Some(stored) => Ok(Some(decode_revision(&stored)?)),
-            None => Ok(None),
-        }
+        let stored = self.get(REVISIONS, &revision.to_key(false))?;
+        Ok(stored.map(|stored| decode_revision(&stored)).transpose()?)
     }
 
     fn multi_get_revisions(
@@ -701,7 +688,7 @@ impl ReadView for RocksDbView<'_> {
                 ScanMode::At(&self.snapshot),
                 table.name(),
                 prefix.to_vec(),
-                end_of_prefix(prefix),
+                Some(prefix_end(prefix).to_vec()).filter(|end| end[..] != *b"\0"),
                 Direction::Forward,
                 &mut |key, value| Ok(visit(key, value)),
             )
@@ -751,14 +738,6 @@ fn decode_revision(stored: &[u8]) -> Result<(bool, RevisionRecord), RecordError>
 
 fn revision_key(revision: Revision) -> [u8; REVISION_KEY_LEN] {
     revision.to_key(false).as_bytes().try_into().expect("non-tombstone keys are 17 bytes")
-}
-
-/// The first key after all keys with this prefix, if there is one.
-fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
-    let last_index = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
-    let mut end = prefix[..=last_index].to_vec();
-    end[last_index] += 1;
-    Some(end)
 }
 
 /// Syncs a checkpoint's files, its directory and the parent directory.

@@ -87,18 +87,14 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
 
 /// Whether the directory contains a database. Fails if it has no `CURRENT` file but has data or unrelated files.
 fn has_database(directory: &Path) -> Result<bool, EngineError> {
+    let failed = |error| io_error("reading the database directory", directory, error);
     let entries = match fs::read_dir(directory) {
-        Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-        Err(error) => {
-            return Err(io_error("reading the database directory", directory, error));
-        }
+        entries => entries.map_err(failed)?,
     };
     let mut names = Vec::new();
     for entry in entries {
-        let entry =
-            entry.map_err(|error| io_error("reading the database directory", directory, error))?;
-        names.push(entry.file_name().to_string_lossy().into_owned());
+        names.push(entry.map_err(failed)?.file_name().to_string_lossy().into_owned());
     }
     if names.iter().any(|name| name == "CURRENT") {
         return Ok(true);

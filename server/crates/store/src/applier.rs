@@ -235,7 +235,16 @@ impl Applier {
             self.deletion_bytes_max.clamp(PREV_KV_BYTES_PER_COMMAND, PREV_KV_BYTES_PER_BATCH);
         let command_max = self.prev_kv_bytes + PREV_KV_BYTES_PER_COMMAND;
         self.prev_kv_bytes_max = if preload { command_max.min(batch_max) } else { 0 };
-        let result = self.execute_request(command, term);
+        let result = match &command.request {
+            Some(Request::Put(put)) => self.execute_put(put),
+            Some(Request::DeleteRange(delete)) => self.execute_delete_range(delete),
+            Some(Request::Txn(txn)) => self.execute_txn(txn),
+            Some(Request::Compaction(compaction)) => Ok(self.execute_compaction(compaction)),
+            Some(Request::LeaseGrant(grant)) => Ok(self.execute_lease_grant(grant)),
+            Some(Request::LeaseRevoke(revoke)) => self.execute_lease_revoke(revoke, term),
+            Some(Request::LeaseCheckpoint(request)) => Ok(self.execute_lease_checkpoint(request)),
+            _ => panic!("not a store command: the server must execute it"),
+        };
         self.op_counts.finish_command();
         result
     }
@@ -254,25 +263,6 @@ impl Applier {
         let result = self.execute(command, term);
         self.needs_response = true;
         result
-    }
-
-    fn execute_request(
-        &mut self,
-        command: &Command,
-        term: Term,
-    ) -> Result<CommandResult, EngineError> {
-        match &command.request {
-            Some(Request::Put(put)) => self.execute_put(put),
-            Some(Request::DeleteRange(delete)) => self.execute_delete_range(delete),
-            Some(Request::Txn(txn)) => self.execute_txn(txn),
-            Some(Request::Compaction(compaction)) => Ok(self.execute_compaction(compaction)),
-            Some(Request::LeaseGrant(grant)) => Ok(self.execute_lease_grant(grant)),
-            Some(Request::LeaseRevoke(revoke)) => self.execute_lease_revoke(revoke, term),
-            Some(Request::LeaseCheckpoint(checkpoint)) => {
-                Ok(self.execute_lease_checkpoint(checkpoint))
-            }
-            _ => panic!("not a store command: the server must execute it"),
-        }
     }
 
     /// Adds a row of an auxiliary table to the next batch. In `meta`, the key must start with `server/`.

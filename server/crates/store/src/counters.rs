@@ -83,20 +83,13 @@ impl UncommittedCounts {
     }
 
     pub fn publish(&mut self, counters: &StoreCounters) {
-        let StoreCounterValues {
-            ranges,
-            puts,
-            deletes,
-            transactions,
-            put_bytes,
-            collected_records: _,
-        } = std::mem::take(&mut self.finished);
+        let finished = std::mem::take(&mut self.finished);
         for (counter, count) in [
-            (&counters.ranges, ranges),
-            (&counters.puts, puts),
-            (&counters.deletes, deletes),
-            (&counters.transactions, transactions),
-            (&counters.put_bytes, put_bytes),
+            (&counters.ranges, finished.ranges),
+            (&counters.puts, finished.puts),
+            (&counters.deletes, finished.deletes),
+            (&counters.transactions, finished.transactions),
+            (&counters.put_bytes, finished.put_bytes),
         ] {
             if count > 0 {
                 counter.fetch_add(count, Ordering::Relaxed);

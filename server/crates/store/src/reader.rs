@@ -304,23 +304,13 @@ impl Reader {
             return Ok(EventScan { batches: Vec::new(), next: from });
         }
         let mut collector = EventCollector::new(max_bytes, from);
-        let mut failure = None;
-        self.shared.engine.scan_revisions(
-            Revision::new(from, 0),
-            Revision::new(to, i64::MAX),
-            &mut |revision, tombstone, record| match collector
-                .add(revision, tombstone, record, key_filter)
-            {
-                Ok(flow) => flow,
-                Err(error) => {
-                    failure = Some(error);
-                    ControlFlow::Break(())
-                }
-            },
-        )?;
-        if let Some(error) = failure {
-            return Err(ReadError::Engine(error));
-        }
+        let mut result = Ok(ControlFlow::Continue(()));
+        let (first, last) = (Revision::new(from, 0), Revision::new(to, i64::MAX));
+        self.shared.engine.scan_revisions(first, last, &mut |revision, tombstone, record| {
+            result = collector.add(revision, tombstone, record, key_filter);
+            *result.as_ref().unwrap_or(&ControlFlow::Break(()))
+        })?;
+        result.map(drop)?;
         let mut scan = collector.finish(to);
         hide_superseded(&mut scan, self.compact_revision());
         self.resolve_previous_up_to(&mut scan, max_bytes, with_previous)?;
@@ -374,17 +364,9 @@ impl Reader {
             let finished = self.finished_compact_revision();
             let compact_revision = self.compact_revision();
             let current = self.revision();
-            if revision > 0 && revision < compact_revision {
-                return Err(EtcdError::Compacted.into());
-            }
-            if revision > current {
-                return Err(EtcdError::FutureRev.into());
-            }
+            resolve_revision(revision, current, compact_revision)?;
             // As in etcd, only 0 means the current revision. A negative one hashes nothing.
-            let hash_revision = match revision {
-                0 => current,
-                requested => requested,
-            };
+            let hash_revision = if revision == 0 { current } else { revision };
             let engine = &*self.shared.engine;
             let purpose = hash::HashPurpose::HashKv;
             let hash = hash::hash_at(engine, hash_revision, compact_revision, finished, purpose)?;
@@ -420,10 +402,8 @@ impl Reader {
     /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn lease(&self, LeaseId(id): LeaseId) -> Result<Option<LeaseRecord>, EngineError> {
         let key = LeaseRecord::row_key(id);
-        match self.shared.engine.get_row(Table::Lease, &key)? {
-            Some(row) => Ok(Some(LeaseRecord::decode(&key, &row)?)),
-            None => Ok(None),
-        }
+        let row = self.get_row(Table::Lease, &key)?;
+        Ok(row.map(|row| LeaseRecord::decode(&key, &row)).transpose()?)
     }
 
     /// All leases, in no particular order.
@@ -768,27 +748,15 @@ fn next_key(result: &range::RangeResult) -> Result<Option<Bytes>, EngineError> {
         return Ok(None);
     };
     let key = encoding::fields(last)?.key;
-    let mut next = Vec::with_capacity(key.len() + 1);
-    next.extend_from_slice(key);
-    next.push(0);
-    Ok(Some(next.into()))
+    Ok(Some([key, b"\0"].concat().into()))
 }
 
+#[derive(Debug, thiserror::Error)]
 enum AttemptError {
-    Etcd(EtcdError),
-    Scan(ScanError),
-}
-
-impl From<EtcdError> for AttemptError {
-    fn from(error: EtcdError) -> Self {
-        Self::Etcd(error)
-    }
-}
-
-impl From<ScanError> for AttemptError {
-    fn from(error: ScanError) -> Self {
-        Self::Scan(error)
-    }
+    #[error(transparent)]
+    Etcd(#[from] EtcdError),
+    #[error(transparent)]
+    Scan(#[from] ScanError),
 }
 
 impl From<EngineError> for AttemptError {

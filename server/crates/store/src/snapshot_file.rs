@@ -129,17 +129,10 @@ pub(crate) fn read(
     loop {
         let mut payload = reader.read_frame()?;
         before_frame(&mut rows, payload.len());
-        let parsed = match payload.first() {
-            Some(&KIND_REVISIONS) => {
-                payload.advance(1);
-                read_entries(payload, &mut rows).map(|count| entries += count)
-            }
-            Some(&KIND_ROWS) => {
-                payload.advance(1);
-                read_rows(payload, &mut rows).map(|count| table_rows += count)
-            }
-            Some(&KIND_END) => {
-                payload.advance(1);
+        let parsed = match payload.try_get_u8() {
+            Ok(KIND_REVISIONS) => read_entries(payload, &mut rows).map(|count| entries += count),
+            Ok(KIND_ROWS) => read_rows(payload, &mut rows).map(|count| table_rows += count),
+            Ok(KIND_END) => {
                 let counts = (decode_varint(&mut payload), decode_varint(&mut payload));
                 return match counts {
                     (Ok(e), Ok(r)) if (e, r) == (entries, table_rows) => reader.expect_eof(rows),

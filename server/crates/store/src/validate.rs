@@ -186,10 +186,8 @@ impl TouchedKeys {
         }
         for key in &failure.puts {
             // Only one of the two branches runs, so both may put the key.
-            match success.puts.contains(key) {
-                true if self.deletes.contains(key) => return Err(EtcdError::DuplicateKey),
-                true => {}
-                false => self.add_put(key)?,
+            if !success.puts.contains(key) {
+                self.add_put(key)?;
             }
         }
         for interval in success.deletes.0.into_iter().chain(failure.deletes.0) {
@@ -213,10 +211,7 @@ fn delete_interval(delete: &DeleteRangeRequest) -> (Bytes, Bytes) {
     let end = if !delete.range_end.is_empty() {
         delete.range_end.clone()
     } else {
-        let mut end = Vec::with_capacity(delete.key.len() + 1);
-        end.extend_from_slice(&delete.key);
-        end.push(0);
-        end.into()
+        Bytes::from([&delete.key[..], b"\0"].concat())
     };
     (delete.key.clone(), end)
 }

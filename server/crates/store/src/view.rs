@@ -147,19 +147,16 @@ impl View for BudgetedView<'_> {
 }
 
 /// Why a scan failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum ScanError {
     /// A record or its index row is missing. Either the scan raced with a compaction, or the history is corrupt.
+    #[error("the record of revision {0} is missing from the history")]
     MissingRecord(Revision),
     /// The read needs more work than a [`BudgetedView`] allows.
+    #[error("a read exceeded its budget")]
     OverBudget,
-    Engine(EngineError),
-}
-
-impl From<EngineError> for ScanError {
-    fn from(error: EngineError) -> Self {
-        Self::Engine(error)
-    }
+    #[error(transparent)]
+    Engine(#[from] EngineError),
 }
 
 impl From<RecordError> for ScanError {
@@ -173,10 +170,8 @@ impl ScanError {
     pub fn into_engine_error(self) -> EngineError {
         match self {
             Self::Engine(error) => error,
-            Self::OverBudget => EngineError::Storage("a read exceeded its budget".to_owned()),
-            Self::MissingRecord(revision) => EngineError::Corrupt(format!(
-                "the record of revision {revision} is missing from the history"
-            )),
+            Self::OverBudget => EngineError::Storage(self.to_string()),
+            Self::MissingRecord(_) => EngineError::Corrupt(self.to_string()),
         }
     }
 }
@@ -406,14 +401,8 @@ fn resolve(
             NeededData::Existence | NeededData::Metadata => EncodedKeyValue::default(),
             NeededData::KeyOnlyPair => {
                 let mod_revision = revision.main;
-                KeyValueRef {
-                    key,
-                    create_revision,
-                    mod_revision,
-                    version,
-                    ..KeyValueRef::default()
-                }
-                .encode()
+                KeyValueRef { key, create_revision, mod_revision, version, value: &[], lease: 0 }
+                    .encode()
             }
             NeededData::InlinePair | NeededData::Pair => key_value.unwrap_or_default(),
         };
