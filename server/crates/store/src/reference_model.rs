@@ -33,23 +33,25 @@ pub use random_commands::{KeyDistribution, RandomCommands};
 
 /// One change of one key.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ModelRecord {
+struct ModelRecord {
     /// Main and sub revision.
-    pub revision: (i64, i64),
+    revision: (i64, i64),
     /// Whether it is a deletion.
-    pub tombstone: bool,
+    tombstone: bool,
     /// The pair. A deletion has only the key.
-    pub pair: KeyValue,
+    pair: KeyValue,
 }
 
 /// A model of the store that keeps all records in one list.
 #[derive(Clone, Debug)]
-pub struct ReferenceModel {
+struct ReferenceModel {
     /// The records that etcd's database would hold with all compactions finished.
     records: Vec<ModelRecord>,
     live: BTreeMap<Bytes, KeyValue>,
     revision: i64,
+    /// The compact revision, or -1 if the store was never compacted.
     compacted: i64,
+    /// Lease id → granted and remaining TTL.
     leases: BTreeMap<i64, (i64, i64)>,
 }
 
@@ -65,19 +67,13 @@ impl Changes {
     }
 }
 
-impl Default for ReferenceModel {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..Default::default() })
 }
 
 impl ReferenceModel {
     /// An empty store.
-    pub fn new() -> Self {
+    fn new() -> Self {
         Self {
             records: Vec::new(),
             live: BTreeMap::new(),
@@ -87,40 +83,20 @@ impl ReferenceModel {
         }
     }
 
-    /// The current revision.
-    pub fn revision(&self) -> i64 {
-        self.revision
-    }
-
-    /// The compact revision, or -1 if the store was never compacted.
-    pub fn compact_revision(&self) -> i64 {
-        self.compacted
-    }
-
-    /// The leases: id → granted and remaining TTL.
-    pub fn leases(&self) -> &BTreeMap<i64, (i64, i64)> {
-        &self.leases
-    }
-
     /// The keys that are attached to a lease.
-    pub fn lease_keys(&self, id: i64) -> Vec<Bytes> {
+    fn lease_keys(&self, id: i64) -> Vec<Bytes> {
         let attached = self.live.iter().filter(|(_, pair)| pair.lease == id);
         attached.map(|(key, _)| key.clone()).collect()
     }
 
-    /// The live keys.
-    pub fn live(&self) -> &BTreeMap<Bytes, KeyValue> {
-        &self.live
-    }
-
     /// The records at or after `revision`, in order.
-    pub fn records_from(&self, revision: i64) -> impl Iterator<Item = &ModelRecord> {
+    fn records_from(&self, revision: i64) -> impl Iterator<Item = &ModelRecord> {
         let is_in_range = move |record: &&ModelRecord| record.revision.0 >= revision;
         self.records.iter().filter(is_in_range)
     }
 
     /// The previous pair that a watcher with `prev_kv` gets with a change at `main`.
-    pub fn previous_pair(&self, key: &Bytes, main: i64) -> Option<KeyValue> {
+    fn previous_pair(&self, key: &Bytes, main: i64) -> Option<KeyValue> {
         if main <= self.compacted {
             return None;
         }
@@ -130,7 +106,7 @@ impl ReferenceModel {
     }
 
     /// Executes a command that has passed validation.
-    pub fn execute(&mut self, command: &Command, Term(term): Term) -> CommandResult {
+    fn execute(&mut self, command: &Command, Term(term): Term) -> CommandResult {
         let mut changes = Changes { base_revision: self.revision, count: 0 };
         let response = match command.request.as_ref().expect("a command is set") {
             Request::Put(put) => {
@@ -194,7 +170,7 @@ impl ReferenceModel {
     }
 
     /// Executes a Range.
-    pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, EtcdError> {
+    fn range(&self, request: &RangeRequest) -> Result<RangeResponse, EtcdError> {
         if request.revision > self.revision {
             return Err(EtcdError::FutureRev);
         }
@@ -205,7 +181,7 @@ impl ReferenceModel {
     }
 
     /// Executes a read-only transaction.
-    pub fn read_only_txn(&self, request: &TxnRequest) -> Result<TxnResponse, EtcdError> {
+    fn read_only_txn(&self, request: &TxnRequest) -> Result<TxnResponse, EtcdError> {
         let mut scratch = self.clone();
         let command =
             Command { request: Some(Request::Txn(request.clone())), ..Command::default() };
@@ -216,7 +192,7 @@ impl ReferenceModel {
     }
 
     /// Computes HashKV as etcd does: over its database, filtered by the set of revisions that `treeIndex.Keep` returns.
-    pub fn hash_kv(&self, revision: i64) -> Result<u32, EtcdError> {
+    fn hash_kv(&self, revision: i64) -> Result<u32, EtcdError> {
         if revision > 0 && revision < self.compacted {
             return Err(EtcdError::Compacted);
         }

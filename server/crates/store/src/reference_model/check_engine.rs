@@ -89,13 +89,6 @@ pub fn check_read_before_publication(engine: SharedEngine) {
 /// If a count stays wrong, or the rebuild is not reported.
 pub fn check_wrong_key_counts(engine: SharedEngine) {
     const KEYS: usize = 3000;
-    let everything = RangeRequest {
-        key: b"\0"[..].into(),
-        range_end: b"\0"[..].into(),
-        count_only: true,
-        ..RangeRequest::default()
-    };
-    let count = |reader: &Reader| reader.range(&everything).expect("read succeeds").count;
     let key = |number: usize| format!("key-{number:05}");
     let (mut applier, _) =
         open(engine.clone(), StoreOptions::default()).expect("an empty store opens");
@@ -133,10 +126,10 @@ pub fn check_wrong_key_counts(engine: SharedEngine) {
         }
         counts_rebuilt |= applier.commit().expect("the engine works").counts_rebuilt;
         assert!(counts_rebuilt, "{stored:?}");
-        assert_eq!(count(&reader), live, "{stored:?}");
+        assert_eq!(count_all(&reader), live, "{stored:?}");
         applier.commit().expect("the engine works");
         let (mut applier, reader) = open(engine.clone(), options).expect("store reopens");
-        assert_eq!(count(&reader), live, "{stored:?} after reopening");
+        assert_eq!(count_all(&reader), live, "{stored:?} after reopening");
         for number in 0..KEYS / 2 {
             execute(&mut applier, put(key(number), "value"));
             live += 1;
@@ -239,6 +232,12 @@ pub fn execute(applier: &mut Applier, request: Request) {
     result.expect("the command succeeds");
 }
 
+fn count_all(reader: &Reader) -> i64 {
+    let (key, range_end) = ("\0".into(), "\0".into());
+    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+    reader.range(&request).expect("read succeeds").count
+}
+
 fn put(key: impl Into<Bytes>, value: &'static str) -> Request {
     Request::Put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() })
 }
@@ -294,11 +293,11 @@ impl Run {
 
     fn execute_batch(&mut self) {
         const TERM: Term = Term(7);
-        let before = self.model.revision();
+        let before = self.model.revision;
         let published = self.model.clone();
         let count = 1 + self.random.below(BATCH_COMMANDS_MAX);
         let commands: Vec<Command> =
-            (0..count).map(|_| self.random.command(self.model.revision())).collect();
+            (0..count).map(|_| self.random.command(self.model.revision)).collect();
         if self.random.one_in(2) {
             self.applier.prefetch(commands.iter()).expect("the engine works");
         }
@@ -306,7 +305,7 @@ impl Run {
             let expected = self.model.execute(command, TERM);
             let result = self.applier.execute(command, TERM).expect("the engine works");
             assert_eq!(result, expected, "{command:?}");
-            assert_eq!(self.applier.revision(), self.model.revision());
+            assert_eq!(self.applier.revision(), self.model.revision);
             // Readers see nothing yet.
             assert_eq!(self.reader.revision(), before);
         }
@@ -326,16 +325,16 @@ impl Run {
         }
         self.model = after;
         let committed = self.applier.publish(changes).expect("the engine works");
-        assert_eq!(self.reader.revision(), self.model.revision());
-        assert_eq!(self.reader.compact_revision(), self.model.compact_revision());
+        assert_eq!(self.reader.revision(), self.model.revision);
+        assert_eq!(self.reader.compact_revision(), self.model.compacted);
         self.check_committed(before, &committed);
     }
 
     fn check_committed(&self, before: i64, committed: &Committed) {
-        assert_eq!(committed.revision, self.model.revision());
+        assert_eq!(committed.revision, self.model.revision);
         // Do not check a batch that compacted its own changes: the store reports their events, but the model has
         // already dropped their records.
-        if self.model.compact_revision() <= before {
+        if self.model.compacted <= before {
             let batches: Vec<_> =
                 committed.events.iter().map(|batch| self.fill_omitted(batch)).collect();
             self.check_batches(&batches, before + 1, self.preload_prev_kv);
@@ -388,7 +387,7 @@ impl Run {
     }
 
     fn check_range(&mut self) {
-        let request = self.random.range_request(self.model.revision());
+        let request = self.random.range_request(self.model.revision);
         let expected = self.model.range(&request);
         let response = client_result(self.reader.range(&request));
         assert_eq!(response, expected, "{request:?}");
@@ -403,7 +402,7 @@ impl Run {
             key,
             range_end,
             limit: self.random.below(9) as i64,
-            revision: self.random.revision_near(self.model.revision()),
+            revision: self.random.revision_near(self.model.revision),
             keys_only: self.random.one_in(4),
             count_only: self.random.one_in(5),
             ..RangeRequest::default()
@@ -428,7 +427,7 @@ impl Run {
                 assert_eq!(kvs, expected.kvs, "{request:?}");
                 assert_eq!(chunk.more, expected.more, "{request:?}");
                 assert_eq!(chunk.count, expected.count, "{request:?}");
-                assert_eq!(chunk.revision, self.model.revision());
+                assert_eq!(chunk.revision, self.model.revision);
                 return;
             }
             assert_eq!((chunk.more, chunk.count, chunk.revision), (false, 0, 0));
@@ -436,7 +435,7 @@ impl Run {
     }
 
     fn check_read_only_txn(&mut self) {
-        let revision = self.model.revision();
+        let revision = self.model.revision;
         let Some(Request::Txn(mut request)) = self.random.command(revision).request else {
             return;
         };
@@ -458,24 +457,24 @@ impl Run {
     }
 
     fn check_hash(&mut self) {
-        let revision = self.random.revision_near(self.model.revision());
+        let revision = self.random.revision_near(self.model.revision);
         let expected = self.model.hash_kv(revision);
         let response = client_result(self.reader.hash_kv(revision));
         assert_eq!(response.map(|response| response.hash), expected, "HashKV({revision})");
         if let Ok(response) = response {
-            assert_eq!(response.revision, self.model.revision());
-            assert_eq!(response.compact_revision, self.model.compact_revision());
+            assert_eq!(response.revision, self.model.revision);
+            assert_eq!(response.compact_revision, self.model.compacted);
         }
     }
 
     fn check_events(&mut self) {
-        let current = self.model.revision();
+        let current = self.model.revision;
         let from = self.random.revision_near(current);
         let with_previous = self.random.one_in(2);
         let max_bytes = self.random.below(200) as usize;
         let everything = |_: &[u8]| true;
         let scan = self.reader.events(from, i64::MAX, max_bytes, &everything, with_previous);
-        if from.max(0) < self.model.compact_revision() {
+        if from.max(0) < self.model.compacted {
             assert!(client_result(scan).is_err());
             return;
         }
@@ -500,19 +499,16 @@ impl Run {
         let id = self.random.lease_id();
         let lease = self.reader.lease(LeaseId(id)).expect("the engine works");
         let ttls = lease.map(|lease| (lease.granted_ttl, lease.remaining_ttl));
-        assert_eq!(ttls, self.model.leases().get(&id).copied());
+        assert_eq!(ttls, self.model.leases.get(&id).copied());
         let keys = self.reader.lease_keys(LeaseId(id)).expect("the engine works");
         assert_eq!(keys, self.model.lease_keys(id));
-        assert_eq!(
-            self.reader.leases().expect("the engine works").len(),
-            self.model.leases().len()
-        );
+        assert_eq!(self.reader.leases().expect("the engine works").len(), self.model.leases.len());
     }
 
     /// After all garbage is collected the engine holds exactly the model's records.
     fn check_after_gc(&mut self) {
         while self.reader.collect_garbage_step(7).expect("the engine works") {}
-        assert_eq!(self.reader.finished_compact_revision(), self.model.compact_revision());
+        assert_eq!(self.reader.finished_compact_revision(), self.model.compacted);
         let mut remaining = Vec::new();
         let leases = self.reader.leases().expect("the engine works").len() as u64;
         let mut logical_bytes = leases * crate::lease_rows::LEASE_BYTES as u64;
@@ -531,14 +527,7 @@ impl Run {
         check_history_index(&self.reader);
         assert_eq!(self.reader.logical_bytes(), logical_bytes);
         self.check_hash();
-        let everything = RangeRequest {
-            key: b"\0"[..].into(),
-            range_end: b"\0"[..].into(),
-            count_only: true,
-            ..RangeRequest::default()
-        };
-        let counted = self.reader.range(&everything).expect("read succeeds");
-        assert_eq!(counted.count, self.model.live().len() as i64);
+        assert_eq!(count_all(&self.reader), self.model.live.len() as i64);
     }
 }
 
