@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use common::{
-    INLINE_BYTES, Model, latest_row, numbered_batch, numbered_model, open, record, scan_latest,
-    scan_revisions, scan_rows,
+    INLINE_BYTES, Model, latest_row, numbered_model, open, record, scan_latest, scan_revisions,
+    scan_rows, temporary_engine, write_numbered_batches,
 };
 use metastore_proto::EncodedKeyValue;
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
@@ -168,12 +168,9 @@ proptest! {
 
 #[test]
 fn thousands_of_batches_survive_flushes_compactions_and_a_restart() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let engine = open(directory.path());
+    let (directory, engine) = temporary_engine();
     let last = 10_000;
-    for number in 1..=last {
-        engine.write(numbered_batch(number)).expect("the batch is written");
-    }
+    write_numbered_batches(&engine, 1..=last);
     let model = numbered_model(last);
     model.assert_equals(&engine);
     engine.compact_files().expect("the compaction succeeds");
@@ -189,8 +186,8 @@ fn key_of(number: i64) -> Bytes {
     Bytes::from(format!("key-{number:08}"))
 }
 
-fn engine_with_many_rows(directory: &std::path::Path) -> impl Engine {
-    let engine = open(directory);
+fn engine_with_many_rows() -> (tempfile::TempDir, impl Engine) {
+    let (directory, engine) = temporary_engine();
     let mut batch = WriteBatch::default();
     for number in 1..=MANY_ROWS {
         let revision = Revision::new(number, 0);
@@ -199,13 +196,12 @@ fn engine_with_many_rows(directory: &std::path::Path) -> impl Engine {
         batch.put_revisions.push((revision, false, record(Revision::NONE, b"value")));
     }
     engine.write(batch).expect("the batch is written");
-    engine
+    (directory, engine)
 }
 
 #[test]
 fn a_scan_of_many_segments_visits_each_row_once_in_order() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let engine = engine_with_many_rows(directory.path());
+    let (_directory, engine) = engine_with_many_rows();
     let forward = scan_latest(&engine, &KeyRange::all(), Direction::Forward, usize::MAX);
     assert_eq!(forward.len() as i64, MANY_ROWS);
     assert!(forward.is_sorted_by(|a, b| a.0 < b.0));
@@ -218,8 +214,7 @@ fn a_scan_of_many_segments_visits_each_row_once_in_order() {
 
 #[test]
 fn rows_that_are_rewritten_while_a_scan_runs_are_visited_once() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let engine = engine_with_many_rows(directory.path());
+    let (_directory, engine) = engine_with_many_rows();
     for direction in [Direction::Forward, Direction::Backward] {
         let mut visited = Vec::new();
         engine
@@ -249,8 +244,7 @@ fn rows_that_are_rewritten_while_a_scan_runs_are_visited_once() {
 
 #[test]
 fn a_visitor_that_breaks_ends_the_scan() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let engine = engine_with_many_rows(directory.path());
+    let (_directory, engine) = engine_with_many_rows();
     let mut visited = 0;
     engine
         .scan_revisions(Revision::NONE, Revision::new(i64::MAX, 0), &mut |_, _, _| {
@@ -263,8 +257,7 @@ fn a_visitor_that_breaks_ends_the_scan() {
 
 #[test]
 fn compaction_reclaims_the_space_of_deleted_rows() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let engine = open(directory.path());
+    let (_directory, engine) = temporary_engine();
     let row_count = 20_000;
     for number in 1..=row_count {
         let revision = Revision::new(number, 0);
@@ -294,18 +287,13 @@ fn compaction_reclaims_the_space_of_deleted_rows() {
 
 #[test]
 fn a_view_is_isolated_from_writes_and_deletes() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let engine = open(dir.path());
-    for number in 1..=120 {
-        engine.write(numbered_batch(number)).expect("it is written");
-    }
+    let (_directory, engine) = temporary_engine();
+    write_numbered_batches(&engine, 1..=120);
     let end = Revision::new(i64::MAX, 0);
     let before = scan_revisions(&engine, Revision::NONE, end);
     engine
         .with_view(&mut |view| {
-            for number in 121..=240 {
-                engine.write(numbered_batch(number))?;
-            }
+            write_numbered_batches(&engine, 121..=240);
             engine.flush()?;
             engine.compact_files()?;
             let mut visited = Vec::new();

@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
-use common::{counter, numbered_batch, numbered_model, open};
+use common::{
+    counter, decode_counter, numbered_batch, numbered_model, open, write_numbered_batches,
+};
 use metastore_store::engine::{Engine, Table};
+use metastore_store::reference_model::{KeyDistribution, RandomCommands};
 
 /// If set, the test binary acts as the child: it writes to this directory, then aborts.
 const DIRECTORY_VARIABLE: &str = "METASTORE_CRASH_DIRECTORY";
@@ -24,12 +26,12 @@ fn a_killed_process_leaves_whole_batches_in_all_tables() {
         let batches = std::env::var(BATCHES_VARIABLE).expect("both variables are set");
         write_until_abort(&PathBuf::from(directory), batches.parse().expect("a number"));
     }
-    let seed = metastore_mutations::seed();
+    let mut random = RandomCommands::new(metastore_mutations::seed(), KeyDistribution::Narrow);
     let directory = tempfile::tempdir().expect("a temporary directory");
     let directory = directory.path().join("db");
     let mut durable = 0;
     for crash in 0..CRASHES {
-        let batches = 1 + random(seed, crash) % 4000;
+        let batches = 1 + random.below(4000);
         let flushed = run_until_abort(&directory, batches);
         let engine = open(&directory);
         let recovered = counter(&engine);
@@ -84,11 +86,8 @@ fn write_until_abort(directory: &Path, batches: u64) -> ! {
 
 #[test]
 fn a_clean_shutdown_loses_nothing() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let engine = open(directory.path());
-    for number in 1..=100 {
-        engine.write(numbered_batch(number)).expect("the batch is written");
-    }
+    let (directory, engine) = common::temporary_engine();
+    write_numbered_batches(&engine, 1..=100);
     drop(engine);
     numbered_model(100).assert_equals(&open(directory.path()));
 }
@@ -111,7 +110,8 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
         for copy in 0..5 {
             let into = directory.path().join(format!("copy-{copy}"));
             // Read only one table: the writer could advance between the reads of two tables.
-            let written = row_counter(&engine);
+            let written =
+                decode_counter(engine.get_row(Table::Meta, common::COUNTER).expect("read the row"));
             let row =
                 engine.checkpoint(&into, Table::Meta, common::COUNTER).expect("checkpoint works");
             assert!(!into.join("LOG").exists(), "reading must not create files");
@@ -135,23 +135,4 @@ impl Drop for StopWriter<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
-}
-
-fn row_counter(engine: &dyn Engine) -> i64 {
-    let row = engine
-        .get_row(metastore_store::engine::Table::Meta, common::COUNTER)
-        .expect("read the row");
-    decode_counter(row)
-}
-
-fn decode_counter(row: Option<Bytes>) -> i64 {
-    row.map_or(0, |row| i64::from_be_bytes(row.as_ref().try_into().expect("eight bytes")))
-}
-
-/// SplitMix64: the `index`th number of the sequence of `seed`.
-fn random(seed: u64, index: u64) -> u64 {
-    let mut number = seed.wrapping_add((index + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    number ^ (number >> 31)
 }

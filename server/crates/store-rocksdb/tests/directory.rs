@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use common::{numbered_batch, numbered_model, open, small_options};
+use common::{numbered_batch, numbered_model, open, small_options, write_numbered_batches};
 use metastore_revision_model::{KeyRange, LatestRow, Revision};
 use metastore_store::engine::{Direction, Engine, EngineError, Table, WriteBatch};
 use metastore_store_rocksdb::RocksDbEngine;
@@ -23,19 +23,14 @@ fn populated_database() -> (TempDir, PathBuf) {
     let parent = tempfile::tempdir().expect("a temporary directory");
     let directory = parent.path().join("db");
     let engine = open(&directory);
-    for number in 1..=500 {
-        engine.write(numbered_batch(number)).expect("the batch is written");
-    }
+    write_numbered_batches(&engine, 1..=500);
     engine.flush().expect("the flush succeeds");
     drop(engine);
     (parent, directory)
 }
 
 fn open_error(directory: &Path) -> String {
-    match RocksDbEngine::open(directory, &small_options()) {
-        Ok(_) => panic!("{} opened", directory.display()),
-        Err(error) => error.to_string(),
-    }
+    RocksDbEngine::open(directory, &small_options()).expect_err("must not open").to_string()
 }
 
 #[track_caller]
@@ -146,14 +141,12 @@ fn a_directory_with_only_lost_and_found_counts_as_empty() {
 #[test]
 fn a_foreign_database_is_rejected() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut options = Options::default();
-    options.create_if_missing(true);
-    let db = DB::open(&options, directory.path()).expect("it opens");
+    let db = DB::open_default(directory.path()).expect("it opens");
     db.put(b"theirs", b"theirs").expect("it is written");
     db.flush().expect("it is flushed");
     drop(db);
     assert_contains(&open_error(directory.path()), &["another application", "another directory"]);
-    let db = DB::open(&options, directory.path()).expect("it still opens");
+    let db = DB::open_default(directory.path()).expect("it still opens");
     assert!(db.get(b"theirs").expect("it reads").is_some());
 }
 
@@ -165,10 +158,6 @@ fn alter(directory: &Path, change: impl FnOnce(&mut DB)) {
     db.flush().expect("it is flushed");
 }
 
-fn write_newer_format(db: &mut DB) {
-    write_format(db, 4);
-}
-
 fn write_format(db: &DB, format: u32) {
     db.put(b"metastore-rocksdb-format", format.to_be_bytes()).expect("it is written");
 }
@@ -176,7 +165,7 @@ fn write_format(db: &DB, format: u32) {
 #[test]
 fn a_newer_format_is_rejected() {
     let (_parent, directory) = populated_database();
-    alter(&directory, write_newer_format);
+    alter(&directory, |db| write_format(db, 4));
     assert_contains(&open_error(&directory), &["format 4", "reads format 3", "newer version"]);
 }
 
@@ -184,7 +173,7 @@ fn a_newer_format_is_rejected() {
 fn a_newer_format_with_more_tables_is_rejected() {
     let (_parent, directory) = populated_database();
     alter(&directory, |db| {
-        write_newer_format(db);
+        write_format(db, 4);
         db.create_cf("version_index", &Options::default()).expect("it is created");
     });
     assert_contains(&open_error(&directory), &["format 4", "newer version"]);
@@ -245,9 +234,7 @@ fn a_missing_column_family_is_rejected() {
 #[test]
 fn an_interrupted_creation_is_completed() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let mut options = Options::default();
-    options.create_if_missing(true);
-    drop(DB::open(&options, directory.path()).expect("it opens"));
+    drop(DB::open_default(directory.path()).expect("it opens"));
     let engine = open(directory.path());
     engine.write(numbered_batch(1)).expect("the batch is written");
     drop(engine);

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use metastore_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use metastore_proto::internal::MirrorBatch;
 use metastore_proto::internal::command::Request;
-use metastore_proto::internal::{Command, MirrorBatch};
 use metastore_proto::mvccpb::Event;
 use metastore_proto::mvccpb::event::EventType;
 use metastore_proto::{LeaseId, Term};
-use metastore_store::reference_model::{KeyDistribution, RandomCommands};
+use metastore_store::reference_model::{KeyDistribution, RandomCommands, execute};
 use metastore_store::{
     Applier, Committed, LeaseChange, MemoryEngine, MirrorError, Reader, StoreOptions, open,
 };
@@ -81,8 +81,7 @@ fn gaps_and_divergence_are_rejected_without_side_effects() {
     let (mut mirror, mirror_reader) = empty_store();
     let mut changes = ["a", "a", "b"].map(|key| {
         let put = PutRequest { key: key.into(), ..PutRequest::default() };
-        let command = Command { request: Some(Request::Put(put)), ..Command::default() };
-        source.execute(&command, Term(1)).expect("the engine works").expect("a plain put");
+        execute(&mut source, Request::Put(put));
         to_batch(&source.commit().expect("the engine works"))
     });
     let gap = MirrorError::Gap { current: 1, received: 3 };

@@ -304,48 +304,44 @@ mod tests {
 
     use super::*;
 
-    /// Writes a key pair as `NAME.key` and `NAME.pub`.
-    fn write_keys(dir: &Path, name: &str, private: &str, public: &str) {
-        std::fs::write(dir.join(format!("{name}.key")), private).unwrap();
-        std::fs::write(dir.join(format!("{name}.pub")), public).unwrap();
-    }
-
+    /// Writes a key pair of each kind as `NAME-KIND.key` and `NAME-KIND.pub`.
     fn make_keys(dir: &Path, name: &str) {
+        let write_keys = |kind: &str, private: &str, public: &str| {
+            std::fs::write(dir.join(format!("{name}-{kind}.key")), private).unwrap();
+            std::fs::write(dir.join(format!("{name}-{kind}.pub")), public).unwrap();
+        };
         let line_ending = LineEnding::LF;
         let rsa = rsa::PrivateKey::new(&mut SysRng, 2048).unwrap();
         let public = rsa.to_public_key();
         write_keys(
-            dir,
-            &format!("{name}-rsa"),
+            "rsa",
             &rsa.to_pkcs8_pem(line_ending).unwrap(),
             &public.to_public_key_pem(line_ending).unwrap(),
         );
         write_keys(
-            dir,
-            &format!("{name}-rsa-pkcs1"),
+            "rsa-pkcs1",
             &rsa.to_pkcs1_pem(line_ending).unwrap(),
             &public.to_pkcs1_pem(line_ending).unwrap(),
         );
         let short = rsa::PrivateKey::new(&mut SysRng, 1024).unwrap();
         write_keys(
-            dir,
-            &format!("{name}-rsa-1024"),
+            "rsa-1024",
             &short.to_pkcs1_pem(line_ending).unwrap(),
             &short.to_public_key().to_public_key_pem(line_ending).unwrap(),
         );
         let p256 = p256::SecretKey::generate();
         let public = p256.public_key().to_public_key_pem(line_ending).unwrap();
-        write_keys(dir, &format!("{name}-p256"), &p256.to_sec1_pem(line_ending).unwrap(), &public);
+        write_keys("p256", &p256.to_sec1_pem(line_ending).unwrap(), &public);
         for (kind, algorithm) in
             [("p384", &rcgen::PKCS_ECDSA_P384_SHA384), ("ed", &rcgen::PKCS_ED25519)]
         {
             let key = rcgen::KeyPair::generate_for(algorithm).unwrap();
-            write_keys(dir, &format!("{name}-{kind}"), &key.serialize_pem(), &key.public_key_pem());
+            write_keys(kind, &key.serialize_pem(), &key.public_key_pem());
         }
         let p521 = p521::SecretKey::generate();
         let public = p521.public_key().to_public_key_pem(line_ending).unwrap();
-        write_keys(dir, &format!("{name}-p521"), &p521.to_sec1_pem(line_ending).unwrap(), &public);
-        write_keys(dir, &format!("{name}-secret"), name, "");
+        write_keys("p521", &p521.to_sec1_pem(line_ending).unwrap(), &public);
+        write_keys("secret", name, "");
     }
 
     fn provider(options: &[(&str, &str)]) -> Result<JwtProvider, String> {

@@ -3,7 +3,7 @@
 #![allow(missing_docs, reason = "test code")]
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -22,6 +22,13 @@ pub fn small_options() -> RocksDbOptions {
 
 pub fn open(directory: &Path) -> RocksDbEngine {
     RocksDbEngine::open(directory, &small_options()).expect("the database opens")
+}
+
+/// Opens an empty engine. Keep the directory for as long as the engine is used.
+pub fn temporary_engine() -> (tempfile::TempDir, RocksDbEngine) {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let engine = open(directory.path());
+    (directory, engine)
 }
 
 /// The expected content of the engine.
@@ -65,12 +72,7 @@ impl Model {
         let (from, to) = (Revision::NONE, Revision::new(i64::MAX, i64::MAX));
         assert_eq!(scan_revisions(engine, from, to), self.scan_revisions(from, to), "revisions");
         for table in Table::ALL {
-            assert_eq!(
-                scan_rows(engine, table, b""),
-                self.scan_rows(table, b""),
-                "{}",
-                table.name()
-            );
+            assert_eq!(scan_rows(engine, table, b""), self.scan_rows(table, b""), "{table:?}");
         }
     }
 
@@ -80,15 +82,10 @@ impl Model {
         direction: Direction,
         limit: usize,
     ) -> Vec<(Bytes, LatestRow)> {
-        let rows = || {
-            self.latest
-                .iter()
-                .filter(|(key, _)| range.contains(key))
-                .map(|(key, row)| (key.clone(), row.clone()))
-        };
+        let rows = self.latest.clone().into_iter().filter(|(key, _)| range.contains(key));
         match direction {
-            Direction::Forward => rows().take(limit).collect(),
-            Direction::Backward => rows().rev().take(limit).collect(),
+            Direction::Forward => rows.take(limit).collect(),
+            Direction::Backward => rows.rev().take(limit).collect(),
         }
     }
 
@@ -125,14 +122,12 @@ pub fn scan_latest(
     limit: usize,
 ) -> Vec<(Bytes, LatestRow)> {
     let mut scanned = Vec::new();
-    if limit > 0 {
-        engine
-            .scan_latest(range, direction, RowParts::All, &mut |key, row| {
-                scanned.push((Bytes::copy_from_slice(key), row));
-                break_if(scanned.len() == limit)
-            })
-            .expect("the scan succeeds");
-    }
+    engine
+        .scan_latest(range, direction, RowParts::All, &mut |key, row| {
+            scanned.push((Bytes::copy_from_slice(key), row));
+            break_if(scanned.len() == limit)
+        })
+        .expect("the scan succeeds");
     scanned
 }
 
@@ -209,12 +204,20 @@ pub fn numbered_batch(number: i64) -> WriteBatch {
     batch
 }
 
+pub fn write_numbered_batches(engine: &dyn Engine, numbers: RangeInclusive<i64>) {
+    for number in numbers {
+        engine.write(numbered_batch(number)).expect("the batch is written");
+    }
+}
+
+pub fn decode_counter(row: Option<Bytes>) -> i64 {
+    row.map_or(0, |row| i64::from_be_bytes(row.as_ref().try_into().expect("eight bytes")))
+}
+
 /// The number of the last batch that the engine holds; asserts that all tables agree.
 pub fn counter(engine: &dyn Engine) -> i64 {
-    let counters = Table::ALL.map(|table| {
-        let row = engine.get_row(table, COUNTER).expect("read the row");
-        row.map_or(0, |row| i64::from_be_bytes(row.as_ref().try_into().expect("eight bytes")))
-    });
+    let counters = Table::ALL
+        .map(|table| decode_counter(engine.get_row(table, COUNTER).expect("read the row")));
     assert!(
         counters.iter().all(|counter| *counter == counters[0]),
         "the tables hold different batches: {counters:?}"

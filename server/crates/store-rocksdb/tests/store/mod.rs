@@ -4,11 +4,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use metastore_proto::Term;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest,
 };
-use metastore_proto::internal::Command;
 use metastore_proto::internal::command::Request;
 use metastore_revision_model::prefix_end;
 use metastore_store::{Applier, Committed, Reader, SharedEngine, StoreOptions};
@@ -26,9 +24,7 @@ impl Store {
     }
 
     pub fn execute(&mut self, request: Request) {
-        let command = Command { request: Some(request), ..Command::default() };
-        let result = self.applier.execute(&command, Term(1)).expect("the engine works");
-        result.expect("the command succeeds");
+        metastore_store::reference_model::execute(&mut self.applier, request);
     }
 
     /// Executes the requests and commits them as one batch.

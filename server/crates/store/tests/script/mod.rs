@@ -95,14 +95,10 @@ impl Store {
                 let lease = self.reader.lease(LeaseId(number(1))).expect("the engine works");
                 let keys = self.reader.lease_keys(LeaseId(number(1))).expect("the engine works");
                 let keys: Vec<String> = keys.iter().map(|key| text(key)).collect();
-                return match lease {
-                    Some(lease) => {
-                        format!("{}/{} {}", lease.remaining_ttl, lease.granted_ttl, keys.join(" "))
-                            .trim()
-                            .to_string()
-                    }
-                    None => format!("none {}", keys.join(" ")).trim().to_string(),
-                };
+                let ttls = lease.map_or("none".to_owned(), |lease| {
+                    format!("{}/{}", lease.remaining_ttl, lease.granted_ttl)
+                });
+                return format!("{ttls} {}", keys.join(" ")).trim().to_owned();
             }
             "prefixes" => {
                 let prefix = words.get(1).copied().unwrap_or_default();
