@@ -1,6 +1,5 @@
 //! Determines a member's identity on first start, by bootstrapping a new cluster or joining an existing one.
 
-use std::io;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
@@ -47,9 +46,6 @@ pub enum BootstrapError {
     /// Discovery failed.
     #[error(transparent)]
     Discovery(#[from] DiscoveryError),
-    /// A disk operation failed.
-    #[error(transparent)]
-    Io(#[from] io::Error),
 }
 
 /// Determines the identity of a member with an empty data directory.
@@ -473,9 +469,7 @@ async fn fetch(
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         // Connection errors also fail the request.
-        tokio::spawn(async move {
-            let _ = connection.await;
-        });
+        tokio::spawn(connection);
         let response = sender.send_request(request).await?;
         let (parts, body) = response.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,34 +43,23 @@ pub fn generate_certificates(config: &mut Config) -> Result<(), TlsError> {
         ("peer", &mut config.peer_tls, peer_hosts),
         ("client", &mut config.client_tls, client_hosts),
     ] {
-        generate_if_auto_tls(side, settings, &directory.join(side), &hosts, years)?;
+        if !settings.auto {
+            continue;
+        }
+        if !settings.is_empty() {
+            tracing::warn!("ignoring {side} auto TLS since certs given");
+            continue;
+        }
+        if settings.requires_client_certificates() {
+            tracing::warn!(
+                "ignoring {side} certificate authentication: auto TLS certificates cannot be verified"
+            );
+        }
+        let directory = std::path::absolute(directory.join(side))
+            .map_err(|error| TlsError::Settings(error.to_string()))?;
+        let generated = tls::generate(&directory, &hosts, years)?;
+        settings.use_self_signed(&generated.cert_file, &generated.key_file);
     }
-    Ok(())
-}
-
-fn generate_if_auto_tls(
-    side: &str,
-    settings: &mut TlsSettings,
-    directory: &Path,
-    hosts: &[String],
-    years: u64,
-) -> Result<(), TlsError> {
-    if !settings.auto {
-        return Ok(());
-    }
-    if !settings.is_empty() {
-        tracing::warn!("ignoring {side} auto TLS since certs given");
-        return Ok(());
-    }
-    if settings.requires_client_certificates() {
-        tracing::warn!(
-            "ignoring {side} certificate authentication: auto TLS certificates cannot be verified"
-        );
-    }
-    let directory =
-        std::path::absolute(directory).map_err(|error| TlsError::Settings(error.to_string()))?;
-    let generated = tls::generate(&directory, hosts, years)?;
-    settings.use_self_signed(&generated.cert_file, &generated.key_file);
     Ok(())
 }
 
@@ -227,10 +215,6 @@ fn is_inherited_from_source(config: &Config, plan: &EndpointPlan) -> bool {
         && config.listen_client_urls.iter().any(is_advertised)
 }
 
-fn is_in_use(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::AddrInUse
-}
-
 impl ClientSocket {
     /// Whether the source cluster must release the address before this member can serve on it.
     pub const fn is_waiting_for_address(&self) -> bool {
@@ -248,7 +232,7 @@ impl ClientSocket {
     /// Any bind error other than `AddrInUse`. Do not retry.
     pub fn try_bind(&mut self) -> io::Result<bool> {
         match BoundSocket::bind(&self.plan.address, self.reuse_port) {
-            Err(error) if is_in_use(&error) => return Ok(false),
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Ok(false),
             bound => self.socket = Some(bound?),
         }
         Ok(true)

@@ -168,20 +168,13 @@ impl Alarms {
 
 /// Formats an alarm as etcd does in `Status.errors` and in logs.
 pub fn format_alarm(alarm: &AlarmMember) -> String {
-    let mut text = String::new();
-    if alarm.member_id != 0 {
-        text = format!("memberID:{}", alarm.member_id);
-    }
-    if alarm.alarm != 0 {
-        if !text.is_empty() {
-            text.push(' ');
-        }
-        match AlarmType::try_from(alarm.alarm) {
-            Ok(known) => text.push_str(&format!("alarm:{}", known.as_str_name())),
-            Err(_) => text.push_str(&format!("alarm:{}", alarm.alarm)),
-        }
-    }
-    text
+    let name = AlarmType::try_from(alarm.alarm)
+        .map_or_else(|_| alarm.alarm.to_string(), |known| known.as_str_name().to_owned());
+    let fields = [
+        (alarm.member_id != 0).then(|| format!("memberID:{}", alarm.member_id)),
+        (alarm.alarm != 0).then(|| format!("alarm:{name}")),
+    ];
+    fields.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

@@ -305,10 +305,7 @@ impl Keyspace {
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKv, RequestError> {
         let reader = self.reader();
         let work = tokio::task::spawn_blocking(move || reader.hash_kv(revision));
-        match work.await {
-            Ok(hash) => Ok(hash?),
-            Err(_) => Err(EtcdError::Stopped.into()),
-        }
+        Ok(work.await.map_err(|_| EtcdError::Stopped)??)
     }
 
     /// Converts a hash into the response for clients and peers.

@@ -51,11 +51,7 @@ pub struct ClientLimits {
 impl ClientLimits {
     /// Creates limits on watches, streams and bytes, where 0 means unlimited. Returns `None` if all are 0.
     pub fn new(max: [u64; RESOURCES]) -> Option<Arc<Self>> {
-        (max != [0; RESOURCES]).then(|| Arc::new(Self::with_max(max)))
-    }
-
-    fn with_max(max: [u64; RESOURCES]) -> Self {
-        Self { max, used: Mutex::default() }
+        (max != [0; RESOURCES]).then(|| Arc::new(Self { max, used: Mutex::default() }))
     }
 
     /// Creates an empty reservation.
@@ -156,16 +152,12 @@ fn kib(bytes: u64) -> u32 {
 impl ListBudget {
     /// Creates a budget of `max_bytes`. Returns `None` for 0, which means unlimited.
     pub fn new(max_bytes: u64) -> Option<Self> {
-        (max_bytes > 0).then(|| Self::with_max(max_bytes))
-    }
-
-    fn with_max(max_bytes: u64) -> Self {
-        let max_kib = kib(max_bytes).max(1);
-        Self {
+        let max_kib = kib(max_bytes);
+        (max_bytes > 0).then(|| Self {
             free_kib: Arc::new(Semaphore::new(max_kib as usize)),
             max_kib,
             bytes_per_key: AtomicU64::new(INITIAL_BYTES_PER_KEY),
-        }
+        })
     }
 
     /// Waits until the budget has room for `keys` key-value pairs. A read that is larger than the budget reserves all
@@ -207,7 +199,7 @@ mod tests {
 
     #[test]
     fn limits_are_per_client_and_released_on_drop() {
-        let limits = Arc::new(ClientLimits::with_max([2, 0, 100]));
+        let limits = ClientLimits::new([2, 0, 100]).unwrap();
         let (one, two) = (client(1), client(2));
         let mut watches = limits.reservation(one.clone(), Resource::Watches);
         watches.grow(1).expect("below the limit");
@@ -227,7 +219,7 @@ mod tests {
 
     #[tokio::test]
     async fn lists_wait_for_budget_and_update_the_size_estimate() {
-        let budget = ListBudget::with_max(100 * 1024);
+        let budget = ListBudget::new(100 * 1024).unwrap();
         let mut first = budget.reserve(60, 1024).await.expect("within budget");
         assert_eq!(first.num_permits(), 60);
         let waiting = budget.reserve(60, 1024);

@@ -172,9 +172,7 @@ impl<'a> Registry<'a> {
     async fn size(&self) -> Result<usize, RegistryError> {
         let key = format!("{}/_config/size", self.prefix());
         let response = self.range(key.into(), Bytes::new()).await?;
-        let Some(pair) = response.kvs.first() else {
-            return Err(RegistryError::SizeNotFound);
-        };
+        let pair = response.kvs.first().ok_or(RegistryError::SizeNotFound)?;
         pair.decode()
             .ok()
             .and_then(|pair| std::str::from_utf8(&pair.value).ok()?.parse().ok())
@@ -243,10 +241,8 @@ async fn back_off(step: &str, error: &RegistryError, failures: &mut u32) {
 fn initial_cluster(entries: &[Entry], size: usize) -> Result<String, RegistryError> {
     let urls: Vec<&str> = entries.iter().take(size).map(|entry| entry.urls.as_str()).collect();
     let text = urls.join(",");
-    match InitialCluster::parse(&text) {
-        Ok(_) => Ok(text),
-        Err(_) => Err(RegistryError::InvalidUrl),
-    }
+    InitialCluster::parse(&text).map_err(|_| RegistryError::InvalidUrl)?;
+    Ok(text)
 }
 
 #[cfg(test)]

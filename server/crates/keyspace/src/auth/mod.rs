@@ -46,9 +46,7 @@ enum Identification {
     Known(Identity),
     Invalid,
     /// The token refers to a log entry that this member has not applied yet.
-    NotApplied {
-        index: LogIndex,
-    },
+    NotApplied(LogIndex),
 }
 
 impl AuthManager {
@@ -138,16 +136,13 @@ impl AuthManager {
                 let revision = self.revision();
                 match tokens.user(token, self.now()) {
                     Some(username) => Identification::Known(Identity { username, revision }),
-                    None => match token_index(token) {
-                        Some(index) => Identification::NotApplied { index },
-                        None => Identification::Invalid,
-                    },
+                    None => token_index(token)
+                        .map_or(Identification::Invalid, Identification::NotApplied),
                 }
             }
-            TokenProvider::Jwt(provider) => match provider.verify(token) {
-                Some(identity) => Identification::Known(identity),
-                None => Identification::Invalid,
-            },
+            TokenProvider::Jwt(provider) => {
+                provider.verify(token).map_or(Identification::Invalid, Identification::Known)
+            }
             TokenProvider::None => Identification::Invalid,
         }
     }

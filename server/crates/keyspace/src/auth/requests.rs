@@ -12,25 +12,17 @@ use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{AuthenticateCommand, UserAddCommand, UserChangePasswordCommand};
 use metastore_proto::{LogIndex, RequestError};
 use metastore_tokens::{TokenProvider, fingerprint};
-use rand::Rng;
+use rand::distr::{Alphabetic, SampleString};
 
 use super::{AuthApplied, AuthManager, Credentials, Identification, simple_token};
 use crate::{CommandOutput, Keyspace};
 
 const TOKEN_PREFIX_LENGTH: usize = 16;
-const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 
 /// etcd errors that have no gRPC code of their own.
 const NO_PASSWORD_USER: &str =
     "auth: authentication failed, password was given for no password user";
 const VERIFY_ONLY: &str = "auth: token signing attempted with verify-only key";
-
-fn random_token_prefix() -> String {
-    let mut random = rand::rng();
-    (0..TOKEN_PREFIX_LENGTH)
-        .map(|_| LETTERS[random.random_range(0..LETTERS.len())] as char)
-        .collect()
-}
 
 impl AuthManager {
     /// Hashes or checks a password on the blocking pool.
@@ -117,7 +109,7 @@ impl Keyspace {
             Identification::Anonymous => Ok(None),
             Identification::Known(identity) => Ok(Some(identity)),
             Identification::Invalid => Err(invalid_token(credentials)),
-            Identification::NotApplied { index } => {
+            Identification::NotApplied(index) => {
                 Box::pin(self.identify_after_apply(credentials, index)).await
             }
         }
@@ -213,7 +205,9 @@ impl Keyspace {
         loop {
             let checked_revision = self.auth().check_password(name, password).await?;
             let prefix = match &self.auth().tokens {
-                TokenProvider::Simple(_) => random_token_prefix(),
+                TokenProvider::Simple(_) => {
+                    Alphabetic.sample_string(&mut rand::rng(), TOKEN_PREFIX_LENGTH)
+                }
                 TokenProvider::Jwt(_) | TokenProvider::None => String::new(),
             };
             let command =

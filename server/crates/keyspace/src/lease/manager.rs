@@ -160,10 +160,8 @@ impl LeaseManager {
 
     /// The expired leases that the leader of `term` should revoke now.
     pub fn due(&self, term: Term, limit: usize) -> Vec<LeaseId> {
-        match self.state.lock().primary_queue(term) {
-            Ok(queue) => queue.due(self.now(), limit),
-            Err(_) => Vec::new(),
-        }
+        let mut state = self.state.lock();
+        state.primary_queue(term).map(|queue| queue.due(self.now(), limit)).unwrap_or_default()
     }
 
     /// The checkpoints that the leader of `term` should propose now, up to one command's worth.
