@@ -10,7 +10,7 @@ use metastore_revision_model::Revision;
 use parking_lot::{Mutex, RwLock};
 
 use crate::applier::Applier;
-use crate::engine::{EngineError, SharedEngine, Table};
+use crate::engine::{EngineError, SharedEngine, Table, break_if};
 use crate::garbage::GcState;
 use crate::key_counts::KeyCounts;
 use crate::lease_rows::LeaseRecord;
@@ -106,7 +106,7 @@ fn load_leases(engine: &SharedEngine) -> Result<HashMap<i64, LeaseRecord>, Engin
     let mut result = Ok(None);
     engine.scan_rows(Table::Lease, b"", &mut |key, value| {
         result = LeaseRecord::decode(key, value).map(|lease| leases.insert(lease.id, lease));
-        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        break_if(result.is_err())
     })?;
     result?;
     Ok(leases)

@@ -11,7 +11,7 @@ use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader}
 use metastore_revision_model::{KeyRange, Revision};
 
 use crate::encoding::{self, KeyValueRef};
-use crate::engine::Direction;
+use crate::engine::{Direction, break_if};
 use crate::view::{LiveKey, NeededData, ScanError, View, load_pairs, scan_live};
 
 /// Result of a range, without the response's header.
@@ -162,11 +162,7 @@ impl<V: View> Query<'_, V> {
         let fetched = limit.saturating_add(1);
         scan_live(view, range, Direction::Forward, revision, needed, fetched, &mut |live| {
             entries.push(SortEntry::new(live, entries.len(), Direction::Forward, request));
-            if entries.len() == fetched {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
+            break_if(entries.len() == fetched)
         })?;
         entries.sort();
         let more = entries.len() > limit;
