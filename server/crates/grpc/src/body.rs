@@ -149,7 +149,10 @@ impl ResponseBody {
                 bytes: Bytes::from_owner(WithGuard { inner: bytes, _guard: guard }),
                 has_trailers,
             },
-            Self::Streaming(inner) => Self::streaming(WithGuard { inner, _guard: guard }),
+            Self::Streaming(inner) => Self::streaming(inner.inspect_frame(move |_| {
+                // The closure owns the guard, and is dropped with the body.
+                let _guard = &guard;
+            })),
         }
     }
 }
@@ -198,38 +201,15 @@ fn success_trailers() -> Frame<Bytes> {
     Frame::trailers(trailers)
 }
 
-/// Ties the lifetime of a guard to an inner value.
-struct WithGuard<I, T> {
-    inner: I,
+/// Ties the lifetime of a guard to a buffer.
+struct WithGuard<T> {
+    inner: Bytes,
     _guard: T,
 }
 
-/// Nothing is structurally pinned: the body is boxed.
-impl<I, T> Unpin for WithGuard<I, T> {}
-
-impl<T> AsRef<[u8]> for WithGuard<Bytes, T> {
+impl<T> AsRef<[u8]> for WithGuard<T> {
     fn as_ref(&self) -> &[u8] {
         &self.inner
-    }
-}
-
-impl<T: Send + 'static> HttpBody for WithGuard<UnsyncBoxBody<Bytes, Status>, T> {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        Pin::new(&mut self.get_mut().inner).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.inner.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.inner.size_hint()
     }
 }
 

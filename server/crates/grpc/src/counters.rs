@@ -13,6 +13,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt;
 use metastore_proto::rpc::{self, CallType, Rpc};
 use metastore_telemetry::metrics::{Families, Labels};
 use metastore_telemetry::traces::CallSpan;
@@ -20,7 +21,7 @@ use opentelemetry::trace::FutureExt;
 use prometheus::Histogram;
 use tonic::{Code, Status};
 
-use crate::body::{BoxError, RequestBody, ResponseBody};
+use crate::body::{RequestBody, ResponseBody};
 use crate::frame::PREFIX_BYTES;
 
 /// Number of gRPC codes.
@@ -210,12 +211,15 @@ where
     Fut: Future<Output = Response<tonic::body::Body>>,
 {
     let mut call = CountedCall::start(rpc, request.headers());
-    let request = request.map(|inner| {
-        tonic::body::Body::new(CountedRequestBody {
-            inner,
-            counters: Counters::for_rpc(rpc),
-            messages: MessageCounter::default(),
-        })
+    let counters = call.counters;
+    let mut received = MessageCounter::default();
+    let request = request.map(|body| {
+        tonic::body::Body::new(body.inspect_frame(move |frame| {
+            if let Some(data) = frame.data_ref() {
+                let (messages, bytes) = received.feed(data);
+                counters.count_received(messages, bytes);
+            }
+        }))
     });
     let (parts, inner) = call.run(pin!(serve(request))).await.into_parts();
     // A response without a body has its status in the headers.
@@ -265,41 +269,6 @@ impl MessageCounter {
             }
         }
         (messages, bytes)
-    }
-}
-
-/// A request body that counts its messages.
-struct CountedRequestBody {
-    inner: RequestBody,
-    counters: &'static Counters,
-    messages: MessageCounter,
-}
-
-impl Body for CountedRequestBody {
-    type Data = Bytes;
-    type Error = BoxError;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let this = self.get_mut();
-        let polled = Pin::new(&mut this.inner).poll_frame(context);
-        if let Poll::Ready(Some(Ok(frame))) = &polled
-            && let Some(data) = frame.data_ref()
-        {
-            let (messages, bytes) = this.messages.feed(data);
-            this.counters.count_received(messages, bytes);
-        }
-        polled
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.inner.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.inner.size_hint()
     }
 }
 

@@ -242,47 +242,10 @@ mod tests {
     use std::time::Duration;
 
     use futures::poll;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, copy, duplex, sink};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, duplex, sink};
+    use tokio_util::io::InspectWriter;
 
     use super::*;
-
-    /// A socket that counts writes.
-    struct CountedSocket {
-        pipe: DuplexStream,
-        writes: Arc<AtomicUsize>,
-    }
-
-    impl AsyncRead for CountedSocket {
-        fn poll_read(
-            mut self: Pin<&mut Self>,
-            context: &mut Context<'_>,
-            buffer: &mut ReadBuf<'_>,
-        ) -> Poll<io::Result<()>> {
-            Pin::new(&mut self.pipe).poll_read(context, buffer)
-        }
-    }
-
-    impl AsyncWrite for CountedSocket {
-        fn poll_write(
-            mut self: Pin<&mut Self>,
-            context: &mut Context<'_>,
-            bytes: &[u8],
-        ) -> Poll<io::Result<usize>> {
-            self.writes.fetch_add(1, Ordering::Relaxed);
-            Pin::new(&mut self.pipe).poll_write(context, bytes)
-        }
-
-        fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Pin::new(&mut self.pipe).poll_flush(context)
-        }
-
-        fn poll_shutdown(
-            mut self: Pin<&mut Self>,
-            context: &mut Context<'_>,
-        ) -> Poll<io::Result<()>> {
-            Pin::new(&mut self.pipe).poll_shutdown(context)
-        }
-    }
 
     fn response(stream: u32) -> Vec<u8> {
         frames::encode(frames::DATA, 0, stream, &[7; 1000])
@@ -292,7 +255,10 @@ mod tests {
     async fn writes_of_one_poll_are_coalesced() {
         let (mut client, pipe) = duplex(1 << 20);
         let writes = Arc::new(AtomicUsize::new(0));
-        let socket = CountedSocket { pipe, writes: Arc::clone(&writes) };
+        let count = Arc::clone(&writes);
+        let socket = InspectWriter::new(pipe, move |_: &[u8]| {
+            count.fetch_add(1, Ordering::Relaxed);
+        });
         let stream = FrameStream::new(socket, None);
         let mut hyper = stream.clone();
         let mut serving = pin!(stream.serve(async move {
