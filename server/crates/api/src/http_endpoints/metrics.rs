@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use metastore_grpc::http_response::{HttpResponse, text};
+use metastore_grpc::http_response::{HttpResponse, PLAIN_TEXT, text};
 use metastore_grpc::{client_versions, counters};
 use metastore_member::Member;
 use metastore_store::EngineError;
@@ -39,16 +39,8 @@ async fn scrape(member: Arc<Member>) -> HttpResponse {
     let rendered = tokio::task::spawn_blocking(move || render(&member)).await;
     match rendered {
         Ok(Ok(body)) => text(StatusCode::OK, metrics::CONTENT_TYPE, body),
-        Ok(Err(error)) => text(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            "text/plain; charset=utf-8",
-            format!("{error}\n"),
-        ),
-        Err(_) => text(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "text/plain; charset=utf-8",
-            "the member is stopping\n",
-        ),
+        Ok(Err(error)) => text(StatusCode::INTERNAL_SERVER_ERROR, PLAIN_TEXT, format!("{error}\n")),
+        Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, "the member is stopping\n"),
     }
 }
 

@@ -24,7 +24,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use metastore_grpc::connection::ClientAddress;
 use metastore_grpc::frame::{PLAIN, framed};
 use metastore_grpc::in_process::{InProcessClient, LocalService, Responses, streamed};
-use metastore_grpc::{CallType, RequestBody, ResponseBody};
+use metastore_grpc::{CallType, RequestBody, ResponseBody, call, http_response};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tonic::{Code, Status};
 
@@ -167,10 +167,7 @@ impl<S: LocalService> Gateway<S> {
     }
 
     fn too_large(&self, length: usize) -> Status {
-        let limit = self.limits.receive_bytes_max;
-        Status::resource_exhausted(format!(
-            "grpc: received message larger than max ({length} vs. {limit})"
-        ))
+        call::too_large(length, self.limits.receive_bytes_max)
     }
 
     /// Reads the single request message of a call. An empty body is an empty message.
@@ -334,12 +331,7 @@ fn add_call_metadata(headers: &mut HeaderMap) {
 }
 
 fn json_response(status: StatusCode, json: String) -> Response<ResponseBody> {
-    let mut response = Response::new(ResponseBody::plain(json));
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
+    http_response::text(status, "application/json", json)
 }
 
 /// Maps a gRPC code to an HTTP status, as grpc-gateway does.

@@ -11,7 +11,7 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use metastore_grpc::connection::ClientAddress;
 use metastore_grpc::in_process::{LocalService, streamed};
-use metastore_grpc::{RequestBody, ResponseBody};
+use metastore_grpc::{RequestBody, ResponseBody, http_response};
 use sha1::{Digest, Sha1};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -46,13 +46,9 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
         && header_contains_token(headers, header::UPGRADE, "websocket")
 }
 
-fn handshake_error(status: StatusCode, text: &'static str) -> Response<ResponseBody> {
-    let mut response = Response::new(ResponseBody::plain(text));
-    *response.status_mut() = status;
-    let headers = response.headers_mut();
-    headers.insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+fn handshake_error(status: StatusCode) -> Response<ResponseBody> {
+    let mut response = http_response::error(status, status.canonical_reason().unwrap_or_default());
+    response.headers_mut().insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
     response
 }
 
@@ -62,17 +58,17 @@ pub fn upgrade<S: LocalService>(
     mut request: Request<RequestBody>,
 ) -> Response<ResponseBody> {
     if request.method() != Method::GET {
-        return handshake_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+        return handshake_error(StatusCode::METHOD_NOT_ALLOWED);
     }
     if !header_contains_token(request.headers(), header::SEC_WEBSOCKET_VERSION, "13") {
-        return handshake_error(StatusCode::BAD_REQUEST, "Bad Request\n");
+        return handshake_error(StatusCode::BAD_REQUEST);
     }
     let key = request
         .headers()
         .get(header::SEC_WEBSOCKET_KEY)
         .filter(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == 16));
     let Some(key) = key else {
-        return handshake_error(StatusCode::BAD_REQUEST, "Bad Request\n");
+        return handshake_error(StatusCode::BAD_REQUEST);
     };
     let accept = Sha1::new().chain_update(key.as_bytes()).chain_update(WEBSOCKET_GUID).finalize();
     let accept = STANDARD.encode(accept);

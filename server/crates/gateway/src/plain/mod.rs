@@ -23,7 +23,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http::{header, request};
 use http_body_util::BodyExt;
 use metastore_grpc::in_process::{InProcessClient, LocalService};
-use metastore_grpc::{RequestBody, ResponseBody, rpc};
+use metastore_grpc::{RequestBody, ResponseBody, http_response, rpc};
 use metastore_proto::KeyValue;
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use metastore_revision_model::key_encoding;
@@ -195,12 +195,7 @@ fn decode_pair(pair: &metastore_proto::EncodedKeyValue) -> Result<KeyValue, Prob
 }
 
 fn json(status: StatusCode, body: Bytes) -> Response<ResponseBody> {
-    let mut response = Response::new(ResponseBody::plain(body));
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
+    http_response::text(status, "application/json", body)
 }
 
 fn empty_response(status: StatusCode) -> Response<ResponseBody> {

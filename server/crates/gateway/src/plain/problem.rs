@@ -1,7 +1,7 @@
 //! Errors in the form of RFC 9457 (`application/problem+json`).
 
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
-use metastore_grpc::ResponseBody;
+use metastore_grpc::{ResponseBody, http_response};
 use metastore_proto::error_text::EtcdError;
 use tonic::{Code, Status};
 
@@ -74,12 +74,9 @@ impl Problem {
             "status": self.status.as_u16(),
             "detail": self.detail,
         });
-        let mut response = Response::new(ResponseBody::plain(body.to_string()));
-        *response.status_mut() = self.status;
+        let mut response =
+            http_response::text(self.status, "application/problem+json", body.to_string());
         response.headers_mut().extend(self.headers);
-        response
-            .headers_mut()
-            .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         response
     }
 }
