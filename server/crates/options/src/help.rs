@@ -1,7 +1,5 @@
 //! `--help` and the reference page, generated from the option table.
 
-use std::fmt::Write as _;
-
 use super::feature_gates::FEATURE_GATES;
 use super::options::{Group, OPTIONS, OptionSpec, Status, is_legacy};
 
@@ -37,20 +35,17 @@ pub fn commands<'a>() -> impl Iterator<Item = &'a str> {
 pub fn help_text() -> String {
     let mut text = String::new();
     for group in Group::ALL {
-        write_line(&mut text, format_args!("\n{}:", group.title()));
+        text += &format!("\n{}:\n", group.title());
         for option in options_in(*group) {
             let default = displayed_default(option);
-            write_line(&mut text, format_args!("  --{} '{default}'", option.name));
-            write_line(&mut text, format_args!("    {}", description(option)));
+            text += &format!("  --{} '{default}'\n", option.name);
+            text += &format!("    {}\n", description(option));
             if option.name == super::options::FEATURE_GATES_OPTION {
                 for gate in FEATURE_GATES {
                     let stage = if gate.is_alpha { "ALPHA" } else { "BETA" };
-                    write_line(
-                        &mut text,
-                        format_args!(
-                            "    {}=true|false ({stage} - default={})",
-                            gate.name, gate.default
-                        ),
+                    text += &format!(
+                        "    {}=true|false ({stage} - default={})\n",
+                        gate.name, gate.default
                     );
                 }
             }
@@ -85,19 +80,16 @@ other than the default prevents startup, because silently running without the fe
 ",
     );
     for group in Group::ALL {
-        write_line(&mut page, format_args!("\n## {}\n", group.title()));
-        write_line(&mut page, format_args!("| Option | Type | Default | Effect | Description |"));
-        write_line(&mut page, format_args!("|---|---|---|---|---|"));
+        page += &format!("\n## {}\n\n", group.title());
+        page += "| Option | Type | Default | Effect | Description |\n";
+        page += "|---|---|---|---|---|\n";
         for option in options_in(*group) {
-            write_line(&mut page, format_args!("{}", table_row(option)));
+            page += &table_row(option);
         }
     }
     page.push_str("\n## Feature gates\n\n| Gate | Default | Effect |\n|---|---|---|\n");
     for gate in FEATURE_GATES {
-        write_line(
-            &mut page,
-            format_args!("| `{}` | {} | {} |", gate.name, gate.default, gate.help),
-        );
+        page += &format!("| `{}` | {} | {} |\n", gate.name, gate.default, gate.help);
     }
     page
 }
@@ -117,7 +109,7 @@ fn displayed_default(option: &OptionSpec) -> &'static str {
 fn description(option: &OptionSpec) -> String {
     let mut text = option.help.to_owned();
     if !option.unit.is_empty() {
-        write!(text, " Unit: {}.", option.unit).expect("writing to a string never fails");
+        text += &format!(" Unit: {}.", option.unit);
     }
     text.push_str(&empty_value_help(option));
     match option.status {
@@ -141,11 +133,11 @@ fn empty_value_help(option: &OptionSpec) -> String {
 fn table_row(option: &OptionSpec) -> String {
     let mut name = format!("`--{}`", option.name);
     if !option.file_key.is_empty() {
-        write!(name, "<br>file: `{}`", option.file_key).expect("writing to a string never fails");
+        name += &format!("<br>file: `{}`", option.file_key);
     }
     let mut value_type = option.kind.describe();
     if !option.unit.is_empty() {
-        write!(value_type, ", {}", option.unit).expect("writing to a string never fails");
+        value_type += &format!(", {}", option.unit);
     }
     let default = match displayed_default(option) {
         "" => "(empty)".to_owned(),
@@ -158,11 +150,7 @@ fn table_row(option: &OptionSpec) -> String {
     };
     let when_empty = empty_value_help(option);
     format!(
-        "| {name} | {value_type} | {default} | {effect} | {}{when_empty}{reason} |",
+        "| {name} | {value_type} | {default} | {effect} | {}{when_empty}{reason} |\n",
         option.help
     )
-}
-
-fn write_line(text: &mut String, line: std::fmt::Arguments<'_>) {
-    writeln!(text, "{line}").expect("writing to a string never fails");
 }

@@ -14,7 +14,7 @@
 //! except at level `debug`.
 
 use std::collections::HashSet;
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -269,53 +269,25 @@ fn format_line(
     message: &str,
     fields: &[(&str, Value)],
 ) -> String {
-    let mut line = String::with_capacity(256);
-    let time = timestamp(now);
-    let caller = short_caller(caller);
+    let (time, level, caller) = (timestamp(now), level.as_str(), short_caller(caller));
+    let fields = fields.iter().map(|(name, value)| (Value::from(*name), value));
     match format {
         Format::Json => {
-            line.push_str("{\"level\":\"");
-            line.push_str(level.as_str());
-            line.push_str("\",\"ts\":\"");
-            line.push_str(&time);
-            line.push_str("\",\"caller\":");
-            push_json(&mut line, &Value::from(caller));
-            line.push_str(",\"msg\":");
-            push_json(&mut line, &Value::from(message));
-            for (name, value) in fields {
-                line.push(',');
-                push_json(&mut line, &Value::from(*name));
-                line.push(':');
-                push_json(&mut line, value);
-            }
-            line.push('}');
+            let (caller, message) = (Value::from(caller), Value::from(message));
+            let mut line =
+                format!(r#"{{"level":"{level}","ts":"{time}","caller":{caller},"msg":{message}"#);
+            line.extend(fields.map(|(name, value)| format!(",{name}:{value}")));
+            line + "}\n"
         }
         Format::Console => {
-            line.push_str(&time);
-            for part in [level.as_str(), caller, message] {
-                line.push('\t');
-                line.push_str(part);
-            }
+            let mut line = format!("{time}\t{level}\t{caller}\t{message}");
+            let fields: Vec<_> = fields.map(|(name, value)| format!("{name}: {value}")).collect();
             if !fields.is_empty() {
-                line.push_str("\t{");
-                for (position, (name, value)) in fields.iter().enumerate() {
-                    if position > 0 {
-                        line.push_str(", ");
-                    }
-                    push_json(&mut line, &Value::from(*name));
-                    line.push_str(": ");
-                    push_json(&mut line, value);
-                }
-                line.push('}');
+                line.push_str(&format!("\t{{{}}}", fields.join(", ")));
             }
+            line + "\n"
         }
     }
-    line.push('\n');
-    line
-}
-
-fn push_json(line: &mut String, value: &Value) {
-    write!(line, "{value}").expect("writing to a string never fails");
 }
 
 /// Shortens a source location to its last directory and file name, as zap does: `config/mod.rs:7`.

@@ -160,13 +160,12 @@ fn write_redacted(value: &Value, out: &mut String) {
 
 fn write_message(message: &DynamicMessage, style: Style, out: &mut String) {
     out.push('{');
-    let mut first = true;
     // In the order of the `.proto` file, as Go's protojson writes them.
-    for field in message.descriptor().fields() {
-        if !message.has_field(&field) {
-            continue;
-        }
-        if !std::mem::take(&mut first) {
+    let descriptor = message.descriptor();
+    for (position, field) in
+        descriptor.fields().filter(|field| message.has_field(field)).enumerate()
+    {
+        if position > 0 {
             out.push(',');
         }
         match style {
@@ -215,13 +214,12 @@ fn write_value(value: &Value, kind: &Kind, style: Style, out: &mut String) {
             out.push('"');
             Ok(())
         }
-        Value::EnumNumber(number) => match kind {
-            Kind::Enum(names) => match names.get_value(*number) {
+        Value::EnumNumber(number) => {
+            match kind.as_enum().and_then(|names| names.get_value(*number)) {
                 Some(name) => write!(out, "\"{}\"", name.name()),
                 None => write!(out, "{number}"),
-            },
-            _ => write!(out, "{number}"),
-        },
+            }
+        }
         Value::Message(message) => {
             write_message(message, style, out);
             Ok(())
@@ -231,25 +229,9 @@ fn write_value(value: &Value, kind: &Kind, style: Style, out: &mut String) {
     };
 }
 
-/// Writes a string with the escapes of protobuf's Go library.
+/// Writes a JSON string. serde_json escapes the same characters as protobuf's Go library.
 pub fn write_string(text: &str, out: &mut String) {
-    out.push('"');
-    for character in text.chars() {
-        match character {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\u{8}' => out.push_str("\\b"),
-            '\u{c}' => out.push_str("\\f"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            '\0'..='\u{1f}' => {
-                let _ = write!(out, "\\u{:04x}", u32::from(character));
-            }
-            other => out.push(other),
-        }
-    }
-    out.push('"');
+    out.push_str(&serde_json::to_string(text).expect("a string is serializable"));
 }
 
 /// Applies the HTML escaping of Go's `encoding/json`. etcd uses that package for streaming responses,
