@@ -6,7 +6,7 @@ use std::path::Path;
 use metastore_network::tls::TlsVersion;
 use metastore_network::{ListenUrl, Scheme};
 use metastore_proto::{COMMAND_BYTES_MAX, parse_duration};
-use metastore_telemetry::log::{Format, LogOptions, LogOutput, Threshold};
+use metastore_telemetry::log::{Format, Level, LogOptions, LogOutput};
 use metastore_telemetry::log_rotation::RotationOptions;
 
 use super::options::{Options, Status, find};
@@ -106,7 +106,7 @@ fn check_log(options: &Options) -> Result<LogOptions, ConfigError> {
     let rotation = check_rotation(options, &outputs)?;
     let (level, format) = (&options.log_level, &options.log_format);
     Ok(LogOptions {
-        threshold: Threshold::parse(level)
+        threshold: Level::parse(level)
             .ok_or_else(|| ConfigError::invalid(format!("unrecognized level: {level:?}")))?,
         format: Format::parse(format).ok_or_else(|| {
             ConfigError::invalid(format!(

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::Value;
 use tracing::field::{Field, Visit};
+use tracing::subscriber::Interest;
 use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -57,30 +58,18 @@ impl Level {
             Self::Fatal => "fatal",
         }
     }
-}
 
-/// `--log-level`: the lowest level that is written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Threshold(Level);
-
-impl Threshold {
     /// Parses zap's level names, case-insensitively.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        Some(Self(match text.to_ascii_lowercase().as_str() {
-            "debug" => Level::Debug,
-            "info" | "" => Level::Info,
-            "warn" | "warning" => Level::Warn,
-            "error" => Level::Error,
-            "dpanic" | "panic" | "fatal" => Level::Fatal,
-            _ => return None,
-        }))
-    }
-
-    /// Whether `level` is enabled.
-    #[must_use]
-    pub fn allows(self, level: Level) -> bool {
-        level >= self.0
+        match text.to_ascii_lowercase().as_str() {
+            "debug" => Some(Self::Debug),
+            "info" | "" => Some(Self::Info),
+            "warn" | "warning" => Some(Self::Warn),
+            "error" => Some(Self::Error),
+            "dpanic" | "panic" | "fatal" => Some(Self::Fatal),
+            _ => None,
+        }
     }
 }
 
@@ -132,7 +121,7 @@ impl LogOutput {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogOptions {
     /// The lowest level that is written.
-    pub threshold: Threshold,
+    pub threshold: Level,
     /// The line format.
     pub format: Format,
     /// The log destinations; never empty.
@@ -144,7 +133,7 @@ pub struct LogOptions {
 impl Default for LogOptions {
     fn default() -> Self {
         Self {
-            threshold: Threshold(Level::Info),
+            threshold: Level::Info,
             format: Format::Json,
             outputs: vec![LogOutput::Stderr],
             rotation: None,
@@ -207,7 +196,7 @@ enum Output {
 }
 
 struct Sink {
-    threshold: Threshold,
+    threshold: Level,
     format: Format,
     outputs: Vec<Output>,
 }
@@ -233,7 +222,7 @@ impl Sink {
     }
 
     fn write(&self, level: Level, caller: &str, message: &str, fields: &[(&str, Value)]) {
-        if !self.threshold.allows(level) {
+        if level < self.threshold {
             return;
         }
         let line = format_line(self.format, SystemTime::now(), level, caller, message, fields);
@@ -349,28 +338,21 @@ impl ZapLayer {
         }
         let level = Self::level(metadata);
         if metadata.target().starts_with(OWN_TARGETS) {
-            return self.sink.threshold.allows(level);
+            return level >= self.sink.threshold;
         }
         let demoted = match level {
             Level::Debug => return false,
             Level::Info => Level::Debug,
             _ => level,
         };
-        self.sink.threshold.allows(demoted)
+        demoted >= self.sink.threshold
     }
 }
 
 impl<S: Subscriber> Layer<S> for ZapLayer {
-    fn register_callsite(
-        &self,
-        metadata: &'static Metadata<'static>,
-    ) -> tracing::subscriber::Interest {
+    fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
         // The threshold never changes, so the decision can be cached per call site.
-        if self.is_enabled(metadata) {
-            tracing::subscriber::Interest::always()
-        } else {
-            tracing::subscriber::Interest::never()
-        }
+        if self.is_enabled(metadata) { Interest::always() } else { Interest::never() }
     }
 
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
@@ -381,8 +363,7 @@ impl<S: Subscriber> Layer<S> for ZapLayer {
         let metadata = event.metadata();
         let mut fields = FieldCollector::default();
         event.record(&mut fields);
-        if !metadata.target().starts_with(OWN_TARGETS) && !self.sink.threshold.allows(Level::Debug)
-        {
+        if !metadata.target().starts_with(OWN_TARGETS) && self.sink.threshold > Level::Debug {
             let event = format!("{} {:?}", fields.message, fields.fields);
             let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
             if !recent.insert(event, Instant::now()) {
@@ -489,13 +470,12 @@ mod tests {
 
     #[test]
     fn zap_level_names_are_parsed() {
-        let threshold = |text| Threshold::parse(text).expect(text);
-        assert!(threshold("debug").allows(Level::Debug));
-        assert!(!threshold("info").allows(Level::Debug));
-        assert!(threshold("WARN").allows(Level::Error));
-        assert!(!threshold("panic").allows(Level::Error));
-        assert!(threshold("fatal").allows(Level::Fatal));
-        assert_eq!(Threshold::parse("loud"), None);
+        assert_eq!(Level::parse("debug"), Some(Level::Debug));
+        assert_eq!(Level::parse("info"), Some(Level::Info));
+        assert_eq!(Level::parse("WARN"), Some(Level::Warn));
+        assert_eq!(Level::parse("panic"), Some(Level::Fatal));
+        assert_eq!(Level::parse("fatal"), Some(Level::Fatal));
+        assert_eq!(Level::parse("loud"), None);
     }
 
     #[test]
@@ -514,7 +494,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("log");
         let options = LogOptions {
-            threshold: Threshold(Level::Info),
+            threshold: Level::Info,
             format: Format::Json,
             outputs: vec![LogOutput::File(path.clone())],
             rotation: None,

@@ -36,7 +36,7 @@ const GZIP_SUFFIX: &str = ".gz";
 const TIMESTAMP_PATTERN: &str = "0000-00-00T00-00-00.000";
 
 /// `--log-rotation-config-json`.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct RotationOptions {
     /// Size in megabytes at which the file is rotated. 0 selects the default of 100.
@@ -52,18 +52,6 @@ pub struct RotationOptions {
     pub localtime: bool,
     /// Whether backups are compressed.
     pub compress: bool,
-}
-
-impl Default for RotationOptions {
-    fn default() -> Self {
-        Self {
-            max_size_megabytes: DEFAULT_MAX_SIZE_MEGABYTES,
-            max_age_days: 0,
-            max_backups: 0,
-            localtime: false,
-            compress: false,
-        }
-    }
 }
 
 impl RotationOptions {

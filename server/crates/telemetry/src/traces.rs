@@ -1,10 +1,9 @@
 //! OpenTelemetry request tracing: `--enable-distributed-tracing`.
 //!
 //! Each RPC has a span that follows OpenTelemetry's gRPC conventions, and a child span that has etcd's name and
-//! attributes. While tracing is disabled, the cost is one relaxed atomic load.
+//! attributes. While tracing is disabled, the cost is one atomic load.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http::HeaderMap;
@@ -38,7 +37,6 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 /// The OpenTelemetry instrumentation scope.
 const SCOPE: &str = "go.etcd.io/etcd";
 
-static ENABLED: AtomicBool = AtomicBool::new(false);
 static STATE: OnceLock<State> = OnceLock::new();
 
 struct State {
@@ -76,9 +74,7 @@ pub fn start(options: &TraceOptions) -> Result<(), ExporterBuildError> {
         provider,
         propagator: TraceContextPropagator::new(),
     };
-    if STATE.set(state).is_ok() {
-        ENABLED.store(true, Ordering::Relaxed);
-    }
+    STATE.get_or_init(|| state);
     Ok(())
 }
 
@@ -93,7 +89,7 @@ pub fn stop() {
 
 /// Whether tracing is enabled.
 pub fn is_enabled() -> bool {
-    ENABLED.load(Ordering::Relaxed)
+    STATE.get().is_some()
 }
 
 struct Headers<'a>(&'a HeaderMap);
@@ -114,9 +110,6 @@ pub struct CallSpan(Context);
 impl CallSpan {
     /// Starts a call's span, continuing any trace context in `headers`. Returns `None` while tracing is disabled.
     pub fn start(path: &'static str, headers: &HeaderMap) -> Option<Self> {
-        if !is_enabled() {
-            return None;
-        }
         let state = STATE.get()?;
         let parent = state.propagator.extract(&Headers(headers));
         let name = path.trim_start_matches('/');
@@ -160,7 +153,7 @@ pub async fn in_span<F: Future>(
     attributes: impl FnOnce() -> Vec<KeyValue>,
     future: F,
 ) -> F::Output {
-    let Some(state) = is_enabled().then(|| STATE.get()).flatten() else {
+    let Some(state) = STATE.get() else {
         return future.await;
     };
     let builder = state.tracer.span_builder(name).with_attributes(attributes());

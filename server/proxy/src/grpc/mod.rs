@@ -49,7 +49,7 @@ use metastore_network::{ListenUrl, ListenerKind, tls};
 use metastore_proto::etcdserverpb::{
     LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse,
 };
-use metastore_telemetry::log::{LogOptions, Threshold};
+use metastore_telemetry::log::{Level, LogOptions};
 use metastore_telemetry::{init_daemon, log};
 use prost::Message;
 use tokio::net::lookup_host;
@@ -96,10 +96,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn start(options: Options) -> anyhow::Result<()> {
     options.check()?;
     let mut log_options = LogOptions::default();
-    if options.debug
-        && let Some(threshold) = Threshold::parse("debug")
-    {
-        log_options.threshold = threshold;
+    if options.debug {
+        log_options.threshold = Level::Debug;
     }
     log::init(&log_options)?;
     if options.enable_pprof {
