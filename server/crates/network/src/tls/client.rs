@@ -11,9 +11,9 @@ use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
-use super::TlsSettings;
 use super::identity::Identity;
 use super::server::{key_pair_paths, provider, versions};
+use super::settings::{TlsSettings, path_text};
 use super::verifier::{Verifier, with_certificate_errors};
 use super::{TlsError, text};
 use crate::stream::BoxedStream;
@@ -47,14 +47,11 @@ impl ClientTls {
                 (Some(cert), Some(key)) => (cert.as_path(), key.as_path()),
                 (None, None) => (cert, key),
                 (cert, key) => {
-                    let path = |path: &Option<std::path::PathBuf>| {
-                        path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
-                    };
                     return Err(TlsError::Settings(format!(
                         "ClientKeyFile and ClientCertFile must both be present or both absent: \
                          key: {}, cert: {}]",
-                        path(key),
-                        path(cert)
+                        path_text(key),
+                        path_text(cert)
                     )));
                 }
             };

@@ -98,18 +98,24 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
     fn reload(&self, stamps: Vec<FileStamp>, is_settled: bool) -> Arc<T> {
         let _guard = self.reload_lock.lock();
         let current = self.current.load_full();
-        let is_unchanged = current.stamps == stamps;
-        let (contents, value) = match read(&self.paths) {
-            Ok(contents) if contents == current.contents => (contents, Arc::clone(&current.value)),
-            Ok(contents) => match (self.parse)(&contents) {
-                Ok(value) => {
-                    tracing::info!(files = ?self.paths, "reloaded TLS files");
-                    (contents, Arc::new(value))
-                }
-                Err(error) => self.keep_previous(&current, is_unchanged, &error),
-            },
-            Err(error) => self.keep_previous(&current, is_unchanged, &error),
-        };
+        let reloaded = read(&self.paths).and_then(|contents| {
+            if contents == current.contents {
+                return Ok((contents, Arc::clone(&current.value)));
+            }
+            let value = (self.parse)(&contents)?;
+            tracing::info!(files = ?self.paths, "reloaded TLS files");
+            Ok((contents, Arc::new(value)))
+        });
+        let (contents, value) = reloaded.unwrap_or_else(|error| {
+            if current.stamps != stamps {
+                tracing::warn!(
+                    files = ?self.paths,
+                    error = error.to_string(),
+                    "failed to read changed TLS files; keeping the previous ones"
+                );
+            }
+            (current.contents.clone(), Arc::clone(&current.value))
+        });
         self.current.store(Arc::new(Version {
             stamps,
             is_settled,
@@ -117,22 +123,6 @@ impl<T: Send + Sync + 'static> WatchedFiles<T> {
             value: Arc::clone(&value),
         }));
         value
-    }
-
-    fn keep_previous(
-        &self,
-        current: &Version<T>,
-        is_unchanged: bool,
-        error: &TlsError,
-    ) -> (Vec<Vec<u8>>, Arc<T>) {
-        if !is_unchanged {
-            tracing::warn!(
-                files = ?self.paths,
-                error = error.to_string(),
-                "failed to read changed TLS files; keeping the previous ones"
-            );
-        }
-        (current.contents.clone(), Arc::clone(&current.value))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The certificate and key that this process presents.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use metastore_certificates::certified_key;
@@ -14,19 +14,14 @@ use super::TlsError;
 use super::files::WatchedFiles;
 
 /// A certificate and its key, reloaded when their files change.
-pub(super) struct Identity {
-    watched: WatchedFiles<CertifiedKey>,
-}
+pub(super) struct Identity(WatchedFiles<CertifiedKey>);
 
 impl Identity {
     /// Fails if a file is unreadable or the key does not match the certificate.
     pub(super) fn open(cert_file: &Path, key_file: &Path) -> Result<Self, TlsError> {
-        let paths: Vec<PathBuf> = vec![cert_file.to_owned(), key_file.to_owned()];
-        Ok(Self {
-            watched: WatchedFiles::open(paths, |contents| {
-                Ok(certified_key(&contents[0], &contents[1])?)
-            })?,
-        })
+        let paths = vec![cert_file.to_owned(), key_file.to_owned()];
+        WatchedFiles::open(paths, |contents| Ok(certified_key(&contents[0], &contents[1])?))
+            .map(Self)
     }
 }
 
@@ -38,7 +33,7 @@ impl fmt::Debug for Identity {
 
 impl ResolvesServerCert for Identity {
     fn resolve(&self, _client_hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.watched.get())
+        Some(self.0.get())
     }
 }
 
@@ -48,7 +43,7 @@ impl ResolvesClientCert for Identity {
         _root_hint_subjects: &[&[u8]],
         _sigschemes: &[SignatureScheme],
     ) -> Option<Arc<CertifiedKey>> {
-        Some(self.watched.get())
+        Some(self.0.get())
     }
 
     fn has_certs(&self) -> bool {

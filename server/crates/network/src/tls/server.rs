@@ -21,9 +21,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::identity::Identity;
 use super::revocation::RevocationList;
+use super::settings::{TlsSettings, TlsVersion, path_text};
 use super::verifier::{Verifier, with_certificate_errors};
 use super::{TlsError, addresses, cipher_suites, text};
-use super::{TlsSettings, TlsVersion};
 use crate::stream::BoxedStream;
 
 /// The handshake timeout, as in etcd.
@@ -89,16 +89,11 @@ pub(super) fn versions(settings: &TlsSettings) -> Vec<&'static SupportedProtocol
 pub(super) fn key_pair_paths(settings: &TlsSettings) -> Result<(&Path, &Path), TlsError> {
     match (&settings.cert_file, &settings.key_file) {
         (Some(cert), Some(key)) => Ok((cert, key)),
-        (cert, key) => {
-            let text = |path: &Option<std::path::PathBuf>| {
-                path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
-            };
-            Err(TlsError::Settings(format!(
-                "KeyFile and CertFile must both be present[key: {}, cert: {}]",
-                text(key),
-                text(cert)
-            )))
-        }
+        (cert, key) => Err(TlsError::Settings(format!(
+            "KeyFile and CertFile must both be present[key: {}, cert: {}]",
+            path_text(key),
+            path_text(cert)
+        ))),
     }
 }
 

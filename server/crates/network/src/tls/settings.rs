@@ -98,22 +98,24 @@ impl TlsSettings {
     }
 }
 
+/// Formats an optional path. An unset path is empty, as in etcd.
+pub(super) fn path_text(path: &Option<PathBuf>) -> String {
+    path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
+}
+
 /// Formats the settings as etcd does in its startup log.
 impl fmt::Display for TlsSettings {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = |path: &Option<PathBuf>| {
-            path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
-        };
         write!(
             formatter,
             "cert = {}, key = {}, client-cert={}, client-key={}, trusted-ca = {}, client-cert-auth = {}, crl-file = {}",
-            text(&self.cert_file),
-            text(&self.key_file),
-            text(&self.client_cert_file),
-            text(&self.client_key_file),
-            text(&self.trusted_ca_file),
+            path_text(&self.cert_file),
+            path_text(&self.key_file),
+            path_text(&self.client_cert_file),
+            path_text(&self.client_key_file),
+            path_text(&self.trusted_ca_file),
             self.client_cert_auth,
-            text(&self.crl_file)
+            path_text(&self.crl_file)
         )
     }
 }
