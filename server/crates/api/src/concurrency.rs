@@ -17,7 +17,7 @@ use metastore_proto::mvccpb::event::EventType;
 use metastore_proto::{EncodedKeyValue, KeyValue};
 use metastore_revision_model::prefix_end;
 use prost::Message;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::Services;
 
@@ -280,9 +280,4 @@ impl Drop for WaiterGuard {
             runtime.spawn(async move { session.txn(request).await });
         }
     }
-}
-
-/// An error with code `Unknown`, which is how grpc-go reports a plain Go error.
-pub fn unknown_status(text: &str) -> Status {
-    Status::new(Code::Unknown, text)
 }

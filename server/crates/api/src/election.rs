@@ -16,13 +16,7 @@ use tonic::Status;
 use crate::admission::{Call, StreamCall};
 use crate::concurrency::{self, Session, WaiterGuard};
 
-fn missing_leader_key() -> Status {
-    concurrency::unknown_status(r#""leader" field must be provided"#)
-}
-
-fn not_leader() -> Status {
-    concurrency::unknown_status("election: not leader")
-}
+const MISSING_LEADER_KEY: &str = r#""leader" field must be provided"#;
 
 /// A transaction that deletes the candidate's key unless the key has been recreated since `create_revision`.
 fn resign_txn(key: &Bytes, create_revision: i64) -> TxnRequest {
@@ -48,16 +42,14 @@ async fn write_value(
         })
         .await?;
     if !written.succeeded {
-        return Err(not_leader());
+        return Err(Status::unknown("election: not leader"));
     }
     Ok(written.header)
 }
 
 /// Campaigns and waits until elected.
-async fn run_campaign(
-    session: &Session,
-    request: CampaignRequest,
-) -> Result<CampaignResponse, Status> {
+pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignResponse, Status> {
+    let session = &session(call);
     let lease = session.lease(request.lease).await?;
     let prefix = concurrency::waiter_prefix(&request.name);
     let key = concurrency::waiter_key(&prefix, lease);
@@ -144,13 +136,9 @@ fn session(call: &Call) -> Session {
     Session::new(call.services(), &call.headers, &call.extensions)
 }
 
-pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignResponse, Status> {
-    run_campaign(&session(call), request).await
-}
-
 pub async fn proclaim(call: &Call, request: ProclaimRequest) -> Result<ProclaimResponse, Status> {
     let session = session(call);
-    let leader = request.leader.ok_or_else(missing_leader_key)?;
+    let leader = request.leader.ok_or_else(|| Status::unknown(MISSING_LEADER_KEY))?;
     let lease = session.lease(leader.lease).await?;
     let header = write_value(&session, &leader.key, leader.rev, lease, request.value).await?;
     Ok(ProclaimResponse { header })
@@ -160,16 +148,13 @@ pub async fn leader(call: &Call, request: LeaderRequest) -> Result<LeaderRespons
     let prefix = concurrency::waiter_prefix(&request.name);
     let first = concurrency::first_by_create_rev(&prefix, range_request::SortOrder::Ascend);
     let response = session(call).range(first).await?;
-    let kv = response
-        .kvs
-        .into_iter()
-        .next()
-        .ok_or_else(|| concurrency::unknown_status("election: no leader"))?;
+    let kv =
+        response.kvs.into_iter().next().ok_or_else(|| Status::unknown("election: no leader"))?;
     Ok(LeaderResponse { header: response.header, kv: Some(kv) })
 }
 
 pub async fn resign(call: &Call, request: ResignRequest) -> Result<ResignResponse, Status> {
-    let leader = request.leader.ok_or_else(missing_leader_key)?;
+    let leader = request.leader.ok_or_else(|| Status::unknown(MISSING_LEADER_KEY))?;
     let resignation = resign_txn(&leader.key, leader.rev);
     let resigned = session(call).txn(resignation).await?;
     Ok(ResignResponse { header: resigned.header })

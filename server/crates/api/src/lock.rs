@@ -9,9 +9,10 @@ use crate::admission::Call;
 use crate::concurrency::{self, Session, WaiterGuard};
 
 /// Joins the queue and waits until the caller holds the lock.
-async fn acquire(session: &Session, name: &[u8], lease: i64) -> Result<LockResponse, Status> {
-    let lease = session.lease(lease).await?;
-    let prefix = concurrency::waiter_prefix(name);
+pub async fn lock(call: &Call, request: LockRequest) -> Result<LockResponse, Status> {
+    let session = Session::new(call.services(), &call.headers, &call.extensions);
+    let lease = session.lease(request.lease).await?;
+    let prefix = concurrency::waiter_prefix(&request.name);
     let key = concurrency::waiter_key(&prefix, lease);
     let get_owner = concurrency::get(concurrency::first_by_create_rev(
         &prefix,
@@ -35,7 +36,7 @@ async fn acquire(session: &Session, name: &[u8], lease: i64) -> Result<LockRespo
     let header = if is_owner {
         queued.header
     } else {
-        wait_for_lock(session, &prefix, &key, create_revision).await?
+        wait_for_lock(&session, &prefix, &key, create_revision).await?
     };
     Ok(LockResponse { header, key })
 }
@@ -59,7 +60,7 @@ async fn wait_for_lock(
         Ok(response) => {
             guard.disarm();
             if response.kvs.is_empty() {
-                return Err(concurrency::unknown_status("mutex: session is expired"));
+                return Err(Status::unknown("mutex: session is expired"));
             }
             Ok(response.header)
         }
@@ -68,11 +69,6 @@ async fn wait_for_lock(
             Err(status)
         }
     }
-}
-
-pub async fn lock(call: &Call, request: LockRequest) -> Result<LockResponse, Status> {
-    let session = Session::new(call.services(), &call.headers, &call.extensions);
-    acquire(&session, &request.name, request.lease).await
 }
 
 pub async fn unlock(call: &Call, request: UnlockRequest) -> Result<UnlockResponse, Status> {

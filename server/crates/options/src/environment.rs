@@ -29,7 +29,7 @@ pub fn apply(
         }
         match key {
             Some(SettingKey::Option(option)) if from_flags.is_set(option.name) => {
-                return Err(ConfigError::conflict(variable));
+                return Err(ConfigError::Conflict { variable: variable.clone() });
             }
             Some(key) => {
                 settings.set_text(key, value).map_err(|error| {

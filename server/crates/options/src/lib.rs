@@ -125,10 +125,6 @@ impl ConfigError {
         Self::Invalid { message: message.to_string() }
     }
 
-    fn conflict(variable: &str) -> Self {
-        Self::Conflict { variable: variable.to_owned() }
-    }
-
     /// The exit status that etcd uses for this error.
     #[must_use]
     pub const fn exit_code(&self) -> u8 {

@@ -18,9 +18,7 @@ use tonic::Code;
 use super::conditions::{Conditions, compare_mod, entity_tag};
 use super::problem::Problem;
 use super::query::Query;
-use super::{
-    HandlerResult, RequestContext, decode_pair, empty_response, set_integer_header, set_revision,
-};
+use super::{HandlerResult, RequestContext, decode_pair, empty_response, set_revision};
 
 /// Maximum duration of a long poll. Proxies close idle connections soon after this.
 const WAIT_SECONDS_MAX: i64 = 300;
@@ -165,7 +163,9 @@ impl<S: LocalService> RequestContext<S> {
         let written = if conditions.is_empty() {
             self.put_unconditionally(&put).await
         } else {
-            self.put_if(&put, &conditions).await
+            let write = operation(request_op::Request::RequestPut(put));
+            let written = self.write_if(&key, write, &conditions).await;
+            written.map(|(response, is_new)| (is_new, txn_revision(&response)))
         };
         let (created, revision) = match written {
             Ok(written) => written,
@@ -239,23 +239,13 @@ impl<S: LocalService> RequestContext<S> {
         Ok((created, revision))
     }
 
-    async fn put_if(
-        &self,
-        put: &PutRequest,
-        conditions: &Conditions,
-    ) -> Result<(bool, i64), Problem> {
-        let write = operation(request_op::Request::RequestPut(put.clone()));
-        let (written, prev_revision) = self.write_if(&put.key, write, conditions).await?;
-        Ok((prev_revision == Some(0), txn_revision(&written)))
-    }
-
-    /// Applies a change if the conditions hold. Returns the response, and `Some(0)` if the key is known to be new.
+    /// Applies a change if the conditions hold. Returns the response, and whether the key is known to be new.
     async fn write_if(
         &self,
         key: &Bytes,
         change: RequestOp,
         conditions: &Conditions,
-    ) -> Result<(TxnResponse, Option<i64>), Problem> {
+    ) -> Result<(TxnResponse, bool), Problem> {
         let read_request = RangeRequest { key: key.clone(), keys_only: true, ..Default::default() };
         let mut prev_revision = None;
         if conditions.needs_read() {
@@ -274,7 +264,7 @@ impl<S: LocalService> RequestContext<S> {
         };
         let response: TxnResponse = self.client.unary(rpc::TXN.path(), &request).await?;
         if response.succeeded {
-            return Ok((response, is_new.then_some(0)));
+            return Ok((response, is_new));
         }
         let current = match response.responses.first().map(|op| &op.response) {
             Some(Some(response_op::Response::ResponseRange(range))) => {
@@ -331,10 +321,10 @@ fn precondition_failed(revision: i64) -> Problem {
 
 fn set_lease_headers(headers: &mut HeaderMap, lease: i64, granted_ttl_seconds: Option<i64>) {
     if lease != 0 {
-        set_integer_header(headers, "metastore-lease", lease);
+        headers.insert("metastore-lease", lease.into());
     }
     if let Some(seconds) = granted_ttl_seconds {
-        set_integer_header(headers, "metastore-lease-ttl", seconds);
+        headers.insert("metastore-lease-ttl", seconds.into());
     }
 }
 
@@ -344,9 +334,9 @@ fn value_response(pair: &KeyValue) -> Response<ResponseBody> {
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     // Prevents XSS: a browser must not render a stored value as HTML.
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    set_integer_header(headers, "metastore-create-revision", pair.create_revision);
-    set_integer_header(headers, "metastore-mod-revision", pair.mod_revision);
-    set_integer_header(headers, "metastore-version", pair.version);
+    headers.insert("metastore-create-revision", pair.create_revision.into());
+    headers.insert("metastore-mod-revision", pair.mod_revision.into());
+    headers.insert("metastore-version", pair.version.into());
     set_lease_headers(headers, pair.lease, None);
     response
 }

@@ -204,12 +204,8 @@ fn empty_response(status: StatusCode) -> Response<ResponseBody> {
     response
 }
 
-fn set_integer_header(headers: &mut HeaderMap, name: &'static str, number: i64) {
-    headers.insert(name, HeaderValue::from(number));
-}
-
 fn set_revision(headers: &mut HeaderMap, revision: i64) {
-    set_integer_header(headers, REVISION_HEADER, revision);
+    headers.insert(REVISION_HEADER, revision.into());
 }
 
 #[cfg(test)]
