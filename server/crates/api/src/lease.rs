@@ -135,29 +135,22 @@ fn renewals(
     async_stream::stream! {
         let mut interrupted = call.interrupted();
         loop {
-            let request = tokio::select! {
-                request = requests.next() => request,
-                error = &mut interrupted => {
-                    yield Err(error.into());
-                    return;
-                }
-            };
-            match request {
-                Some(Ok(request)) => {
-                    let result = renew(&call, request).await;
-                    let failed = result.is_err();
-                    yield result;
-                    if failed {
-                        return;
+            let result = tokio::select! {
+                request = requests.next() => match request {
+                    Some(Ok(request)) => renew(&call, request).await,
+                    Some(Err(status)) => {
+                        let labels = ["receive", "lease-keepalive"];
+                        METRICS.stream_failures.with_label_values(&labels).inc();
+                        Err(status)
                     }
-                }
-                Some(Err(status)) => {
-                    let labels = ["receive", "lease-keepalive"];
-                    METRICS.stream_failures.with_label_values(&labels).inc();
-                    yield Err(status);
-                    return;
-                }
-                None => return,
+                    None => return,
+                },
+                error = &mut interrupted => Err(error.into()),
+            };
+            let failed = result.is_err();
+            yield result;
+            if failed {
+                return;
             }
         }
     }

@@ -40,7 +40,6 @@ pub fn with_body(body: ResponseBody) -> Response<ResponseBody> {
 /// truncated, `Cancelled` on disconnect. Return the status to the client.
 pub async fn read_message(mut body: RequestBody, bytes_max: usize) -> Result<Bytes, Status> {
     let mut received = BytesMut::new();
-    let mut expected = None;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(to_status)?;
         let Ok(data) = frame.into_data() else {
@@ -54,13 +53,9 @@ pub async fn read_message(mut body: RequestBody, bytes_max: usize) -> Result<Byt
                 return Ok(data.slice(PREFIX_BYTES..));
             }
             received.reserve(PREFIX_BYTES + length);
-            expected = Some(length);
         }
         received.extend_from_slice(&data);
-        if expected.is_none() {
-            expected = message_length(&received, bytes_max)?;
-        }
-        if let Some(length) = expected
+        if let Some(length) = message_length(&received, bytes_max)?
             && received.len() >= PREFIX_BYTES + length
         {
             received.advance(PREFIX_BYTES);

@@ -1,7 +1,6 @@
 //! The configuration file: YAML or JSON with the same keys as in etcd.
 
-use metastore_network::ListenUrl;
-use serde_json::{Map, Value as Json};
+use serde_json::Value as Json;
 
 use super::feature_gates::FeatureGates;
 use super::options::{
@@ -57,9 +56,8 @@ fn apply_section(
     value: &Json,
     notices: &mut Vec<Notice>,
 ) -> Result<(), ConfigError> {
-    let empty = Map::new();
     let keys = match value {
-        Json::Null => &empty,
+        Json::Null => return Ok(()),
         Json::Object(keys) => keys,
         other => {
             return Err(ConfigError::invalid(format!(
@@ -153,11 +151,12 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError>
         Kind::Signed => Value::Signed(signed(json).ok_or_else(type_error)?),
         Kind::Duration => Value::Duration(signed(json).ok_or_else(type_error)?),
         Kind::Text => Value::Text(as_string(json).ok_or_else(type_error)?),
+        // An empty string keeps the default.
+        Kind::Choice(_) | Kind::Urls | Kind::UrlsOrWildcard if json.as_str() == Some("") => {
+            return Ok(None);
+        }
         Kind::Choice(words) => {
             let word = as_string(json).ok_or_else(type_error)?;
-            if word.is_empty() {
-                return Ok(None);
-            }
             if !words.contains(&word.as_str()) {
                 return Err(ConfigError::invalid(match option.name {
                     "initial-cluster-state" => format!("unexpected clusterState {word:?}"),
@@ -166,23 +165,8 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError>
             }
             Value::Text(word)
         }
-        Kind::Urls => {
+        Kind::Urls | Kind::UrlsOrWildcard => {
             let text = as_string(json).ok_or_else(type_error)?;
-            if text.is_empty() {
-                return Ok(None);
-            }
-            Value::Urls(ListenUrl::parse_list(&text).map_err(|error| {
-                ConfigError::invalid(format!(
-                    "unexpected error setting up {}: {error}",
-                    option.name
-                ))
-            })?)
-        }
-        Kind::UrlsOrWildcard => {
-            let text = as_string(json).ok_or_else(type_error)?;
-            if text.is_empty() {
-                return Ok(None);
-            }
             option.kind.parse(&text).map_err(|error| {
                 ConfigError::invalid(format!(
                     "unexpected error setting up {}: {error}",
@@ -231,10 +215,7 @@ fn as_string(json: &Json) -> Option<String> {
 }
 
 fn list(json: &Json) -> Option<Vec<String>> {
-    match json {
-        Json::Array(words) => words.iter().map(as_string).collect(),
-        _ => None,
-    }
+    json.as_array()?.iter().map(as_string).collect()
 }
 
 /// Keys that etcd reads into a separate struct, whose name appears in its errors.

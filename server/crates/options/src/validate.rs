@@ -393,17 +393,13 @@ fn check_supported(
     notices: &mut Vec<Notice>,
 ) -> Result<(), ConfigError> {
     for (option, value) in settings.explicitly_set() {
-        if *value == option.default_value() {
-            continue;
-        }
-        match option.status {
-            Status::Supported | Status::Ignored(_) => {}
-            Status::Unsupported(missing) => {
-                return Err(ConfigError::invalid(format!(
-                    "--{} is not supported yet: {missing} (docs/limitations.md)",
-                    option.name
-                )));
-            }
+        if let Status::Unsupported(missing) = option.status
+            && *value != option.default_value()
+        {
+            return Err(ConfigError::invalid(format!(
+                "--{} is not supported yet: {missing} (docs/limitations.md)",
+                option.name
+            )));
         }
     }
     let deprecated = DEPRECATED.iter().filter(|(name, _)| settings.is_set(name));
