@@ -29,12 +29,12 @@ impl RevisionClock {
         Self { registry, time_ms: None }
     }
 
-    /// Processes one revision's events and returns its time. `known_ms` is the archived time, if there is one.
-    pub fn advance(&mut self, events: &[Event], known_ms: Option<i64>) -> RevisionTime {
+    /// Processes one revision's events and returns its time. `archived_ms` is the archived time, if there is one.
+    pub fn advance(&mut self, events: &[Event], archived_ms: Option<i64>) -> RevisionTime {
         let revision = events.first().map_or(0, Event::revision);
-        if known_ms.is_some() {
+        if archived_ms.is_some() {
             self.time_ms = None;
-            return RevisionTime { revision, time_ms: known_ms, is_estimate: false };
+            return RevisionTime { revision, time_ms: archived_ms, is_estimate: false };
         }
         // The API server writes one key per revision. A revision with several keys comes from another writer, such as
         // `undo`, so the timestamps in its objects do not show when it was committed.

@@ -152,8 +152,8 @@ impl Printer<'_> {
         Ok(())
     }
 
-    fn print(&mut self, events: &[Event], known_ms: Option<i64>) {
-        let when = self.clock.advance(events, known_ms);
+    fn print(&mut self, events: &[Event], archived_ms: Option<i64>) {
+        let when = self.clock.advance(events, archived_ms);
         for event in events.iter().filter(|event| self.selection.contains(&event.pair.key)) {
             self.print_event(event, when, events.len() > 1);
         }

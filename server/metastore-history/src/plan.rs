@@ -89,7 +89,7 @@ impl Protection {
     }
 
     fn reason(self) -> Reason {
-        loss(match self {
+        omit(match self {
             Self::Claims => "they are deleted only with --allow-delete=claims",
             Self::Volumes => "they are deleted only with --allow-delete=volumes",
             Self::Namespaces => "they are deleted only with --allow-delete=namespaces",
@@ -143,7 +143,7 @@ pub struct Write {
     /// The key's state when the plan was made.
     pub current: Option<KeyValue>,
     /// The new state. `None` deletes the key.
-    pub pair: Option<KeyValue>,
+    pub target: Option<KeyValue>,
     /// Writes are sent in waves. A pause after a wave lets Kubernetes' garbage collector observe that wave's objects.
     pub wave: usize,
     /// The key of the root owner. Writes with the same root owner share one transaction if they fit.
@@ -171,22 +171,22 @@ impl Write {
         self.guards.iter().cloned().chain([(self.key.clone(), self.current_revision())])
     }
 
-    /// Returns the write that turns `current` into `pair`. At least one of them must exist.
+    /// Returns the write that turns `current` into `target`. At least one of them must exist.
     pub fn new(
         past: &PastState,
         action: Action,
         current: Option<&KeyValue>,
-        pair: Option<&KeyValue>,
+        target: Option<&KeyValue>,
     ) -> Self {
-        let subject = pair.or(current).cloned().unwrap_or_default();
-        let object = pair.and_then(|pair| past.selection.registry.object(pair));
+        let subject = target.or(current).cloned().unwrap_or_default();
+        let object = target.and_then(|pair| past.selection.registry.object(pair));
         let mut item = item(past, &subject);
         item.is_protected |= current.is_some_and(|current| self::item(past, current).is_protected);
         Self {
             item,
             action,
             current: current.cloned(),
-            pair: pair.cloned(),
+            target: target.cloned(),
             wave: 0,
             root_owner: subject.key.clone(),
             key: subject.key,
@@ -328,7 +328,7 @@ impl Planner<'_> {
         writes: &Writes,
     ) -> anyhow::Result<Option<KeyValue>> {
         match writes.get(key) {
-            Some(write) => Ok(write.pair.clone()),
+            Some(write) => Ok(write.target.clone()),
             None => self.read_current(key).await,
         }
     }
@@ -549,7 +549,7 @@ impl Planner<'_> {
         let mut warnings = Vec::new();
         let mut has_jobs = false;
         for write in writes.values().filter(|write| write.action == Action::Create) {
-            let Some(object) = write.pair.as_ref().and_then(|pair| registry.object(pair)) else {
+            let Some(object) = write.target.as_ref().and_then(|pair| registry.object(pair)) else {
                 continue;
             };
             has_jobs |= object.name.resource == "jobs";

@@ -193,8 +193,8 @@ impl<'a> Reader<'a> {
     ) -> anyhow::Result<Coverage> {
         let mut clock = RevisionClock::new(self.registry.clone());
         let mut first_visited: Option<RevisionTime> = None;
-        let mut visit = |events: &[Event], known_ms: Option<i64>| {
-            let when = clock.advance(events, known_ms);
+        let mut visit = |events: &[Event], archived_ms: Option<i64>| {
+            let when = clock.advance(events, archived_ms);
             let first_visited = first_visited.get_or_insert(when);
             first_visited.time_ms = first_visited.time_ms.or(when.time_ms);
             visit(events, when);

@@ -56,7 +56,7 @@ const MAX_SHOWN: usize = 8;
 
 const WRITE_CONFLICT: &str = "a client has written them since the plan, or changed a namespace, CRD, owner, volume or claim that they need";
 const STORAGE_DELETED: Reason =
-    plan::reason::loss("they were deleted during the undo, and their data may be gone");
+    plan::reason::omit("they were deleted during the undo, and their data may be gone");
 const OUTDATED: &str = "the cluster has changed since the plan, and they no longer pass its checks";
 
 /// The flags of `undo`.
@@ -113,7 +113,7 @@ pub struct Report {
     delete: usize,
     leave: usize,
     written: usize,
-    /// The number of requested keys that were not restored: the plan skipped them as a loss, or their writes failed.
+    /// The number of requested keys that were not restored: the plan omitted them, or their writes failed.
     pub not_written: usize,
     /// The revisions that the undo has written.
     revisions: BTreeSet<i64>,
@@ -366,7 +366,7 @@ impl<'a> Undo<'a> {
             }
         }
         self.report_failures(failed);
-        self.report_new_losses(skipped);
+        self.report_new_omissions(skipped);
         // The safety checks are only valid if the plan is applied in full.
         let has_new_objects =
             terminating.is_empty() && new.values().any(|write| !write.item.kind.is_empty());
@@ -388,9 +388,9 @@ impl<'a> Undo<'a> {
             return Ok(());
         }
         let event = |write: &Write| Event {
-            is_deletion: write.pair.is_none(),
+            is_deletion: write.target.is_none(),
             pair: write
-                .pair
+                .target
                 .clone()
                 .unwrap_or(KeyValue { key: write.key.clone(), ..KeyValue::default() }),
             previous: write.current.clone(),
@@ -457,9 +457,9 @@ impl<'a> Undo<'a> {
         let (mut leave, mut not_written) = (0, 0);
         for (reason, items) in &plan.skipped {
             let (verb, count) =
-                if reason.is_loss { ("omit", &mut not_written) } else { ("leave", &mut leave) };
+                if reason.is_omission { ("omit", &mut not_written) } else { ("leave", &mut leave) };
             *count += items.len();
-            self.reported.extend(items.iter().filter(|_| reason.is_loss).cloned());
+            self.reported.extend(items.iter().filter(|_| reason.is_omission).cloned());
             self.print_row(
                 verb,
                 items,
@@ -499,7 +499,7 @@ impl<'a> Undo<'a> {
                 .map_or("", |(_, verb)| verb);
             self.print_line(&format!("{verb} {}", write.item));
             for line in
-                diff::lines(&past.selection.registry, write.current.as_ref(), write.pair.as_ref())
+                diff::lines(&past.selection.registry, write.current.as_ref(), write.target.as_ref())
             {
                 self.print_line(&format!("  {line}"));
             }
@@ -582,7 +582,7 @@ impl<'a> Undo<'a> {
                 let is_reclaimed = |write: &mut Write| {
                     let planned = confirmed.get(&write.key).and_then(|old| old.current.as_ref());
                     let mut volumes = write
-                        .pair
+                        .target
                         .iter()
                         .chain(planned)
                         .filter_map(|pair| registry.volume(&registry.object(pair)?));
@@ -609,11 +609,11 @@ impl<'a> Undo<'a> {
             };
             if !terminating.iter().any(is_pending) || attempt == MAX_ATTEMPTS {
                 self.report_failures(failed);
-                self.report_new_losses(replan_skipped);
+                self.report_new_omissions(replan_skipped);
                 break;
             }
         }
-        let deleted = done.iter().filter(|write| write.pair.is_none()).count();
+        let deleted = done.iter().filter(|write| write.target.is_none()).count();
         let summary = match (done.len() - deleted, deleted) {
             (written, 0) => format!("wrote {}", count(written, "key")),
             (0, _) => format!("deleted {}", count(deleted, "key")),
@@ -757,15 +757,15 @@ impl<'a> Undo<'a> {
                     "{item} was deleted again; find the client that deletes it, and repeat the undo"
                 );
             }
-            let mut losses = [RECLAIMED, MAYBE_RECLAIMED]
+            let mut omissions = [RECLAIMED, MAYBE_RECLAIMED]
                 .iter()
                 .filter_map(|reason| plan.skipped.remove_entry(reason))
                 .collect::<BTreeMap<_, _>>();
             let vanished = plan.writes.iter().filter(|write| {
                 write.action == Action::Create && (self.is_claim(write) || self.is_volume(write))
             });
-            losses.insert(STORAGE_DELETED, vanished.map(|write| write.item.clone()).collect());
-            self.report_new_losses(losses);
+            omissions.insert(STORAGE_DELETED, vanished.map(|write| write.item.clone()).collect());
+            self.report_new_omissions(omissions);
             plan.writes.retain(|write| {
                 write.action == Action::Create
                     && is_in_scope(&write.key)
@@ -835,8 +835,8 @@ impl<'a> Undo<'a> {
     }
 
     /// Reports the requested keys that a new plan cannot restore, unless they have already been reported.
-    fn report_new_losses(&mut self, skipped: BTreeMap<Reason, Vec<Item>>) {
-        for (reason, mut items) in skipped.into_iter().filter(|(reason, _)| reason.is_loss) {
+    fn report_new_omissions(&mut self, skipped: BTreeMap<Reason, Vec<Item>>) {
+        for (reason, mut items) in skipped.into_iter().filter(|(reason, _)| reason.is_omission) {
             items.retain(|item| !self.reported.contains(item));
             self.report_failures(Failures::from([(reason.text.to_owned(), items)]));
         }
@@ -846,7 +846,7 @@ impl<'a> Undo<'a> {
     async fn write(&mut self, writes: &[Write], done: &mut Vec<Write>) -> anyhow::Result<Failures> {
         self.save(writes)?;
         let registry = &self.past.selection.registry;
-        let objects = writes.iter().filter_map(|write| registry.object(write.pair.as_ref()?));
+        let objects = writes.iter().filter_map(|write| registry.object(write.target.as_ref()?));
         let services = objects.filter(|object| object.name.resource == SERVICES);
         let ports: Vec<_> = services.flat_map(|service| service.addresses().1).collect();
         if !ports.is_empty() {
@@ -938,7 +938,7 @@ impl<'a> Undo<'a> {
     /// name contains the template's hash, so the new object has the same template.
     async fn is_regenerated(&self, write: &Write) -> anyhow::Result<bool> {
         let registry = &self.past.selection.registry;
-        let old = write.pair.as_ref().and_then(|pair| registry.object(pair));
+        let old = write.target.as_ref().and_then(|pair| registry.object(pair));
         let Some(old) = old.filter(|old| {
             ["replicasets", "controllerrevisions"].contains(&old.name.resource)
                 && write.current.is_none()
@@ -975,7 +975,7 @@ impl<'a> Undo<'a> {
                     pending.extend(unit.iter().flat_map(|other| other.prerequisites.clone()));
                 }
             }
-            if write.pair.is_none() || !self.is_claim(write) {
+            if write.target.is_none() || !self.is_claim(write) {
                 continue;
             }
             // A PVC and its data are deleted with its owner or namespace, so check that neither was deleted again.
@@ -1045,7 +1045,7 @@ impl<'a> Undo<'a> {
             // A transaction whose response was lost may have been executed.
             let live = self.cluster.get(write.key.clone(), 0).await?;
             let content = |pair: &KeyValue| (pair.value.clone(), pair.lease);
-            let is_written = live.as_ref().map(content) == write.pair.as_ref().map(content);
+            let is_written = live.as_ref().map(content) == write.target.as_ref().map(content);
             self.report
                 .revisions
                 .extend(live.filter(|_| is_written && attempts > 1).map(|pair| pair.mod_revision));
@@ -1072,7 +1072,7 @@ fn conditional_txn(unit: &[Write]) -> TxnRequest {
     let conditions: BTreeSet<_> = unit.iter().flat_map(Write::conditions).collect();
     let operation = |write: &Write| {
         let key = write.key.clone();
-        let request = match &write.pair {
+        let request = match &write.target {
             Some(pair) => Request::RequestPut(PutRequest {
                 key,
                 value: pair.value.clone(),
@@ -1100,7 +1100,7 @@ fn conditional_txn(unit: &[Write]) -> TxnRequest {
 fn batches(mut wave: &[Write]) -> Vec<&[Write]> {
     let size = |write: &Write| {
         2 * write.key.len()
-            + write.pair.as_ref().map_or(0, |pair| pair.value.len())
+            + write.target.as_ref().map_or(0, |pair| pair.value.len())
             + OVERHEAD_BYTES
     };
     let mut batches = Vec::new();

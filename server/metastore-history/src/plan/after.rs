@@ -43,7 +43,7 @@ impl Planner<'_> {
         let mut rejected = Vec::new();
         for write in writes.values() {
             let [restored, existing] =
-                [&write.pair, &write.current].map(|pair| registry.object(pair.as_ref()?));
+                [&write.target, &write.current].map(|pair| registry.object(pair.as_ref()?));
             let mut reason = None;
             if let Some(existing) = existing
                 .as_ref()
@@ -88,7 +88,7 @@ impl Planner<'_> {
         for (key, write) in
             writes.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix))
         {
-            match &write.pair {
+            match &write.target {
                 Some(pair) => state.insert(key.clone(), pair.clone()),
                 None => state.remove(key),
             };
@@ -390,7 +390,7 @@ impl Planner<'_> {
             // A dependent that the plan writes is checked on its own.
             let dependents = ownership_index.dependents.get(owner).into_iter().flatten();
             for (key, uid) in dependents
-                .filter(|(key, _)| writes.get(key).is_none_or(|write| write.pair.is_none()))
+                .filter(|(key, _)| writes.get(key).is_none_or(|write| write.target.is_none()))
             {
                 if !writes.contains_key(key)
                     && !registry.parse_key(key).is_some_and(|name| name.is_generated())
@@ -412,7 +412,7 @@ impl Planner<'_> {
             return Ok(Some(MAY_HAVE_DEPENDENTS));
         }
         let survives = |(key, is_regenerated): &(Bytes, bool)| {
-            !is_regenerated && writes.get(key).is_none_or(|write| write.pair.is_some())
+            !is_regenerated && writes.get(key).is_none_or(|write| write.target.is_some())
         };
         let is_orphaning = write.action == Action::Delete
             && ownership_index.contents.get(&write.key).is_some_and(|all| all.iter().any(survives));

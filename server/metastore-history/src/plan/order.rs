@@ -137,7 +137,7 @@ impl Planner<'_> {
                 if objects[key].name.is_claim()
                     && owners.iter().any(is_owned_stateful_set)
                     && let Some(value) = objects[key].without_owners()
-                    && let Some(pair) = writes.get_mut(key).and_then(|write| write.pair.as_mut())
+                    && let Some(pair) = writes.get_mut(key).and_then(|write| write.target.as_mut())
                 {
                     pair.value = value.into();
                     owners.clear();
@@ -174,8 +174,8 @@ impl Planner<'_> {
         // follow, because any other object may be their owner. A Namespace is deleted after its objects.
         let rank = |write: &Write| {
             let top = &writes[&write.root_owner];
-            match top.pair.as_ref().and_then(|pair| registry.object(pair)) {
-                _ if write.pair.is_none() => {
+            match top.target.as_ref().and_then(|pair| registry.object(pair)) {
+                _ if write.target.is_none() => {
                     5 + u8::from(
                         registry
                             .parse_key(&write.key)
@@ -197,7 +197,7 @@ impl Planner<'_> {
         let mut volumes: HashMap<Bytes, Vec<Write>> = HashMap::new();
         let mut moved = BTreeSet::new();
         for write in &mut sorted {
-            let objects = [&write.pair, &write.current]
+            let objects = [&write.target, &write.current]
                 .map(|pair| registry.volume(&registry.object(pair.as_ref()?)?)?.claim);
             let Some((claim, _)) = objects.into_iter().flatten().next() else { continue };
             if writes.contains_key(&claim) {
