@@ -9,7 +9,7 @@ use http::{Extensions, HeaderMap, Request, Response};
 use metastore_grpc::connection::ClientAddress;
 use metastore_grpc::frame::PREFIX_BYTES;
 use metastore_grpc::{
-    CallType, CountedCall, RequestBody, ResponseBody, Rpc, call, client_versions, counters,
+    CallMetrics, CallType, RequestBody, ResponseBody, Rpc, call, client_versions, counters,
 };
 use metastore_keyspace::Keyspace;
 use metastore_keyspace::auth::Credentials;
@@ -154,7 +154,7 @@ pub struct Call {
     pub extensions: Extensions,
     /// Memory reserved for a large range response, held until the response has been sent.
     pub list_reservation: Mutex<Option<ListReservation>>,
-    counted: CountedCall,
+    metrics: CallMetrics,
     rpc: &'static Rpc,
     remote: Option<SocketAddr>,
     request: RequestExcerpt,
@@ -210,8 +210,8 @@ impl Call {
         };
         let request: Req = call::decode(&message).map_err(reject)?;
         // As in grpc-go, an undecodable request is not counted as a call.
-        let mut counted = CountedCall::start(rpc, &parts.headers);
-        counted.received(1, message.len());
+        let mut metrics = CallMetrics::start(rpc, &parts.headers);
+        metrics.received(1, message.len());
         let credentials = if services.keyspace().auth().is_enabled() {
             credentials(&parts.headers, &extensions)
         } else {
@@ -224,7 +224,7 @@ impl Call {
             };
         if let Err(error) = checked {
             let status = Status::from(error);
-            counted.end(status.code());
+            metrics.end(status.code());
             return Err(reject(status));
         }
         let call = Self {
@@ -233,7 +233,7 @@ impl Call {
             headers: parts.headers,
             extensions,
             list_reservation: Mutex::default(),
-            counted,
+            metrics,
             rpc,
             remote,
             request: RequestExcerpt::new(message),
@@ -265,7 +265,7 @@ impl Call {
 
     /// Runs the handler, inside the call's span if there is one.
     pub async fn run<F: Future>(&self, handler: F) -> F::Output {
-        self.counted.run(handler).await
+        self.metrics.run(handler).await
     }
 
     /// Builds the response, records its metrics, and logs the call if it was slow.
@@ -284,8 +284,8 @@ impl Call {
         });
         match outcome {
             Ok((response, length, reserved)) => {
-                self.counted.sent(1, length);
-                self.counted.end(Code::Ok);
+                self.metrics.sent(1, length);
+                self.metrics.end(Code::Ok);
                 let guards = Some((reserved, self.list_reservation.into_inner()));
                 large_response::success(
                     response,
@@ -294,7 +294,7 @@ impl Call {
                 )
             }
             Err(status) => {
-                self.counted.end(status.code());
+                self.metrics.end(status.code());
                 call::failure(status)
             }
         }

@@ -13,7 +13,7 @@ use futures::{FutureExt, StreamExt, future::BoxFuture};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use http_body::{Body as HttpBody, Frame};
 use metastore_grpc::frame::{self, PLAIN, PREFIX_BYTES};
-use metastore_grpc::{CountedCall, RequestBody, ResponseBody, call, rpc};
+use metastore_grpc::{CallMetrics, RequestBody, ResponseBody, call, rpc};
 use metastore_keyspace::Keyspace;
 use metastore_keyspace::auth::Credentials;
 use metastore_keyspace::limits::{Reservation, Resource};
@@ -65,7 +65,7 @@ pub async fn serve(
             Err(error) => return call::failure(error.into()),
         },
     };
-    let mut counted = CountedCall::start(&rpc::WATCH, &parts.headers);
+    let mut metrics = CallMetrics::start(&rpc::WATCH, &parts.headers);
     let bytes_max = services.options().receive_bytes_max;
     let is_batched = parts.headers.contains_key(WATCH_BATCH_EVENTS_KEY);
     let admission =
@@ -74,14 +74,14 @@ pub async fn serve(
         Ok(call) => call,
         Err(error) => {
             let status = Status::from(error);
-            counted.end(status.code());
+            metrics.end(status.code());
             return call::failure(status);
         }
     };
     let hub = call.keyspace().hub();
     let hub_stream = if is_batched { hub.open_batched_stream() } else { hub.open_stream() };
     let early_progress = call.services.early_progress();
-    let tracked = early_progress
+    let progress_tracker = early_progress
         .zip(remote)
         .map(|(progress, remote)| progress.track(remote, hub_stream.control()));
     let decoder = SmallBufferCodec::<WatchResponse, WatchRequest>::default().decoder();
@@ -89,14 +89,14 @@ pub async fn serve(
     let body = WatchBody {
         hub_stream,
         shared_events: None,
-        tracked,
+        progress_tracker,
         interrupted: call.interrupted(),
         keyspace: Arc::clone(call.keyspace()),
         credentials: call.credentials,
         authorization: None,
         requests: Some(requests),
         state: StreamState::Open,
-        counted,
+        metrics,
         reservations,
         batch_delay: is_batched.then(|| Box::pin(sleep(Duration::ZERO))),
     };
@@ -113,10 +113,10 @@ struct WatchBody {
     /// The events of the previous frame's last response. They are sent next, in their own frame, to avoid a copy.
     shared_events: Option<Bytes>,
     /// Set if this stream gets progress notifications before it requests them. See the `early_progress` module.
-    tracked: Option<TrackedStream>,
+    progress_tracker: Option<TrackedStream>,
     interrupted: BoxFuture<'static, EtcdError>,
     state: StreamState,
-    counted: CountedCall,
+    metrics: CallMetrics,
     /// `None` if the client has no limits.
     reservations: Option<Reservations>,
     /// Responses stay queued until this fires. `None` if the client did not ask for batching.
@@ -163,7 +163,7 @@ enum StreamState {
 
 impl WatchBody {
     fn handle_request(&mut self, request: WatchRequest) {
-        self.counted.received(1, request.encoded_len());
+        self.metrics.received(1, request.encoded_len());
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create),
             Some(RequestUnion::CancelRequest(cancel)) => self.hub_stream.cancel(cancel.watch_id),
@@ -205,9 +205,9 @@ impl WatchBody {
     /// Creates a watch that has passed all checks.
     fn start(&mut self, create: &WatchCreateRequest) {
         if create.progress_notify
-            && let Some(tracked) = &self.tracked
+            && let Some(progress_tracker) = &self.progress_tracker
         {
-            tracked.add(&create.key);
+            progress_tracker.add(&create.key);
         }
         self.hub_stream.create(create);
     }
@@ -243,7 +243,7 @@ impl WatchBody {
                     METRICS.stream_failures.with_label_values(&labels).inc();
                     // Count a broken connection as a cancellation by the client.
                     if matches!(status.code(), Code::Unknown | Code::Unavailable) {
-                        self.counted.end(Code::Cancelled);
+                        self.metrics.end(Code::Cancelled);
                     }
                     self.state = StreamState::Failed(status);
                 }
@@ -273,7 +273,7 @@ impl WatchBody {
         } else {
             buffer.extend_from_slice(&output.events);
         }
-        self.counted.sent(1, length);
+        self.metrics.sent(1, length);
     }
 }
 
@@ -331,7 +331,7 @@ impl HttpBody for WatchBody {
                 Poll::Pending
             }
             StreamState::Failed(status) => {
-                this.counted.end(status.code());
+                this.metrics.end(status.code());
                 Poll::Ready(Some(Ok(Frame::trailers(trailers(&status)))))
             }
             StreamState::Closed => Poll::Ready(None),

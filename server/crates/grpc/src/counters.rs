@@ -130,14 +130,14 @@ pub fn enable_latency_histograms(new_histogram: impl Fn(&[&str]) -> Histogram) {
 
 /// Metrics for one call in flight. Dropping it before `end` means that the client disconnected, and counts as
 /// `Canceled`.
-pub struct CountedCall {
+pub struct CallMetrics {
     counters: &'static Counters,
     started: Option<Instant>,
     span: Option<Box<CallSpan>>,
     ended: bool,
 }
 
-impl CountedCall {
+impl CallMetrics {
     /// Counts the start of a call with these headers.
     #[must_use]
     pub fn start(rpc: &Rpc, headers: &HeaderMap) -> Self {
@@ -194,7 +194,7 @@ impl CountedCall {
     }
 }
 
-impl Drop for CountedCall {
+impl Drop for CallMetrics {
     fn drop(&mut self) {
         self.end(Code::Cancelled);
     }
@@ -210,7 +210,7 @@ where
     F: FnOnce(Request<tonic::body::Body>) -> Fut,
     Fut: Future<Output = Response<tonic::body::Body>>,
 {
-    let mut call = CountedCall::start(rpc, request.headers());
+    let mut call = CallMetrics::start(rpc, request.headers());
     let counters = call.counters;
     let mut received = MessageCounter::default();
     let request = request.map(|body| {
@@ -275,7 +275,7 @@ impl MessageCounter {
 /// A response body that counts its messages and the end of the call.
 struct CountedResponseBody {
     inner: tonic::body::Body,
-    call: CountedCall,
+    call: CallMetrics,
     messages: MessageCounter,
 }
 
@@ -382,8 +382,8 @@ mod tests {
     #[test]
     fn calls_are_counted_once_and_drop_counts_as_canceled() {
         let headers = HeaderMap::new();
-        drop(CountedCall::start(&rpc::WATCH, &headers));
-        let mut call = CountedCall::start(&rpc::WATCH, &headers);
+        drop(CallMetrics::start(&rpc::WATCH, &headers));
+        let mut call = CallMetrics::start(&rpc::WATCH, &headers);
         call.end(Code::Ok);
         call.end(Code::Internal);
         drop(call);

@@ -28,5 +28,5 @@ mod protocol;
 
 pub use body::{RequestBody, ResponseBody};
 pub use connection::{ConnectionService, Traffic};
-pub use counters::CountedCall;
+pub use counters::CallMetrics;
 pub use metastore_proto::rpc::{self, CallType, Rpc};
