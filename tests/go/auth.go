@@ -196,9 +196,9 @@ func expiry(ctx context.Context, c *check) {
 	_, err = root.UserList(ctx)
 	c.ok("list users after the token expired", err)
 	// A client with only a token cannot reauthenticate, so it sees the error.
-	token := c.config
-	token.Token = "abcdefghijklmnop.1"
-	other, err := clientv3.New(token)
+	config := c.config
+	config.Token = "abcdefghijklmnop.1"
+	other, err := clientv3.New(config)
 	c.ok("client with a token", err)
 	defer other.Close()
 	_, err = other.Get(ctx, c.prefix+"a")

@@ -55,7 +55,7 @@ fn run(binary: &Path, arguments: &[&str]) -> String {
     output.stdout
 }
 
-fn text(path: &Path) -> &str {
+fn to_str(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
@@ -84,7 +84,7 @@ async fn start_metastore(engine: &str) -> Member {
 
 fn save(member: &Member, file: &Path) {
     let endpoints = format!("--endpoints={}", member.endpoint());
-    run(&tool("etcdctl"), &[&endpoints, "snapshot", "save", text(file)]);
+    run(&tool("etcdctl"), &[&endpoints, "snapshot", "save", to_str(file)]);
 }
 
 /// Writes the test data and saves a snapshot in `dir`. Returns the file and a summary of its contents.
@@ -103,12 +103,12 @@ fn restore(binary: &Path, file: &Path, builder: &MemberBuilder, dir: &Path, extr
     let mut arguments = vec![
         "snapshot".to_owned(),
         "restore".to_owned(),
-        text(file).to_owned(),
+        to_str(file).to_owned(),
         format!("--name={name}"),
         format!("--initial-cluster={name}={peer}"),
         format!("--initial-advertise-peer-urls={peer}"),
         "--initial-cluster-token=restored".to_owned(),
-        format!("--data-dir={}", text(dir)),
+        format!("--data-dir={}", to_str(dir)),
     ];
     arguments.extend(extra_flags.iter().map(|argument| (*argument).to_owned()));
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -161,7 +161,8 @@ async fn etcd_starts_from_our_snapshot_with_equal_data() {
             let ours = start_metastore(engine).await;
             let (file, expected) = fill_and_save(&ours, &dir).await;
 
-            let status = run(&tool("etcdutl"), &["snapshot", "status", text(&file), "-w", "json"]);
+            let status =
+                run(&tool("etcdutl"), &["snapshot", "status", to_str(&file), "-w", "json"]);
             let status: serde_json::Value = serde_json::from_str(&status).unwrap();
             assert_eq!(status["revision"], expected.revision, "{engine}: {status}");
             assert_eq!(status["version"], "3.7.0", "{engine}: {status}");

@@ -7,14 +7,14 @@ use std::path::Path;
 use metastore_tests::binaries::{metastorectl, tool};
 use metastore_tests::{Binary, Member, MemberBuilder};
 
-use super::{TestDir, metastoreutl, restore, run, text, try_run, with_test_timeout};
+use super::{TestDir, metastoreutl, restore, run, to_str, try_run, with_test_timeout};
 
 /// Writes `key=old`, saves a snapshot to `file`, writes `key=new`, and returns the stopped member.
 async fn member_and_snapshot(builder: MemberBuilder, file: &Path) -> Member {
     let mut member = builder.start().await;
     member.client().put("key", "old").await.unwrap();
     let endpoints = format!("--endpoints={}", member.endpoint());
-    run(&metastorectl(), &[&endpoints, "snapshot", "save", text(file)]);
+    run(&metastorectl(), &[&endpoints, "snapshot", "save", to_str(file)]);
     member.client().put("key", "new").await.unwrap();
     member.terminate().await;
     member
@@ -32,7 +32,7 @@ async fn assert_start_fails(builder: &MemberBuilder, texts: &[&str]) {
 }
 
 fn copy_over(from: &Path, to: &Path) {
-    run(Path::new("cp"), &["-rf", text(&from.join("member")), text(to)]);
+    run(Path::new("cp"), &["-rf", to_str(&from.join("member")), to_str(to)]);
 }
 
 fn assert_owner_only(path: &Path) {
@@ -49,7 +49,7 @@ fn assert_placeholders(data: &Path) {
     let database = data.join("member/snap/db");
     assert!(!database.metadata().unwrap().is_dir());
     assert!(data.join("member/wal").is_dir());
-    assert!(!try_run(Path::new("cp"), &[text(&database), "/dev/null"]).success);
+    assert!(!try_run(Path::new("cp"), &[to_str(&database), "/dev/null"]).success);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -81,7 +81,7 @@ async fn etcd_rejects_the_directory_and_leaves_it_usable() {
         for has_wal_directory in [false, true] {
             let dir = TestDir::new();
             let (file, log) = (dir.path("s.db"), dir.path("log"));
-            let wal_dir = format!("--wal-dir={}", text(&log));
+            let wal_dir = format!("--wal-dir={}", to_str(&log));
             let flags = if has_wal_directory { vec![&*wal_dir] } else { Vec::new() };
             let builder = MemberBuilder::new(Binary::MetaStore);
             let builder = flags.iter().fold(builder, |builder, flag| builder.flag(*flag));
@@ -122,7 +122,7 @@ async fn an_etcd_restore_over_the_old_directory_is_rejected() {
         let (builder, data) = (member.builder(), member.data_dir());
         restore(&tool("etcdutl"), &file, builder, &restored, &[]);
         // `cp` copies the WAL, but may fail to overwrite the database placeholder.
-        try_run(Path::new("cp"), &["-r", text(&restored.join("member")), text(data)]);
+        try_run(Path::new("cp"), &["-r", to_str(&restored.join("member")), to_str(data)]);
         assert_start_fails(builder, &["two stores", "member/store", "member/wal/0"]).await;
         copy_over(&restored, data);
         assert_start_fails(builder, &["two stores", "member/store", "member/snap/db"]).await;
@@ -153,7 +153,7 @@ async fn one_data_directory_copied_over_another_is_rejected() {
         restore(&metastoreutl(), &file, builder, &restored, &[]);
 
         // Combine the restored data directory with the old Raft log.
-        let old_log = format!("--wal-dir={}", text(&data.join("member/log")));
+        let old_log = format!("--wal-dir={}", to_str(&data.join("member/log")));
         assert_start_fails(&builder.clone().data_dir(&restored).flag(old_log), &["two logs"]).await;
 
         // Try both a stale copy of the same directory and a restored one.

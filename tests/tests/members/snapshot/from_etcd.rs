@@ -8,7 +8,7 @@ use metastore_tests::member::free_port;
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually};
 
 use super::{
-    ENGINES, StoreSummary, TestDir, contents, fill_and_save, metastoreutl, restore, run, text,
+    ENGINES, StoreSummary, TestDir, contents, fill_and_save, metastoreutl, restore, run, to_str,
     try_run, with_test_timeout,
 };
 use crate::support::peers;
@@ -67,7 +67,7 @@ async fn a_separate_wal_directory_is_imported_too() {
         let (file, expected) = fill_and_save(&Member::start(Binary::Etcd).await, &dir).await;
         let builder = MemberBuilder::new(Binary::MetaStore);
         let (data, log) = (dir.path("data"), dir.path("log"));
-        let wal_dir = format!("--wal-dir={}", text(&log));
+        let wal_dir = format!("--wal-dir={}", to_str(&log));
         restore(&tool("etcdutl"), &file, &builder, &data, &[&wal_dir]);
         let mut ours = metastore_on(builder, &data, "rocksdb").flag(wal_dir).start().await;
         assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
@@ -182,8 +182,8 @@ async fn the_directory_of_a_running_etcd_is_not_imported() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let etcd = Member::start(Binary::Etcd).await;
-        let (source, target) = (text(etcd.data_dir()), dir.path("ours"));
-        let migrate = ["migrate", "--from-etcd", source, "--data-dir", text(&target)];
+        let (source, target) = (to_str(etcd.data_dir()), dir.path("ours"));
+        let migrate = ["migrate", "--from-etcd", source, "--data-dir", to_str(&target)];
         let copy = try_run(&metastoreutl(), &migrate);
         assert!(!copy.success && copy.stderr.contains("stop etcd first"), "{}", copy.stderr);
 
@@ -207,7 +207,7 @@ async fn migrate_copies_a_stopped_etcd_member() {
         let mut etcd = filled_etcd().await;
         let expected = StoreSummary::fetch(&etcd.client()).await;
         etcd.terminate().await;
-        let inspected = run(&metastoreutl(), &["inspect", text(etcd.data_dir())]);
+        let inspected = run(&metastoreutl(), &["inspect", to_str(etcd.data_dir())]);
         let inspected: serde_json::Value = serde_json::from_str(&inspected).unwrap();
         assert_eq!(inspected["kind"], "etcd data directory");
         assert_eq!(inspected["revision"], expected.revision);
@@ -215,7 +215,7 @@ async fn migrate_copies_a_stopped_etcd_member() {
         let data = dir.path("ours");
         run(
             &metastoreutl(),
-            &["migrate", "--from-etcd", text(etcd.data_dir()), "--data-dir", text(&data)],
+            &["migrate", "--from-etcd", to_str(etcd.data_dir()), "--data-dir", to_str(&data)],
         );
         let ours = metastore_on(etcd.builder().clone(), &data, "rocksdb").start().await;
         assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
@@ -225,7 +225,7 @@ async fn migrate_copies_a_stopped_etcd_member() {
         assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected);
         let again = try_run(
             &metastoreutl(),
-            &["migrate", "--from-etcd", text(etcd.data_dir()), "--data-dir", text(&data)],
+            &["migrate", "--from-etcd", to_str(etcd.data_dir()), "--data-dir", to_str(&data)],
         );
         assert!(!again.success);
         assert!(again.stderr.contains("not empty"), "{}", again.stderr);

@@ -12,7 +12,7 @@ use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, Client, Member, MemberBuilder};
 
 use super::{
-    StoreSummary, TestDir, metastoreutl, restore, save, start_metastore, text, with_test_timeout,
+    StoreSummary, TestDir, metastoreutl, restore, save, start_metastore, to_str, with_test_timeout,
 };
 use crate::support::wait_for_log;
 
@@ -166,8 +166,8 @@ async fn importing_an_etcd_snapshot_uses_little_memory() {
         let peer = builder.peer_url();
         let started = std::time::Instant::now();
         let mut child = std::process::Command::new(metastoreutl())
-            .args(["snapshot", "restore", text(&file)])
-            .arg(format!("--data-dir={}", text(&data)))
+            .args(["snapshot", "restore", to_str(&file)])
+            .arg(format!("--data-dir={}", to_str(&data)))
             .arg("--name=default")
             .arg(format!("--initial-cluster=default={peer}"))
             .arg(format!("--initial-advertise-peer-urls={peer}"))

@@ -7,7 +7,7 @@ use metastore_tests::{Binary, MemberBuilder};
 
 use super::{
     ENGINES, StoreSummary, TestDir, fill_and_save, metastoreutl, restore, run, start_metastore,
-    text, try_run, with_test_timeout,
+    to_str, try_run, with_test_timeout,
 };
 use crate::support::{compact, delete};
 
@@ -23,22 +23,22 @@ async fn status_and_hash_output_matches_etcdutl() {
         let ours = start_metastore("rocksdb").await;
         let (file, expected) = fill_and_save(&ours, &dir).await;
         for format in ["simple", "json", "table", "fields"] {
-            let arguments = ["snapshot", "status", text(&file), "--write-out", format];
+            let arguments = ["snapshot", "status", to_str(&file), "--write-out", format];
             assert_same_output(&arguments);
         }
         // Use a copy, because etcdutl modifies the file that it hashes.
         let copy = dir.path("copy.db");
         for format in ["simple", "json", "table", "fields"] {
             std::fs::copy(&file, &copy).unwrap();
-            let arguments = ["hashkv", text(&copy), "-w", format];
+            let arguments = ["hashkv", to_str(&copy), "-w", format];
             assert_same_output(&arguments);
         }
-        let hash = run(&metastoreutl(), &["hashkv", text(&file), "-w", "json"]);
+        let hash = run(&metastoreutl(), &["hashkv", to_str(&file), "-w", "json"]);
         let hash: serde_json::Value = serde_json::from_str(&hash).unwrap();
         assert_eq!(hash["hash"], expected.hash);
         assert_eq!(hash["hashRevision"], expected.revision);
         for format in ["protobuf", "nonsense"] {
-            let arguments = ["snapshot", "status", text(&file), "--write-out", format];
+            let arguments = ["snapshot", "status", to_str(&file), "--write-out", format];
             let (ours, theirs) =
                 (try_run(&metastoreutl(), &arguments), try_run(&tool("etcdutl"), &arguments));
             assert_eq!(ours.stderr, theirs.stderr);
@@ -76,7 +76,7 @@ async fn bump_revision_matches_etcdutl() {
             assert_eq!(StoreSummary::fetch(&restored.client()).await, expected, "{engine}");
         }
         let bump_only =
-            try_run(&metastoreutl(), &["snapshot", "restore", text(&file), "--bump-revision=1"]);
+            try_run(&metastoreutl(), &["snapshot", "restore", to_str(&file), "--bump-revision=1"]);
         assert!(!bump_only.success);
         assert!(bump_only.stderr.contains("--mark-compacted required"));
     })
@@ -98,11 +98,11 @@ async fn etcd_starts_from_a_directory_created_by_metastoreutl() {
             &[
                 "migrate",
                 "--from-snapshot",
-                text(&file),
+                to_str(&file),
                 &format!("--initial-cluster=default={peer}"),
                 &format!("--initial-advertise-peer-urls={peer}"),
                 "--data-dir",
-                text(&data),
+                to_str(&data),
             ],
         );
         let mut etcd = builder.data_dir(&data).start().await;
@@ -126,7 +126,7 @@ async fn inspect_and_verify_work_on_stopped_members() {
             let (file, _) = fill_and_save(&ours, &dir).await;
             let header = ours.client().status().await.unwrap().header.unwrap();
             ours.terminate().await;
-            let inspected = run(&metastoreutl(), &["inspect", text(ours.data_dir())]);
+            let inspected = run(&metastoreutl(), &["inspect", to_str(ours.data_dir())]);
             let inspected: serde_json::Value = serde_json::from_str(&inspected).unwrap();
             assert_eq!(inspected["memberId"], format!("{:x}", header.member_id));
             assert_eq!(inspected["clusterId"], format!("{:x}", header.cluster_id));
@@ -134,12 +134,12 @@ async fn inspect_and_verify_work_on_stopped_members() {
             assert_eq!(inspected["engine"], engine);
             if engine == "rocksdb" {
                 assert_eq!(inspected["revision"], header.revision);
-                let hash = run(&metastoreutl(), &["hashkv", text(ours.data_dir())]);
-                let file_hash = run(&metastoreutl(), &["hashkv", text(&file)]);
+                let hash = run(&metastoreutl(), &["hashkv", to_str(ours.data_dir())]);
+                let file_hash = run(&metastoreutl(), &["hashkv", to_str(&file)]);
                 assert_eq!(hash, file_hash);
             }
             for path in [ours.data_dir(), &file] {
-                let verified = run(&metastoreutl(), &["verify", text(path)]);
+                let verified = run(&metastoreutl(), &["verify", to_str(path)]);
                 assert!(verified.ends_with("ok\n"), "{verified}");
             }
             ours.restart().await;
@@ -161,7 +161,7 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
         let try_restore = |flag: &str| {
             try_run(
                 &metastoreutl(),
-                &["snapshot", "restore", text(&damaged), "--data-dir", text(&data), flag],
+                &["snapshot", "restore", to_str(&damaged), "--data-dir", to_str(&data), flag],
             )
         };
         // A flipped bit, a truncated file, a missing digest, and an unrelated file.
@@ -226,12 +226,12 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
                 std::path::Path::new("timeout"),
                 &[
                     "60",
-                    text(&metastoreutl()),
+                    to_str(&metastoreutl()),
                     "migrate",
                     "--from-etcd",
-                    text(&etcd),
+                    to_str(&etcd),
                     "--data-dir",
-                    text(&target),
+                    to_str(&target),
                     "--engine=memory",
                 ],
             )
@@ -312,7 +312,7 @@ async fn a_directory_is_defragmented_offline() {
             compact(&client, last + 1).await;
             let expected = StoreSummary::fetch(&client).await;
             let data = member.data_dir().to_owned();
-            let arguments = ["defrag", "--data-dir", text(&data)];
+            let arguments = ["defrag", "--data-dir", to_str(&data)];
             assert!(
                 !try_run(&metastoreutl(), &arguments).success,
                 "defrag fails while the member is running"

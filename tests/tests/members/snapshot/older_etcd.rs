@@ -13,7 +13,7 @@ use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 use serde_json::Value;
 
-use super::{ENGINES, TestDir, metastoreutl, restore, run, text, try_run, with_test_timeout};
+use super::{ENGINES, TestDir, metastoreutl, restore, run, to_str, try_run, with_test_timeout};
 use crate::support::retry;
 
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,8 +59,8 @@ impl Fixture {
         let dir = TestDir::new();
         let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/members/snapshot/older-etcd");
         let file = tests.join(format!("{state}.tar.gz"));
-        let directory = format!("--directory={}", text(&dir.path("")));
-        run(Path::new("tar"), &["--extract", "--gzip", "--file", text(&file), &directory]);
+        let directory = format!("--directory={}", to_str(&dir.path("")));
+        run(Path::new("tar"), &["--extract", "--gzip", "--file", to_str(&file), &directory]);
         Self { dir, engine, _ports_lock: ports }
     }
 
@@ -315,7 +315,7 @@ async fn a_snapshot_with_unrecorded_promotions_lists_its_voters() {
     with_test_timeout(async {
         let fixture = Fixture::open("lifecycle-3.5", "rocksdb").await;
         let file = fixture.dir.path("snapshot.db");
-        let inspected = run(&metastoreutl(), &["inspect", text(&file)]);
+        let inspected = run(&metastoreutl(), &["inspect", to_str(&file)]);
         let inspected: Value = serde_json::from_str(&inspected).unwrap();
         let members = inspected["members"].as_array().unwrap();
         assert_eq!(members.len(), 3, "{inspected}");
