@@ -1,7 +1,7 @@
 //! HashKV, which matches etcd's for the same history, and the hash of the whole store.
 //!
-//! HashKV(R) with compact revision C is the CRC-32C of the bucket name `key`, then of the revision key and
-//! the pair of these records, ascending:
+//! HashKV(R) with compact revision C is the CRC-32C of the bucket name `key`, followed by the revision key and
+//! the encoded `KeyValue` of each of these records, in revision order:
 //!
 //! * every record in (C, R]
 //! * a record at or below C if it was live at C and nothing at or below **R** superseded it. If no key is live at R,

@@ -111,7 +111,7 @@ impl<S: LocalService> RequestContext<S> {
                         Ok(changes) => yield changes,
                         Err(_) => return,
                     },
-                    // End the stream. The client reconnects, and gets a persistent error as an HTTP status.
+                    // End the stream. If the error persists, the client gets it as an HTTP status when it reconnects.
                     Ok(Ok(None) | Err(_)) => return,
                 }
             }
