@@ -92,7 +92,7 @@ undo_deletions() {
     is_compacted() { [[ $("$history" undo namespace/shop --dry-run 2>&1) == *"use --from"* ]]; }
     eventually "the deletion is compacted" is_compacted
     until [ $((SECONDS - deleted)) -ge "${LATE_SECONDS:-0}" ]; do sleep 1; done
-    "$history" log namespace/shop "$from" --audit-log="$work/audit.json" | grep -E ' mark .*/namespaces/shop +by admin with kubectl'
+    "$history" log namespace/shop "$from" --audit-log="$work/audit.json" | grep -E ' terminate .*/namespaces/shop +by admin with kubectl'
     say "undoing $((SECONDS - deleted)) s after the deletion"
     "$history" undo namespace/shop "$from" --yes --recheck-after=10s
     check "long after the deletion"

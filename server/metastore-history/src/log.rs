@@ -204,7 +204,7 @@ impl Printer<'_> {
             time: when.time(),
             change: match (event.is_deletion, begins_deletion, pair.version) {
                 (true, ..) => "delete",
-                (_, true, _) => "mark",
+                (_, true, _) => "terminate",
                 (.., 1) => "create",
                 _ => "change",
             },
@@ -221,7 +221,7 @@ impl Printer<'_> {
             serde_json::to_string(&line).unwrap_or_default()
         } else {
             format!(
-                "{:>9}  {:<25}  {:<6}  {:>7}  {}{}",
+                "{:>9}  {:<25}  {:<9}  {:>7}  {}{}",
                 line.revision,
                 line.time.as_deref().unwrap_or("-"),
                 line.change,
