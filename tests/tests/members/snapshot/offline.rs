@@ -30,8 +30,7 @@ async fn status_and_hash_output_matches_etcdutl() {
         let copy = dir.path("copy.db");
         for format in ["simple", "json", "table", "fields"] {
             std::fs::copy(&file, &copy).unwrap();
-            let arguments = ["hashkv", to_str(&copy), "-w", format];
-            assert_same_output(&arguments);
+            assert_same_output(&["hashkv", to_str(&copy), "-w", format]);
         }
         let hash = run(&metastoreutl(), &["hashkv", to_str(&file), "-w", "json"]);
         let hash: serde_json::Value = serde_json::from_str(&hash).unwrap();
