@@ -347,10 +347,9 @@ async fn password_removed_from_its_secret_is_restored() {
         |world| {
             let data = &world.object("secrets/c-root")["data"];
             let mut pods = world.all("pods");
-            let conditions = &world.object("metastoreclusters/c")["status"]["conditions"];
             !data["password"].is_null()
                 && data["key"] == "eA=="
-                && conditions.to_string().contains("AllMembersUpdated")
+                && condition_is(world, "AllMembersUpdated", "True")
                 && pods.all(|(_, pod)| !pod["metadata"]["annotations"].is_null())
         },
     )
