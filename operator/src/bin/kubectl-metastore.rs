@@ -694,6 +694,17 @@ impl Plugin {
         // Deserializing applies the CRD's defaults, unlike `Default`.
         let defaults: ClusterSpec = serde_json::from_str("{}")?;
         let spec = good.or(source.map(|source| source.spec)).unwrap_or(defaults);
+        // Only warn, because the user may have issued the certificates for both clusters.
+        if to != original.as_str()
+            && spec.tls.issuer.as_ref().is_some_and(|issuer| issuer.secrets.is_some())
+        {
+            eprintln!(
+                "Warning: {to} inherits spec.tls.issuer.secrets from {original}. TLS connections will fail unless \
+                 those certificates also cover the Service {to} and *.{to}-peer.{}.svc. If they do not, set \
+                 that field of {to} to Secrets that do.",
+                self.namespace
+            );
+        }
         let object = MetaStoreCluster::new(to, spec.restored_from(backup));
         let created = self.clusters().create(&PostParams::default(), &object).await?;
         println!("metastorecluster/{to} created");

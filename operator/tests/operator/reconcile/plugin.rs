@@ -18,6 +18,12 @@ pub(super) async fn plugin_with_input(
     arguments: &[&str],
     input: &str,
 ) -> Option<String> {
+    let output = run_plugin(harness, arguments, input).await;
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
+    output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+}
+
+async fn run_plugin(harness: &Harness, arguments: &[&str], input: &str) -> std::process::Output {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("config");
     let text = json!({
@@ -36,6 +42,7 @@ pub(super) async fn plugin_with_input(
         .args(arguments)
         .stdin(std::fs::File::open(file).unwrap())
         .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
         .unwrap();
@@ -44,10 +51,7 @@ pub(super) async fn plugin_with_input(
     loop {
         tokio::select! {
             biased;
-            output = &mut output => {
-                let output = output.unwrap();
-                return output.status.success().then(|| String::from_utf8(output.stdout).unwrap());
-            }
+            output = &mut output => return output.unwrap(),
             alive = harness.pass() => assert!(alive),
         }
     }
@@ -87,6 +91,29 @@ async fn the_plugin_shows_nodes_and_zones() {
     let text = plugin(&harness, &["status", "c"]).await;
     let row = text.lines().find(|line| line.starts_with(&leader)).unwrap();
     assert_eq!(row.split_whitespace().collect::<Vec<_>>()[2..5], ["Ready", "n1", "west"], "{text}");
+}
+
+#[tokio::test]
+async fn restore_under_another_name_warns_about_provided_certificates() {
+    let provided = json!({"secrets": {"server": "s", "peer": "p", "client": "c"}});
+    let managed = json!({"operatorCA": {}});
+    for (issuer, to, warns) in
+        [(&provided, "new", true), (&provided, "old", false), (&managed, "new", false)]
+    {
+        let harness = three_member_cluster().await;
+        let name = names::identity("old");
+        let data = json!({"goodSpec": json!({"tls": {"issuer": issuer}}).to_string()});
+        harness.insert(
+            &format!("configmaps/{name}"),
+            json!({"metadata": {"name": name}, "data": data}),
+        );
+        let spec = json!({"clusterRef": {"name": "old"}, "store": {"pvc": {"claimName": "b"}}});
+        harness.insert("metastorebackups/b", json!({"metadata": {"name": "b"}, "spec": spec}));
+        let output = run_plugin(&harness, &["restore", "b", "--to", to], "").await;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{stderr}");
+        assert_eq!(stderr.contains("tls.issuer.secrets"), warns, "{stderr}");
+    }
 }
 
 /// If the plugin ignored `--context` and used the current context, it could restart or restore the wrong cluster.
