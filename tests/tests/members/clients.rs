@@ -12,6 +12,10 @@ use std::time::{Duration, Instant};
 
 use metastore_tests::binaries::{client_runner, server_under_test, tool};
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually, scaled_timeout};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::task::block_in_place;
+
+use crate::support::{KillOnDrop, member_id};
 
 /// Timeout for one etcdctl command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
@@ -27,20 +31,14 @@ fn run(mut command: Command, input: &str, timeout: Duration) -> String {
         .spawn()
         .unwrap();
     child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
-    let mut out = child.stdout.take().unwrap();
-    let mut err = child.stderr.take().unwrap();
-    let out = std::thread::spawn(move || {
-        let mut text = String::new();
-        let _ = out.read_to_string(&mut text);
-        text
-    });
-    let err = std::thread::spawn(move || {
-        let mut text = String::new();
-        let _ = err.read_to_string(&mut text);
-        text
-    });
+    let out = read_in_background(child.stdout.take().unwrap());
+    let err = read_in_background(child.stderr.take().unwrap());
     let status = wait(&mut child, timeout);
     format!("{}{}[{status}]", out.join().unwrap(), err.join().unwrap())
+}
+
+fn read_in_background(pipe: impl Read + Send + 'static) -> std::thread::JoinHandle<String> {
+    std::thread::spawn(move || std::io::read_to_string(pipe).unwrap_or_default())
 }
 
 fn wait(child: &mut Child, timeout: Duration) -> String {
@@ -82,8 +80,7 @@ impl Etcdctl {
 
     /// Runs one command; `{lease}` is the last granted lease.
     fn run(&mut self, line: &str, input: &str) -> String {
-        let mut command = Command::new(tool("etcdctl"));
-        command.arg("--endpoints").arg(&self.endpoints).arg("--command-timeout=10s");
+        let mut command = etcdctl(&self.endpoints, &["--command-timeout=10s"]);
         for word in line.split(' ') {
             command.arg(word.replace("{lease}", &self.lease).replace("{space}", " "));
         }
@@ -239,15 +236,11 @@ const COMMANDS: &[(&str, &str)] = &[
     ("downgrade enable 3.6.0", ""),
 ];
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs external tools"]
-async fn etcdctl_output_matches_etcd() {
-    let oracle = Member::start(Binary::Etcd).await;
-    let member = Member::start(server_under_test()).await;
+async fn assert_same_output(oracle: Member, member: Member, commands: &[(&str, &str)]) {
     let mut expected = Etcdctl::new(&oracle).await;
     let mut actual = Etcdctl::new(&member).await;
     let mut report = String::new();
-    for (line, input) in COMMANDS {
+    for (line, input) in commands {
         let (expected, actual) = (expected.run(line, input), actual.run(line, input));
         let comparable = |text: &str| match line.split(' ').next() {
             Some("endpoint") if line.contains("status") => status_fields(text),
@@ -270,6 +263,14 @@ async fn etcdctl_output_matches_etcd() {
     }
     drop((oracle, member));
     assert!(report.is_empty(), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn etcdctl_output_matches_etcd() {
+    let oracle = Member::start(Binary::Etcd).await;
+    let member = Member::start(server_under_test()).await;
+    assert_same_output(oracle, member, COMMANDS).await;
 }
 
 /// User and role commands. They run in order on a store without users.
@@ -361,17 +362,7 @@ async fn etcdctl_auth_output_matches_etcd() {
         |binary| MemberBuilder::new(binary).flag("--bcrypt-cost=4").start();
     let oracle = start_with_fast_bcrypt(Binary::Etcd).await;
     let member = start_with_fast_bcrypt(server_under_test()).await;
-    let mut expected = Etcdctl::new(&oracle).await;
-    let mut actual = Etcdctl::new(&member).await;
-    let mut report = String::new();
-    for (line, input) in AUTH_COMMANDS {
-        let (expected, actual) = (expected.run(line, input), actual.run(line, input));
-        if expected != actual {
-            let _ = writeln!(report, "\n== etcdctl {line}\netcd: {expected}\ngot:  {actual}");
-        }
-    }
-    drop((oracle, member));
-    assert!(report.is_empty(), "{report}");
+    assert_same_output(oracle, member, AUTH_COMMANDS).await;
 }
 
 /// Keeps all field names, but only the values that are the same on every store.
@@ -392,13 +383,13 @@ fn status_fields(text: &str) -> String {
 
 /// A running etcdctl whose output lines are collected.
 struct RunningCommand {
-    child: Child,
+    child: KillOnDrop,
     lines: std::sync::mpsc::Receiver<String>,
 }
 
 impl RunningCommand {
-    fn start(mut command: Command) -> Self {
-        let mut child = command
+    fn start(endpoints: &str, arguments: &[&str]) -> Self {
+        let mut child = etcdctl(endpoints, arguments)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -413,7 +404,11 @@ impl RunningCommand {
                 }
             }
         });
-        Self { child, lines }
+        Self { child: KillOnDrop(child), lines }
+    }
+
+    fn interrupt(&self) {
+        kill_process(Pid::from_child(&self.child.0), Signal::INT).unwrap();
     }
 
     fn line(&self) -> String {
@@ -423,11 +418,8 @@ impl RunningCommand {
     }
 }
 
-impl Drop for RunningCommand {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+fn run_etcdctl(endpoints: &str, arguments: &[&str]) -> String {
+    run(etcdctl(endpoints, arguments), "", COMMAND_TIMEOUT)
 }
 
 fn etcdctl(endpoints: &str, arguments: &[&str]) -> Command {
@@ -444,27 +436,25 @@ async fn etcdctl_watch_elect_keep_alive_and_lock_work() {
     client.put("w/a", "1").await.unwrap();
     let endpoint = member.endpoint();
 
-    let watch = RunningCommand::start(etcdctl(
-        &endpoint,
-        &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"],
-    ));
+    let watch =
+        RunningCommand::start(&endpoint, &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"]);
     assert_eq!([watch.line(), watch.line(), watch.line()], ["PUT", "w/a", "1"]);
     client.put("w/a", "2").await.unwrap();
     let lines: Vec<_> = (0..5).map(|_| watch.line()).collect();
     assert_eq!(lines, ["PUT", "w/a", "1", "w/a", "2"]);
-    let output = run(etcdctl(&endpoint, &["del", "w/a"]), "", COMMAND_TIMEOUT);
+    let output = run_etcdctl(&endpoint, &["del", "w/a"]);
     assert!(output.starts_with('1'), "{output}");
     let lines: Vec<_> = (0..5).map(|_| watch.line()).collect();
     assert_eq!(lines, ["DELETE", "w/a", "2", "w/a", ""]);
     drop(watch);
 
-    let elect = RunningCommand::start(etcdctl(&endpoint, &["elect", "vote", "first"]));
+    let elect = RunningCommand::start(&endpoint, &["elect", "vote", "first"]);
     assert!(elect.line().starts_with("vote/"));
     assert_eq!(elect.line(), "first");
-    let listen = RunningCommand::start(etcdctl(&endpoint, &["elect", "--listen", "vote"]));
+    let listen = RunningCommand::start(&endpoint, &["elect", "--listen", "vote"]);
     assert!(listen.line().starts_with("vote/"));
     assert_eq!(listen.line(), "first");
-    let second = RunningCommand::start(etcdctl(&endpoint, &["elect", "vote", "second"]));
+    let second = RunningCommand::start(&endpoint, &["elect", "vote", "second"]);
     eventually("two candidates are campaigning", COMMAND_TIMEOUT, || async {
         let request = metastore_proto::etcdserverpb::RangeRequest {
             key: "vote/".into(),
@@ -477,31 +467,29 @@ async fn etcdctl_watch_elect_keep_alive_and_lock_work() {
     })
     .await;
     // SIGINT makes etcdctl resign, and the second candidate becomes the leader.
-    let id = rustix::process::Pid::from_raw(i32::try_from(elect.child.id()).unwrap()).unwrap();
-    rustix::process::kill_process(id, rustix::process::Signal::INT).unwrap();
+    elect.interrupt();
     assert!(second.line().starts_with("vote/"));
     assert_eq!(second.line(), "second");
     assert!(listen.line().starts_with("vote/"));
     assert_eq!(listen.line(), "second");
     drop((elect, listen, second));
 
-    let output = run(etcdctl(&endpoint, &["lease", "grant", "3"]), "", COMMAND_TIMEOUT);
+    let output = run_etcdctl(&endpoint, &["lease", "grant", "3"]);
     let lease = output.split_whitespace().nth(1).unwrap().to_owned();
-    let keep_alive = RunningCommand::start(etcdctl(&endpoint, &["lease", "keep-alive", &lease]));
+    let keep_alive = RunningCommand::start(&endpoint, &["lease", "keep-alive", &lease]);
     for _ in 0..4 {
         assert!(keep_alive.line().contains("keepalived with TTL(3)"));
     }
     drop(keep_alive);
 
-    let holder = RunningCommand::start(etcdctl(&endpoint, &["lock", "mutex"]));
+    let holder = RunningCommand::start(&endpoint, &["lock", "mutex"]);
     assert!(holder.line().starts_with("mutex/"));
-    let waiter = RunningCommand::start(etcdctl(&endpoint, &["lock", "mutex"]));
+    let waiter = RunningCommand::start(&endpoint, &["lock", "mutex"]);
     assert!(
         waiter.lines.recv_timeout(Duration::from_millis(300)).is_err(),
         "two clients hold the lock"
     );
-    let id = rustix::process::Pid::from_raw(i32::try_from(holder.child.id()).unwrap()).unwrap();
-    rustix::process::kill_process(id, rustix::process::Signal::INT).unwrap();
+    holder.interrupt();
     assert!(waiter.line().starts_with("mutex/"));
 }
 
@@ -513,10 +501,10 @@ async fn etcdctl_mirrors_into_another_store() {
     for number in 0..50 {
         source.client().put(format!("m/{number:02}"), number.to_string()).await.unwrap();
     }
-    let _mirror = RunningCommand::start(etcdctl(
+    let _mirror = RunningCommand::start(
         &source.endpoint(),
         &["make-mirror", "--prefix", "m/", &target.address()],
-    ));
+    );
     let wait_for_value = |key: &'static str, expected: Option<&'static str>| {
         let client = target.client();
         eventually("the mirror catches up", COMMAND_TIMEOUT, move || {
@@ -540,24 +528,23 @@ async fn etcdctl_move_leader_and_endpoint_commands_work() {
     let endpoints = cluster.endpoints().join(",");
     let leader = cluster.leader().await;
     let target = (leader + 1) % 3;
-    let id = cluster.members[target].client().status().await.unwrap().header.unwrap().member_id;
-    let output =
-        run(etcdctl(&endpoints, &["move-leader", &format!("{id:x}")]), "", COMMAND_TIMEOUT);
+    let id = member_id(&cluster.members[target]).await;
+    let output = run_etcdctl(&endpoints, &["move-leader", &format!("{id:x}")]);
     assert!(output.contains("Leadership transferred from"), "{output}");
     assert_eq!(cluster.leader().await, target);
     // A follower cannot transfer leadership.
     let follower = cluster.members[leader].endpoint();
-    let output = run(etcdctl(&follower, &["move-leader", &format!("{id:x}")]), "", COMMAND_TIMEOUT);
+    let output = run_etcdctl(&follower, &["move-leader", &format!("{id:x}")]);
     assert!(output.contains("no leader endpoint given"), "{output}");
 
-    let output = run(etcdctl(&endpoints, &["endpoint", "health"]), "", COMMAND_TIMEOUT);
+    let output = run_etcdctl(&endpoints, &["endpoint", "health"]);
     assert_eq!(output.matches("is healthy").count(), 3, "{output}");
-    let output = run(etcdctl(&follower, &["endpoint", "status", "--cluster"]), "", COMMAND_TIMEOUT);
+    let output = run_etcdctl(&follower, &["endpoint", "status", "--cluster"]);
     assert_eq!(output.lines().filter(|line| line.contains("3.7.5")).count(), 3, "{output}");
     assert_eq!(output.matches(", true, false,").count(), 1, "one leader: {output}");
-    run(etcdctl(&endpoints, &["put", "a", "1"]), "", COMMAND_TIMEOUT);
+    run_etcdctl(&endpoints, &["put", "a", "1"]);
     cluster.assert_equal_hashes().await;
-    let output = run(etcdctl(&follower, &["endpoint", "hashkv", "--cluster"]), "", COMMAND_TIMEOUT);
+    let output = run_etcdctl(&follower, &["endpoint", "hashkv", "--cluster"]);
     let mut hashes: Vec<_> =
         output.lines().filter_map(|line| line.split(", ").nth(1)).map(str::to_owned).collect();
     hashes.dedup();
@@ -571,20 +558,20 @@ async fn etcdctl_changes_the_membership() {
     let endpoint = cluster.members[0].endpoint();
     let (_, id) = cluster.add_member(true).await;
     let hex = format!("{id:x}");
-    let output = run(etcdctl(&endpoint, &["member", "list"]), "", COMMAND_TIMEOUT);
+    let output = run_etcdctl(&endpoint, &["member", "list"]);
     assert_eq!(output.lines().filter(|line| line.ends_with("true")).count(), 1, "{output}");
     eventually("the learner is promoted", Duration::from_secs(30), || async {
-        let output = run(etcdctl(&endpoint, &["member", "promote", &hex]), "", COMMAND_TIMEOUT);
+        let output = run_etcdctl(&endpoint, &["member", "promote", &hex]);
         if output.contains("promoted in cluster") { Ok(()) } else { Err(output) }
     })
     .await;
     eventually("the member is removed", Duration::from_secs(30), || async {
-        let output = run(etcdctl(&endpoint, &["member", "remove", &hex]), "", COMMAND_TIMEOUT);
+        let output = run_etcdctl(&endpoint, &["member", "remove", &hex]);
         if output.contains("removed from cluster") { Ok(()) } else { Err(output) }
     })
     .await;
     cluster.members[1].wait_for_exit("it was removed", Duration::from_secs(30)).await;
-    let output = run(etcdctl(&endpoint, &["put", "a", "1"]), "", COMMAND_TIMEOUT);
+    let output = run_etcdctl(&endpoint, &["put", "a", "1"]);
     assert!(output.starts_with("OK"), "{output}");
 }
 
@@ -594,11 +581,9 @@ async fn etcdctl_check_perf_runs_without_errors() {
     let member = Member::start(server_under_test()).await;
     let endpoint = member.endpoint();
     // `check perf` runs for a minute.
-    let output = tokio::task::spawn_blocking(move || {
+    let output = block_in_place(|| {
         run(etcdctl(&endpoint, &["check", "perf", "--load=s"]), "", Duration::from_secs(120))
-    })
-    .await
-    .unwrap();
+    });
     // Ignore etcdctl's performance verdicts, since other tests share the CPU. `make bench` measures performance.
     assert!(output.contains(": Throughput ") && !output.contains("too many errors"), "{output}");
 }
@@ -620,27 +605,15 @@ async fn run_go_check(
     let mut out = BufReader::new(child.stdout.take().unwrap());
     let mut err = child.stderr.take().unwrap();
     if time > Duration::ZERO {
-        let mut line = String::new();
-        out = tokio::task::spawn_blocking(move || {
-            out.read_line(&mut line).unwrap();
-            out
-        })
-        .await
-        .unwrap();
+        block_in_place(|| out.read_line(&mut String::new())).unwrap();
         on_ready().await;
     }
-    let command = command.to_owned();
-    let result = tokio::task::spawn_blocking(move || {
-        let status = wait(&mut child, CLIENT_TIMEOUT + time);
-        let mut text = String::new();
-        let _ = out.read_to_string(&mut text);
-        let _ = err.read_to_string(&mut text);
-        (status, text)
-    })
-    .await
-    .unwrap();
-    assert!(result.0.ends_with(": 0"), "clientv3-check {command}: {}: {}", result.0, result.1);
-    eprintln!("{}", result.1.trim());
+    let status = block_in_place(|| wait(&mut child, CLIENT_TIMEOUT + time));
+    let mut text = String::new();
+    let _ = out.read_to_string(&mut text);
+    let _ = err.read_to_string(&mut text);
+    assert!(status.ends_with(": 0"), "clientv3-check {command}: {status}: {text}");
+    eprintln!("{}", text.trim());
 }
 
 const GO_COMMANDS: &[&str] = &[
@@ -701,7 +674,7 @@ async fn clientv3_works_against_three_members() {
 #[ignore = "needs external tools"]
 async fn other_client_libraries_work() {
     let member = Member::start(server_under_test()).await;
-    let address = member.endpoint().replace("http://", "");
+    let address = member.address();
     let scripts = [
         ("run-python", "smoke_aetcd.py"),
         ("run-python", "smoke_etcd3.py"),
@@ -714,8 +687,7 @@ async fn other_client_libraries_work() {
     for (runner, script) in scripts {
         let mut command = Command::new(client_runner(runner));
         command.args([script, &address]);
-        let output =
-            tokio::task::spawn_blocking(move || run(command, "", CLIENT_TIMEOUT)).await.unwrap();
+        let output = block_in_place(|| run(command, "", CLIENT_TIMEOUT));
         if !output.starts_with("ok\n") {
             let _ = writeln!(failures, "{runner} {script}: {output}");
         }
@@ -737,8 +709,7 @@ async fn the_examples_in_other_languages_run_as_written() {
     ] {
         let mut command = Command::new(&binary);
         command.args(arguments).env("ETCDCTL_ENDPOINTS", member.endpoint());
-        let output =
-            tokio::task::spawn_blocking(move || run(command, "", CLIENT_TIMEOUT)).await.unwrap();
+        let output = block_in_place(|| run(command, "", CLIENT_TIMEOUT));
         if !output.ends_with("[exit status: 0]") {
             let _ = writeln!(failures, "{}: {output}", binary.display());
         }
