@@ -18,7 +18,7 @@ use std::time::Duration;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::script_generator::random_script;
 use metastore_tests::script_runner::{Difference, Store, compare};
-use metastore_tests::{Binary, Member, MemberBuilder, binaries, seeds};
+use metastore_tests::{Binary, Member, MemberBuilder, binaries, scaled_timeout, seeds};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -148,9 +148,7 @@ async fn run_table(table: &str, flags: &[&str], cases: &[(&str, &str)]) {
         (report, differences)
     };
     let (report, differences) =
-        tokio::time::timeout(metastore_tests::scaled_timeout(TEST_TIMEOUT), run)
-            .await
-            .expect("timeout");
+        tokio::time::timeout(scaled_timeout(TEST_TIMEOUT), run).await.expect("timeout");
     assert!(differences == 0, "{differences} of {} cases of {table} differ:{report}", cases.len());
 }
 
@@ -248,12 +246,9 @@ async fn random_scripts_match_etcd() {
         let script = script_override
             .clone()
             .unwrap_or_else(|_| random_script(&mut StdRng::seed_from_u64(seed), RANDOM_STEPS));
-        let result = tokio::time::timeout(
-            metastore_tests::scaled_timeout(TEST_TIMEOUT),
-            stores.compare(&script),
-        )
-        .await
-        .unwrap_or_else(|_| panic!("SEED={seed} hangs: {script}"));
+        let result = tokio::time::timeout(scaled_timeout(TEST_TIMEOUT), stores.compare(&script))
+            .await
+            .unwrap_or_else(|_| panic!("SEED={seed} hangs: {script}"));
         runs += 1;
         if stores.oracle_exited {
             // The oracle crashed, which was logged above, so there is nothing to compare with.

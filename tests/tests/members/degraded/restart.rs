@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use futures::{StreamExt, stream};
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::server_under_test;
 use metastore_tests::{Binary, Client, Cluster, scaled_timeout};
@@ -12,6 +11,7 @@ use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
 use super::{RETRY_DELAY, milliseconds, options, report, with_test_timeout};
+use crate::support::watch_requests;
 
 /// Returns whether the member definitely did not accept a request: it was not connected, or had sent GOAWAY.
 fn was_not_accepted(status: &Status) -> bool {
@@ -25,11 +25,7 @@ async fn watch(endpoint: String) {
     let client = Client::new(&endpoint);
     loop {
         let create = pb::WatchCreateRequest { key: "key".into(), ..Default::default() };
-        let create = pb::WatchRequest {
-            request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-        };
-        let requests = stream::iter([create]).chain(stream::pending());
-        if let Ok(events) = client.watch.clone().watch(requests).await {
+        if let Ok(events) = client.watch.clone().watch(watch_requests(create)).await {
             let mut events = events.into_inner();
             while let Ok(Some(_)) = events.message().await {}
         }

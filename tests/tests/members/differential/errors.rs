@@ -14,6 +14,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::*;
+use crate::support::put_txn;
 
 /// Errors that another test triggers: the error, the test's file, and a string that the file must contain.
 const RAISED_ELSEWHERE: &[(E, &str, &str)] = &[
@@ -88,13 +89,6 @@ fn put(key: &'static str) -> pb::PutRequest {
     pb::PutRequest { key: key.into(), ..Default::default() }
 }
 
-fn puts(keys: &[&'static str]) -> pb::TxnRequest {
-    let operations = keys
-        .iter()
-        .map(|key| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put(key))) });
-    pb::TxnRequest { success: operations.collect(), ..Default::default() }
-}
-
 fn alarm(action: pb::alarm_request::AlarmAction, alarm: pb::AlarmType) -> pb::AlarmRequest {
     pb::AlarmRequest { action: action.into(), member_id: 0, alarm: alarm.into() }
 }
@@ -114,8 +108,9 @@ async fn raise_kv_errors(client: &Client, raised: &mut RaisedErrors) {
     raised.expect(E::ValueProvided, kv.put(with_value).await);
     let with_lease = pb::PutRequest { ignore_lease: true, lease: 5, ..put("k") };
     raised.expect(E::LeaseProvided, kv.put(with_lease).await);
-    raised.expect(E::TooManyOps, kv.txn(puts(&["k"; 129])).await);
-    raised.expect(E::DuplicateKey, kv.txn(puts(&["k", "k"])).await);
+    let puts = |count| put_txn(std::iter::repeat_n("k".to_owned(), count), 0);
+    raised.expect(E::TooManyOps, kv.txn(puts(129)).await);
+    raised.expect(E::DuplicateKey, kv.txn(puts(2)).await);
     let sorted = pb::RangeRequest { sort_order: 9, ..range("k") };
     raised.expect(E::InvalidSortOption, kv.range(sorted).await);
     let version = AsciiMetadataValue::try_from(&b"\xff"[..]).unwrap();

@@ -4,9 +4,9 @@ use futures::StreamExt;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::client::Client;
 use metastore_tests::{Cluster, scaled_timeout};
-use pb::watch_request::RequestUnion;
 
 use super::*;
+use crate::support::start_watch;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of puts in flight, so that they benefit from group commit.
@@ -25,17 +25,13 @@ async fn put_all(client: &Client, keys: impl IntoIterator<Item = String>, value_
 
 /// Watches a prefix from a revision until `expected` events arrive. Returns the number of events in each response.
 async fn batch_sizes(client: &Client, prefix: &str, from: i64, expected: usize) -> Vec<usize> {
-    let mut end = prefix.as_bytes().to_vec();
-    *end.last_mut().unwrap() += 1;
     let create = pb::WatchCreateRequest {
         key: prefix.to_owned().into(),
-        range_end: end.into(),
+        range_end: metastore_revision_model::prefix_end(prefix.as_bytes()),
         start_revision: from,
         ..Default::default()
     };
-    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let requests = tokio_stream::iter([request]).chain(futures::stream::pending());
-    let mut responses = client.watch.clone().watch(requests).await.unwrap().into_inner();
+    let mut responses = start_watch(client, create).await;
     let mut counts = Vec::new();
     while counts.iter().sum::<usize>() < expected {
         let response = tokio::time::timeout(scaled_timeout(RESPONSE_TIMEOUT), responses.message())

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt, join_all};
+use futures::{StreamExt, stream};
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::v3electionpb::election_client::ElectionClient;
 use metastore_proto::v3electionpb::{
@@ -19,20 +19,12 @@ use pb::auth_client::AuthClient;
 use tonic::Status;
 
 use super::*;
+use crate::support::watch_requests;
 
 /// etcd's request timeout with the default election timeout.
 const ETCD_REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// Allows two request timeouts plus slack, because an etcd read first waits for the read index already in flight.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
-
-/// A watch request stream that stays open.
-fn watch_requests() -> impl futures::Stream<Item = pb::WatchRequest> + Send + 'static {
-    let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
-    let create = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    };
-    futures::stream::iter([create]).chain(futures::stream::pending())
-}
 
 /// Starts three members, kills two, and waits until the survivor notices that it has no leader.
 async fn cluster_without_quorum(binary: Binary) -> Cluster {
@@ -63,14 +55,38 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
     let elections = ElectionClient::new(client.channel.clone());
     let leader_key =
         || Some(LeaderKey { name: "e".into(), key: "e/194".into(), rev: 2, lease: 404 });
+    let watch = client.watch.clone();
+    let range =
+        |serializable| pb::RangeRequest { key: "a".into(), serializable, ..Default::default() };
+    let create =
+        || watch_requests(pb::WatchCreateRequest { key: "a".into(), ..Default::default() });
+    let keep_alive = stream::iter([pb::LeaseKeepAliveRequest { id: 404 }]).chain(stream::pending());
+    let add =
+        |url: &str, is_learner| pb::MemberAddRequest { peer_ur_ls: vec![url.into()], is_learner };
+    let downgrade =
+        |action, version: &str| pb::DowngradeRequest { action, version: version.into() };
+    let campaign = |lease| CampaignRequest { name: "e".into(), lease, value: "v".into() };
+    let proclaim = |leader| ProclaimRequest { leader, value: "v".into() };
+    let election = || LeaderRequest { name: "e".into() };
     macro_rules! rpc {
         ($client:ident . $call:ident ( $request:expr )) => {{
             let mut client = $client.clone();
             async move { client.$call($request).await.map(|_| ()) }.boxed()
         }};
     }
+    // Also waits for the first message of the response stream.
+    macro_rules! streaming_rpc {
+        ($client:ident . $call:ident ( $request:expr )) => {{
+            let mut client = $client.clone();
+            async move {
+                let mut responses = client.$call($request).await?.into_inner();
+                responses.message().await.map(|_| ())
+            }
+            .boxed()
+        }};
+    }
     let calls: Vec<(&'static str, BoxFuture<'static, Result<(), Status>>)> = vec![
-        ("range", rpc!(kv.range(pb::RangeRequest { key: "a".into(), ..Default::default() }))),
+        ("range", rpc!(kv.range(range(false)))),
         ("put", rpc!(kv.put(pb::PutRequest { key: "a".into(), ..Default::default() }))),
         ("txn", rpc!(kv.txn(pb::TxnRequest::default()))),
         ("compact", rpc!(kv.compact(pb::CompactionRequest { revision: 1, ..Default::default() }))),
@@ -102,58 +118,22 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
                 })
             ),
         ),
-        (
-            "serializable range",
-            rpc!(kv.range(pb::RangeRequest {
-                key: "a".into(),
-                serializable: true,
-                ..Default::default()
-            })),
-        ),
+        ("serializable range", rpc!(kv.range(range(true)))),
         (
             "delete",
             rpc!(kv.delete_range(pb::DeleteRangeRequest { key: "a".into(), ..Default::default() })),
         ),
-        ("stream", {
-            let mut kv = kv.clone();
-            async move {
-                let request = pb::RangeRequest { key: "a".into(), ..Default::default() };
-                let mut responses = kv.range_stream(request).await?.into_inner();
-                responses.message().await.map(|_| ())
-            }
-            .boxed()
-        }),
+        ("stream", streaming_rpc!(kv.range_stream(range(false)))),
         ("revoke", rpc!(lease.lease_revoke(pb::LeaseRevokeRequest { id: 404 }))),
         (
             "time to live",
             rpc!(lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 404, keys: true })),
         ),
         ("leases", rpc!(lease.lease_leases(pb::LeaseLeasesRequest {}))),
-        ("keep-alive", {
-            let mut lease = lease.clone();
-            async move {
-                let ids = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 404 }])
-                    .chain(futures::stream::pending());
-                let mut responses = lease.lease_keep_alive(ids).await?.into_inner();
-                responses.message().await.map(|_| ())
-            }
-            .boxed()
-        }),
+        ("keep-alive", streaming_rpc!(lease.lease_keep_alive(keep_alive))),
         ("local members", rpc!(members.member_list(pb::MemberListRequest { linearizable: false }))),
-        (
-            "member add",
-            rpc!(members.member_add(pb::MemberAddRequest {
-                peer_ur_ls: vec!["http://127.0.0.1:1".into()],
-                is_learner: false
-            })),
-        ),
-        (
-            "learner add",
-            rpc!(members.member_add(pb::MemberAddRequest {
-                peer_ur_ls: vec!["http://127.0.0.1:2".into()],
-                is_learner: true
-            })),
-        ),
+        ("member add", rpc!(members.member_add(add("http://127.0.0.1:1", false)))),
+        ("learner add", rpc!(members.member_add(add("http://127.0.0.1:2", true)))),
         ("member remove", rpc!(members.member_remove(pb::MemberRemoveRequest { id: 404 }))),
         (
             "member update",
@@ -174,103 +154,24 @@ async fn call_rpcs(client: &Client) -> BTreeMap<&'static str, String> {
                     .move_leader(pb::MoveLeaderRequest { target_id: 404, ..Default::default() })
             ),
         ),
-        (
-            "downgrade validate",
-            rpc!(
-                maintenance.downgrade(pb::DowngradeRequest { action: 0, version: "3.6.0".into() })
-            ),
-        ),
-        (
-            "downgrade",
-            rpc!(
-                maintenance.downgrade(pb::DowngradeRequest { action: 1, version: "3.6.0".into() })
-            ),
-        ),
-        (
-            "downgrade cancel",
-            rpc!(maintenance.downgrade(pb::DowngradeRequest { action: 2, version: String::new() })),
-        ),
+        ("downgrade validate", rpc!(maintenance.downgrade(downgrade(0, "3.6.0")))),
+        ("downgrade", rpc!(maintenance.downgrade(downgrade(1, "3.6.0")))),
+        ("downgrade cancel", rpc!(maintenance.downgrade(downgrade(2, "")))),
         ("lock", rpc!(locks.lock(LockRequest { name: "l".into(), lease: 0 }))),
         ("lock with a lease", rpc!(locks.lock(LockRequest { name: "l".into(), lease: 404 }))),
         ("unlock", rpc!(locks.unlock(UnlockRequest { key: "l/194".into() }))),
-        (
-            "campaign",
-            rpc!(elections.campaign(CampaignRequest {
-                name: "e".into(),
-                lease: 0,
-                value: "v".into()
-            })),
-        ),
-        (
-            "campaign with a lease",
-            rpc!(elections.campaign(CampaignRequest {
-                name: "e".into(),
-                lease: 404,
-                value: "v".into()
-            })),
-        ),
-        (
-            "proclaim",
-            rpc!(elections.proclaim(ProclaimRequest { leader: leader_key(), value: "v".into() })),
-        ),
-        (
-            "proclaim without a leader key",
-            rpc!(elections.proclaim(ProclaimRequest { leader: None, value: "v".into() })),
-        ),
-        ("leader", rpc!(elections.leader(LeaderRequest { name: "e".into() }))),
-        ("observe", {
-            let mut elections = elections.clone();
-            async move {
-                let request = LeaderRequest { name: "e".into() };
-                let mut responses = elections.observe(request).await?.into_inner();
-                responses.message().await.map(|_| ())
-            }
-            .boxed()
-        }),
+        ("campaign", rpc!(elections.campaign(campaign(0)))),
+        ("campaign with a lease", rpc!(elections.campaign(campaign(404)))),
+        ("proclaim", rpc!(elections.proclaim(proclaim(leader_key())))),
+        ("proclaim without a leader key", rpc!(elections.proclaim(proclaim(None)))),
+        ("leader", rpc!(elections.leader(election()))),
+        ("observe", streaming_rpc!(elections.observe(election()))),
         ("resign", rpc!(elections.resign(ResignRequest { leader: leader_key() }))),
-        ("leader, require-leader", {
-            let mut elections = elections.clone();
-            async move {
-                let request = LeaderRequest { name: "e".into() };
-                elections.leader(require_leader(request)).await.map(|_| ())
-            }
-            .boxed()
-        }),
-        ("observe, require-leader", {
-            let mut elections = elections.clone();
-            async move {
-                let request = require_leader(LeaderRequest { name: "e".into() });
-                let mut responses = elections.observe(request).await?.into_inner();
-                responses.message().await.map(|_| ())
-            }
-            .boxed()
-        }),
-        ("read, require-leader", {
-            let mut kv = kv.clone();
-            async move {
-                let request =
-                    pb::RangeRequest { key: "a".into(), serializable: true, ..Default::default() };
-                kv.range(require_leader(request)).await.map(|_| ())
-            }
-            .boxed()
-        }),
-        ("watch, require-leader", {
-            let mut watch = client.watch.clone();
-            async move {
-                let mut responses =
-                    watch.watch(require_leader(watch_requests())).await?.into_inner();
-                responses.message().await.map(|_| ())
-            }
-            .boxed()
-        }),
-        ("watch", {
-            let mut watch = client.watch.clone();
-            async move {
-                let mut responses = watch.watch(watch_requests()).await?.into_inner();
-                responses.message().await.map(|_| ())
-            }
-            .boxed()
-        }),
+        ("leader, require-leader", rpc!(elections.leader(require_leader(election())))),
+        ("observe, require-leader", streaming_rpc!(elections.observe(require_leader(election())))),
+        ("read, require-leader", rpc!(kv.range(require_leader(range(true))))),
+        ("watch, require-leader", streaming_rpc!(watch.watch(require_leader(create())))),
+        ("watch", streaming_rpc!(watch.watch(create()))),
     ];
     let pending = calls.into_iter().map(|(name, call)| async move {
         let started = Instant::now();

@@ -6,6 +6,7 @@ use metastore_tests::with_test_timeout;
 use tonic::{Code, Status};
 
 use super::*;
+use crate::support::{grant, member_id};
 
 const REQUEST_BYTES_MAX: usize = 20_000;
 const LEASE: i64 = 0x7fff_0000_0000_0007;
@@ -19,21 +20,9 @@ fn put(request: pb::PutRequest) -> pb::RequestOp {
 
 /// The kinds of request whose size limit is compared. [`send`] sends a transaction with a single put as a plain Put.
 const REQUEST_BUILDERS: &[(&str, BuildRequest)] = &[
-    ("put", |size| {
-        single_put(pb::PutRequest {
-            key: "a".into(),
-            value: vec![b'v'; size].into(),
-            ..Default::default()
-        })
-    }),
+    ("put", |size| single_put(sized_put(size))),
     ("put with a lease and prev_kv", |size| {
-        single_put(pb::PutRequest {
-            key: "a".into(),
-            value: vec![b'v'; size].into(),
-            lease: LEASE,
-            prev_kv: true,
-            ..Default::default()
-        })
+        single_put(pb::PutRequest { lease: LEASE, prev_kv: true, ..sized_put(size) })
     }),
     ("put of a long key with ignore_value", |size| {
         single_put(pb::PutRequest {
@@ -45,17 +34,16 @@ const REQUEST_BUILDERS: &[(&str, BuildRequest)] = &[
     }),
     ("transaction", |size| pb::TxnRequest {
         success: vec![
-            put(pb::PutRequest {
-                key: "a".into(),
-                value: vec![b'v'; size].into(),
-                lease: LEASE,
-                ..Default::default()
-            }),
+            put(pb::PutRequest { lease: LEASE, ..sized_put(size) }),
             put(pb::PutRequest { key: "b".into(), ..Default::default() }),
         ],
         ..Default::default()
     }),
 ];
+
+fn sized_put(value_bytes: usize) -> pb::PutRequest {
+    pb::PutRequest { key: "a".into(), value: vec![b'v'; value_bytes].into(), ..Default::default() }
+}
 
 fn single_put(request: pb::PutRequest) -> pb::TxnRequest {
     pb::TxnRequest { success: vec![put(request)], ..Default::default() }
@@ -99,11 +87,10 @@ async fn the_maximum_request_size_matches_etcd() {
         let mut limits = Vec::new();
         for member in &stores.members {
             let client = member.client();
-            let grant = pb::LeaseGrantRequest { id: LEASE, ttl: 1000 };
-            client.lease.clone().lease_grant(grant).await.unwrap();
+            grant(&client, LEASE, 1000).await;
             // etcd's request IDs start with two bytes of the member ID, so their varint length varies by one byte. The
             // request ID counts toward the size limit, so add its length to make the members comparable.
-            let id = client.status().await.unwrap().header.unwrap().member_id;
+            let id = member_id(member).await;
             let request_id = (id & 0xffff) << 48 | 1 << 47;
             let id_bytes = (64 - request_id.leading_zeros() as usize).div_ceil(7);
             let mut sizes = Vec::new();
