@@ -1,11 +1,11 @@
 //! Writes the fixtures.
 
 use std::fs;
-use std::process::Child;
 
 use metastore_tests::eventually;
 
 use super::*;
+use crate::support::KillOnDrop;
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// A test key in age-keygen's format.
@@ -40,16 +40,6 @@ async fn new_fixtures_can_be_written() {
         }
     })
     .await;
-}
-
-/// A running `metastore-history archive`.
-struct Archiver(Child);
-
-impl Drop for Archiver {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 impl Fixtures {
@@ -155,13 +145,13 @@ impl Fixtures {
         revision
     }
 
-    fn archiver(&self, member: &Member, merge_interval: &str) -> Archiver {
+    fn archiver(&self, member: &Member, merge_interval: &str) -> KillOnDrop {
         let mut command = self.command(&format!(
             "metastore-history archive --endpoints={} {ROOT} --to=history --age-key-file=age.key --spool-dir=spool \
              --interval=100ms --merge-interval={merge_interval}",
             member.endpoint()
         ));
-        Archiver(command.spawn().unwrap())
+        KillOnDrop(command.spawn().unwrap())
     }
 
     async fn wait_for_archive(&self, member: &Member, has_archive: bool) {

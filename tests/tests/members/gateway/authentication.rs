@@ -111,28 +111,21 @@ async fn login(member: &Member, name: &str) -> String {
 }
 
 /// Returns the header for each identity: a bare token, a bearer token, a token as gRPC metadata, and invalid ones.
-async fn identity_headers(member: &Member) -> Vec<(String, Option<(&'static str, String)>)> {
-    let mut identities: Vec<(String, Option<(&'static str, String)>)> =
-        vec![("anonymous".to_owned(), None)];
-    for name in ["root", "alice", "bob"] {
-        let token = login(member, name).await;
-        identities.push((name.to_owned(), Some(("Authorization", token.clone()))));
-        if name == "alice" {
-            let bearer = ("Authorization", format!("Bearer {token}"));
-            identities.push(("bearer".to_owned(), Some(bearer)));
-            let metadata = ("Grpc-Metadata-Token", token);
-            identities.push(("metadata".to_owned(), Some(metadata)));
-        }
-    }
-    for (name, token) in [
-        ("unknown", "abcdefghijklmnop.1"),
-        ("nonsense", "nonsense"),
-        ("empty", ""),
-        ("basic", "Basic cm9vdDpyb290cHc="),
-    ] {
-        identities.push((name.to_owned(), Some(("Authorization", token.to_owned()))));
-    }
-    identities
+async fn identity_headers(member: &Member) -> Vec<(&'static str, Option<(&'static str, String)>)> {
+    let authorization = |value: &str| Some(("Authorization", value.to_owned()));
+    let alice = login(member, "alice").await;
+    vec![
+        ("anonymous", None),
+        ("root", authorization(&login(member, "root").await)),
+        ("alice", authorization(&alice)),
+        ("bearer", authorization(&format!("Bearer {alice}"))),
+        ("metadata", Some(("Grpc-Metadata-Token", alice.clone()))),
+        ("bob", authorization(&login(member, "bob").await)),
+        ("unknown", authorization("abcdefghijklmnop.1")),
+        ("nonsense", authorization("nonsense")),
+        ("empty", authorization("")),
+        ("basic", authorization("Basic cm9vdDpyb290cHc=")),
+    ]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -148,7 +141,7 @@ async fn gateway_authorization_matches_etcd() {
         let mut differences = String::new();
         let identities = stores[0].1.len();
         for identity in 0..identities {
-            let name = stores[0].1[identity].0.clone();
+            let name = stores[0].1[identity].0;
             let watches = DENIED_WATCHES.iter().map(|body| ("watch", *body));
             let calls = CALLS.iter().copied();
             for (path, body) in calls.chain(watches.filter(|_| name != "root")) {

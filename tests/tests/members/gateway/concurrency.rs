@@ -17,6 +17,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::*;
+use crate::support::grant;
 
 /// Timeout for operations that take milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -50,12 +51,6 @@ impl Clients {
             election: ElectionClient::new(client.channel.clone()),
             client,
         }
-    }
-
-    async fn grant(&self, id: i64) -> i64 {
-        let request = pb::LeaseGrantRequest { ttl: 60, id };
-        let granted = self.client.lease.clone().lease_grant(request).await.unwrap();
-        granted.into_inner().id
     }
 
     async fn revoke(&self, id: i64) {
@@ -152,7 +147,7 @@ async fn lock_transcript(member: &Member) -> Vec<String> {
     let clients = Clients::new(member);
     let mut lines = Vec::new();
     for id in 1..=4 {
-        clients.grant(0x1000 + id).await;
+        grant(&clients.client, 0x1000 + id, 60).await;
     }
     for name in [&b"name"[..], b"", b"\xff\xff", b"a/b"] {
         lines.push(outcome(clients.lock(name, 0x1001).await));
@@ -242,7 +237,7 @@ async fn election_transcript(member: &Member) -> Vec<String> {
     let clients = Clients::new(member);
     let mut lines = vec![clients.leader("seat").await];
     for id in 1..=3 {
-        clients.grant(0x2000 + id).await;
+        grant(&clients.client, 0x2000 + id, 60).await;
     }
     let request = LeaderRequest { name: "seat".into() };
     // The response headers arrive only once a leader is elected.
@@ -252,8 +247,7 @@ async fn election_transcript(member: &Member) -> Vec<String> {
     lines.push(format!("{first:?} at {at}"));
     let mut observed = observed.await.unwrap().unwrap().into_inner();
     let mut next = async || {
-        let observation =
-            tokio::time::timeout(metastore_tests::scaled_timeout(TIMEOUT), observed.next()).await;
+        let observation = tokio::time::timeout(scaled_timeout(TIMEOUT), observed.next()).await;
         let observation = observation.expect("an observation in time").unwrap().unwrap();
         let pair = observation.kv.expect("a leader").decode().unwrap();
         format!("observed {pair:?} at {}", revision(observation.header))

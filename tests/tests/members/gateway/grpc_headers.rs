@@ -8,6 +8,9 @@ use super::*;
 const RANGE: &str = "/etcdserverpb.KV/Range";
 /// A framed Range request for the key `a`.
 const MESSAGE: &[u8] = &[0, 0, 0, 0, 3, 0x0a, 1, b'a'];
+/// Valid and invalid values of `grpc-timeout`.
+const TIMEOUTS: [&str; 11] =
+    ["5S", "1H", "1n", "0m", "", "n", "123456789n", "10", "-1S", "1.5S", "one"];
 
 /// Sends one request on a new connection. Describes the HTTP status, and the gRPC status and message.
 async fn send(member: &Member, method: &str, timeout: Option<&str>) -> String {
@@ -50,10 +53,7 @@ fn grpc_fields(headers: &HeaderMap) -> String {
             continue;
         };
         // Servers may escape more characters than they have to.
-        let mut text = value.to_str().unwrap().to_owned();
-        for (escape, character) in [("%20", " "), ("%22", "\"")] {
-            text = text.replace(escape, character);
-        }
+        let text = value.to_str().unwrap().replace("%20", " ").replace("%22", "\"");
         description.push_str(&format!(" {name}={text}"));
     }
     description
@@ -68,20 +68,7 @@ async fn grpc_method_and_timeout_validation_matches_etcd() {
         for member in &members {
             let mut transcript = Vec::new();
             for method in ["POST", "GET", "PUT", "DELETE"] {
-                for timeout in [
-                    None,
-                    Some("5S"),
-                    Some("1H"),
-                    Some("1n"),
-                    Some("0m"),
-                    Some(""),
-                    Some("n"),
-                    Some("123456789n"),
-                    Some("10"),
-                    Some("-1S"),
-                    Some("1.5S"),
-                    Some("one"),
-                ] {
+                for timeout in std::iter::once(None).chain(TIMEOUTS.map(Some)) {
                     let response = send(member, method, timeout).await;
                     transcript.push(format!("{method} {timeout:?}: {response}"));
                 }

@@ -1,17 +1,19 @@
 //! The gateway and the HTTP API behind nginx with default settings.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use metastore_tests::binaries::{nginx, server_under_test};
 use metastore_tests::member::free_port;
 use metastore_tests::raw_http::HttpRequest;
-use metastore_tests::{Binary, Member, eventually};
+use metastore_tests::{Binary, Member, scaled_timeout};
 use tempfile::TempDir;
+use tokio::net::TcpStream;
 
 use super::json::post;
 use super::rest::next_event;
 use super::{TEST_TIMEOUT, with_test_timeout};
+use crate::support::{KillOnDrop, retry};
 
 /// Above about 3 KB, an event no longer fits into nginx's first buffer.
 const VALUE_SIZES: [usize; 6] = [100, 2_500, 3_000, 5_000, 20_000, 300_000];
@@ -21,7 +23,7 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// nginx in front of a member.
 struct Proxy {
-    process: Child,
+    _process: KillOnDrop,
     address: String,
     _dir: TempDir,
 }
@@ -51,20 +53,9 @@ impl Proxy {
             .stdin(Stdio::null())
             .spawn()
             .unwrap();
-        let proxy = Self { process, address, _dir: dir };
-        eventually("nginx listens", TEST_TIMEOUT, || async {
-            let stream = tokio::net::TcpStream::connect(&proxy.address).await;
-            stream.map(drop).map_err(|error| error.to_string())
-        })
-        .await;
+        let proxy = Self { _process: KillOnDrop(process), address, _dir: dir };
+        retry("nginx listens", TEST_TIMEOUT, || TcpStream::connect(&proxy.address)).await;
         proxy
-    }
-}
-
-impl Drop for Proxy {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -101,10 +92,8 @@ async fn nginx_does_not_buffer_large_server_sent_events() {
         assert_eq!(next_event(&mut events).await[0], "event: ready");
         for size in VALUE_SIZES {
             member.client().put("a", vec![b'x'; size]).await.unwrap();
-            let event = tokio::time::timeout(
-                metastore_tests::scaled_timeout(EVENT_TIMEOUT),
-                next_event(&mut events),
-            );
+            let event =
+                tokio::time::timeout(scaled_timeout(EVENT_TIMEOUT), next_event(&mut events));
             let event = event.await.expect("the complete event, without waiting for the next one");
             assert_eq!(event[0], "event: put", "{size}");
             assert!(event[2].len() > size, "{size}");

@@ -26,31 +26,28 @@ impl Api {
     }
 
     async fn put(&self, path: &str, body: &[u8], headers: &[(&str, &str)]) -> HttpResponse {
-        let request = HttpRequest::new("PUT", path).body(body);
-        let request =
-            headers.iter().fold(request, |request, (name, value)| request.header(name, value));
-        self.send(request).await
+        self.send(with_headers(HttpRequest::new("PUT", path).body(body), headers)).await
     }
 
     async fn delete(&self, path: &str, headers: &[(&str, &str)]) -> HttpResponse {
-        let request =
-            headers.iter().fold(HttpRequest::new("DELETE", path), |request, (name, value)| {
-                request.header(name, value)
-            });
-        self.send(request).await
+        self.send(with_headers(HttpRequest::new("DELETE", path), headers)).await
     }
+}
+
+fn with_headers(request: HttpRequest, headers: &[(&str, &str)]) -> HttpRequest {
+    headers.iter().fold(request, |request, (name, value)| request.header(name, value))
 }
 
 fn etag(response: &HttpResponse) -> String {
     response.header("etag").expect("an entity tag").to_owned()
 }
 
-fn assert_error(response: &HttpResponse, status: u16) -> String {
+fn assert_error(response: &HttpResponse, status: u16) {
     assert_eq!(response.status, status, "{}", response.text());
     assert_eq!(response.header("content-type"), Some("application/problem+json"));
     let problem = response.json();
     assert_eq!(problem["status"], status);
-    problem["detail"].as_str().unwrap().to_owned()
+    assert!(problem["detail"].is_string(), "{problem}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
