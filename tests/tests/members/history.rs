@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use metastore_proto::etcdserverpb as pb;
@@ -16,6 +16,8 @@ use metastore_tests::member::free_port;
 use metastore_tests::{Client, Member, MemberBuilder, eventually};
 use serde_json::Value;
 use tempfile::TempDir;
+
+use crate::support::{self, KillOnDrop};
 
 mod archiver;
 mod export;
@@ -42,16 +44,6 @@ async fn with_test_timeout(test: impl Future<Output = ()>) {
 
 async fn wait_until(reason: &str, condition: impl Fn() -> bool) {
     eventually(reason, TIMEOUT, || async { condition().then_some(()).ok_or(String::new()) }).await;
-}
-
-/// A child process that is killed on drop.
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 /// A member, a bucket, and a directory for other files.
@@ -133,15 +125,8 @@ impl ArchiveFixture {
         }
         if let Some((binary, address)) = &self.s3 {
             let mut command = Command::new(binary);
-            command.args([
-                "--quiet",
-                "--access=access",
-                "--secret=secret-secret",
-                "--port",
-                address,
-                "posix",
-                &self.path("buckets"),
-            ]);
+            command.args(["--quiet", "--access=access", "--secret=secret-secret"]);
+            command.args(["--port", address, "posix", &self.path("buckets")]);
             self.s3_process = Some(KillOnDrop(command.stdout(Stdio::null()).spawn().unwrap()));
         }
     }
@@ -204,26 +189,15 @@ impl ArchiveFixture {
 
     #[track_caller]
     fn ctl(&self, arguments: &[&str]) {
-        run_command(
-            Command::new(metastorectl())
-                .args(["--endpoints", &self.member.endpoint(), "--command-timeout=60s"])
-                .args(arguments),
-        )
-        .unwrap();
+        ctl(&self.member, arguments);
     }
 
     /// Starts an archiver. Archivers with the same name share a spool directory.
     pub fn start_archiver(&self, name: &str, flags: &[&str]) -> Archiver {
         let (address, log) =
             (format!("127.0.0.1:{}", free_port()), self.path(&format!("{name}.log")));
-        let mut command = self.command(&[
-            "archive",
-            "--interval=100ms",
-            "--to",
-            &self.location(),
-            "--listen",
-            &address,
-        ]);
+        let mut command = self.command(&["archive", "--interval=100ms"]);
+        command.args(["--to", &self.location(), "--listen", &address]);
         command.args(["--spool-dir", &self.path(name)]).args(flags);
         command.stderr(File::options().create(true).append(true).open(&log).unwrap());
         Archiver { process: KillOnDrop(command.spawn().unwrap()), address, log }
@@ -263,10 +237,14 @@ impl ArchiveFixture {
         revision(self.client.kv.clone().put(request).await.unwrap().into_inner().header)
     }
 
+    async fn txn(&self, success: impl IntoIterator<Item = pb::RequestOp>) {
+        let request =
+            pb::TxnRequest { success: success.into_iter().collect(), ..Default::default() };
+        self.client.kv.clone().txn(request).await.unwrap();
+    }
+
     async fn grant(&self, ttl: i64) -> i64 {
-        let lease =
-            self.client.lease.clone().lease_grant(pb::LeaseGrantRequest { ttl, id: 0 }).await;
-        lease.unwrap().into_inner().id
+        support::grant(&self.client, 0, ttl).await.id
     }
 
     async fn revoke(&self, id: i64) {
@@ -285,7 +263,7 @@ impl ArchiveFixture {
     }
 
     async fn compact(&self, revision: i64) {
-        crate::support::compact(&self.client, revision).await;
+        support::compact(&self.client, revision).await;
     }
 
     /// Writes one more revision, and compacts at that revision.
@@ -318,6 +296,16 @@ async fn keys_at(client: &Client, prefix: &str, revision: i64) -> Keys {
         .collect()
 }
 
+#[track_caller]
+fn ctl(member: &Member, arguments: &[&str]) {
+    let flags = ["--endpoints", &member.endpoint(), "--command-timeout=60s"];
+    run_command(Command::new(metastorectl()).args(flags).args(arguments)).unwrap();
+}
+
+fn metastoreutl() -> PathBuf {
+    metastorectl().with_file_name("metastoreutl")
+}
+
 fn run_command(command: &mut Command) -> Result<String, String> {
     let output = tokio::task::block_in_place(|| command.stdin(Stdio::null()).output()).unwrap();
     let [stdout, stderr] =
@@ -335,29 +323,17 @@ async fn restore_and_start(utility: &Path, file: &str, builder: MemberBuilder) -
     let (name, peer, data) =
         (builder.member_name(), builder.peer_url(), format!("{file}.{}", rand::random::<u32>()));
     let mut command = Command::new(utility);
-    command.args([
-        "snapshot",
-        "restore",
-        file,
-        "--data-dir",
-        &data,
-        "--name",
-        name,
-        "--initial-advertise-peer-urls",
-        &peer,
-    ]);
-    run_command(
-        command
-            .arg(format!("--initial-cluster={name}={peer}"))
-            .arg("--initial-cluster-token=metastore-tests"),
-    )
-    .unwrap();
+    command.args(["snapshot", "restore", file, "--data-dir", &data, "--name", name]);
+    command.args(["--initial-advertise-peer-urls", &peer]);
+    command.arg(format!("--initial-cluster={name}={peer}"));
+    command.arg("--initial-cluster-token=metastore-tests");
+    run_command(&mut command).unwrap();
     builder.data_dir(Path::new(&data)).start().await
 }
 
 async fn restore_metastore(file: &str) -> Member {
     let builder = MemberBuilder::new(metastore_tests::Binary::MetaStore);
-    restore_and_start(&metastorectl().with_file_name("metastoreutl"), file, builder).await
+    restore_and_start(&metastoreutl(), file, builder).await
 }
 
 /// A running archiver. If the test fails, its log is shown.

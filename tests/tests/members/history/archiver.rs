@@ -14,6 +14,7 @@ use rustix::process::Signal;
 use tokio::time::sleep;
 
 use super::*;
+use crate::support::retry;
 
 impl ArchiveFixture {
     /// Returns the archived changes under a prefix.
@@ -440,7 +441,7 @@ async fn restore_while_archiver_is_paused(same_last_change: bool) {
         setup.member.kill();
         let utility = match server_under_test() {
             Binary::Etcd => tool("etcdutl"),
-            Binary::MetaStore => metastorectl().with_file_name("metastoreutl"),
+            Binary::MetaStore => metastoreutl(),
         };
         setup.member = restore_and_start(&utility, &file, setup.member.builder().clone()).await;
         setup.client = setup.member.client();
@@ -524,14 +525,7 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
         let revision = setup.put_and_archive("a", "6").await;
         assert_eq!(setup.export_at(&revision.to_string()), Ok(revision));
         let copy = restore_metastore(&setup.path("export.db")).await;
-        run_command(Command::new(metastorectl()).args([
-            "--endpoints",
-            &copy.endpoint(),
-            "user",
-            "get",
-            "ann",
-        ]))
-        .unwrap();
+        ctl(&copy, &["user", "get", "ann"]);
     })
     .await;
 }
@@ -581,10 +575,7 @@ async fn the_archive_survives_the_loss_of_one_and_of_all_members() {
         setup.wait_for_archive(1).await;
         setup.put_and_archive("a", "").await;
         cluster.members[0].kill();
-        eventually("there is a leader", TIMEOUT, || async {
-            setup.client.put("a", "").await.map_err(|status| status.to_string())
-        })
-        .await;
+        retry("there is a leader", TIMEOUT, || setup.client.put("a", "")).await;
         let (writer, acknowledged) = spawn_writer(setup.client.clone());
         let archived = eventually("the archiver fails over to another member", TIMEOUT, || async {
             setup.status()?["revision"]

@@ -24,13 +24,7 @@ async fn random_change(setup: &ArchiveFixture, random: &mut StdRng, leases: &mut
             // The puts are deliberately not sorted by key.
             let puts = (0..random.random_range(1..4))
                 .map(|step| put(&format!("k/{}", (key + 23 * step) % 30), lease));
-            setup
-                .client
-                .kv
-                .clone()
-                .txn(pb::TxnRequest { success: puts.collect(), ..Default::default() })
-                .await
-                .unwrap();
+            setup.txn(puts).await;
         }
     }
 }
@@ -115,7 +109,7 @@ async fn assert_exports_match(binary: Binary, utility: &Path, target: Binary) {
 async fn exports_match_the_cluster_hashes() {
     with_test_timeout(assert_exports_match(
         server_under_test(),
-        &metastorectl().with_file_name("metastoreutl"),
+        &metastoreutl(),
         Binary::MetaStore,
     ))
     .await;

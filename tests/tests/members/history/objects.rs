@@ -194,16 +194,8 @@ async fn a_crd_is_restored_with_its_objects_in_existing_namespaces() {
                 >= setup.mod_revision(CRD).await,
             "{text}"
         );
-        assert!(
-            !setup
-                .keys("/registry/apiext")
-                .await
-                .values()
-                .next()
-                .unwrap()
-                .0
-                .contains(DELETION_TIMESTAMP)
-        );
+        let (crd, _) = setup.keys("/registry/apiext").await.into_values().next().unwrap();
+        assert!(!crd.contains(DELETION_TIMESTAMP), "{crd}");
     })
     .await;
 }

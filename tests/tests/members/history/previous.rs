@@ -1,12 +1,12 @@
 //! The `prev_kv` values from the archiver's cache must equal those that a watch on the member returns.
 
-use futures::{StreamExt, stream};
 use metastore_proto::mvccpb::Event;
 use prost::Message;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
+use crate::support::start_watch;
 
 /// Enough keys that the archiver needs several Range pages to fill its cache.
 const KEYS: u32 = 4000;
@@ -25,12 +25,6 @@ struct Changes {
 }
 
 impl ArchiveFixture {
-    async fn txn(&self, success: impl IntoIterator<Item = pb::RequestOp>) {
-        let request =
-            pb::TxnRequest { success: success.into_iter().collect(), ..Default::default() };
-        self.client.kv.clone().txn(request).await.unwrap();
-    }
-
     /// Makes random changes until the archiver logs `text`, and then about 50 more.
     async fn write_until_logged(&self, random: &mut StdRng, archiver: &Archiver, text: &str) {
         let mut remaining = 50;
@@ -63,16 +57,14 @@ impl ArchiveFixture {
     }
 
     async fn watch_events(&self, after: i64, last: i64) -> Vec<Event> {
-        let create = pb::WatchRequest::create(pb::WatchCreateRequest {
+        let create = pb::WatchCreateRequest {
             key: "\0".into(),
             range_end: "\0".into(),
             start_revision: after + 1,
             prev_kv: true,
             ..Default::default()
-        });
-        let mut client = self.client.watch.clone().max_decoding_message_size(usize::MAX);
-        let requests = stream::iter([create]).chain(stream::pending());
-        let mut responses = client.watch(requests).await.unwrap().into_inner();
+        };
+        let mut responses = start_watch(&self.client, create).await;
         let mut events: Vec<Event> = Vec::new();
         while events
             .last()

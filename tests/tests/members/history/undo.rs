@@ -47,10 +47,7 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
         setup.run(&["undo", "prefix=a/", "--exact", "--with-leases", "--yes", &at]);
         original.remove("a/lost");
         assert_eq!(setup.keys("a/").await, original);
-        setup.assert_prints(
-            &["undo", "key=a/1", &format!("--at={}", deleted - 1)],
-            "there is nothing to write",
-        );
+        setup.assert_prints(&["undo", "key=a/1", &at], "there is nothing to write");
 
         let log = setup.run(&["log", "key=a/1"]);
         let changes: Vec<_> =
@@ -139,13 +136,7 @@ async fn many_large_keys_are_restored_within_the_request_limits() {
         }
         for number in 0..60 {
             let puts = (0..40).map(|key| export::put(&format!("a/{number}/{key}"), 0));
-            setup
-                .client
-                .kv
-                .clone()
-                .txn(pb::TxnRequest { success: puts.collect(), ..Default::default() })
-                .await
-                .unwrap();
+            setup.txn(puts).await;
         }
         let original = setup.keys("a/").await;
         setup.delete_prefix("a/").await;
