@@ -9,7 +9,7 @@
 //!
 //! The checks need neither network nor clock, so the simulations use them too.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use porcupine_rs::{CheckResult, Model, Operation};
@@ -229,12 +229,17 @@ impl History {
         Ok(())
     }
 
-    /// A read must return the key as of the revision in its header.
-    fn check_reads(&self) -> Result<(), String> {
+    fn changes_by_key(&self) -> HashMap<&str, Vec<&Change>> {
         let mut keys: HashMap<&str, Vec<&Change>> = HashMap::new();
         for change in &self.events {
             keys.entry(&change.key).or_default().push(change);
         }
+        keys
+    }
+
+    /// A read must return the key as of the revision in its header.
+    fn check_reads(&self) -> Result<(), String> {
+        let keys = self.changes_by_key();
         for operation in &self.operations {
             let Action::Get { observed, revision } = operation.action else {
                 continue;
@@ -253,7 +258,16 @@ impl History {
 
     fn check_linearizable(&self, applied: &HashMap<Value, &Change>) -> Result<(), String> {
         let mut keys: BTreeMap<&str, Vec<Operation<KeyModel>>> = BTreeMap::new();
-        for operation in &self.operations {
+        let changes = self.changes_by_key();
+        let acknowledged = self.operations.iter().filter_map(|operation| match operation.action {
+            Action::Delete { response: Some((true, revision)) } => Some((&operation.key, revision)),
+            _ => None,
+        });
+        let mut matched_deletes: HashSet<_> = acknowledged.collect();
+        let mut by_call: Vec<_> = self.operations.iter().collect();
+        by_call.sort_by_key(|operation| operation.call);
+        for operation in by_call {
+            let changes = changes.get(operation.key.as_str()).map_or(&[][..], Vec::as_slice);
             let mut action = operation.action.clone();
             let mut end = operation.end;
             // An indeterminate write took effect at some point after its call, if at all.
@@ -272,14 +286,29 @@ impl History {
                     *response = Some((true, change.revision));
                     end = i64::MAX;
                 }
-                Action::Delete { response: None } => end = i64::MAX,
+                // Indeterminate deletes differ only in their call time, so the earliest one is the best match for
+                // the earliest unmatched event. Leaving this choice to the search takes exponential time.
+                Action::Delete { response } if response.is_none() => {
+                    let Some(change) = changes.iter().find(|change| {
+                        change.value.is_none()
+                            && matched_deletes.insert((&change.key, change.revision))
+                    }) else {
+                        continue;
+                    };
+                    *response = Some((true, change.revision));
+                    end = i64::MAX;
+                }
                 _ => {}
             }
+            let resolved = RecordedOp { action, ..operation.clone() };
+            let position = with_revision(&resolved).filter(|(.., is_write)| *is_write).map(
+                |(_, revision, _)| changes.partition_point(|change| change.revision < revision),
+            );
             keys.entry(&operation.key).or_default().push(Operation {
                 client_id: Some(operation.client),
                 call_time: operation.call,
                 return_time: end,
-                op: action,
+                op: (resolved.action, position),
                 metadata: None,
             });
         }
@@ -403,18 +432,19 @@ fn with_revision(operation: &RecordedOp) -> Option<(&RecordedOp, i64, bool)> {
 struct KeyModel;
 
 impl Model for KeyModel {
-    /// Value and mod revision.
-    type State = Option<(Value, i64)>;
-    type Op = Action;
+    /// The key's value and mod revision, and the number of its changes so far.
+    type State = (Option<(Value, i64)>, usize);
+    /// An action and, if it changed the key, its position among the key's events.
+    type Op = (Action, Option<usize>);
     type Metadata = ();
 
     fn init() -> Self::State {
-        None
+        (None, 0)
     }
 
-    fn step(state: &Self::State, action: &Action) -> (bool, Self::State) {
+    fn step(&(state, changes): &Self::State, (action, position): &Self::Op) -> (bool, Self::State) {
         let current = state.map_or(0, |(_, revision)| revision);
-        match *action {
+        let (is_legal, next) = match *action {
             Action::Put { value, revision: Some(revision) } => {
                 (revision > current, Some((value, revision)))
             }
@@ -422,16 +452,14 @@ impl Model for KeyModel {
                 (expected == current && revision > current, Some((value, revision)))
             }
             Action::CompareAndSwap { expected, response: Some((false, _)), .. } => {
-                (expected != current, *state)
+                (expected != current, state)
             }
             Action::Delete { response: Some((deleted, _)) } => (deleted == state.is_some(), None),
-            Action::Delete { response: None } => (true, None),
-            Action::Get { observed, .. } => (observed == *state, *state),
-            // Unreachable in practice: indeterminate writes are dropped, or given the revision of their event.
-            Action::Put { revision: None, .. } | Action::CompareAndSwap { response: None, .. } => {
-                (true, *state)
-            }
-        }
+            Action::Get { observed, .. } => (observed == state, state),
+            _ => unreachable!("indeterminate writes are dropped, or matched with their event"),
+        };
+        let is_in_order = position.is_none_or(|position| position == changes);
+        (is_legal && is_in_order, (next, changes + usize::from(position.is_some())))
     }
 }
 
@@ -488,6 +516,29 @@ mod tests {
         let events = vec![change(2, 1), Change { value: None, ..change(3, 0) }];
         let violation = history(vec![put(0, 1, 1, Some(2))], events);
         assert!(violation.check_operations().unwrap_err().contains("no client deleted"));
+    }
+
+    fn indeterminate_delete(call: i64) -> RecordedOp {
+        RecordedOp { action: Action::Delete { response: None }, ..put(call, call, 0, None) }
+    }
+
+    #[test]
+    fn many_indeterminate_deletes_do_not_stall_the_search() {
+        let mut operations = vec![put(0, 1, 1, Some(2)), get(100, 101, Some((1, 2)), 2)];
+        operations.extend((2..66).map(indeterminate_delete));
+        let events = vec![change(2, 1), Change { value: None, ..change(3, 0) }];
+        history(operations, events).check_operations().expect("valid");
+    }
+
+    #[test]
+    fn a_deletion_before_its_request_is_detected() {
+        let events = vec![change(2, 1), Change { value: None, ..change(3, 0) }, change(4, 2)];
+        let mut operations =
+            vec![put(0, 1, 1, Some(2)), put(3, 4, 2, Some(4)), indeterminate_delete(5)];
+        let violation = history(operations.clone(), events.clone());
+        assert!(violation.check_operations().unwrap_err().contains("not linearizable"));
+        operations.push(indeterminate_delete(2));
+        history(operations, events).check_operations().expect("valid");
     }
 
     #[test]
