@@ -72,6 +72,26 @@ pub const fn flag(
     FlagSpec { name, short: None, kind, default, help }
 }
 
+/// Defines a boolean flag that defaults to false.
+pub const fn boolean_flag(name: &'static str, help: &'static str) -> FlagSpec {
+    flag(name, Kind::Boolean, "false", help)
+}
+
+/// Defines a string flag that is empty by default.
+pub const fn text_flag(name: &'static str, help: &'static str) -> FlagSpec {
+    flag(name, Kind::Text, "", help)
+}
+
+/// Defines a flag for a key or path that is empty by default.
+pub const fn bytes_flag(name: &'static str, help: &'static str) -> FlagSpec {
+    flag(name, Kind::Bytes, "", help)
+}
+
+/// Defines an integer flag that defaults to 0.
+pub const fn number_flag(name: &'static str, help: &'static str) -> FlagSpec {
+    flag(name, Kind::Signed, "0", help)
+}
+
 impl FlagSpec {
     /// Sets the shorthand.
     pub const fn short(mut self, letter: char) -> Self {

@@ -11,13 +11,12 @@ use metastore_revision_model::prefix_end;
 
 use super::{Command, Context, command};
 use crate::failure::Failure;
-use crate::flags::{FlagSpec, Kind, flag, text};
+use crate::flags::{FlagSpec, Kind, boolean_flag, flag, text, text_flag};
 use crate::terminal::{print_line, prompt_new_password, read_word, write_stdout};
 
-const PREFIX_FLAG: FlagSpec =
-    flag("prefix", Kind::Boolean, "false", "Apply to all keys with the prefix <key>");
+const PREFIX_FLAG: FlagSpec = boolean_flag("prefix", "Apply to all keys with the prefix <key>");
 const FROM_KEY_FLAG: FlagSpec =
-    flag("from-key", Kind::Boolean, "false", "Apply to all keys greater than or equal to <key>");
+    boolean_flag("from-key", "Apply to all keys greater than or equal to <key>");
 const INTERACTIVE_FLAG: FlagSpec = flag(
     "interactive",
     Kind::Boolean,
@@ -41,16 +40,12 @@ pub(super) const COMMANDS: &[Command] = &[
         "Add a user",
         &[
             INTERACTIVE_FLAG,
-            flag(
+            text_flag(
                 "new-user-password",
-                Kind::Text,
-                "",
                 "Password of the new user; other users of this machine can see it in the process list",
             ),
-            flag(
+            boolean_flag(
                 "no-password",
-                Kind::Boolean,
-                "false",
                 "Add a user without a password, who authenticates with a certificate's common name",
             ),
         ],
@@ -63,7 +58,7 @@ pub(super) const COMMANDS: &[Command] = &[
         &["user", "get"],
         "<user name> [options]",
         "Show the roles of a user",
-        &[flag("detail", Kind::Boolean, "false", "Also show the permissions of these roles")],
+        &[boolean_flag("detail", "Also show the permissions of these roles")],
         |context| Box::pin(user_get(context)),
     ),
     command(&["user", "list"], "", "List the users", &[], |context| Box::pin(user_list(context))),

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::{Command, Context, command};
 use crate::client::{Client, ClientOptions};
 use crate::failure::{ExitCode, Failure};
-use crate::flags::{FlagSpec, Kind, flag};
+use crate::flags::{FlagSpec, Kind, boolean_flag, flag};
 use crate::progress;
 use crate::quote::quote;
 use crate::terminal::print_line;
@@ -28,9 +28,9 @@ const STDDEV_SECONDS_MAX: f64 = 0.1;
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 const AUTO_COMPACT_FLAG: FlagSpec =
-    flag("auto-compact", Kind::Boolean, "false", "Compact the history after the check");
+    boolean_flag("auto-compact", "Compact the history after the check");
 const AUTO_DEFRAG_FLAG: FlagSpec =
-    flag("auto-defrag", Kind::Boolean, "false", "Defragment the member after the check");
+    boolean_flag("auto-defrag", "Defragment the member after the check");
 
 pub(super) const COMMANDS: &[Command] = &[
     command(

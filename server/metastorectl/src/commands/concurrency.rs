@@ -19,7 +19,7 @@ use super::lease::renew_until_expired;
 use super::{Command, Context, command};
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::flags::{Kind, flag};
+use crate::flags::{Kind, boolean_flag, flag};
 use crate::watch::Watch;
 
 /// clientv3's default TTL of a session.
@@ -42,10 +42,8 @@ pub(super) const COMMANDS: &[Command] = &[
         &["elect"],
         "<election-name> [proposal]",
         "Campaign in an election, and lead until interrupted",
-        &[flag(
+        &[boolean_flag(
             "listen",
-            Kind::Boolean,
-            "false",
             "Observe the election: print the current leader and every change",
         )
         .short('l')],

@@ -10,18 +10,14 @@ use metastore_proto::format_duration;
 use super::{Command, Context, command};
 use crate::client::{Client, ClientOptions};
 use crate::failure::Failure;
-use crate::flags::{FlagSpec, Kind, flag};
+use crate::flags::{FlagSpec, boolean_flag, number_flag};
 use crate::output::EndpointHealth;
 use crate::output::simple::alarm_name;
 use crate::progress;
 
 /// `--cluster`, shared by the commands that can run against all members.
-pub(super) const CLUSTER_FLAG: FlagSpec = flag(
-    "cluster",
-    Kind::Boolean,
-    "false",
-    "Use the endpoints of all members instead of --endpoints",
-);
+pub(super) const CLUSTER_FLAG: FlagSpec =
+    boolean_flag("cluster", "Use the endpoints of all members instead of --endpoints");
 
 pub(super) const COMMANDS: &[Command] = &[
     command(
@@ -42,10 +38,7 @@ pub(super) const COMMANDS: &[Command] = &[
         &["endpoint", "hashkv"],
         "",
         "Show the hash of each endpoint's key history. At equal revisions and compact revisions, the hashes must match",
-        &[
-            CLUSTER_FLAG,
-            flag("rev", Kind::Signed, "0", "Revision to hash up to. 0 means the latest"),
-        ],
+        &[CLUSTER_FLAG, number_flag("rev", "Revision to hash up to. 0 means the latest")],
         |context| Box::pin(hash_kv(context)),
     ),
 ];

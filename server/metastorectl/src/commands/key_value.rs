@@ -10,7 +10,7 @@ use tokio_stream::StreamExt;
 use super::{Command, Context, command};
 use crate::client::Client;
 use crate::failure::{ExitCode, Failure};
-use crate::flags::{Arguments, FlagSpec, Kind, flag};
+use crate::flags::{Arguments, FlagSpec, Kind, boolean_flag, flag, number_flag, text_flag};
 use crate::keys;
 use crate::output::Format;
 use crate::progress;
@@ -27,44 +27,37 @@ pub(super) const GET_FLAGS: &[FlagSpec] = &[
         "l",
         "l for linearizable, or s for serializable, which is faster but may be stale",
     ),
-    flag("order", Kind::Text, "", "Sort order: ASCEND (default) or DESCEND"),
-    flag("sort-by", Kind::Text, "", "Sort target: KEY (default), VALUE, VERSION, CREATE or MODIFY"),
-    flag("limit", Kind::Signed, "0", "Maximum number of keys. 0 means no limit"),
-    flag("prefix", Kind::Boolean, "false", "Read all keys with the prefix <key>"),
-    flag("from-key", Kind::Boolean, "false", "Read all keys greater than or equal to <key>"),
-    flag("rev", Kind::Signed, "0", "Revision to read at. 0 means the latest"),
-    flag("keys-only", Kind::Boolean, "false", "Show keys without values"),
-    flag("count-only", Kind::Boolean, "false", "Show only the number of keys. Requires -w fields"),
-    flag(
-        "print-value-only",
-        Kind::Boolean,
-        "false",
-        "Show values without keys. Requires -w simple",
-    ),
-    flag("min-create-rev", Kind::Signed, "0", "Skip keys created before this revision"),
-    flag("max-create-rev", Kind::Signed, "0", "Skip keys created after this revision"),
-    flag("min-mod-rev", Kind::Signed, "0", "Skip keys last modified before this revision"),
-    flag("max-mod-rev", Kind::Signed, "0", "Skip keys last modified after this revision"),
-    flag(
+    text_flag("order", "Sort order: ASCEND (default) or DESCEND"),
+    text_flag("sort-by", "Sort target: KEY (default), VALUE, VERSION, CREATE or MODIFY"),
+    number_flag("limit", "Maximum number of keys. 0 means no limit"),
+    boolean_flag("prefix", "Read all keys with the prefix <key>"),
+    boolean_flag("from-key", "Read all keys greater than or equal to <key>"),
+    number_flag("rev", "Revision to read at. 0 means the latest"),
+    boolean_flag("keys-only", "Show keys without values"),
+    boolean_flag("count-only", "Show only the number of keys. Requires -w fields"),
+    boolean_flag("print-value-only", "Show values without keys. Requires -w simple"),
+    number_flag("min-create-rev", "Skip keys created before this revision"),
+    number_flag("max-create-rev", "Skip keys created after this revision"),
+    number_flag("min-mod-rev", "Skip keys last modified before this revision"),
+    number_flag("max-mod-rev", "Skip keys last modified after this revision"),
+    boolean_flag(
         "stream",
-        Kind::Boolean,
-        "false",
         "Stream the response in chunks, for ranges that are too large for one message",
     ),
 ];
 
 pub(super) const PUT_FLAGS: &[FlagSpec] = &[
     flag("lease", Kind::Text, "0", "ID of the lease to attach, in hexadecimal"),
-    flag("prev-kv", Kind::Boolean, "false", "Show the previous value"),
-    flag("ignore-value", Kind::Boolean, "false", "Keep the value, to change only the lease"),
-    flag("ignore-lease", Kind::Boolean, "false", "Keep the lease, to change only the value"),
+    boolean_flag("prev-kv", "Show the previous value"),
+    boolean_flag("ignore-value", "Keep the value, to change only the lease"),
+    boolean_flag("ignore-lease", "Keep the lease, to change only the value"),
 ];
 
 pub(super) const DEL_FLAGS: &[FlagSpec] = &[
-    flag("prefix", Kind::Boolean, "false", "Delete all keys with the prefix <key>"),
-    flag("prev-kv", Kind::Boolean, "false", "Show the deleted keys and values"),
-    flag("from-key", Kind::Boolean, "false", "Delete all keys greater than or equal to <key>"),
-    flag("range", Kind::Boolean, "false", "Delete a range without the two-second delay"),
+    boolean_flag("prefix", "Delete all keys with the prefix <key>"),
+    boolean_flag("prev-kv", "Show the deleted keys and values"),
+    boolean_flag("from-key", "Delete all keys greater than or equal to <key>"),
+    boolean_flag("range", "Delete a range without the two-second delay"),
 ];
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -93,12 +86,7 @@ pub(super) const COMMANDS: &[Command] = &[
         &["compaction"],
         "[options] <revision>",
         "Compact the history up to a revision",
-        &[flag(
-            "physical",
-            Kind::Boolean,
-            "false",
-            "Wait until the old versions are deleted from the disk",
-        )],
+        &[boolean_flag("physical", "Wait until the old versions are deleted from the disk")],
         |context| Box::pin(compaction(context)),
     ),
 ];

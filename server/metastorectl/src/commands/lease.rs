@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{Command, Context, command};
 use crate::client::Client;
 use crate::failure::{ExitCode, Failure, status_text};
-use crate::flags::{Kind, flag};
+use crate::flags::boolean_flag;
 use crate::output::Format;
 use crate::terminal::print_line;
 
@@ -36,7 +36,7 @@ pub(super) const COMMANDS: &[Command] = &[
         &["lease", "timetolive"],
         "<leaseID> [options]",
         "Show the remaining time to live of a lease",
-        &[flag("keys", Kind::Boolean, "false", "Also show the keys of the lease")],
+        &[boolean_flag("keys", "Also show the keys of the lease")],
         |context| Box::pin(time_to_live(context)),
     ),
     command(&["lease", "list"], "", "List the leases", &[], |context| Box::pin(list(context))),
@@ -44,7 +44,7 @@ pub(super) const COMMANDS: &[Command] = &[
         &["lease", "keep-alive"],
         "[options] <leaseID>",
         "Renew a lease until interrupted",
-        &[flag("once", Kind::Boolean, "false", "Renew once and exit")],
+        &[boolean_flag("once", "Renew once and exit")],
         |context| Box::pin(keep_alive(context)),
     ),
 ];

@@ -13,7 +13,7 @@ use pb::request_op::Request;
 use super::{Command, Context, command};
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::flags::{Kind, flag, text};
+use crate::flags::{Kind, boolean_flag, bytes_flag, flag, number_flag, text, text_flag};
 use crate::keys;
 use crate::output::decode_pair;
 use crate::terminal::print_line;
@@ -29,11 +29,9 @@ pub(super) const COMMANDS: &[Command] = &[command(
     "[options] <destination>",
     "Copy keys to another cluster, and replicate their changes until interrupted",
     &[
-        flag("prefix", Kind::Bytes, "", "Copy only keys with this prefix"),
-        flag(
+        bytes_flag("prefix", "Copy only keys with this prefix"),
+        number_flag(
             "rev",
-            Kind::Signed,
-            "0",
             "Replicate changes starting at this revision. 0 copies the existing keys first",
         ),
         flag(
@@ -42,19 +40,12 @@ pub(super) const COMMANDS: &[Command] = &[command(
             "128",
             "Maximum operations per transaction. Must not exceed the destination's --max-txn-ops",
         ),
-        flag("dest-prefix", Kind::Bytes, "", "Prefix in the destination, in place of --prefix"),
-        flag(
-            "no-dest-prefix",
-            Kind::Boolean,
-            "false",
-            "Strip --prefix from the keys in the destination",
-        ),
-        flag("dest-cert", Kind::Bytes, "", "Client certificate for the destination"),
-        flag("dest-key", Kind::Bytes, "", "Private key of --dest-cert"),
-        flag(
+        bytes_flag("dest-prefix", "Prefix in the destination, in place of --prefix"),
+        boolean_flag("no-dest-prefix", "Strip --prefix from the keys in the destination"),
+        bytes_flag("dest-cert", "Client certificate for the destination"),
+        bytes_flag("dest-key", "Private key of --dest-cert"),
+        bytes_flag(
             "dest-cacert",
-            Kind::Bytes,
-            "",
             "CA bundle for verifying the destination's certificates. Defaults to the system's CAs",
         ),
         flag(
@@ -63,18 +54,11 @@ pub(super) const COMMANDS: &[Command] = &[command(
             "true",
             "Use plaintext for a destination without https://, unless TLS files are given",
         ),
-        flag(
+        text_flag(
             "dest-user",
-            Kind::Text,
-            "",
             "User name at the destination, or name:password. Prompts for a missing password",
         ),
-        flag(
-            "dest-password",
-            Kind::Text,
-            "",
-            "Password for --dest-user, which must then be just the name",
-        ),
+        text_flag("dest-password", "Password for --dest-user, which must then be just the name"),
     ],
     |context| Box::pin(make_mirror(context)),
 )];

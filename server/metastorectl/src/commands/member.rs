@@ -5,7 +5,7 @@ use metastore_proto::etcdserverpb as pb;
 use super::key_value::is_serializable;
 use super::{Command, Context, command};
 use crate::failure::Failure;
-use crate::flags::{Kind, flag, text};
+use crate::flags::{Kind, boolean_flag, flag, text, text_flag};
 use crate::output::Format;
 use crate::quote::quote;
 use crate::terminal::print_line;
@@ -16,11 +16,9 @@ pub(super) const COMMANDS: &[Command] = &[
         "<memberName> [options]",
         "Add a member, and print the settings to start it with",
         &[
-            flag("peer-urls", Kind::Text, "", "Comma-separated peer URLs of the new member"),
-            flag(
+            text_flag("peer-urls", "Comma-separated peer URLs of the new member"),
+            boolean_flag(
                 "learner",
-                Kind::Boolean,
-                "false",
                 "Add it as a learner, so that it catches up before it counts towards the quorum",
             ),
         ],
@@ -33,7 +31,7 @@ pub(super) const COMMANDS: &[Command] = &[
         &["member", "update"],
         "<memberID> [options]",
         "Change the peer URLs of a member",
-        &[flag("peer-urls", Kind::Text, "", "Comma-separated new peer URLs")],
+        &[text_flag("peer-urls", "Comma-separated new peer URLs")],
         |context| Box::pin(update(context)),
     ),
     command(

@@ -9,12 +9,15 @@ use metastore_proto::{etcdserverpb as pb, format_duration, mirror_stage};
 use super::{Command, Context, command};
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::flags::{Kind, flag};
+use crate::flags::{FlagSpec, Kind, boolean_flag, flag};
 use crate::output::json;
 
 /// How often to check whether a member can reach the etcd cluster to roll back to. The interval is well below etcd's
 /// minimum lease TTL of 2 s, so that leases do not expire in that cluster before the rollback.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+const MAX_PAUSE_FLAG: FlagSpec =
+    flag("max-pause", Kind::Duration, "2s", "Abort if writes are paused for longer than this");
 
 pub(super) const COMMANDS: &[Command] = &[
     command(
@@ -29,23 +32,14 @@ pub(super) const COMMANDS: &[Command] = &[
         "",
         "Make this cluster authoritative instead of the cluster that it mirrors. Briefly pauses writes",
         &[
-            flag("dry-run", Kind::Boolean, "false", "Only list the problems that block a cutover"),
-            flag(
-                "max-pause",
-                Kind::Duration,
-                "2s",
-                "Abort if writes are paused for longer than this",
-            ),
-            flag(
+            boolean_flag("dry-run", "Only list the problems that block a cutover"),
+            MAX_PAUSE_FLAG,
+            boolean_flag(
                 "accept-data-loss",
-                Kind::Boolean,
-                "false",
                 "The source cluster is lost: continue without the writes that were not mirrored",
             ),
-            flag(
+            boolean_flag(
                 "accept-direct-writers",
-                Kind::Boolean,
-                "false",
                 "Continue although clients still write to the source cluster directly. They will get errors",
             ),
         ],
@@ -55,12 +49,7 @@ pub(super) const COMMANDS: &[Command] = &[
         &["rollback"],
         "",
         "Roll back to a new etcd restored from a snapshot of this cluster. Briefly pauses writes",
-        &[flag(
-            "max-pause",
-            Kind::Duration,
-            "2s",
-            "Abort if writes are paused for longer than this",
-        )],
+        &[MAX_PAUSE_FLAG],
         |context| Box::pin(rollback(context)),
     ),
 ];

@@ -24,7 +24,9 @@ use metastore_proto::version::{ETCD_VERSION, Version};
 
 use crate::client::{Client, ClientOptions};
 use crate::failure::{Failure, most_similar};
-use crate::flags::{Arguments, FlagSpec, Kind, flag};
+use crate::flags::{
+    Arguments, FlagSpec, Kind, boolean_flag, bytes_flag, flag, number_flag, text_flag,
+};
 use crate::output::Printer;
 use crate::terminal::{print_line, write_stdout};
 
@@ -98,7 +100,7 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         "127.0.0.1:2379",
         "Comma-separated endpoints, as host:port or URLs. The first one that responds is used",
     ),
-    flag("debug", Kind::Boolean, "false", "Accepted for compatibility with etcdctl; has no effect"),
+    boolean_flag("debug", "Accepted for compatibility with etcdctl; has no effect"),
     flag(
         "write-out",
         Kind::Text,
@@ -106,7 +108,7 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         "Output format: simple, fields, json, protobuf or table",
     )
     .short('w'),
-    flag("hex", Kind::Boolean, "false", "Show keys, values and ids in hexadecimal"),
+    boolean_flag("hex", "Show keys, values and ids in hexadecimal"),
     flag("dial-timeout", Kind::Duration, "2s", "Timeout for establishing a connection"),
     flag(
         "command-timeout",
@@ -126,13 +128,11 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         "6s",
         "Close the connection if a keepalive ping is not acknowledged within this time",
     ),
-    flag(
+    number_flag(
         "max-request-bytes",
-        Kind::Signed,
-        "0",
         "Accepted for compatibility with etcdctl. The server's --max-request-bytes is the limit",
     ),
-    flag("max-recv-bytes", Kind::Signed, "0", "Maximum response size in bytes. 0 means 2 GiB"),
+    number_flag("max-recv-bytes", "Maximum response size in bytes. 0 means 2 GiB"),
     flag(
         "insecure-transport",
         Kind::Boolean,
@@ -145,46 +145,30 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         "true",
         "Also use endpoints from --discovery-srv that have no TLS",
     ),
-    flag(
+    boolean_flag(
         "insecure-skip-tls-verify",
-        Kind::Boolean,
-        "false",
         "Skip verification of the server's certificate. This allows man-in-the-middle attacks",
     ),
-    flag("cert", Kind::Bytes, "", "TLS client certificate file"),
-    flag("key", Kind::Bytes, "", "Private key of --cert"),
-    flag(
+    bytes_flag("cert", "TLS client certificate file"),
+    bytes_flag("key", "Private key of --cert"),
+    bytes_flag(
         "cacert",
-        Kind::Bytes,
-        "",
         "CA bundle for verifying server certificates. Defaults to the system's CAs",
     ),
-    flag(
-        "auth-jwt-token",
-        Kind::Text,
-        "",
-        "JWT to authenticate with, instead of --user and --password",
-    ),
-    flag("user", Kind::Text, "", "User name, or name:password. Prompts for a missing password"),
-    flag("password", Kind::Text, "", "Password for --user, which must then be just the name"),
-    flag(
-        "discovery-srv",
-        Kind::Text,
-        "",
-        "Discover endpoints from the SRV records of this DNS domain",
-    )
-    .short('d'),
-    flag(
+    text_flag("auth-jwt-token", "JWT to authenticate with, instead of --user and --password"),
+    text_flag("user", "User name, or name:password. Prompts for a missing password"),
+    text_flag("password", "Password for --user, which must then be just the name"),
+    text_flag("discovery-srv", "Discover endpoints from the SRV records of this DNS domain")
+        .short('d'),
+    text_flag(
         "discovery-srv-name",
-        Kind::Text,
-        "",
         "Suffix of the SRV service name: `name` queries `_etcd-client-name`",
     ),
-    flag("help", Kind::Boolean, "false", "Print help").short('h'),
+    boolean_flag("help", "Print help").short('h'),
 ];
 
 /// `--version`, which is valid only when no command is given.
-const VERSION_FLAG: FlagSpec = flag("version", Kind::Boolean, "false", "Print the version");
+const VERSION_FLAG: FlagSpec = boolean_flag("version", "Print the version");
 
 /// Arguments and options of a command.
 pub struct Context {

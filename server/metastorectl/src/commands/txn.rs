@@ -10,7 +10,7 @@ use pb::request_op::Request;
 use super::key_value::{DEL_FLAGS, GET_FLAGS, PUT_FLAGS, del_request, get_request, put_request};
 use super::{Command, Context, command};
 use crate::failure::{ExitCode, Failure};
-use crate::flags::{Arguments, FlagSpec, Kind, flag};
+use crate::flags::{Arguments, FlagSpec, boolean_flag};
 use crate::quote::{split_arguments, split_once, unquote};
 use crate::terminal::print_line;
 
@@ -18,7 +18,7 @@ pub(super) const COMMANDS: &[Command] = &[command(
     &["txn"],
     "[options]",
     "Run a transaction. Reads comparisons, success requests and failure requests from stdin",
-    &[flag("interactive", Kind::Boolean, "false", "Prompt for each part").short('i')],
+    &[boolean_flag("interactive", "Prompt for each part").short('i')],
     |context| Box::pin(txn(context)),
 )];
 

@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::{Command, Context, command};
 use crate::client::Client;
 use crate::failure::{ExitCode, Failure};
-use crate::flags::{Arguments, FlagSpec, Kind, flag};
+use crate::flags::{Arguments, FlagSpec, boolean_flag, number_flag};
 use crate::keys;
 use crate::output::Printer;
 use crate::output::decode_pair;
@@ -25,17 +25,11 @@ use crate::terminal::print_line;
 use crate::watch::Watch;
 
 const FLAGS: &[FlagSpec] = &[
-    flag("interactive", Kind::Boolean, "false", "Read `watch` commands from standard input")
-        .short('i'),
-    flag("prefix", Kind::Boolean, "false", "Watch all keys with this prefix"),
-    flag("rev", Kind::Signed, "0", "Revision to start at. 0 means the next one"),
-    flag("prev-kv", Kind::Boolean, "false", "Also show the value before each change"),
-    flag(
-        "progress-notify",
-        Kind::Boolean,
-        "false",
-        "Request periodic progress notifications from the server",
-    ),
+    boolean_flag("interactive", "Read `watch` commands from standard input").short('i'),
+    boolean_flag("prefix", "Watch all keys with this prefix"),
+    number_flag("rev", "Revision to start at. 0 means the next one"),
+    boolean_flag("prev-kv", "Also show the value before each change"),
+    boolean_flag("progress-notify", "Request periodic progress notifications from the server"),
 ];
 
 pub(super) const COMMANDS: &[Command] = &[command(
