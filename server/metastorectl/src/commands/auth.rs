@@ -195,7 +195,7 @@ async fn user_add(context: Context) -> Result<(), Failure> {
         ..Default::default()
     };
     let response = client.auth().user_add(request).await?.into_inner();
-    context.printer.summary(format!("User {name} created"), &response)
+    context.printer.summary(format!("User {name} created"), response.header, &response)
 }
 
 async fn user_delete(context: Context) -> Result<(), Failure> {
@@ -203,7 +203,7 @@ async fn user_delete(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthUserDeleteRequest { name: name.into() };
     let response = client.auth().user_delete(request).await?.into_inner();
-    context.printer.summary(format!("User {name} deleted"), &response)
+    context.printer.summary(format!("User {name} deleted"), response.header, &response)
 }
 
 async fn user_get(context: Context) -> Result<(), Failure> {
@@ -238,7 +238,7 @@ async fn user_password(context: Context) -> Result<(), Failure> {
     let request =
         pb::AuthUserChangePasswordRequest { name: name.into(), password, ..Default::default() };
     let response = client.auth().user_change_password(request).await?.into_inner();
-    context.printer.summary("Password updated", &response)
+    context.printer.summary("Password updated", response.header, &response)
 }
 
 async fn user_grant_role(context: Context) -> Result<(), Failure> {
@@ -246,7 +246,11 @@ async fn user_grant_role(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
     let response = client.auth().user_grant_role(request).await?.into_inner();
-    context.printer.summary(format!("Role {role} is granted to user {user}"), &response)
+    context.printer.summary(
+        format!("Role {role} is granted to user {user}"),
+        response.header,
+        &response,
+    )
 }
 
 async fn user_revoke_role(context: Context) -> Result<(), Failure> {
@@ -254,7 +258,11 @@ async fn user_revoke_role(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthUserRevokeRoleRequest { name: user.into(), role: role.into() };
     let response = client.auth().user_revoke_role(request).await?.into_inner();
-    context.printer.summary(format!("Role {role} is revoked from user {user}"), &response)
+    context.printer.summary(
+        format!("Role {role} is revoked from user {user}"),
+        response.header,
+        &response,
+    )
 }
 
 async fn role_add(context: Context) -> Result<(), Failure> {
@@ -262,7 +270,7 @@ async fn role_add(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthRoleAddRequest { name: name.into() };
     let response = client.auth().role_add(request).await?.into_inner();
-    context.printer.summary(format!("Role {name} created"), &response)
+    context.printer.summary(format!("Role {name} created"), response.header, &response)
 }
 
 async fn role_delete(context: Context) -> Result<(), Failure> {
@@ -270,7 +278,7 @@ async fn role_delete(context: Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = pb::AuthRoleDeleteRequest { role: name.into() };
     let response = client.auth().role_delete(request).await?.into_inner();
-    context.printer.summary(format!("Role {name} deleted"), &response)
+    context.printer.summary(format!("Role {name} deleted"), response.header, &response)
 }
 
 async fn role_get(context: Context) -> Result<(), Failure> {
@@ -312,7 +320,7 @@ async fn role_grant_permission(context: Context) -> Result<(), Failure> {
         perm: Some(Permission { perm_type, key, range_end }),
     };
     let response = client.auth().role_grant_permission(request).await?.into_inner();
-    context.printer.summary(format!("Role {name} updated"), &response)
+    context.printer.summary(format!("Role {name} updated"), response.header, &response)
 }
 
 fn role_grant_usage() -> Failure {
@@ -345,7 +353,7 @@ async fn role_revoke_permission(context: Context) -> Result<(), Failure> {
     };
     let role = format!(" is revoked from role {name}");
     let summary = [b"Permission of ", &*scope, role.as_bytes()].concat();
-    context.printer.summary(summary, &response)
+    context.printer.summary(summary, response.header, &response)
 }
 
 fn role_revoke_usage() -> Failure {

@@ -6,7 +6,7 @@ use super::key_value::is_serializable;
 use super::{Command, Context, command};
 use crate::failure::Failure;
 use crate::flags::{Kind, boolean_flag, flag, text, text_flag};
-use crate::output::Format;
+use crate::output::{Format, json};
 use crate::quote::quote;
 use crate::terminal::print_line;
 
@@ -101,13 +101,13 @@ async fn add(context: Context) -> Result<(), Failure> {
         added.id,
         cluster_id(response.header.as_ref())
     );
-    context.printer.members(
-        summary,
+    let json = json::members(
         response.header.as_ref(),
         response.member.as_ref(),
         &response.members,
-        &response,
-    )?;
+        context.printer.hex,
+    );
+    context.printer.plain(&summary, &response, json)?;
     if context.printer.format == Format::Simple {
         let cluster: Vec<_> = response
             .members
@@ -135,13 +135,10 @@ async fn remove(context: Context) -> Result<(), Failure> {
     let request = pb::MemberRemoveRequest { id };
     let response = client.with_timeout(client.cluster().member_remove(request)).await?;
     let cluster = cluster_id(response.header.as_ref());
-    context.printer.members(
-        format!("Member {id:16x} removed from cluster {cluster:16x}"),
-        response.header.as_ref(),
-        None,
-        &response.members,
-        &response,
-    )
+    let summary = format!("Member {id:16x} removed from cluster {cluster:16x}");
+    let json =
+        json::members(response.header.as_ref(), None, &response.members, context.printer.hex);
+    context.printer.plain(&summary, &response, json)
 }
 
 async fn update(context: Context) -> Result<(), Failure> {
@@ -151,13 +148,10 @@ async fn update(context: Context) -> Result<(), Failure> {
     let request = pb::MemberUpdateRequest { id, peer_ur_ls };
     let response = client.with_timeout(client.cluster().member_update(request)).await?;
     let cluster = cluster_id(response.header.as_ref());
-    context.printer.members(
-        format!("Member {id:16x} updated in cluster {cluster:16x}"),
-        response.header.as_ref(),
-        None,
-        &response.members,
-        &response,
-    )
+    let summary = format!("Member {id:16x} updated in cluster {cluster:16x}");
+    let json =
+        json::members(response.header.as_ref(), None, &response.members, context.printer.hex);
+    context.printer.plain(&summary, &response, json)
 }
 
 async fn promote(context: Context) -> Result<(), Failure> {
@@ -166,13 +160,10 @@ async fn promote(context: Context) -> Result<(), Failure> {
     let request = pb::MemberPromoteRequest { id };
     let response = client.with_timeout(client.cluster().member_promote(request)).await?;
     let cluster = cluster_id(response.header.as_ref());
-    context.printer.members(
-        format!("Member {id:16x} promoted in cluster {cluster:16x}"),
-        response.header.as_ref(),
-        None,
-        &response.members,
-        &response,
-    )
+    let summary = format!("Member {id:16x} promoted in cluster {cluster:16x}");
+    let json =
+        json::members(response.header.as_ref(), None, &response.members, context.printer.hex);
+    context.printer.plain(&summary, &response, json)
 }
 
 async fn list(context: Context) -> Result<(), Failure> {

@@ -13,6 +13,12 @@ use crate::quote::quote;
 struct Lines(String);
 
 impl Lines {
+    fn with_header(printer: &Printer, header: Option<&pb::ResponseHeader>) -> Self {
+        let mut lines = Self::default();
+        lines.header(printer, header);
+        lines
+    }
+
     fn field(&mut self, name: &str, value: impl std::fmt::Display) {
         let _ = writeln!(self.0, "\"{name}\" : {value}");
     }
@@ -62,15 +68,12 @@ impl Lines {
 
 /// Formats only a header.
 pub fn header(printer: &Printer, header: Option<&pb::ResponseHeader>) -> String {
-    let mut lines = Lines::default();
-    lines.header(printer, header);
-    lines.0
+    Lines::with_header(printer, header).0
 }
 
 /// Formats the result of `get`.
 pub fn range(printer: &Printer, response: &pb::RangeResponse) -> String {
-    let mut lines = Lines::default();
-    lines.header(printer, response.header.as_ref());
+    let mut lines = Lines::with_header(printer, response.header.as_ref());
     for pair in &response.kvs {
         lines.pair(printer, "", pair);
     }
@@ -81,8 +84,7 @@ pub fn range(printer: &Printer, response: &pb::RangeResponse) -> String {
 
 /// Formats the result of `put`.
 pub fn put(printer: &Printer, response: &pb::PutResponse) -> String {
-    let mut lines = Lines::default();
-    lines.header(printer, response.header.as_ref());
+    let mut lines = Lines::with_header(printer, response.header.as_ref());
     if let Some(pair) = &response.prev_kv {
         lines.pair(printer, "Prev", pair);
     }
@@ -91,8 +93,7 @@ pub fn put(printer: &Printer, response: &pb::PutResponse) -> String {
 
 /// Formats the result of `del`.
 pub fn delete_range(printer: &Printer, response: &pb::DeleteRangeResponse) -> String {
-    let mut lines = Lines::default();
-    lines.header(printer, response.header.as_ref());
+    let mut lines = Lines::with_header(printer, response.header.as_ref());
     lines.field("Deleted", response.deleted);
     for pair in &response.prev_kvs {
         lines.pair(printer, "Prev", pair);
@@ -103,8 +104,7 @@ pub fn delete_range(printer: &Printer, response: &pb::DeleteRangeResponse) -> St
 /// Formats the result of `txn`.
 pub fn txn(printer: &Printer, response: &pb::TxnResponse) -> String {
     use pb::response_op::Response;
-    let mut lines = Lines::default();
-    lines.header(printer, response.header.as_ref());
+    let mut lines = Lines::with_header(printer, response.header.as_ref());
     lines.field("Succeeded", response.succeeded);
     for op in &response.responses {
         lines.0.push_str(&match &op.response {
@@ -120,8 +120,7 @@ pub fn txn(printer: &Printer, response: &pb::TxnResponse) -> String {
 
 /// Formats a watch response.
 pub fn watch(printer: &Printer, response: &pb::WatchResponse) -> String {
-    let mut lines = Lines::default();
-    lines.header(printer, response.header.as_ref());
+    let mut lines = Lines::with_header(printer, response.header.as_ref());
     for event in &response.events {
         lines.field("Type", event_type(event.r#type));
         if let Some(pair) = &event.prev_kv {
@@ -136,8 +135,7 @@ pub fn watch(printer: &Printer, response: &pb::WatchResponse) -> String {
 
 /// Formats the result of `lease grant` or `lease keep-alive`.
 pub fn lease(printer: &Printer, header: Option<&pb::ResponseHeader>, id: i64, ttl: i64) -> String {
-    let mut lines = Lines::default();
-    lines.header(printer, header);
+    let mut lines = Lines::with_header(printer, header);
     lines.lease_id(printer, "ID", id);
     lines.field("TTL", ttl);
     lines.0
@@ -155,8 +153,7 @@ pub fn lease_time_to_live(printer: &Printer, response: &pb::LeaseTimeToLiveRespo
 
 /// Formats the result of `lease list`.
 pub fn leases(printer: &Printer, response: &pb::LeaseLeasesResponse) -> String {
-    let mut lines = Lines::default();
-    lines.header(printer, response.header.as_ref());
+    let mut lines = Lines::with_header(printer, response.header.as_ref());
     for lease in &response.leases {
         lines.lease_id(printer, "ID", lease.id);
     }
@@ -165,8 +162,7 @@ pub fn leases(printer: &Printer, response: &pb::LeaseLeasesResponse) -> String {
 
 /// Formats the result of `member list`.
 pub fn member_list(printer: &Printer, response: &pb::MemberListResponse) -> String {
-    let mut lines = Lines::default();
-    lines.header(printer, response.header.as_ref());
+    let mut lines = Lines::with_header(printer, response.header.as_ref());
     for member in &response.members {
         lines.id(printer, "ID", member.id);
         lines.text("Name", &member.name);
@@ -234,8 +230,7 @@ pub fn endpoint_hash_kv(printer: &Printer, endpoints: &[(String, pb::HashKvRespo
 
 /// Formats the result of `alarm list` or `alarm disarm`.
 pub fn alarms(printer: &Printer, response: &pb::AlarmResponse) -> String {
-    let mut lines = Lines::default();
-    lines.header(printer, response.header.as_ref());
+    let mut lines = Lines::with_header(printer, response.header.as_ref());
     for alarm in &response.alarms {
         lines.id(printer, "MemberID", alarm.member_id);
         lines.field("AlarmType", alarm_name(alarm.alarm));
@@ -246,8 +241,7 @@ pub fn alarms(printer: &Printer, response: &pb::AlarmResponse) -> String {
 
 /// Formats the result of `role get`.
 pub fn role(printer: &Printer, response: &pb::AuthRoleGetResponse) -> String {
-    let mut lines = Lines::default();
-    lines.header(printer, response.header.as_ref());
+    let mut lines = Lines::with_header(printer, response.header.as_ref());
     for permission in &response.perm {
         let kind = match permission.perm_type {
             0 => "READ",
@@ -264,8 +258,7 @@ pub fn role(printer: &Printer, response: &pb::AuthRoleGetResponse) -> String {
 
 /// Formats the result of `role list`.
 pub fn roles(printer: &Printer, header: Option<&pb::ResponseHeader>, names: &[String]) -> String {
-    let mut lines = Lines::default();
-    lines.header(printer, header);
+    let mut lines = Lines::with_header(printer, header);
     lines.0.push_str("\"Roles\" :");
     for name in names {
         let _ = write!(lines.0, " {}", quote(name.as_bytes()));

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::{EncodedKeyValue, authpb, mvccpb};
 
@@ -57,7 +58,7 @@ impl Object {
     pub fn bytes(self, name: &str, value: &[u8]) -> Self {
         match value {
             [] => self,
-            value => self.raw(name, &format!("\"{}\"", base64(value))),
+            value => self.raw(name, &bytes(value)),
         }
     }
 
@@ -90,6 +91,11 @@ pub fn array(items: &[String]) -> String {
     format!("[{}]", items.join(","))
 }
 
+/// Formats a list that is `null` if it is empty, like a nil slice in Go.
+pub fn array_or_null(items: &[String]) -> String {
+    if items.is_empty() { "null".to_owned() } else { array(items) }
+}
+
 /// Formats a string with Go's escapes, which include HTML's special characters.
 pub fn string(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
@@ -113,19 +119,9 @@ pub fn string(text: &str) -> String {
     quoted
 }
 
-/// Standard base64 with padding.
-pub fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let at = |position: usize| u32::from(chunk.get(position).copied().unwrap_or(0));
-        let group = at(0) << 16 | at(1) << 8 | at(2);
-        for position in 0..4 {
-            let letter = ALPHABET[(group >> (18 - 6 * position) & 63) as usize];
-            text.push(if position <= chunk.len() { char::from(letter) } else { '=' });
-        }
-    }
-    text
+/// Formats bytes as a base64 string.
+pub fn bytes(value: &[u8]) -> String {
+    format!("\"{}\"", BASE64_STANDARD.encode(value))
 }
 
 fn header_object(header: &pb::ResponseHeader) -> Object {
@@ -226,14 +222,10 @@ pub fn txn(response: &pb::TxnResponse) -> String {
 /// Formats a watch response, in the form of clientv3's `WatchResponse`.
 pub fn watch(response: &pb::WatchResponse) -> String {
     let events: Vec<_> = response.events.iter().map(event).collect();
-    let encoded = match events.as_slice() {
-        [] => "null".to_owned(),
-        events => array(events),
-    };
     let header = header(response.header.as_ref()).unwrap_or_else(|| "{}".to_owned());
     Object::new()
         .raw("Header", &header)
-        .raw("Events", &encoded)
+        .raw("Events", &array_or_null(&events))
         .raw("CompactRevision", &response.compact_revision.to_string())
         .raw("Canceled", &response.canceled.to_string())
         .raw("Created", &response.created.to_string())
@@ -366,8 +358,8 @@ mod tests {
 
     #[test]
     fn bytes_and_strings_are_encoded_as_in_go() {
-        for (bytes, text) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v")] {
-            assert_eq!(base64(bytes.as_bytes()), text);
+        for (value, text) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v")] {
+            assert_eq!(bytes(value.as_bytes()), format!("\"{text}\""));
         }
         assert_eq!(string("a<b>\"\n\u{1}é"), "\"a\\u003cb\\u003e\\\"\\n\\u0001é\"");
     }

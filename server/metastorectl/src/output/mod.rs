@@ -11,7 +11,7 @@ use metastore_proto::etcdserverpb as pb;
 use metastore_proto::{EncodedKeyValue, KeyValue};
 use prost::Message;
 
-use self::json::{Object, array, string};
+use self::json::{Object, array, array_or_null, string};
 use crate::failure::{ExitCode, Failure};
 use crate::terminal::{print_line, write_stdout};
 
@@ -50,35 +50,6 @@ pub struct EndpointHealth {
     /// The error message. Empty if the endpoint is healthy.
     pub error: String,
 }
-
-/// A response that has only a header.
-pub trait HeaderOnly: Message {
-    /// Its header.
-    fn header(&self) -> Option<&pb::ResponseHeader>;
-}
-
-macro_rules! header_only {
-    ($($message:ident),* $(,)?) => {
-        $(impl HeaderOnly for pb::$message {
-            fn header(&self) -> Option<&pb::ResponseHeader> {
-                self.header.as_ref()
-            }
-        })*
-    };
-}
-
-header_only!(
-    AuthRoleAddResponse,
-    AuthRoleDeleteResponse,
-    AuthRoleGrantPermissionResponse,
-    AuthRoleRevokePermissionResponse,
-    AuthUserAddResponse,
-    AuthUserChangePasswordResponse,
-    AuthUserDeleteResponse,
-    AuthUserGrantRoleResponse,
-    AuthUserRevokeRoleResponse,
-    LeaseRevokeResponse,
-);
 
 /// Decodes a key-value pair.
 pub fn decode_pair(pair: &EncodedKeyValue) -> KeyValue {
@@ -203,13 +174,11 @@ impl Printer {
         )
     }
 
-    /// Prints the result of `lease grant`.
+    /// Prints the result of `lease grant`. clientv3's lease responses are not protobuf messages, so for this and the
+    /// other lease commands, etcdctl's protobuf format contains only the header.
     pub fn lease_grant(&self, response: &pb::LeaseGrantResponse) -> PrintResult {
-        if self.format == Format::Protobuf {
-            return Self::print_protobuf_header(response.header.as_ref());
-        }
         self.print(
-            response,
+            &response.header.unwrap_or_default(),
             || {
                 format!("lease {:016x} granted with TTL({}s)\n", response.id, response.ttl)
                     .into_bytes()
@@ -225,13 +194,6 @@ impl Printer {
         )
     }
 
-    /// clientv3's own lease types are not protobuf messages, so etcdctl encodes only their header.
-    fn print_protobuf_header(header: Option<&pb::ResponseHeader>) -> PrintResult {
-        let header = header.copied().unwrap_or_default();
-        write_stdout(&header.encode_to_vec());
-        Ok(())
-    }
-
     /// Prints the result of `lease revoke`. As in etcdctl, the protobuf format is not supported.
     pub fn lease_revoke(&self, summary: &str, response: &pb::LeaseRevokeResponse) -> PrintResult {
         if self.format == Format::Protobuf {
@@ -240,16 +202,13 @@ impl Printer {
                 "marshal unsupported for a lease revoke response",
             ));
         }
-        self.summary(summary, response)
+        self.summary(summary, response.header, response)
     }
 
     /// Prints a lease renewal.
     pub fn lease_keep_alive(&self, response: &pb::LeaseKeepAliveResponse) -> PrintResult {
-        if self.format == Format::Protobuf {
-            return Self::print_protobuf_header(response.header.as_ref());
-        }
         self.print(
-            response,
+            &response.header.unwrap_or_default(),
             || {
                 format!("lease {:016x} keepalived with TTL({})\n", response.id, response.ttl)
                     .into_bytes()
@@ -270,17 +229,9 @@ impl Printer {
         response: &pb::LeaseTimeToLiveResponse,
         keys: bool,
     ) -> PrintResult {
-        if self.format == Format::Protobuf {
-            return Self::print_protobuf_header(response.header.as_ref());
-        }
-        let items: Vec<_> =
-            response.keys.iter().map(|key| format!("\"{}\"", json::base64(key))).collect();
-        let items = match response.keys.as_slice() {
-            [] => "null".to_owned(),
-            _ => array(&items),
-        };
+        let items: Vec<_> = response.keys.iter().map(|key| json::bytes(key)).collect();
         self.print(
-            response,
+            &response.header.unwrap_or_default(),
             || simple::lease_time_to_live(response, keys),
             || fields::lease_time_to_live(self, response),
             || {
@@ -288,7 +239,7 @@ impl Printer {
                     .raw("id", &response.id.to_string())
                     .raw("ttl", &response.ttl.to_string())
                     .raw("granted-ttl", &response.granted_ttl.to_string())
-                    .raw("keys", &items)
+                    .raw("keys", &array_or_null(&items))
                     .end()
             },
         )
@@ -296,16 +247,13 @@ impl Printer {
 
     /// Prints the result of `lease list`.
     pub fn leases(&self, response: &pb::LeaseLeasesResponse) -> PrintResult {
-        if self.format == Format::Protobuf {
-            return Self::print_protobuf_header(response.header.as_ref());
-        }
         let items: Vec<_> = response
             .leases
             .iter()
             .map(|lease| Object::new().raw("id", &lease.id.to_string()).end())
             .collect();
         self.print(
-            response,
+            &response.header.unwrap_or_default(),
             || {
                 let mut text = format!("found {} leases\n", response.leases.len());
                 for lease in &response.leases {
@@ -352,24 +300,6 @@ impl Printer {
                 Some(encoded) => write_stdout(&encoded),
                 None => return self.unsupported(),
             },
-        }
-        Ok(())
-    }
-
-    /// Prints the result of `member add`, `remove`, `update` or `promote`.
-    pub fn members(
-        &self,
-        summary: String,
-        header: Option<&pb::ResponseHeader>,
-        added: Option<&pb::Member>,
-        members: &[pb::Member],
-        message: &impl Message,
-    ) -> PrintResult {
-        match self.format {
-            Format::Simple => print_line(summary),
-            Format::Json => print_line(json::members(header, added, members, self.hex)),
-            Format::Protobuf => write_stdout(&message.encode_to_vec()),
-            Format::Fields | Format::Table => return self.unsupported(),
         }
         Ok(())
     }
@@ -486,12 +416,17 @@ impl Printer {
     }
 
     /// Prints `summary` in the `simple` format. The other formats print the response header instead.
-    pub fn summary(&self, summary: impl AsRef<[u8]>, response: &impl HeaderOnly) -> PrintResult {
+    pub fn summary(
+        &self,
+        summary: impl AsRef<[u8]>,
+        header: Option<pb::ResponseHeader>,
+        response: &impl Message,
+    ) -> PrintResult {
         self.print(
             response,
             || [summary.as_ref(), b"\n"].concat(),
-            || fields::header(self, response.header()),
-            || json::response(response.header()).end(),
+            || fields::header(self, header.as_ref()),
+            || json::response(header.as_ref()).end(),
         )
     }
 
@@ -539,19 +474,10 @@ impl Printer {
 
     /// Prints the result of `user get`.
     pub fn user(&self, name: &str, response: &pb::AuthUserGetResponse) -> PrintResult {
-        if self.format == Format::Fields {
-            return self.unsupported();
-        }
         let texts: Vec<_> = response.roles.iter().map(|role| string(role)).collect();
-        self.print(
-            response,
-            || {
-                let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
-                format!("User: {name}\nRoles:{roles}\n").into_bytes()
-            },
-            String::new,
-            || json::response(response.header.as_ref()).list("roles", &texts).end(),
-        )
+        let json = json::response(response.header.as_ref()).list("roles", &texts).end();
+        let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
+        self.plain(&format!("User: {name}\nRoles:{roles}"), response, json)
     }
 
     /// Prints the result of `auth status`.
@@ -575,8 +501,5 @@ fn json_list<T>(name: &str, endpoints: &[(String, T)], json: fn(&T) -> String) -
             Object::new().raw("Endpoint", &string(endpoint)).raw(name, &json(response)).end()
         })
         .collect();
-    match objects.as_slice() {
-        [] => "null".to_owned(),
-        objects => array(objects),
-    }
+    array_or_null(&objects)
 }

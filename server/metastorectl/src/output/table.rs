@@ -17,15 +17,8 @@ pub fn render(header: &[&str], rows: &[Vec<String>]) -> String {
     };
     let row = |cells: Vec<String>| format!("│{}│\n", cells.join("│"));
     let mut text = line('┌', '┬', '┐');
-    text.push_str(&row(header
-        .iter()
-        .zip(&widths)
-        .map(|(title, column_width)| {
-            let padding = column_width - width(title);
-            let left = padding / 2;
-            format!(" {}{title}{} ", " ".repeat(left), " ".repeat(padding - left))
-        })
-        .collect()));
+    let titles = header.iter().zip(&widths).map(|(title, &width)| format!(" {title:^width$} "));
+    text.push_str(&row(titles.collect()));
     if !rows.is_empty() {
         text.push_str(&line('├', '┼', '┤'));
     }
