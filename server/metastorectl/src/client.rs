@@ -12,6 +12,7 @@ use metastore_proto::etcdserverpb::kv_client::KvClient;
 use metastore_proto::etcdserverpb::lease_client::LeaseClient;
 use metastore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use metastore_proto::etcdserverpb::watch_client::WatchClient;
+use metastore_proto::etcdserverpb::{StatusRequest, StatusResponse};
 use metastore_proto::v1::mirror_client::MirrorClient;
 use metastore_proto::v1::storage_client::StorageClient;
 
@@ -275,6 +276,11 @@ impl Client {
     /// The Auth service.
     pub fn auth(&self) -> AuthClient<Cluster> {
         AuthClient::new(self.endpoints.clone())
+    }
+
+    /// Requests the member's status, with `--command-timeout`.
+    pub async fn status(&self) -> Result<StatusResponse, Failure> {
+        self.with_timeout(self.maintenance().status(StatusRequest::default())).await
     }
 
     /// Runs a call with `--command-timeout`.

@@ -297,12 +297,11 @@ async fn role_list(context: Context) -> Result<(), Failure> {
 }
 
 async fn role_grant_permission(context: Context) -> Result<(), Failure> {
-    let [name, kind, range @ ..] = context.arguments.positional.as_slice() else {
-        return Err(role_grant_usage());
+    let [name, kind, start, rest @ ..] = context.arguments.positional.as_slice() else {
+        return Err(Failure::bad_args(
+            "usage: role grant-permission [options] <role name> <permission type> <key> [endkey]",
+        ));
     };
-    if range.is_empty() {
-        return Err(role_grant_usage());
-    }
     let name = text(name)?;
     let kind = kind.to_string_lossy();
     let perm_type = match kind.to_uppercase().as_str() {
@@ -313,7 +312,7 @@ async fn role_grant_permission(context: Context) -> Result<(), Failure> {
             return Err(Failure::bad_args(format!("invalid permission type: {kind}")));
         }
     };
-    let (key, range_end) = permission_range(&context, range)?;
+    let (key, range_end) = permission_range(&context, start.as_bytes(), rest.first())?;
     let client = context.client().await?;
     let request = pb::AuthRoleGrantPermissionRequest {
         name: name.into(),
@@ -323,21 +322,12 @@ async fn role_grant_permission(context: Context) -> Result<(), Failure> {
     context.printer.summary(format!("Role {name} updated"), response.header, &response)
 }
 
-fn role_grant_usage() -> Failure {
-    Failure::bad_args(
-        "usage: role grant-permission [options] <role name> <permission type> <key> [endkey]",
-    )
-}
-
 async fn role_revoke_permission(context: Context) -> Result<(), Failure> {
-    let [name, range @ ..] = context.arguments.positional.as_slice() else {
-        return Err(role_revoke_usage());
+    let [name, start, rest @ ..] = context.arguments.positional.as_slice() else {
+        return Err(Failure::bad_args("usage: role revoke-permission <role name> <key> [endkey]"));
     };
-    if range.is_empty() {
-        return Err(role_revoke_usage());
-    }
     let name = text(name)?;
-    let (key, range_end) = permission_range(&context, range)?;
+    let (key, range_end) = permission_range(&context, start.as_bytes(), rest.first())?;
     let client = context.client().await?;
     let request = pb::AuthRoleRevokePermissionRequest {
         role: name.into(),
@@ -345,7 +335,7 @@ async fn role_revoke_permission(context: Context) -> Result<(), Failure> {
         range_end: range_end.clone(),
     };
     let response = client.auth().role_revoke_permission(request).await?.into_inner();
-    let start = range[0].as_bytes();
+    let start = start.as_bytes();
     let scope = match &*range_end {
         b"" => [b"key ", start].concat(),
         b"\0" => [b"range [", start, b", <open ended>"].concat(),
@@ -356,16 +346,15 @@ async fn role_revoke_permission(context: Context) -> Result<(), Failure> {
     context.printer.summary(summary, response.header, &response)
 }
 
-fn role_revoke_usage() -> Failure {
-    Failure::bad_args("usage: role revoke-permission <role name> <key> [endkey]")
-}
-
 /// Returns the key and range end of a permission.
-fn permission_range(context: &Context, arguments: &[OsString]) -> Result<(Bytes, Bytes), Failure> {
+fn permission_range(
+    context: &Context,
+    key: &[u8],
+    end: Option<&OsString>,
+) -> Result<(Bytes, Bytes), Failure> {
     let prefix = context.arguments.boolean("prefix");
     let from_key = context.arguments.boolean("from-key");
-    let key = arguments[0].as_bytes();
-    if prefix && from_key && arguments.len() == 1 {
+    if prefix && from_key && end.is_none() {
         return Err(Failure::bad_args("--prefix and --from-key are mutually exclusive"));
     }
     if key.is_empty() {
@@ -373,7 +362,7 @@ fn permission_range(context: &Context, arguments: &[OsString]) -> Result<(Bytes,
         let end: &[u8] = if prefix || from_key { b"\0" } else { b"" };
         return Ok((Bytes::from_static(b"\0"), Bytes::from_static(end)));
     }
-    let end = match (arguments.get(1), prefix, from_key) {
+    let end = match (end, prefix, from_key) {
         (None, true, _) => prefix_end(key),
         (None, _, true) => Bytes::from_static(b"\0"),
         (None, ..) => Bytes::new(),

@@ -9,6 +9,7 @@ use metastore_revision_model::prefix_end;
 use parking_lot::Mutex;
 use rand::Rng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::mpsc;
 
 use super::{Command, Context, command};
 use crate::client::{Client, ClientOptions};
@@ -149,13 +150,10 @@ fn random_key(prefix: &[u8], bytes: usize) -> Bytes {
 }
 
 /// Writes with all clients until `queue` is closed.
-async fn write_all(
-    clients: &[Client],
-    value_bytes: usize,
-    queue: async_channel::Receiver<Bytes>,
-) -> Report {
+async fn write_all(clients: &[Client], value_bytes: usize, queue: mpsc::Receiver<Bytes>) -> Report {
     let spinner = progress::spinner("Writing keys");
     let report = Arc::new(Mutex::new(Report::default()));
+    let queue = Arc::new(tokio::sync::Mutex::new(queue));
     let value = Bytes::from(vec![0; value_bytes]);
     let writers: Vec<_> = clients
         .iter()
@@ -163,7 +161,8 @@ async fn write_all(
             let (client, queue, value) = (client.clone(), queue.clone(), value.clone());
             let report = Arc::clone(&report);
             tokio::spawn(async move {
-                while let Some(key) = queue.recv().await {
+                // The inner block releases the lock before the write.
+                while let Some(key) = async { queue.lock().await.recv().await }.await {
                     let started = Instant::now();
                     let request =
                         pb::PutRequest { key, value: value.clone(), ..Default::default() };
@@ -185,42 +184,13 @@ async fn write_all(
     std::mem::take(&mut *report.lock())
 }
 
-/// A multi-consumer channel.
-mod async_channel {
-    use std::sync::Arc;
-
-    use tokio::sync::{Mutex, mpsc};
-
-    /// The receiving half. Clones share one queue.
-    pub struct Receiver<T>(Arc<Mutex<mpsc::Receiver<T>>>);
-
-    impl<T> Clone for Receiver<T> {
-        fn clone(&self) -> Self {
-            Self(Arc::clone(&self.0))
-        }
-    }
-
-    impl<T> Receiver<T> {
-        /// Returns the next item, or `None` when the sender is dropped.
-        pub async fn recv(&self) -> Option<T> {
-            self.0.lock().await.recv().await
-        }
-    }
-
-    /// A channel that holds `capacity` items.
-    pub fn bounded<T>(capacity: usize) -> (mpsc::Sender<T>, Receiver<T>) {
-        let (sender, receiver) = mpsc::channel(capacity);
-        (sender, Receiver(Arc::new(Mutex::new(receiver))))
-    }
-}
-
 async fn perf(context: Context) -> Result<(), Failure> {
     const LOADS: [(u32, usize); 4] = [(150, 50), (1000, 200), (8000, 500), (15_000, 1000)];
     let (limit, client_count) = LOADS[load_index(context.arguments.text("load"))?];
     let prefix = context.arguments.key("prefix");
     let clients = connect_all(&context.options, client_count).await?;
     check_prefix_is_empty(&clients[0], &prefix).await?;
-    let (keys, queue) = async_channel::bounded(client_count);
+    let (keys, queue) = mpsc::channel(client_count);
     let producer = tokio::spawn({
         let prefix = prefix.clone();
         async move {
@@ -304,9 +274,7 @@ async fn clean_up(context: &Context, client: &Client, prefix: &Bytes) -> Result<
     if context.arguments.boolean("auto-defrag") {
         for endpoint in &context.options.endpoints {
             print_line(format!("Defragmenting {}", quote(endpoint.as_bytes())));
-            let member = Client::connect(&context.options.with_endpoint(endpoint))
-                .await?
-                .with_command_timeout(CLEAN_UP_TIMEOUT);
+            let member = context.client_for(endpoint).await?.with_command_timeout(CLEAN_UP_TIMEOUT);
             member
                 .with_timeout(member.maintenance().defragment(pb::DefragmentRequest::default()))
                 .await?;
@@ -329,7 +297,7 @@ async fn datascale(context: Context) -> Result<(), Failure> {
     print_line(format!(
         "Start data scale check for work load [{limit} key-value pairs, {PAIR_BYTES} bytes per key-value, {client_count} concurrent clients]."
     ));
-    let (keys, queue) = async_channel::bounded(client_count);
+    let (keys, queue) = mpsc::channel(client_count);
     let key_prefix = prefix.clone();
     tokio::spawn(async move {
         for _ in 0..limit {

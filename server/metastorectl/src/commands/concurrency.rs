@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metastore_proto::etcdserverpb as pb;
+use metastore_proto::mvccpb::event::EventType;
 use metastore_revision_model::prefix_end;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
@@ -20,6 +21,7 @@ use super::{Command, Context, command};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::flags::{Kind, boolean_flag, flag};
+use crate::output::decode_pair;
 use crate::watch::Watch;
 
 /// clientv3's default TTL of a session.
@@ -159,10 +161,9 @@ async fn enqueue(
     let response = client.kv().txn(request).await?.into_inner();
     let header_revision = response.header.as_ref().map_or(0, |header| header.revision);
     let create_revision = match response.responses.first().and_then(|op| op.response.as_ref()) {
-        Some(pb::response_op::Response::ResponseRange(range)) => range
-            .kvs
-            .first()
-            .map_or(header_revision, |pair| crate::output::decode_pair(pair).create_revision),
+        Some(pb::response_op::Response::ResponseRange(range)) => {
+            range.kvs.first().map_or(header_revision, |pair| decode_pair(pair).create_revision)
+        }
         _ => header_revision,
     };
     Ok(Candidate { key, create_revision })
@@ -176,20 +177,16 @@ async fn wait_for_predecessors(
 ) -> Result<(), Failure> {
     loop {
         let request = pb::RangeRequest {
-            key: prefix.clone(),
-            range_end: prefix_end(prefix),
-            limit: 1,
-            sort_target: pb::range_request::SortTarget::Create as i32,
             sort_order: pb::range_request::SortOrder::Descend as i32,
             max_create_revision: revision - 1,
-            ..Default::default()
+            ..oldest_key_request(prefix)
         };
         let response = client.kv().range(request).await?.into_inner();
         let Some(last) = response.kvs.first() else {
             return Ok(());
         };
         let from = response.header.as_ref().map_or(0, |header| header.revision);
-        wait_for_deletion(client, crate::output::decode_pair(last).key, from).await?;
+        wait_for_deletion(client, decode_pair(last).key, from).await?;
     }
 }
 
@@ -208,7 +205,7 @@ fn watch_key(
 async fn wait_for_deletion(client: &Client, key: Bytes, from: i64) -> Result<(), Failure> {
     let mut responses = watch_key(client, key, Bytes::new(), from);
     while let Some(response) = responses.next().await? {
-        if response.events.iter().any(|event| event.r#type == 1) {
+        if response.events.iter().any(|event| event.r#type == EventType::Delete as i32) {
             break;
         }
     }
@@ -274,7 +271,7 @@ async fn hold(
 }
 
 fn acquired_key(held: &pb::RangeResponse) -> Bytes {
-    let pair = held.kvs.first().map(crate::output::decode_pair);
+    let pair = held.kvs.first().map(decode_pair);
     pair.unwrap_or_default().key
 }
 
@@ -362,12 +359,12 @@ async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
     loop {
         let response = client.kv().range(oldest_key_request(&prefix)).await?.into_inner();
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
-        let Some(leader) = response.kvs.first().map(crate::output::decode_pair) else {
+        let Some(leader) = response.kvs.first().map(decode_pair) else {
             let end = prefix_end(&prefix);
             let mut changes = watch_key(&client, prefix.clone(), end, revision + 1);
             // Wait for a candidate, then look up the leader again.
             while let Some(response) = changes.next().await? {
-                if response.events.iter().any(|event| event.r#type == 0) {
+                if response.events.iter().any(|event| event.r#type == EventType::Put as i32) {
                     break;
                 }
             }
@@ -377,7 +374,7 @@ async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
         let mut changes = watch_key(&client, leader.key.clone(), Bytes::new(), revision + 1);
         'same_leader: while let Some(response) = changes.next().await? {
             for event in &response.events {
-                if event.r#type == 1 {
+                if event.r#type == EventType::Delete as i32 {
                     break 'same_leader;
                 }
                 let update = pb::RangeResponse {

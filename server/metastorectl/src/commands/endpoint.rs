@@ -114,13 +114,7 @@ async fn status(context: Context) -> Result<(), Failure> {
     let mut responses = Vec::new();
     let mut failed = false;
     for endpoint in endpoints(&context).await? {
-        let client = Client::connect(&context.options.with_endpoint(&endpoint)).await;
-        let response = match client {
-            Ok(client) => {
-                client.with_timeout(client.maintenance().status(pb::StatusRequest::default())).await
-            }
-            Err(failure) => Err(failure),
-        };
+        let response = async { context.client_for(&endpoint).await?.status().await }.await;
         match response {
             Ok(response) => responses.push((endpoint, response)),
             Err(failure) => {
@@ -139,7 +133,7 @@ async fn hash_kv(context: Context) -> Result<(), Failure> {
     let revision = context.arguments.number("rev");
     for endpoint in endpoints(&context).await? {
         let hash = async {
-            let client = Client::connect(&context.options.with_endpoint(&endpoint)).await?;
+            let client = context.client_for(&endpoint).await?;
             let _spinner = progress::spinner(format!("Hashing {endpoint}"));
             client
                 .maintenance()

@@ -117,7 +117,7 @@ async fn defrag(context: Context) -> Result<(), Failure> {
     for endpoint in endpoints(&context).await? {
         let started = Instant::now();
         let defragment = async {
-            let client = Client::connect(&context.options.with_endpoint(&endpoint)).await?;
+            let client = context.client_for(&endpoint).await?;
             let _spinner = progress::spinner(format!("Defragmenting {endpoint}"));
             client
                 .with_timeout(client.maintenance().defragment(pb::DefragmentRequest::default()))
@@ -146,9 +146,9 @@ async fn scrub(context: Context) -> Result<(), Failure> {
     let mut result = Ok(());
     for endpoint in endpoints(&context).await? {
         let scrub = async {
-            let client = Client::connect(&context.options.with_endpoint(&endpoint)).await?;
+            let client = context.client_for(&endpoint).await?;
             // Fail early if the endpoint does not respond.
-            client.with_timeout(client.maintenance().status(pb::StatusRequest::default())).await?;
+            client.status().await?;
             let _spinner = progress::spinner(format!("Scrubbing {endpoint}"));
             Ok::<_, Failure>(client.storage().scrub(ScrubRequest {}).await?.into_inner())
         };
@@ -174,9 +174,8 @@ async fn move_leader(context: Context) -> Result<(), Failure> {
     let target_id = u64::from_str_radix(&target.to_string_lossy(), 16)
         .map_err(|error| Failure::bad_args(format!("{target:?}: {error}")))?;
     for endpoint in &context.options.endpoints {
-        let client = Client::connect(&context.options.with_endpoint(endpoint)).await?;
-        let status =
-            client.with_timeout(client.maintenance().status(pb::StatusRequest::default())).await?;
+        let client = context.client_for(endpoint).await?;
+        let status = client.status().await?;
         let member = status.header.as_ref().map_or(0, |header| header.member_id);
         if member != status.leader {
             continue;

@@ -57,8 +57,7 @@ pub(super) const COMMANDS: &[Command] = &[
 /// Connects to the leader, even if it is not among `--endpoints`.
 async fn connect_to_leader(context: &Context) -> Result<Client, Failure> {
     let client = context.client().await?;
-    let status =
-        client.with_timeout(client.maintenance().status(pb::StatusRequest::default())).await?;
+    let status = client.status().await?;
     if status.header.map(|header| header.member_id) == Some(status.leader) {
         return Ok(client);
     }
@@ -67,7 +66,7 @@ async fn connect_to_leader(context: &Context) -> Result<Client, Failure> {
     let mut members = members.members.into_iter();
     let leader = members.find(|member| member.id == status.leader);
     match leader.and_then(|leader| leader.client_ur_ls.into_iter().next()) {
-        Some(url) => Client::connect(&context.options.with_endpoint(&url)).await,
+        Some(url) => context.client_for(&url).await,
         None => Err(Failure::error("the cluster has no leader")),
     }
 }
@@ -163,11 +162,7 @@ async fn rollback(context: Context) -> Result<(), Failure> {
         let url = member.client_ur_ls.first();
         let url =
             url.ok_or_else(|| Failure::error(format!("{} has no client URL", member.name)))?;
-        wait_for_rollback_target(
-            &member.name,
-            &Client::connect(&context.options.with_endpoint(url)).await?,
-        )
-        .await?;
+        wait_for_rollback_target(&member.name, &context.client_for(url).await?).await?;
     }
     let request = RollbackRequest { max_pause_milliseconds: max_pause_milliseconds(&context) };
     let response = client.mirror().rollback(request).await?.into_inner();

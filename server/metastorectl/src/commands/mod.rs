@@ -189,6 +189,11 @@ impl Context {
         Client::connect(&self.options).await
     }
 
+    /// Like [`Self::client`], but connects only to `endpoint`.
+    pub async fn client_for(&self, endpoint: &str) -> Result<Client, Failure> {
+        Client::connect(&self.options.with_endpoint(endpoint)).await
+    }
+
     /// Returns the number of positional arguments.
     pub fn argument_count(&self) -> usize {
         self.arguments.positional.len()

@@ -191,8 +191,7 @@ async fn usage(context: Context) -> Result<(), Failure> {
         eprintln!("Warning: cannot measure writes: {}", failure.message);
         sample = Duration::ZERO;
     }
-    let status =
-        client.with_timeout(client.maintenance().status(pb::StatusRequest::default())).await;
+    let status = client.status().await;
     let problems = match &status {
         Ok(status) => status.errors.join(", "),
         // The RPC may be denied to non-root users.

@@ -153,7 +153,11 @@ async fn watch(context: Context) -> Result<(), Failure> {
     while let Some(response) = watch.next().await? {
         handle_response(&context.printer, &response, &exec_by_watch_id).await?;
     }
-    Err(Failure::new(ExitCode::Interrupted, "watch is canceled by the server"))
+    Err(canceled_by_server())
+}
+
+fn canceled_by_server() -> Failure {
+    Failure::new(ExitCode::Interrupted, "watch is canceled by the server")
 }
 
 /// Reads `watch …` and `progress` from stdin while events arrive.
@@ -168,15 +172,8 @@ async fn run_interactive(
     loop {
         let line = tokio::select! {
             response = stream.responses.recv() => {
-                match response {
-                    Some(response) => handle_response(&context.printer, &response?, &exec_by_watch_id).await?,
-                    None => {
-                        return Err(Failure::new(
-                            ExitCode::Interrupted,
-                            "watch is canceled by the server",
-                        ));
-                    }
-                }
+                let response = response.ok_or_else(canceled_by_server)??;
+                handle_response(&context.printer, &response, &exec_by_watch_id).await?;
                 continue;
             }
             permit = stream.requests.reserve(), if pending_request.is_some() => {
