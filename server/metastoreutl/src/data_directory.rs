@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::print::print_line;
-use super::{EXIT_ERROR, Failure, overlay, progress};
+use super::{Failure, overlay, progress};
 
 /// A data directory, opened as its member would open it.
 pub(super) struct OpenDirectory {
@@ -64,13 +64,10 @@ impl OpenDirectory {
     pub fn open(path: &Path, wal_directory: Option<&Path>) -> Result<Self, Failure> {
         let member_directory = path.join("member");
         let Some(identity) = identity_file::read(&member_directory)? else {
-            return Err(Failure {
-                text: format!(
-                    "{} is not a MetaStore data directory: it has no member/identity.json",
-                    path.display()
-                ),
-                status: EXIT_ERROR,
-            });
+            return Err(Failure::error(format!(
+                "{} is not a MetaStore data directory: it has no member/identity.json",
+                path.display()
+            )));
         };
         marker::check_not_merged(&member_directory, wal_directory)?;
         let engine = detect_engine(&member_directory);
@@ -79,21 +76,18 @@ impl OpenDirectory {
             None => member_directory.join("log"),
         };
         if !log_directory.is_dir() {
-            return Err(Failure {
-                text: format!(
-                    "the log directory {} is missing; specify it with --wal-dir",
-                    log_directory.display()
-                ),
-                status: EXIT_ERROR,
-            });
+            return Err(Failure::error(format!(
+                "the log directory {} is missing; specify it with --wal-dir",
+                log_directory.display()
+            )));
         }
         // Opening an empty directory would create a new Raft log, and the member would then not detect that its old log
         // was lost.
         if !has_segments(&RealDisk, &log_directory)? {
-            return Err(Failure {
-                text: format!("{} has no log files: check --wal-dir", log_directory.display()),
-                status: EXIT_ERROR,
-            });
+            return Err(Failure::error(format!(
+                "{} has no log files: check --wal-dir",
+                log_directory.display()
+            )));
         }
         let _spinner = progress::spinner("Opening the data directory");
         // The Raft log's file lock also prevents a member from starting while this command runs.

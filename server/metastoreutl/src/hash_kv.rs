@@ -11,7 +11,7 @@ use prost::Message;
 use super::data_directory::OpenDirectory;
 use super::print::{Column, Format, print};
 use super::records::{BUCKET, compact_revision, scan};
-use super::{EXIT_ERROR, Failure, progress};
+use super::{Failure, progress};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct KvHash {
@@ -87,7 +87,6 @@ struct LatestRecords {
 
 /// Computes the same hash as a member (`server/crates/store/src/hash.rs`). Holds all keys in memory.
 pub(super) fn from_file(file: &BoltFile, requested: i64) -> Result<KvHash, Failure> {
-    let failure = |text: &str| Failure { text: text.to_owned(), status: EXIT_ERROR };
     let compact_revision = compact_revision(file)?;
     let mut latest: HashMap<Vec<u8>, LatestRecords> = HashMap::new();
     let mut current = compact_revision.max(1);
@@ -105,10 +104,10 @@ pub(super) fn from_file(file: &BoltFile, requested: i64) -> Result<KvHash, Failu
         Ok(())
     })?;
     if requested > current {
-        return Err(failure("mvcc: required revision is a future revision"));
+        return Err(Failure::error("mvcc: required revision is a future revision"));
     }
     if requested > 0 && requested < compact_revision {
-        return Err(failure("mvcc: required revision has been compacted"));
+        return Err(Failure::error("mvcc: required revision has been compacted"));
     }
     let revision = match requested {
         0 => current,

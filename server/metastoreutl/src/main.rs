@@ -39,6 +39,10 @@ struct Failure {
 }
 
 impl Failure {
+    fn error(text: impl ToString) -> Self {
+        Self { text: text.to_string(), status: EXIT_ERROR }
+    }
+
     fn bad_arguments(text: impl Into<String>) -> Self {
         Self { text: text.into(), status: EXIT_BAD_ARGUMENTS }
     }
@@ -46,7 +50,7 @@ impl Failure {
 
 impl<E: std::error::Error> From<E> for Failure {
     fn from(error: E) -> Self {
-        Self { text: error.to_string(), status: EXIT_ERROR }
+        Self::error(error)
     }
 }
 

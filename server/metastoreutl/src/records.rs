@@ -1,11 +1,9 @@
 //! The key history in an etcd database file.
 
-use std::ops::ControlFlow;
-
 use metastore_etcd_files::format::BoltFile;
 use metastore_revision_model::Revision;
 
-use super::{EXIT_ERROR, Failure};
+use super::Failure;
 
 /// The bbolt bucket that holds the MVCC history.
 pub(super) const BUCKET: &str = "key";
@@ -27,26 +25,14 @@ type RecordVisitor<'a> = dyn FnMut(Revision, bool, &[u8]) -> Result<(), prost::D
 
 pub(super) fn scan(file: &BoltFile, visit: &mut RecordVisitor<'_>) -> Result<(), Failure> {
     let Some(bucket) = file.bucket(BUCKET) else {
-        return Err(Failure {
-            text: format!("{} has no bucket `{BUCKET}`", file.path().display()),
-            status: EXIT_ERROR,
-        });
+        return Err(Failure::error(format!("{} has no bucket `{BUCKET}`", file.path().display())));
     };
-    let mut problem = None;
-    file.scan(bucket, &mut |key, value| {
-        problem = match Revision::from_key(key) {
-            None => Some(format!("{key:02x?} is not a revision")),
-            Some((revision, tombstone)) => visit(revision, tombstone, value)
-                .err()
-                .map(|error| format!("the record of revision {revision} is damaged ({error})")),
+    file.try_for_each(bucket, |key, value| {
+        let Some((revision, tombstone)) = Revision::from_key(key) else {
+            return Err(Failure::error(format!("{key:02x?} is not a revision")));
         };
-        Ok(match problem {
-            None => ControlFlow::Continue(()),
-            Some(_) => ControlFlow::Break(()),
+        visit(revision, tombstone, value).map_err(|error| {
+            Failure::error(format!("the record of revision {revision} is damaged ({error})"))
         })
-    })?;
-    match problem {
-        None => Ok(()),
-        Some(text) => Err(Failure { text, status: EXIT_ERROR }),
-    }
+    })
 }

@@ -18,7 +18,7 @@ use metastore_options::{InitialCluster, default_data_dir};
 use metastore_proto::internal::MemberRecord;
 use metastore_proto::{MemberId, Term};
 
-use super::{EXIT_ERROR, Failure, MemberArguments, RestoreArguments, progress};
+use super::{Failure, MemberArguments, RestoreArguments, progress};
 
 /// The term of a restored cluster's initial entries, as in etcdutl.
 const FIRST_TERM: u64 = 1;
@@ -75,10 +75,7 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
 
 /// Enables authentication with the root password from a file.
 fn with_root_password(file: &Path) -> Result<RestoredAuth, Failure> {
-    let failure = |reason: String| Failure {
-        text: format!("--root-password-file {reason}"),
-        status: EXIT_ERROR,
-    };
+    let failure = |reason: String| Failure::error(format!("--root-password-file {reason}"));
     let password =
         metastore_options::read_password(file).map_err(|error| failure(error.to_string()))?;
     let hash = password::hash(&password, BcryptCost::default(), rand::random())
@@ -88,21 +85,18 @@ fn with_root_password(file: &Path) -> Result<RestoredAuth, Failure> {
 
 /// Verifies the checksum of a snapshot, and opens it.
 pub(super) fn open_snapshot(path: &Path, skip_hash_check: bool) -> Result<BoltFile, Failure> {
-    let failure = |text: String| Failure { text, status: EXIT_ERROR };
     if !skip_hash_check {
         match progress::spin("Verifying the checksum", || digest::check(path))? {
             DigestCheck::Match => {}
             DigestCheck::Absent => {
-                return Err(failure(
-                    "snapshot missing hash but --skip-hash-check=false".to_owned(),
-                ));
+                return Err(Failure::error("snapshot missing hash but --skip-hash-check=false"));
             }
             DigestCheck::Mismatch { stored, computed } => {
                 let list = |bytes: &[u8]| {
                     let numbers: Vec<String> = bytes.iter().map(u8::to_string).collect();
                     format!("[{}]", numbers.join(" "))
                 };
-                return Err(failure(format!(
+                return Err(Failure::error(format!(
                     "expected sha256 {}, got {}: the snapshot is damaged, use another copy",
                     list(&stored),
                     list(&computed)
@@ -118,7 +112,7 @@ pub(super) fn reject_existing(
     data_directory: &Path,
     wal_directory: Option<&Path>,
 ) -> Result<(), Failure> {
-    let failure = |text: String| Err(Failure { text, status: EXIT_ERROR });
+    let failure = |text: String| Err(Failure::error(text));
     let is_empty = match fs::read_dir(data_directory) {
         Ok(mut entries) => entries.next().is_none(),
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
@@ -152,15 +146,13 @@ impl RestoredCluster {
         if (arguments.bump_revision > 0) != arguments.mark_compacted {
             return Err(Failure::bad_arguments("--mark-compacted required if --revision-bump > 0"));
         }
-        let failure = |text: String| Failure { text, status: EXIT_ERROR };
         let revision_bump = i64::try_from(arguments.bump_revision)
             .map_err(|_| Failure::bad_arguments("--bump-revision is too large"))?;
-        let cluster = InitialCluster::parse(&arguments.initial_cluster)
-            .map_err(|error| failure(error.to_string()))?;
+        let cluster = InitialCluster::parse(&arguments.initial_cluster).map_err(Failure::error)?;
         let token = &arguments.initial_cluster_token;
         let name = &arguments.name;
         let Some(local_urls) = cluster.members.get(name) else {
-            return Err(failure(format!(
+            return Err(Failure::error(format!(
                 "couldn't find local name {name:?} in the initial cluster configuration"
             )));
         };
@@ -172,9 +164,9 @@ impl RestoredCluster {
                 .collect::<Vec<_>>()
                 .join(","),
         )
-        .map_err(|error| failure(error.to_string()))?;
+        .map_err(Failure::error)?;
         if advertised.members.get(name) != Some(local_urls) {
-            return Err(failure(format!(
+            return Err(Failure::error(format!(
                 "--initial-cluster has different URLs for {name:?} than \
                  --initial-advertise-peer-urls={}",
                 arguments.initial_advertise_peer_urls

@@ -1,7 +1,6 @@
 //! `snapshot status`.
 
 use std::collections::HashSet;
-use std::ops::ControlFlow;
 use std::path::Path;
 
 use metastore_etcd_files::format::BoltFile;
@@ -10,7 +9,7 @@ use metastore_revision_model::Revision;
 use prost::Message;
 
 use super::print::{Column, Format, print};
-use super::{EXIT_ERROR, Failure, progress};
+use super::{Failure, progress};
 
 /// Status of a snapshot, with the fields of etcdutl.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,14 +75,11 @@ pub(super) fn read(path: &Path) -> Result<SnapshotStatus, Failure> {
     let file = BoltFile::open(path)?;
     let integrity = file.check()?;
     if integrity.count > 0 {
-        return Err(Failure {
-            text: format!(
-                "snapshot file integrity check failed. {} errors found.\n{}",
-                integrity.count,
-                integrity.problems.join("\n")
-            ),
-            status: EXIT_ERROR,
-        });
+        return Err(Failure::error(format!(
+            "snapshot file integrity check failed. {} errors found.\n{}",
+            integrity.count,
+            integrity.problems.join("\n")
+        )));
     }
     let mut status = SnapshotStatus {
         total_bytes: file.database_bytes(),
@@ -97,35 +93,26 @@ pub(super) fn read(path: &Path) -> Result<SnapshotStatus, Failure> {
     for (name, bucket) in file.buckets() {
         status.hash = crc32c::crc32c_append(status.hash, name);
         let is_history = name == b"key";
-        let mut problem = None;
-        file.scan(bucket, &mut |key, value| {
+        file.try_for_each(bucket, |key, value| -> Result<(), Failure> {
             status.hash = crc32c::crc32c_append(status.hash, key);
             status.hash = crc32c::crc32c_append(status.hash, value);
             if is_history {
-                match update_live_keys(&mut keys, key, value) {
-                    Ok(revision) => status.revision = revision,
-                    Err(text) => {
-                        problem = Some(text);
-                        return Ok(ControlFlow::Break(()));
-                    }
-                }
+                status.revision = update_live_keys(&mut keys, key, value)?;
             }
-            Ok(ControlFlow::Continue(()))
+            Ok(())
         })?;
-        if let Some(text) = problem {
-            return Err(Failure { text, status: EXIT_ERROR });
-        }
     }
     status.total_keys = keys.len();
     Ok(status)
 }
 
-fn update_live_keys(keys: &mut HashSet<Vec<u8>>, key: &[u8], value: &[u8]) -> Result<i64, String> {
+fn update_live_keys(keys: &mut HashSet<Vec<u8>>, key: &[u8], value: &[u8]) -> Result<i64, Failure> {
     let Some((revision, tombstone)) = Revision::from_key(key) else {
-        return Err(format!("cannot parse revision key: {key:02x?}"));
+        return Err(Failure::error(format!("cannot parse revision key: {key:02x?}")));
     };
-    let pair = KeyValue::decode(value)
-        .map_err(|error| format!("cannot unmarshal value, key: {key:02x?} err: {error}"))?;
+    let pair = KeyValue::decode(value).map_err(|error| {
+        Failure::error(format!("cannot unmarshal value, key: {key:02x?} err: {error}"))
+    })?;
     if tombstone {
         keys.remove(&pair.key[..])
     } else {

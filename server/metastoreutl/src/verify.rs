@@ -13,12 +13,12 @@ use metastore_proto::etcdserverpb::RangeRequest;
 use metastore_proto::internal::{Command, MembershipCommand};
 use metastore_proto::{KeyValue, authpb, peer};
 use metastore_revision_model::{KeyRange, Revision, RevisionRecord};
-use metastore_store::engine::{Direction, RowParts, Table};
+use metastore_store::engine::{Direction, RowParts, Table, break_if};
 use prost::Message;
 
 use super::data_directory::OpenDirectory;
 use super::print::print_line;
-use super::{EXIT_ERROR, Failure, progress, records, status};
+use super::{Failure, progress, records, status};
 
 /// The maximum number of problems to print. Further problems are only counted.
 const PROBLEMS_SHOWN_MAX: usize = 50;
@@ -49,10 +49,7 @@ impl Findings {
             print_line("ok");
             return Ok(());
         }
-        Err(Failure {
-            text: format!("{} problems found\n{}", self.count, self.problems.join("\n")),
-            status: EXIT_ERROR,
-        })
+        Err(Failure::error(format!("{} problems found\n{}", self.count, self.problems.join("\n"))))
     }
 }
 
@@ -223,10 +220,7 @@ fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(
         if pending.len() == LOOKUP_BATCH_SIZE {
             outcome = check_predecessors(&mut pending, findings);
         }
-        match outcome {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(_) => ControlFlow::Break(()),
-        }
+        break_if(outcome.is_err())
     })?;
     outcome?;
     check_predecessors(&mut pending, findings)?;

@@ -5,7 +5,6 @@
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
-use std::ops::ControlFlow;
 use std::path::Path;
 
 use metastore_proto::MemberId;
@@ -91,17 +90,9 @@ impl EtcdRestore {
                 // Drop the old cluster's version, which an older etcd would reject. etcd negotiates a new one.
                 "cluster" => {}
                 "meta" => self.fill_meta(&mut builder, database, bumped)?,
-                _ => {
-                    let mut result = Ok(());
-                    database.scan(bucket, &mut |key, value| {
-                        result = builder.row(key, value);
-                        Ok(match result {
-                            Ok(()) => ControlFlow::Continue(()),
-                            Err(_) => ControlFlow::Break(()),
-                        })
-                    })?;
-                    result.map_err(build_error)?;
-                }
+                _ => database.try_for_each(bucket, |key, value| {
+                    builder.row(key, value).map_err(build_error)
+                })?,
             }
             if let ("key", Some(revision)) = (&name[..], bumped) {
                 let row = builder.row(&revision.to_key(false), &[]);

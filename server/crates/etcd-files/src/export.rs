@@ -11,7 +11,7 @@ use bytes::Bytes;
 use metastore_data_directory::applied_position;
 use metastore_data_directory::applied_position::APPLIED_KEY;
 use metastore_data_directory::members::MemberList;
-use metastore_store::engine::{EngineError, ReadView, SharedEngine, Table};
+use metastore_store::engine::{EngineError, ReadView, SharedEngine, Table, break_if};
 use metastore_store::export::{StoreRevisions, scan_history, scan_leases};
 use prost::Message;
 
@@ -252,10 +252,7 @@ fn write_history<S: PageSink>(
     let mut result = Ok(());
     scan_history(view, &mut |revision, tombstone, record| {
         result = builder.row(&revision.to_key(tombstone), &record.key_value.0);
-        match result {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(_) => ControlFlow::Break(()),
-        }
+        break_if(result.is_err())
     })?;
     Ok(result?)
 }

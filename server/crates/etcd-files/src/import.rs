@@ -11,7 +11,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
@@ -344,20 +343,9 @@ fn parse_revision_key(database: &BoltFile, key: &[u8]) -> Result<(Revision, bool
 fn for_each_row(
     database: &BoltFile,
     bucket: &str,
-    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), ImportError>,
+    visit: impl FnMut(&[u8], &[u8]) -> Result<(), ImportError>,
 ) -> Result<(), ImportError> {
-    let Some(bucket) = database.bucket(bucket) else {
-        return Ok(());
-    };
-    let mut result = Ok(());
-    database.scan(bucket, &mut |key, value| {
-        result = visit(key, value);
-        Ok(match result {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(_) => ControlFlow::Break(()),
-        })
-    })?;
-    result
+    database.bucket(bucket).map_or(Ok(()), |bucket| database.try_for_each(bucket, visit))
 }
 
 fn copy_leases(

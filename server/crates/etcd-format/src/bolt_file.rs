@@ -165,6 +165,23 @@ impl BoltFile {
         self.scan_bucket(bucket, &mut walk, visit)
     }
 
+    /// Visits all rows of a bucket in key order, with a visitor that has its own error type.
+    ///
+    /// # Errors
+    /// [`FileError::Damaged`] or [`FileError::Io`] for an unreadable page, or the visitor's first error.
+    pub fn try_for_each<E: From<FileError>>(
+        &self,
+        bucket: &Bucket,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut result = Ok(());
+        self.scan(bucket, &mut |key, value| {
+            result = visit(key, value);
+            Ok(if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        result
+    }
+
     /// All rows of a small bucket. Empty if the bucket does not exist.
     ///
     /// # Errors
