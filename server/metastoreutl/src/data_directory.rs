@@ -10,9 +10,8 @@ use metastore_data_directory::health::Health;
 use metastore_data_directory::identity::Identity;
 use metastore_data_directory::members::MemberList;
 use metastore_data_directory::{applied_position, identity as identity_file, marker};
-use metastore_etcd_files::etcd_directory::EtcdDirectory;
+use metastore_etcd_files::etcd_directory::{EtcdDirectory, meta_u64};
 use metastore_etcd_files::etcd_members::read_members;
-use metastore_etcd_files::etcd_messages::StoredMember;
 use metastore_etcd_files::format::BoltFile;
 use metastore_proto::internal::MemberRecord;
 use metastore_proto::peer;
@@ -211,10 +210,6 @@ fn summarize_etcd_directory(directory: &EtcdDirectory) -> Result<Value, Failure>
 
 fn summarize_file(path: &Path) -> Result<Value, Failure> {
     let file = BoltFile::open(path)?;
-    let read_meta = |name: &str| -> Result<u64, Failure> {
-        let stored = file.row("meta", name.as_bytes())?;
-        Ok(stored.and_then(|stored| stored.try_into().ok()).map_or(0, u64::from_be_bytes))
-    };
     let members = read_members(&file)?;
     let compact_revision = super::records::compact_revision(&file)?;
     let mut revision = compact_revision.max(1);
@@ -227,8 +222,8 @@ fn summarize_file(path: &Path) -> Result<Value, Failure> {
         .map(|version| String::from_utf8_lossy(&version).into_owned());
     Ok(json!({
         "kind": "snapshot",
-        "term": read_meta("term")?,
-        "index": read_meta("consistent_index")?,
+        "term": meta_u64(&file, "term")?,
+        "index": meta_u64(&file, "consistent_index")?,
         "revision": revision,
         "compactRevision": compact_revision,
         "sizeBytes": file.database_bytes(),
@@ -241,9 +236,7 @@ fn summarize_file(path: &Path) -> Result<Value, Failure> {
 
 fn members_to_json<'a>(members: impl Iterator<Item = &'a MemberRecord>) -> Value {
     members
-        .map(|member| {
-            let StoredMember { id, peer_urls, is_learner, name, client_urls } =
-                StoredMember::from(member);
+        .map(|MemberRecord { id, name, peer_urls, client_urls, is_learner }| {
             json!({
                 "id": format!("{id:x}"),
                 "name": name,

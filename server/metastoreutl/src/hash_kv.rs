@@ -37,27 +37,14 @@ pub(super) fn run(
     print(
         format,
         &[
-            Column {
-                heading: "hash",
-                field: "Hash",
-                json: "hash",
-                text: kv_hash.hash.to_string(),
-                value: kv_hash.hash.into(),
-            },
-            Column {
-                heading: "hash revision",
-                field: "Hash revision",
-                json: "hashRevision",
-                text: kv_hash.revision.to_string(),
-                value: kv_hash.revision.into(),
-            },
-            Column {
-                heading: "compact revision",
-                field: "Compact revision",
-                json: "compactRevision",
-                text: kv_hash.compact_revision.to_string(),
-                value: kv_hash.compact_revision.into(),
-            },
+            Column::new("hash", "Hash", "hash", kv_hash.hash),
+            Column::new("hash revision", "Hash revision", "hashRevision", kv_hash.revision),
+            Column::new(
+                "compact revision",
+                "Compact revision",
+                "compactRevision",
+                kv_hash.compact_revision,
+            ),
         ],
     );
     Ok(())

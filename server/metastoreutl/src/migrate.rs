@@ -46,7 +46,7 @@ fn from_etcd(arguments: &MigrateArguments, etcd: &Path) -> Result<(), Failure> {
         "data-dir" = %arguments.data_dir.display(),
         "member-id" = format!("{:x}", member.identity.member_id),
         "cluster-id" = format!("{:x}", member.identity.cluster_id),
-        revision = imported.revisions.revision,
+        revision = imported.revision,
         "unapplied-entries" = member.entries.len(),
         "migrated the etcd member; its directory is unchanged"
     );

@@ -52,6 +52,21 @@ pub(super) struct Column {
     pub value: serde_json::Value,
 }
 
+impl Column {
+    pub fn new(
+        heading: &'static str,
+        field: &'static str,
+        json: &'static str,
+        value: impl ToString + Into<serde_json::Value>,
+    ) -> Self {
+        Self { heading, field, json, text: value.to_string(), value: value.into() }
+    }
+
+    pub fn with_text(self, text: String) -> Self {
+        Self { text, ..self }
+    }
+}
+
 pub(super) fn print(format: Format, columns: &[Column]) {
     match format {
         Format::Simple => {

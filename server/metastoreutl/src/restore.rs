@@ -54,7 +54,7 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         engine: *engine,
     };
     let progress = progress::bytes(database.database_bytes());
-    let mut new_member = restored.new_member(&database, member)?;
+    let mut new_member = restored.new_member(&database)?;
     new_member.auth = match root_password_file {
         Some(file) => with_root_password(file)?,
         None if *disable_auth => RestoredAuth::Disabled,
@@ -67,7 +67,7 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         "data-dir" = %data_directory.display(),
         "member-id" = format!("{:x}", restored.member_id),
         "cluster-id" = format!("{:x}", restored.cluster_id),
-        revision = imported.revisions.revision,
+        revision = imported.revision,
         "restored snapshot"
     );
     Ok(())
@@ -192,11 +192,7 @@ impl RestoredCluster {
         })
     }
 
-    fn new_member(
-        &self,
-        database: &BoltFile,
-        arguments: &MemberArguments,
-    ) -> Result<NewMember, Failure> {
+    fn new_member(&self, database: &BoltFile) -> Result<NewMember, Failure> {
         let members = self.members.iter().cloned();
         let member_list = MemberList {
             members: members.map(|member| (member.id(), member)).collect(),
@@ -207,7 +203,6 @@ impl RestoredCluster {
         // 1, openraft from 0.
         let position = LogPosition { term: FIRST_TERM, index: self.members.len() as u64 - 1 };
         let voted_for = self.members.first().map_or(0, |member| member.id);
-        tracing::debug!(name = arguments.name, "restoring as this member");
         Ok(NewMember {
             identity: Identity {
                 cluster_id: self.cluster_id,

@@ -30,41 +30,13 @@ pub(super) fn run(path: &Path, format: Format) -> Result<(), Failure> {
     print(
         format,
         &[
-            Column {
-                heading: "hash",
-                field: "Hash",
-                json: "hash",
-                text: format!("{:x}", status.hash),
-                value: status.hash.into(),
-            },
-            Column {
-                heading: "revision",
-                field: "Revision",
-                json: "revision",
-                text: status.revision.to_string(),
-                value: status.revision.into(),
-            },
-            Column {
-                heading: "total keys",
-                field: "Keys",
-                json: "totalKey",
-                text: status.total_keys.to_string(),
-                value: status.total_keys.into(),
-            },
-            Column {
-                heading: "total size",
-                field: "Size",
-                json: "totalSize",
-                text: human_bytes(status.total_bytes),
-                value: status.total_bytes.into(),
-            },
-            Column {
-                heading: "version",
-                field: "Version",
-                json: "version",
-                text: status.version.clone(),
-                value: status.version.into(),
-            },
+            Column::new("hash", "Hash", "hash", status.hash)
+                .with_text(format!("{:x}", status.hash)),
+            Column::new("revision", "Revision", "revision", status.revision),
+            Column::new("total keys", "Keys", "totalKey", status.total_keys),
+            Column::new("total size", "Size", "totalSize", status.total_bytes)
+                .with_text(human_bytes(status.total_bytes)),
+            Column::new("version", "Version", "version", status.version),
         ],
     );
     Ok(())

@@ -69,41 +69,30 @@ fn execute(applier: &mut Applier, request: Request) {
 }
 
 fn run(applier: &mut Applier, reader: &Reader, step: &Step) {
-    match *step {
-        Step::Put { key: number, lease, bytes } => execute(
-            applier,
-            Request::Put(PutRequest {
-                key: key(number).into(),
-                value: vec![number; bytes].into(),
-                lease,
-                ..PutRequest::default()
-            }),
-        ),
-        Step::Delete { from, to } => execute(
-            applier,
-            Request::DeleteRange(DeleteRangeRequest {
-                key: key(from).into(),
-                range_end: key(to).into(),
-                prev_kv: false,
-            }),
-        ),
-        Step::Grant(id) => {
-            execute(applier, Request::LeaseGrant(LeaseGrantRequest { id, ttl: 60 * id }))
-        }
-        Step::Revoke(id) => {
-            execute(applier, Request::LeaseRevoke(LeaseRevokeCommand { id, expired_in_term: 0 }))
-        }
-        Step::Compact(part) => execute(
-            applier,
-            Request::Compaction(CompactionRequest {
-                revision: reader.revision() * i64::from(part) / 255,
-                physical: false,
-            }),
-        ),
+    let request = match *step {
+        Step::Put { key: number, lease, bytes } => Request::Put(PutRequest {
+            key: key(number).into(),
+            value: vec![number; bytes].into(),
+            lease,
+            ..PutRequest::default()
+        }),
+        Step::Delete { from, to } => Request::DeleteRange(DeleteRangeRequest {
+            key: key(from).into(),
+            range_end: key(to).into(),
+            prev_kv: false,
+        }),
+        Step::Grant(id) => Request::LeaseGrant(LeaseGrantRequest { id, ttl: 60 * id }),
+        Step::Revoke(id) => Request::LeaseRevoke(LeaseRevokeCommand { id, expired_in_term: 0 }),
+        Step::Compact(part) => Request::Compaction(CompactionRequest {
+            revision: reader.revision() * i64::from(part) / 255,
+            physical: false,
+        }),
         Step::CollectGarbage(records) => {
             let _ = reader.collect_garbage_step(records).expect("no engine error");
+            return;
         }
-    }
+    };
+    execute(applier, request);
 }
 
 struct FileWriter(Vec<u8>, u64);

@@ -17,8 +17,7 @@ use super::error::{ImportError, io_error};
 use super::etcd_entries::{CONF_CHANGE, is_cluster_request, translate};
 use super::etcd_members::members_at;
 use super::import::{
-    ImportSummary, ImportTarget, NewMember, RestoredAuth, finish, import, is_unfinished,
-    last_revision,
+    ImportTarget, NewMember, RestoredAuth, finish, import, is_unfinished, last_revision,
 };
 use super::placeholders::{
     BACKUP_LOG_DIR, DATABASE, LOG_DIR, SNAPSHOT_DIR, etcd_log_files, move_etcd_files_aside,
@@ -40,14 +39,9 @@ impl EtcdDirectory {
     pub fn new(data_directory: &Path, wal_directory: Option<&Path>) -> Self {
         let member_directory = data_directory.join("member");
         let log_directory = match wal_directory {
+            Some(directory) if contains_etcd_log(directory) => directory.to_owned(),
             // An interrupted import may already have moved etcd's log aside.
-            Some(directory) => {
-                if contains_etcd_log(directory) {
-                    directory.to_owned()
-                } else {
-                    directory.join(BACKUP_LOG_DIR)
-                }
-            }
+            Some(directory) => directory.join(BACKUP_LOG_DIR),
             None => member_directory.join(LOG_DIR),
         };
         Self { member_directory, log_directory }
@@ -175,7 +169,10 @@ impl EtcdDirectory {
 }
 
 /// Reads a big-endian `u64` from the `meta` bucket, or 0 if it is missing.
-fn meta_u64(database: &BoltFile, name: &str) -> Result<u64, ImportError> {
+///
+/// # Errors
+/// [`ImportError::File`] for an unreadable page.
+pub fn meta_u64(database: &BoltFile, name: &str) -> Result<u64, ImportError> {
     let stored = database.row("meta", name.as_bytes())?;
     let stored = stored.and_then(|stored| stored.try_into().ok());
     Ok(stored.map_or(0, u64::from_be_bytes))
@@ -330,7 +327,7 @@ pub fn import_at_start(
         "found an etcd data directory; importing it"
     );
     let (database, member) = source.read(lease_ttl_min)?;
-    let ImportSummary { revisions } = import(&database, &member, &target, &mut |_| {})?;
+    let revisions = import(&database, &member, &target, &mut |_| {})?;
     tracing::info!(
         revision = revisions.revision,
         "compact-revision" = revisions.compact_revision,

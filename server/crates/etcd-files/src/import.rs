@@ -85,13 +85,6 @@ pub enum RestoredAuth {
     },
 }
 
-/// Result of an import.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ImportSummary {
-    /// The store's revisions.
-    pub revisions: StoreRevisions,
-}
-
 /// Where an import writes, and with which storage engine.
 #[derive(Clone, Debug)]
 pub struct ImportTarget<'a> {
@@ -120,7 +113,7 @@ pub fn import(
     member: &NewMember,
     target: &ImportTarget<'_>,
     progress: &mut dyn FnMut(u64),
-) -> Result<ImportSummary, ImportError> {
+) -> Result<StoreRevisions, ImportError> {
     let staging = target.member_directory.join(STAGING);
     // Discard the remains of an unfinished import.
     if staging.exists() {
@@ -239,14 +232,14 @@ fn fill_engine(
     kind: EngineKind,
     staging: &Path,
     progress: &mut dyn FnMut(u64),
-) -> Result<ImportSummary, ImportError> {
+) -> Result<StoreRevisions, ImportError> {
     let engines = EngineDirectory::new(kind, staging)?;
     let engine = engines.open()?;
     let revisions = copy_buckets(database, member, &engine, progress)?;
     if !engine.is_persistent() {
         engines.build_snapshot(&*engine)?;
     }
-    Ok(ImportSummary { revisions })
+    Ok(revisions)
 }
 
 fn copy_buckets(

@@ -135,5 +135,5 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
         engine: seed.engine,
     };
     let imported = import(&database, &member, &target, &mut |_| {})?;
-    Ok(imported.revisions.revision)
+    Ok(imported.revision)
 }
