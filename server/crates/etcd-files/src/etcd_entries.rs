@@ -115,9 +115,13 @@ fn unsupported_entry(index: u64, what: &str) -> ImportError {
     ))
 }
 
+fn damaged_entry(index: u64, error: impl std::fmt::Display) -> ImportError {
+    unsupported_entry(index, &format!("damaged ({error})"))
+}
+
 fn translate_request(data: Bytes, index: u64, lease_ttl_min: i64) -> Result<Command, ImportError> {
-    let request = EtcdRequest::from_entry_data(data)
-        .map_err(|error| unsupported_entry(index, &format!("damaged ({error})")))?;
+    let request =
+        EtcdRequest::from_entry_data(data).map_err(|error| damaged_entry(index, error))?;
     let has_no_effect = request.has_no_effect();
     let auth_change = translate_auth_request(&request, index)?;
     let header = request.header.unwrap_or_default();
@@ -178,8 +182,6 @@ fn translate_v2_request(
     request: &EtcdV2Request,
     index: u64,
 ) -> Result<Option<Request>, ImportError> {
-    let damaged =
-        |error: &dyn std::fmt::Display| unsupported_entry(index, &format!("damaged ({error})"));
     let path = request.path.strip_prefix("/0/").unwrap_or_default();
     if request.method != "PUT" {
         return Ok(None);
@@ -192,9 +194,9 @@ fn translate_v2_request(
     let Some(id) = member.and_then(|member| member.strip_suffix("/attributes")) else {
         return Ok(None);
     };
-    let id = u64::from_str_radix(id, 16).map_err(|error| damaged(&error))?;
+    let id = u64::from_str_radix(id, 16).map_err(|error| damaged_entry(index, error))?;
     let attributes: StoredMember =
-        serde_json::from_str(&request.value).map_err(|error| damaged(&error))?;
+        serde_json::from_str(&request.value).map_err(|error| damaged_entry(index, error))?;
     Ok(Some(Request::MemberPublish(MemberPublish {
         id,
         name: attributes.name,
@@ -206,17 +208,15 @@ fn translate_auth_request(
     request: &EtcdRequest,
     index: u64,
 ) -> Result<Option<Request>, ImportError> {
-    let damaged =
-        |error: &dyn std::fmt::Display| unsupported_entry(index, &format!("damaged ({error})"));
     let request_id = request.header.as_ref().map_or(0, |header| header.id);
     // etcd logs the password hash in base64, but etcd 3.4 logs the password itself.
     let password_hash = |user: &str, hash: &str, password: &str| {
         if hash.is_empty() && !password.is_empty() {
             let salt = Sha256::digest(format!("{index}/{request_id}/{user}"));
             let salt = *salt.first_chunk().expect("a digest has 32 bytes");
-            password::hash_with_salt(password, salt).map_err(|error| damaged(&error))
+            password::hash_with_salt(password, salt).map_err(|error| damaged_entry(index, error))
         } else {
-            BASE64.decode(hash).map(Bytes::from).map_err(|error| damaged(&error))
+            BASE64.decode(hash).map(Bytes::from).map_err(|error| damaged_entry(index, error))
         }
     };
     Ok(if let Some(enable) = request.auth_enable {
@@ -256,15 +256,13 @@ fn translate_conf_change(
     index: u64,
     member_list: &mut MemberList,
 ) -> Result<peer::EntryPayload, ImportError> {
-    let damaged =
-        |error: &dyn std::fmt::Display| unsupported_entry(index, &format!("damaged ({error})"));
-    let change = EtcdConfChange::decode(data).map_err(|error| damaged(&error))?;
+    let change = EtcdConfChange::decode(data).map_err(|error| damaged_entry(index, error))?;
     let id = change.node_id.unwrap_or_default();
     let context = change.context.unwrap_or_default();
     let context: EtcdConfChangeContext = if context.is_empty() {
         EtcdConfChangeContext::default()
     } else {
-        serde_json::from_slice(&context).map_err(|error| damaged(&error))?
+        serde_json::from_slice(&context).map_err(|error| damaged_entry(index, error))?
     };
     let member = MemberRecord { id, ..MemberRecord::from(context.member) };
     let kind = change.kind.unwrap_or_default();

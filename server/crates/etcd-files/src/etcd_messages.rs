@@ -97,14 +97,13 @@ pub fn member_key(id: u64) -> String {
 
 /// `etcdserverpb.Request`, a v2 request. etcd 3.4 and 3.5 use it to publish member attributes and the cluster version.
 #[derive(Clone, PartialEq, Message)]
-pub struct EtcdV2Request {
+pub(crate) struct EtcdV2Request {
     /// `PUT`, `POST`, `DELETE`, `QGET` or `SYNC`.
     #[prost(string, tag = "2")]
     pub method: String,
     /// Cluster data is under `/0`, and client data under `/1`.
     #[prost(string, tag = "3")]
     pub path: String,
-    /// The new value.
     #[prost(string, tag = "4")]
     pub value: String,
 }
@@ -112,12 +111,9 @@ pub struct EtcdV2Request {
 /// The importable subset of `etcdserverpb.InternalRaftRequest`. At most one request is set. If none is, the request is
 /// of an unknown kind.
 #[derive(Clone, PartialEq, Message)]
-#[allow(missing_docs, reason = "the fields are named after etcd's RPCs")]
-pub struct EtcdRequest {
-    /// Id and user of the request.
+pub(crate) struct EtcdRequest {
     #[prost(message, optional, tag = "100")]
     pub header: Option<EtcdRequestHeader>,
-    /// A v2 request.
     #[prost(message, optional, tag = "2")]
     pub v2: Option<EtcdV2Request>,
     /// Range; has no effect.
@@ -187,8 +183,7 @@ pub struct EtcdRequest {
 
 /// `membershippb.DowngradeInfoSetRequest`.
 #[derive(Clone, PartialEq, Message)]
-pub struct EtcdDowngradeInfoSet {
-    /// Whether the downgrade is enabled.
+pub(crate) struct EtcdDowngradeInfoSet {
     #[prost(bool, tag = "1")]
     pub enabled: bool,
     /// The target version.
@@ -225,23 +220,20 @@ impl EtcdRequest {
 
 /// A read-only request, whose contents are irrelevant.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct EtcdReadOnlyRequest {}
+pub(crate) struct EtcdReadOnlyRequest {}
 
 /// `etcdserverpb.InternalAuthenticateRequest`.
 #[derive(Clone, PartialEq, Message)]
-pub struct EtcdAuthenticate {
-    /// The user.
+pub(crate) struct EtcdAuthenticate {
     #[prost(string, tag = "1")]
     pub name: String,
 }
 
 /// `etcdserverpb.RequestHeader`.
 #[derive(Clone, PartialEq, Message)]
-pub struct EtcdRequestHeader {
-    /// The unique request id.
+pub(crate) struct EtcdRequestHeader {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// The user.
     #[prost(string, tag = "2")]
     pub username: String,
     /// The auth revision at which the permission was checked.
@@ -251,30 +243,25 @@ pub struct EtcdRequestHeader {
 
 /// `membershippb.ClusterVersionSetRequest`.
 #[derive(Clone, PartialEq, Message)]
-pub struct EtcdClusterVersionSet {
-    /// The version.
+pub(crate) struct EtcdClusterVersionSet {
     #[prost(string, tag = "1")]
     pub version: String,
 }
 
 /// `membershippb.ClusterMemberAttrSetRequest`.
 #[derive(Clone, PartialEq, Message)]
-pub struct EtcdMemberAttributesSet {
-    /// The member.
+pub(crate) struct EtcdMemberAttributesSet {
     #[prost(uint64, tag = "1")]
     pub member_id: u64,
-    /// Its attributes.
     #[prost(message, optional, tag = "2")]
     pub attributes: Option<EtcdMemberAttributes>,
 }
 
 /// `membershippb.Attributes`.
 #[derive(Clone, PartialEq, Message)]
-pub struct EtcdMemberAttributes {
-    /// The name.
+pub(crate) struct EtcdMemberAttributes {
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The client URLs.
     #[prost(string, repeated, tag = "2")]
     pub client_urls: Vec<String>,
 }
@@ -282,8 +269,7 @@ pub struct EtcdMemberAttributes {
 /// The JSON in `ConfChange.Context`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct EtcdConfChangeContext {
-    /// The member.
+pub(crate) struct EtcdConfChangeContext {
     #[serde(flatten)]
     pub member: StoredMember,
     /// Whether a learner becomes a voter.
