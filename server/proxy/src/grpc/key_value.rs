@@ -1,7 +1,5 @@
 //! The KV service: serves reads from the cache and forwards everything else.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures::StreamExt;
 use http::{HeaderMap, Response};
@@ -14,26 +12,27 @@ use metastore_grpc::in_process::{Responses, one_message};
 use metastore_grpc::rpc;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    RangeRequest, RangeStreamResponse, RequestOp, TxnRequest, request_op::Request,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeStreamResponse,
+    RequestOp, TxnRequest, request_op::Request,
 };
 use tonic::Status;
 use tonic::body::Body;
 
 use super::cache::{Cache, CacheKey, CacheResult, Interval};
 use super::metrics::ProxyMetrics;
+use super::namespace::Namespace;
 use super::upstream_kv::{UpstreamKv, decode, encode};
 
 /// Handles key-value calls.
 pub struct KeyValueProxy {
-    kv: Arc<UpstreamKv>,
+    kv: UpstreamKv,
     cache: Cache,
     metrics: ProxyMetrics,
 }
 
 impl KeyValueProxy {
     /// Creates a service that reaches the cluster through `kv`.
-    pub fn new(kv: Arc<UpstreamKv>, metrics: ProxyMetrics) -> Self {
+    pub fn new(kv: UpstreamKv, metrics: ProxyMetrics) -> Self {
         Self { kv, cache: Cache::default(), metrics }
     }
 
@@ -114,41 +113,27 @@ impl KeyValueProxy {
 
     /// Handles `Put`. Fails with the cluster's status, or `Unavailable` if no member is reachable.
     pub async fn put(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
-        let mut request: PutRequest = decode(message.clone())?;
+        let request: PutRequest = decode(message.clone())?;
         let interval = Interval::of_key(&request.key);
         let path = rpc::PUT.path();
-        let namespace = &self.kv.namespace;
-        let forward = async {
-            if namespace.is_empty() {
-                return self.kv.upstream.unary(path, headers, message).await;
-            }
-            namespace.put(&mut request)?;
-            let message = encode(&request);
-            let response = self.kv.upstream.unary(path, headers, message).await?;
-            let mut response: PutResponse = decode(response)?;
-            namespace.strip_put(&mut response);
-            Ok(encode(&response))
-        };
+        let forward =
+            self.kv.write(path, headers, request, message, Namespace::put, Namespace::strip_put);
         self.write(forward, &[interval]).await
     }
 
     /// Handles `DeleteRange`. Fails with the cluster's status, or `Unavailable` if no member is reachable.
     pub async fn delete_range(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
-        let mut request: DeleteRangeRequest = decode(message.clone())?;
+        let request: DeleteRangeRequest = decode(message.clone())?;
         let interval = Interval { key: request.key.clone(), range_end: request.range_end.clone() };
         let path = rpc::DELETE_RANGE.path();
-        let namespace = &self.kv.namespace;
-        let forward = async {
-            if namespace.is_empty() {
-                return self.kv.upstream.unary(path, headers, message).await;
-            }
-            namespace.delete_range(&mut request)?;
-            let message = encode(&request);
-            let response = self.kv.upstream.unary(path, headers, message).await?;
-            let mut response: DeleteRangeResponse = decode(response)?;
-            namespace.strip_delete_range(&mut response);
-            Ok(encode(&response))
-        };
+        let forward = self.kv.write(
+            path,
+            headers,
+            request,
+            message,
+            Namespace::delete_range,
+            Namespace::strip_delete_range,
+        );
         self.write(forward, &[interval]).await
     }
 
@@ -157,13 +142,9 @@ impl KeyValueProxy {
         let request: TxnRequest = decode(message.clone())?;
         let mut changed = Vec::new();
         collect_invalidations(&request, &mut changed);
-        let forward = async {
-            if self.kv.namespace.is_empty() {
-                let path = rpc::TXN.path();
-                return self.kv.upstream.unary(path, headers, message).await;
-            }
-            self.kv.txn(headers, request).await
-        };
+        let path = rpc::TXN.path();
+        let forward =
+            self.kv.write(path, headers, request, message, Namespace::txn, Namespace::strip_txn);
         self.write(forward, &changed).await
     }
 

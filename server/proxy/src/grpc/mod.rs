@@ -342,11 +342,11 @@ impl Proxy {
                 Some(Cluster::new(&[url.to_owned()], dial)?)
             }
         };
-        let kv = Arc::new(UpstreamKv::new(
+        let kv = UpstreamKv::new(
             upstream.clone(),
             namespace.clone(),
             options.experimental_serializable_ordering,
-        ));
+        );
         Ok(Self {
             key_value: KeyValueProxy::new(kv, metrics.clone()),
             members: Members::new(

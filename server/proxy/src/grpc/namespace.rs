@@ -3,7 +3,7 @@
 //! As in clientv3's `namespace` package, it applies to key-value calls, watches and the keys of leases, but not to
 //! locks, elections, permissions or cluster operations.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use metastore_proto::EncodedKeyValue;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
@@ -32,10 +32,7 @@ impl Namespace {
 
     /// Prefixes a key.
     pub fn key(&self, key: &[u8]) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(self.0.len() + key.len());
-        bytes.put_slice(&self.0);
-        bytes.put_slice(key);
-        bytes.freeze()
+        [&self.0[..], key].concat().into()
     }
 
     /// Prefixes a range end. An unbounded range ends where the namespace does.

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use http::HeaderMap;
 use metastore_client::Cluster;
 use metastore_grpc::rpc;
-use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use metastore_proto::error_text::EtcdError;
+use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use prost::Message;
 use tonic::Status;
 
@@ -59,31 +60,36 @@ impl UpstreamKv {
         mut request: RangeRequest,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        let message = if self.namespace.is_empty() {
-            message
-        } else {
-            self.namespace.range(&mut request)?;
-            encode(&request)
-        };
-        let response = self.monotonic_range(headers, message).await?;
         if self.namespace.is_empty() {
-            return Ok(response);
+            return self.monotonic_range(headers, message).await;
         }
+        self.namespace.range(&mut request)?;
+        let response = self.monotonic_range(headers, encode(&request)).await?;
         let mut response: RangeResponse = decode(response)?;
         self.namespace.strip_range(&mut response);
         Ok(encode(&response))
     }
 
-    /// Runs a transaction in the namespace.
+    /// Forwards a write, applying the namespace with `add_prefix` and `strip_prefix`. `message` is the encoded `request`.
     ///
     /// # Errors
-    /// The cluster's status, or `Unavailable` if it is unreachable. Do not retry: the transaction may have been applied.
-    pub async fn txn(&self, headers: &HeaderMap, mut request: TxnRequest) -> Result<Bytes, Status> {
-        self.namespace.txn(&mut request)?;
-        let path = rpc::TXN.path();
+    /// The cluster's status, or `Unavailable` if it is unreachable. Do not retry: the write may have been applied.
+    pub async fn write<Request: Message, Response: Message + Default>(
+        &self,
+        path: &str,
+        headers: &HeaderMap,
+        mut request: Request,
+        message: Bytes,
+        add_prefix: fn(&Namespace, &mut Request) -> Result<(), EtcdError>,
+        strip_prefix: fn(&Namespace, &mut Response),
+    ) -> Result<Bytes, Status> {
+        if self.namespace.is_empty() {
+            return self.upstream.unary(path, headers, message).await;
+        }
+        add_prefix(&self.namespace, &mut request)?;
         let response = self.upstream.unary(path, headers, encode(&request)).await?;
-        let mut response: TxnResponse = decode(response)?;
-        self.namespace.strip_txn(&mut response);
+        let mut response: Response = decode(response)?;
+        strip_prefix(&self.namespace, &mut response);
         Ok(encode(&response))
     }
 

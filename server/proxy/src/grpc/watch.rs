@@ -401,11 +401,9 @@ impl WatchProxy {
         watch_key: WatchKey,
         group: Arc<Mutex<BroadcastGroup>>,
         id: u64,
-        start_revision: i64,
+        mut start_revision: i64,
     ) {
-        let mut start_revision = start_revision;
-        while let Some(status) =
-            self.run_upstream_once(&watch_key, &group, id, start_revision).await
+        while let Err(status) = self.run_upstream_once(&watch_key, &group, id, start_revision).await
         {
             match group.lock().on_upstream_lost(id, &status) {
                 Some(next_revision) => start_revision = next_revision,
@@ -421,14 +419,14 @@ impl WatchProxy {
         }
     }
 
-    /// Runs one upstream watch. Returns the error that ended it, or `None` if it is no longer needed.
+    /// Runs one upstream watch until it fails or is no longer needed.
     async fn run_upstream_once(
         &self,
         watch_key: &WatchKey,
         group: &Mutex<BroadcastGroup>,
         id: u64,
         start_revision: i64,
-    ) -> Option<Status> {
+    ) -> Result<(), Status> {
         let create = WatchCreateRequest {
             key: watch_key.key.clone(),
             range_end: watch_key.range_end.clone(),
@@ -437,16 +435,9 @@ impl WatchProxy {
             prev_kv: watch_key.prev_kv,
             ..Default::default()
         };
-        let opened = self.0.upstream.watch(&watch_key.headers(), create).await;
-        let mut watch = match opened {
-            Ok(watch) => watch,
-            Err(status) => return Some(status),
-        };
+        let mut watch = self.0.upstream.watch(&watch_key.headers(), create).await?;
         loop {
-            let mut response = match watch.next().await {
-                Ok(response) => response,
-                Err(status) => return Some(status),
-            };
+            let mut response = watch.next().await?;
             if !self.0.namespace.is_empty() {
                 for event in &mut response.events {
                     self.0.namespace.strip_event(event);
@@ -454,7 +445,7 @@ impl WatchProxy {
             }
             let is_needed = group.lock().dispatch(id, response, &self.0.events_coalesced);
             if !is_needed {
-                return None;
+                return Ok(());
             }
         }
     }
