@@ -76,15 +76,14 @@ fn render(registry: &Registry, pair: &KeyValue, show_secrets: bool) -> Option<Ve
 fn add_leaves(value: &Value, path: String, leaves: &mut BTreeMap<String, String>) {
     match value {
         Value::Object(fields) if !fields.is_empty() => {
-            fields
-                .iter()
-                .for_each(|(name, field)| add_leaves(field, format!("{path}.{name}"), leaves));
+            for (name, field) in fields {
+                add_leaves(field, format!("{path}.{name}"), leaves);
+            }
         }
         Value::Array(items) if !items.is_empty() => {
-            items
-                .iter()
-                .enumerate()
-                .for_each(|(index, item)| add_leaves(item, format!("{path}[{index}]"), leaves));
+            for (index, item) in items.iter().enumerate() {
+                add_leaves(item, format!("{path}[{index}]"), leaves);
+            }
         }
         _ => drop(leaves.insert(path, value.to_string())),
     }
@@ -131,11 +130,9 @@ pub fn lines(
             let Some(value) = value else { continue };
             let mut shown: String = value.chars().skip(skipped).take(SHOWN_CHARACTERS).collect();
             shown.insert_str(0, if skipped > 0 { "…" } else { "" });
-            shown.push_str(if value.chars().count() > skipped + SHOWN_CHARACTERS {
-                "…"
-            } else {
-                ""
-            });
+            if value.chars().count() > skipped + SHOWN_CHARACTERS {
+                shown.push('…');
+            }
             let shown = if is_masked { MASK } else { &shown };
             lines.push(format!(
                 "{sign} {}: {}",

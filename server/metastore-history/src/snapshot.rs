@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
@@ -108,14 +107,11 @@ impl Snapshot {
     pub fn rows(&self, visit: &mut RowVisitor<'_>) -> anyhow::Result<()> {
         let bucket =
             self.file.bucket("key").context("the file is not a snapshot: it has no keys")?;
-        let mut outcome = Ok(());
-        self.file.scan(bucket, &mut |key, pair| {
-            let revision = Revision::from_key(key).context("a row of the snapshot has no revision");
-            outcome = revision
-                .and_then(|(revision, is_deletion)| visit(Row { revision, is_deletion, pair }));
-            Ok(if outcome.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
-        })?;
-        outcome
+        self.file.try_for_each(bucket, |key, pair| {
+            let (revision, is_deletion) =
+                Revision::from_key(key).context("a row of the snapshot has no revision")?;
+            visit(Row { revision, is_deletion, pair })
+        })
     }
 
     /// Returns the selected keys at a revision.

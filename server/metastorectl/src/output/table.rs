@@ -23,13 +23,8 @@ pub fn render(header: &[&str], rows: &[Vec<String>]) -> String {
         text.push_str(&line('├', '┼', '┤'));
     }
     for cells in rows {
-        text.push_str(&row(cells
-            .iter()
-            .zip(&widths)
-            .map(|(cell, column_width)| {
-                format!(" {}{cell} ", " ".repeat(column_width - width(cell)))
-            })
-            .collect()));
+        let cells = cells.iter().zip(&widths).map(|(cell, &width)| format!(" {cell:>width$} "));
+        text.push_str(&row(cells.collect()));
     }
     text.push_str(&line('└', '┴', '┘'));
     text
