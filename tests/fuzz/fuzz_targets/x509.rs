@@ -68,9 +68,9 @@ fuzz_target!(|input: &[u8]| {
         }
         Err(error) => {
             let error = error.to_string();
-            let quotes_signed_names = || error.contains("sign for this name") && has_path(&chain);
+            let is_constraint_error = || error.contains("sign for this name") && has_path(&chain);
             assert!(
-                error.len() <= ERROR_BYTES_MAX || quotes_signed_names(),
+                error.len() <= ERROR_BYTES_MAX || is_constraint_error(),
                 "too long: {error:.200}"
             );
         }

@@ -748,7 +748,7 @@ async fn a_custom_resource_that_may_own_an_encrypted_object_is_not_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_plan_warns_if_the_undo_saves_no_file() {
+async fn the_plan_warns_if_overwritten_values_are_not_saved() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
         setup.put("a", "").await;

@@ -1429,7 +1429,7 @@ fn defrag_runs_on_one_member_at_a_time_and_is_rate_limited() {
 }
 
 #[test]
-fn member_that_has_started_never_rejoins() {
+fn member_leaves_join_mode_once_it_has_started() {
     let require_data =
         Action::SetStartMode { name: "m3".into(), start: StartMode::Run, member_id: Some(3) };
     let joining = || {
