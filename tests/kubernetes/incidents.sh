@@ -118,7 +118,7 @@ incident_crds() {
         uid=$(kubectl -n $namespace get certificate web -o jsonpath='{.metadata.uid}')
         object v1/Secret $namespace tls "stringData: {key: private}" "ownerReferences: [{apiVersion: shop.example/v1, kind: Certificate, name: web, uid: $uid}]" | apply_stdin
     done
-    # This deletion completes only once the garbage collector is watching the new kind.
+    # This deletion completes only when the garbage collector is watching the new kind.
     kubectl -n canary delete certificate/web --cascade=foreground --wait=false
     eventually "the garbage collector knows the new kind" is_missing -n canary certificate web
     kubectl -n canary delete issuer/ca

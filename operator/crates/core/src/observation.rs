@@ -119,7 +119,7 @@ impl Observation {
         self.members.iter().filter_map(|member| member.probe.response())
     }
 
-    /// Whether clients may be routed to the members: only once the cluster is bootstrapped, and authentication is
+    /// Whether clients may be routed to the members: only when the cluster is bootstrapped, and authentication is
     /// enabled if the spec requires it.
     pub fn may_serve_clients(&self, spec: &ClusterSpec) -> bool {
         let identity = self.identity.as_ref();

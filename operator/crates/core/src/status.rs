@@ -638,7 +638,7 @@ fn certificates_ready(context: &Context<'_>) -> ConditionDraft {
     if !certificates.is_ready {
         return false_condition(reasons::ISSUING, "the certificates have not been issued yet");
     }
-    // A short-lived certificate is always close to expiry, so warn only once its renewal is overdue. If `renewBefore`
+    // A short-lived certificate is always close to expiry, so warn only when its renewal is overdue. If `renewBefore`
     // exceeds the lifetime, cert-manager renews with a third of the lifetime left.
     let tls = &context.spec.tls;
     let renew_before = tls.renew_before.or(Duration::MAX).min(tls.duration.or(Duration::MAX) / 3);

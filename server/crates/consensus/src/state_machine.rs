@@ -66,7 +66,7 @@ pub trait StateMachine: Send + Sync + 'static {
     fn applied(&self) -> AppliedState;
 
     /// Applies entries in order. `memberships` holds the [`AppliedState::membership`] to store for each
-    /// `EntryPayload::Membership` among them. Call each responder only once its entry's effects are visible.
+    /// `EntryPayload::Membership` among them. Call each responder only when its entry's effects are visible.
     fn apply(
         &self,
         entries: Vec<CommittedEntry>,

@@ -8,7 +8,7 @@
 //! <data-dir>/member/incoming/          a snapshot that is being received
 //! ```
 //!
-//! The log may purge the entries that the newest snapshot covers. So an old snapshot is deleted only once the new one
+//! The log may purge the entries that the newest snapshot covers. So an old snapshot is deleted only when the new one
 //! is durable, and a received snapshot is retained in case this member has to send a snapshot to a follower.
 
 use std::fs;

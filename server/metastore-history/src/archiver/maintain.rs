@@ -26,7 +26,7 @@ const MERGED_BYTES_MAX: usize = 64 << 20;
 const SNAPSHOT_SIZE_RATIO: u64 = 4;
 /// If anything has changed, a snapshot is due after this many merge intervals: a day by default.
 const MERGES_PER_SNAPSHOT: u32 = 24;
-/// A standby archiver takes a snapshot only once it is overdue by this many upload intervals: ten minutes by default.
+/// A standby archiver takes a snapshot only when it is overdue by this many upload intervals: ten minutes by default.
 const STANDBY_SNAPSHOT_DELAY_INTERVALS: u32 = 120;
 const DEFAULT_RETENTION_MS: i64 = 30 * DAY_MS;
 const TICK_INTERVAL: Duration = Duration::from_millis(500);

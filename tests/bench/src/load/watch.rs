@@ -1,6 +1,6 @@
 //! The watch fan-out workload: writers on a prefix with many watchers. Counts delivered events.
 //!
-//! The workload is closed-loop: a writer continues only once an earlier put has reached the watchers. This
+//! The workload is closed-loop: a writer continues only when an earlier put has reached the watchers. This
 //! measures the sustainable rate, not how large a backlog the server can build up.
 
 use std::sync::Arc;

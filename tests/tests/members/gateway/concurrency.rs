@@ -240,7 +240,7 @@ async fn election_transcript(member: &Member) -> Vec<String> {
         grant(&clients.client, 0x2000 + id, 60).await;
     }
     let request = LeaderRequest { name: "seat".into() };
-    // The response headers arrive only once a leader is elected.
+    // The response headers arrive only when a leader is elected.
     let observer = clients.clone();
     let observed = tokio::spawn(async move { observer.election.clone().observe(request).await });
     let (first, at) = clients.campaign("seat", 0x2001, "a").await.unwrap();

@@ -14,7 +14,7 @@ use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Scope, Step};
 
 /// Recovers from permanent quorum loss, using the survivor that a user named. All other members are stopped first, so
-/// that none can contact the new cluster. Their StatefulSets are deleted only once the survivor is serving, because the
+/// that none can contact the new cluster. Their StatefulSets are deleted only when the survivor is serving, because the
 /// survivor's disk may turn out to be lost too, and the user may then name another member.
 pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;

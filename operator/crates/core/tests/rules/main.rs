@@ -1535,7 +1535,7 @@ fn uncreatable_member_is_removed_when_it_blocks_other_changes() {
 
 #[test]
 fn new_member_is_kept_while_its_node_may_recover() {
-    // The kubelet's deadline is in the future, passed only a minute ago, or is unset.
+    // The node will count as unresponsive in 30 s, has been unresponsive for only a minute, or is healthy.
     let ahead = now() + Duration::from_secs(30);
     for node_unresponsive_since in [Some(ahead), Some(ago(60)), None] {
         for has_started in [false, true] {
@@ -1673,7 +1673,7 @@ fn bad_template_is_identified_by_generation_and_hash() {
     assert_eq!(reason, "OperatorRolledBack", "the spec is unchanged");
     let later = now() + Duration::from_secs(3600);
     let is_retried = |spec: &ClusterSpec| roll_back_at(later, 2, "bad", spec).is_none();
-    assert!(is_retried(&good), "an operator template is retried");
+    assert!(is_retried(&good), "a template from an operator upgrade is retried");
     assert!(!is_retried(&desired), "a bad spec must be fixed by the user");
 }
 
