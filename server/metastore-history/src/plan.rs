@@ -90,13 +90,13 @@ impl Protection {
 
     fn reason(self) -> Reason {
         omit(match self {
-            Self::Claims => "they are deleted only with --allow-delete=claims",
-            Self::Volumes => "they are deleted only with --allow-delete=volumes",
-            Self::Namespaces => "they are deleted only with --allow-delete=namespaces",
-            Self::Crds => "they are deleted only with --allow-delete=crds",
-            Self::Nodes => "they are deleted only with --allow-delete=nodes",
+            Self::Claims => "deletion requires --allow-delete=claims",
+            Self::Volumes => "deletion requires --allow-delete=volumes",
+            Self::Namespaces => "deletion requires --allow-delete=namespaces",
+            Self::Crds => "deletion requires --allow-delete=crds",
+            Self::Nodes => "deletion requires --allow-delete=nodes",
             Self::Finalizers => {
-                "they may have finalizers, so they are deleted only with --allow-delete=finalizers"
+                "may have finalizers, so deletion requires --allow-delete=finalizers"
             }
         })
     }

@@ -54,10 +54,10 @@ const NO_REVISION: i64 = -1;
 /// Maximum number of kinds or names in one line of the plan.
 const MAX_SHOWN: usize = 8;
 
-const WRITE_CONFLICT: &str = "a client has written them since the plan, or changed a namespace, CRD, owner, volume or claim that they need";
+const WRITE_CONFLICT: &str = "written by a client since the plan, or a required namespace, CRD, owner, volume or claim has changed";
 const STORAGE_DELETED: Reason =
-    plan::reason::omit("they were deleted during the undo, and their data may be gone");
-const OUTDATED: &str = "the cluster has changed since the plan, and they no longer pass its checks";
+    plan::reason::omit("deleted during the undo, and the data may be gone");
+const OUTDATED: &str = "the cluster has changed since the plan, and the checks no longer pass";
 
 /// The flags of `undo`.
 #[derive(Default, clap::Args)]
@@ -787,12 +787,7 @@ impl<'a> Undo<'a> {
                 .flatten();
             let recreated: Vec<_> =
                 recreated.filter(|item| created.values().any(|other| other == item)).collect();
-            self.print_row(
-                "check",
-                &recreated,
-                true,
-                "controllers have recreated them with new UIDs",
-            );
+            self.print_row("check", &recreated, true, "recreated by a controller with a new UID");
             let is_lost = |key: &Bytes| {
                 is_gone(key) && registry.parse_key(key).is_some_and(|name| !name.is_transient())
             };
@@ -807,7 +802,8 @@ impl<'a> Undo<'a> {
             if lost.is_empty() {
                 self.print_line("all restored objects still exist");
             }
-            let reason = "they were deleted again; pause GitOps, restart kube-controller-manager, and repeat the undo";
+            let reason =
+                "deleted again; pause GitOps, restart kube-controller-manager, and repeat the undo";
             self.report_failures(Failures::from([(reason.to_owned(), lost)]));
             break;
         }
@@ -882,21 +878,11 @@ impl<'a> Undo<'a> {
                                 if self.reported.remove(&write.item) {
                                     self.report.not_written -= 1;
                                     let item = std::slice::from_ref(&write.item);
-                                    self.print_row(
-                                        "create",
-                                        item,
-                                        true,
-                                        "they now pass the checks",
-                                    );
+                                    self.print_row("create", item, true, "the checks now pass");
                                 }
                             } else if self.is_regenerated(write).await? {
                                 let item = std::slice::from_ref(&write.item);
-                                self.print_row(
-                                    "leave",
-                                    item,
-                                    true,
-                                    "their controllers have recreated them",
-                                );
+                                self.print_row("leave", item, true, "recreated by a controller");
                             } else {
                                 fail(WRITE_CONFLICT.into(), write);
                             }

@@ -1,6 +1,6 @@
 //! The reasons why a plan skips a key.
 
-/// Why keys are skipped. The text is printed after the list of keys, which it refers to as "they".
+/// Why keys are skipped. The text is printed after the keys, and must suit one key or many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reason {
     /// Whether skipping means that the undo restores less than was requested.
@@ -16,75 +16,75 @@ pub const fn omit(text: &'static str) -> Reason {
     Reason { is_omission: true, text }
 }
 
-pub const TRANSIENT: Reason = leave("they only describe running workloads, and are stale");
-pub const FILTERED_OUT: Reason = leave("--only, --without or --selector excludes them");
-pub const LEASE_EXPIRED: Reason = leave("their leases have expired");
-pub const WAS_TERMINATING: Reason = leave("they were being deleted at the restore point");
-pub const DIFFERS: Reason = leave("they have changed since; --overwrite reverts them");
-pub const RECREATED: Reason = leave("they were recreated with the same content");
-pub const OWNED_BY_POD: Reason = leave("they belong to Pods that are gone");
+pub const TRANSIENT: Reason = leave("stale runtime state");
+pub const FILTERED_OUT: Reason = leave("excluded by --only, --without or --selector");
+pub const LEASE_EXPIRED: Reason = leave("the lease has expired");
+pub const WAS_TERMINATING: Reason = leave("already terminating at the restore point");
+pub const DIFFERS: Reason = leave("changed since the restore point; use --overwrite to revert");
+pub const RECREATED: Reason = leave("already recreated with the same content");
+pub const OWNED_BY_POD: Reason = leave("owned by a Pod that is gone");
 
-pub const BARE_POD: Reason = omit("no controller recreates them; --with=pods restores them");
-pub const NO_LABELS: Reason = omit("their labels are encrypted, so --selector cannot be applied");
-pub const LEASED: Reason = omit("they have leases and may be locks; --with-leases includes them");
-pub const REPLACED: Reason = omit("other objects with the same names exist now");
+pub const BARE_POD: Reason = omit("not managed by a controller; use --with=pods to restore");
+pub const NO_LABELS: Reason = omit("the labels are encrypted, so --selector cannot be applied");
+pub const LEASED: Reason =
+    omit("attached to a lease, so possibly a lock; use --with-leases to include");
+pub const REPLACED: Reason = omit("another object with the same name exists now");
 pub const REWRITTEN: Reason =
-    omit("they were recreated with other values; --overwrite reverts them");
+    omit("already recreated with other values; use --overwrite to revert");
 pub const CHANGED_AGAIN: Reason =
-    omit("they have changed again since; --overwrite discards those changes, too");
-pub const WOULD_TERMINATE: Reason = omit(
-    "they were being deleted, and an undo never marks objects for deletion; use kubectl delete",
-);
+    omit("changed again later; --overwrite discards those changes, too");
+pub const WOULD_TERMINATE: Reason =
+    omit("already terminating, and an undo never marks objects for deletion; use kubectl delete");
 
 pub const NO_OWNER: Reason =
-    omit("their owners are gone, so the garbage collector would delete them");
-pub const NO_NAMESPACE: Reason = omit("their namespaces are gone; undo namespace/NAME first");
-pub const NO_CRD: Reason = omit("their CRDs are gone; undo crd/NAME first");
+    omit("the owner is gone, so the garbage collector would delete the object");
+pub const NO_NAMESPACE: Reason = omit("the namespace is gone; undo namespace/NAME first");
+pub const NO_CRD: Reason = omit("the CRD is gone; undo crd/NAME first");
 pub const HAS_DEPENDENTS: Reason =
-    omit("they own objects that stay, which the garbage collector would delete");
+    omit("owner of objects that stay, which the garbage collector would delete");
 pub const MAY_HAVE_DEPENDENTS: Reason = omit(
-    "they may own encrypted objects that stay, which the garbage collector would delete; --with-unchecked includes them",
+    "may own encrypted objects that stay, which the garbage collector would delete; use --with-unchecked to include",
 );
-pub const NOT_EMPTY: Reason = omit("they contain objects that the undo does not delete");
+pub const NOT_EMPTY: Reason = omit("not empty: the undo does not delete all of the contents");
 
 pub const NO_CLAIM: Reason =
-    omit("their claims will not exist, and a volume is restored only with its claim");
+    omit("the claim will not exist, and a volume is restored only with its claim");
 pub const RECLAIMED: Reason =
-    omit("a controller has deleted their data; restore it from a backup of the volume");
+    omit("a controller has deleted the data; restore it from a backup of the volume");
 pub const MAYBE_RECLAIMED: Reason = omit(
-    "the history does not show whether a controller has deleted their data; check the disks, and use --with-unchecked",
+    "the history does not show whether a controller has deleted the data; check the disks, and use --with-unchecked",
 );
-pub const SCALED_DOWN: Reason =
-    omit("their StatefulSets were being scaled down; restore them with an earlier --at");
-pub const DISK_IN_USE: Reason = omit("other volumes now use their disks");
-pub const VOLUME_TAKEN: Reason = omit("their volumes belong to other claims now");
-pub const WOULD_RECLAIM: Reason = omit("a controller would delete the data of their volumes");
-pub const STILL_CLAIMED: Reason = omit("their claims will still exist");
+pub const SCALED_DOWN: Reason = omit("the StatefulSet was being scaled down; use an earlier --at");
+pub const DISK_IN_USE: Reason = omit("another volume now uses the disk");
+pub const VOLUME_TAKEN: Reason = omit("the volume belongs to another claim now");
+pub const WOULD_RECLAIM: Reason = omit("a controller would delete the data on the volume");
+pub const STILL_CLAIMED: Reason = omit("the claim will still exist");
 pub const STORAGE_CHANGE: Reason = omit(
-    "restoring them would rebind or resize them, or set their reclaim policy to Delete; use kubectl",
+    "restoring would rebind or resize the volume, or set its reclaim policy to Delete; use kubectl",
 );
 pub const WOULD_SCALE_DOWN: Reason =
-    omit("with fewer replicas, their retention policy would delete claims");
-pub const ADDRESS_TAKEN: Reason =
-    omit("other Services now use their cluster IPs or node ports; `show` prints them for kubectl");
+    omit("with fewer replicas, the retention policy would delete claims");
+pub const ADDRESS_TAKEN: Reason = omit(
+    "another Service now uses the cluster IP or node port; `show` prints the manifest for kubectl",
+);
 
 pub const UNKNOWN_KEY: Reason = omit(
-    "the API server may lack their encryption key, and would then fail to list their resource; check its --encryption-provider-config, and use --trust-encryption-keys",
+    "the API server may lack the encryption key, and would then fail to list the resource; check its --encryption-provider-config, and use --trust-encryption-keys",
 );
 pub const NOT_ENCRYPTED: Reason = omit(
-    "they are not encrypted, and an API server without the `identity` provider would fail to list their resource; check its --encryption-provider-config, and use --trust-encryption-keys",
+    "not encrypted, and an API server without the `identity` provider would fail to list the resource; check its --encryption-provider-config, and use --trust-encryption-keys",
 );
 pub const UNKNOWN_FORMAT: Reason = omit(
-    "no current object has their storage format or API version, so the API server may be unable to decode them; --with-unchecked includes them",
+    "no current object has this storage format or API version, so the API server may be unable to decode the value; use --with-unchecked to include",
 );
-pub const UNDECODABLE: Reason = omit("the API server would fail to decode them");
+pub const UNDECODABLE: Reason = omit("the API server would fail to decode the value");
 pub const VERSION_REMOVED: Reason =
-    omit("their CRDs no longer have their version; `show` prints them for kubectl");
+    omit("the CRD no longer has this version; `show` prints the manifest for kubectl");
 pub const VERSION_IN_USE: Reason =
     omit("objects may be stored in a version that the old CRDs lack");
-pub const NO_WEBHOOK: Reason = omit("they need a conversion webhook whose Service is gone");
+pub const NO_WEBHOOK: Reason = omit("the Service of the conversion webhook is gone");
 pub const UNCHECKED: Reason = omit(
-    "they cannot be checked, because values are encrypted or in CBOR; --with-unchecked includes them",
+    "cannot be checked, because values are encrypted or in CBOR; use --with-unchecked to include",
 );
 pub const UNCHECKED_STORAGE: Reason =
-    omit("they cannot be checked, because volumes or claims are encrypted");
+    omit("cannot be checked, because volumes or claims are encrypted");

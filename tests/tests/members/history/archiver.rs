@@ -627,7 +627,7 @@ async fn each_member_serves_the_archive_lag_and_key_history_to_the_web_ui() {
                 .ok_or(String::new())
         })
         .await;
-        assert_contains(plan["plan"].as_str().unwrap(), "their leases have expired");
+        assert_contains(plan["plan"].as_str().unwrap(), "the lease has expired");
         assert_eq!(plan["can_undo"], false);
         let older = get(&format!("/history.json?key=a&before={last}"));
         assert!(

@@ -92,10 +92,10 @@ async fn a_namespace_is_restored_with_owners_first_and_without_orphans() {
         let undo = ["undo", "namespace/shop", "--yes", "--without=jobs", "--recheck-after=100ms"];
         let text = setup.try_run(&undo).unwrap_err();
         assert_contains(&text, &format!("at ~{DELETION_TIMESTAMP}, revision {marked}"));
-        assert_contains(&text, "ConfigMap of-pod, ConfigMap of-orphan: their owners are gone");
-        assert_contains(&text, "Thing thing: their CRDs are gone");
-        assert_contains(&text, "Pod bare: no controller recreates them");
-        assert_contains(&text, "ConfigMap leaving: they were being deleted");
+        assert_contains(&text, "ConfigMap of-pod, ConfigMap of-orphan: the owner is gone");
+        assert_contains(&text, "Thing thing: the CRD is gone");
+        assert_contains(&text, "Pod bare: not managed by a controller");
+        assert_contains(&text, "ConfigMap leaving: already terminating");
         assert_contains(&text, "all restored objects still exist");
         let first = setup.mod_revision("namespaces/shop").await.unwrap();
         let mut offsets = Vec::new();
@@ -137,8 +137,11 @@ async fn recreated_objects_are_kept_and_objects_deleted_again_are_repaired() {
             tokio::task::block_in_place(|| undo.wait_with_output()).unwrap().stdout,
         )
         .unwrap();
-        assert_contains(&text, "Deployment recreated: other objects with the same names exist now");
-        assert_contains(&text, "ReplicaSet recreated-1: their owners are gone");
+        assert_contains(
+            &text,
+            "Deployment recreated: another object with the same name exists now",
+        );
+        assert_contains(&text, "ReplicaSet recreated-1: the owner is gone");
         assert_contains(&text, "repair      1  ReplicaSet kept-1");
         assert_eq!(setup.mod_revision("deployments/shop/recreated").await, Some(recreated));
         assert!(setup.mod_revision("replicasets/shop/kept-1").await.is_some());
@@ -188,7 +191,7 @@ async fn a_crd_is_restored_with_its_objects_in_existing_namespaces() {
             "did not exist at the restore point",
         );
         let text = setup.try_run(&["undo", "crd/parcels.example.com", "--yes"]).unwrap_err();
-        assert_contains(&text, "Parcel gone/one: their namespaces are gone");
+        assert_contains(&text, "Parcel gone/one: the namespace is gone");
         assert!(
             setup.mod_revision("example.com/parcels/shop/one").await
                 >= setup.mod_revision(CRD).await,
@@ -213,7 +216,7 @@ async fn an_encrypted_value_is_restored_only_if_the_cluster_still_uses_its_key()
         for target in ["namespace/shop", "prefix=/registry/"] {
             setup.assert_fails(
                 &["undo", target, "--dry-run", "--at=4"],
-                "password: the API server may lack their encryption key",
+                "password: the API server may lack the encryption key",
             );
         }
         assert_eq!(setup.revision().await, start_revision);

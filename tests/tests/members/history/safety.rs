@@ -131,7 +131,7 @@ async fn an_omitted_object_that_a_later_plan_restores_is_not_reported_as_missing
         let undo = PausedUndo::start(&setup, "namespace/shop --recheck-after=0s", "it omits 1 key");
         setup.store(owner, json!({})).await;
         let output = undo.finish(0);
-        assert!(output.contains("they now pass the checks"), "{output}");
+        assert!(output.contains("the checks now pass"), "{output}");
         assert!(setup.exists(dependent).await);
     })
     .await;
@@ -177,19 +177,15 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
         assert!(!setup.run(&["show", "secret/c", "-n", "shop"]).contains("good"));
 
         setup.store(paths[1], json!({"data": {"stage": "repaired by hand"}})).await;
-        setup.assert_undo(
-            &format!("incident/{id}"),
-            3,
-            "configmap shop/b: they have changed again since",
-        );
+        setup.assert_undo(&format!("incident/{id}"), 3, "configmap shop/b: changed again later");
         let exact = format!("namespace/shop --at={} --exact", id - 1);
         let text = setup.undo(&format!("{exact} --dry-run"), 3);
         assert_contains(
             &text,
-            "persistentvolumeclaim data: they are deleted only with --allow-delete=claims",
+            "persistentvolumeclaim data: deletion requires --allow-delete=claims",
         );
-        assert_contains(&text, "service balancer: they may have finalizers");
-        assert_contains(&text, "statefulset db: they own objects that stay");
+        assert_contains(&text, "service balancer: may have finalizers");
+        assert_contains(&text, "statefulset db: owner of objects that stay");
         let text = setup.undo(&format!("{exact} --allow-delete=claims,finalizers"), 3);
         assert_contains(&text, "persistentvolumeclaim data: a controller would delete the data");
         assert_contains(&text, "delete     10  service balancer, configmap new-0");
@@ -229,7 +225,7 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
         setup.assert_undo(
             "prefix=/registry/persistentvolumes/",
             3,
-            "disk: their claims will not exist",
+            "disk: the claim will not exist",
         );
         assert!(!setup.exists(PV).await);
         let report = setup.undo("namespace/shop", 0);
@@ -263,7 +259,7 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
         setup.store(PV, terminating(volume("Delete", "Released"))).await;
         setup.remove(PV).await;
         let text = setup.undo("pvc/data -n shop", 3);
-        assert_contains(&text, "disk: a controller has deleted their data");
+        assert_contains(&text, "disk: a controller has deleted the data");
         assert!(setup.exists(PVC).await && !setup.exists(PV).await, "{text}");
     })
     .await;
@@ -324,16 +320,16 @@ async fn values_that_would_break_the_api_server_are_omitted() {
         setup.client.put("/registry/ranges/servicenodeports", bitmap(&[0b100])).await.unwrap();
 
         let undo = format!("namespace/shop --at={before}");
-        setup.assert_undo(&undo, 3, "Namespace shop: no current object has their storage format");
+        setup.assert_undo(&undo, 3, "Namespace shop: no current object has this storage format");
         let text = setup.undo(&format!("{undo} --with-unchecked"), 3);
         assert_contains(&text, "create      2  Namespace shop, service free\n");
-        assert_contains(&text, "secret plain: they are not encrypted");
-        assert_contains(&text, "widget old: their CRDs no longer have their version");
+        assert_contains(&text, "secret plain: not encrypted");
+        assert_contains(&text, "widget old: the CRD no longer has this version");
         assert_contains(
             &text,
-            "service ip, service port: other Services now use their cluster IPs or node ports",
+            "service ip, service port: another Service now uses the cluster IP or node port",
         );
-        assert_contains(&text, "damaged: the API server would fail to decode them");
+        assert_contains(&text, "damaged: the API server would fail to decode the value");
         let reserved =
             setup.client.get("/registry/ranges/servicenodeports").await.unwrap().0.unwrap();
         assert_eq!(reserved.value, bitmap(&[0b10, 0b100]));
@@ -360,9 +356,9 @@ async fn the_only_encrypted_secret_is_omitted_after_an_api_server_restart() {
         setup.remove("leases").await;
         setup.undo("secrets -n shop --dry-run", 0);
         start("second").await;
-        setup.assert_undo("secrets -n shop", 3, "may lack their encryption key");
+        setup.assert_undo("secrets -n shop", 3, "may lack the encryption key");
         setup.remove("leases").await;
-        setup.assert_undo("secrets -n shop", 3, "may lack their encryption key");
+        setup.assert_undo("secrets -n shop", 3, "may lack the encryption key");
     })
     .await;
 }
@@ -444,11 +440,7 @@ async fn a_released_lock_is_not_an_incident() {
         setup.assert_undo("key=/app/lock/1", 3, "--with-leases");
 
         setup.put("/app/config/b", "newer").await;
-        setup.assert_undo(
-            revert_target(&report),
-            3,
-            "/app/config/b: they have changed again since",
-        );
+        setup.assert_undo(revert_target(&report), 3, "/app/config/b: changed again later");
         assert_eq!(setup.keys("/app/").await.into_keys().collect::<Vec<_>>(), ["/app/config/b"]);
     })
     .await;
@@ -526,8 +518,8 @@ async fn a_released_volume_is_reported() {
         let arguments = format!("namespace/shop --at={before} --recheck-after=0s");
         let undo = PausedUndo::start(&setup, &arguments, "create");
         setup.store(PV, volume("Delete", "Released")).await;
-        assert_contains(&undo.finish(3), "disk: a controller has deleted their data");
-        setup.assert_undo(&format!("namespace/shop --at={before}"), 3, "deleted their data");
+        assert_contains(&undo.finish(3), "disk: a controller has deleted the data");
+        setup.assert_undo(&format!("namespace/shop --at={before}"), 3, "deleted the data");
     })
     .await;
 }
@@ -630,7 +622,7 @@ async fn a_matching_kms_provider_name_does_not_imply_a_matching_key() {
             setup.remove("secrets/shop").await;
             setup.undo("secrets -n shop --dry-run", 0);
             setup.put("/registry/secrets/other/stays", &new).await;
-            setup.assert_undo("secrets -n shop", 3, "may lack their encryption key");
+            setup.assert_undo("secrets -n shop", 3, "may lack the encryption key");
         }
     })
     .await;
@@ -684,7 +676,7 @@ async fn a_retained_volume_that_was_reclaimed_under_a_later_policy_is_omitted() 
         setup.store(PV, volume("Delete", "Released")).await;
         setup.remove(PV).await;
         let text = setup.undo(&format!("namespace/shop --at={before}"), 3);
-        assert_contains(&text, "disk: a controller has deleted their data");
+        assert_contains(&text, "disk: a controller has deleted the data");
         assert!(!setup.exists(PV).await);
     })
     .await;
@@ -739,7 +731,7 @@ async fn a_custom_resource_that_may_own_an_encrypted_object_is_not_deleted() {
         setup.assert_undo(&format!("{exact} --dry-run"), 0, "delete      1");
 
         setup.put("/registry/secrets/shop/newer", encrypted).await;
-        setup.assert_undo(&exact, 3, "widget new: they may own encrypted objects");
+        setup.assert_undo(&exact, 3, "widget new: may own encrypted objects");
         assert!(setup.exists(widget).await);
         setup.undo(&format!("{exact} --allow-delete=finalizers"), 0);
         assert!(!setup.exists(widget).await);

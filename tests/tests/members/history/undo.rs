@@ -28,9 +28,9 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
         let plan = setup.try_run(&["undo", "prefix=a/", "--dry-run"]).unwrap_err();
         assert_contains(&plan, &format!("incident/{deleted} deleted 2 keys under a/"));
         assert_contains(&plan, "create      1  a/1\n");
-        assert_contains(&plan, "a/held: they have leases");
-        assert_contains(&plan, "a/lost: their leases have expired");
-        assert_contains(&plan, "a/2: they were recreated");
+        assert_contains(&plan, "a/held: attached to a lease");
+        assert_contains(&plan, "a/lost: the lease has expired");
+        assert_contains(&plan, "a/2: already recreated");
         setup.assert_fails(&["undo", "prefix=a/"], "nothing was written");
         assert_eq!(setup.revision().await, start_revision);
 
@@ -98,7 +98,7 @@ async fn a_key_written_after_the_plan_is_not_overwritten() {
         undo.stdin.take().unwrap().write_all(b"yes\n").unwrap();
         output.read_to_string(&mut text).unwrap();
         assert!(!undo.wait().unwrap().success(), "{text}");
-        assert_contains(&text, "a/2: a client has written them since the plan");
+        assert_contains(&text, "a/2: written by a client since the plan");
         assert_contains(&text, "a/3: the cluster has changed since the plan");
         let values: Vec<_> = setup
             .keys("a/")
@@ -116,8 +116,7 @@ async fn a_key_written_after_the_plan_is_not_overwritten() {
         let plan: Value = serde_json::from_str(&plan).unwrap();
         setup.put("b/2", "new").await;
         let planned = format!("--planned-at={}", plan["plannedAt"]);
-        setup
-            .assert_fails(&[&undo[..], &["--yes", &planned]].concat(), "b/2: a client has written");
+        setup.assert_fails(&[&undo[..], &["--yes", &planned]].concat(), "b/2: written by a client");
         let values: Vec<_> = setup.keys("b/").await.into_values().map(|(value, _)| value).collect();
         assert_eq!(values, ["old", "new"]);
     })
