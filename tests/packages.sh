@@ -67,8 +67,8 @@ on() {
     nsenter --all --target "$(pgrep --newest --parent "${pids[$1]}")" env --chdir=/srv - HOME=/srv \
         PATH=/usr/local/bin:/usr/sbin:/usr/bin "${@:2}"
 }
-# guide MACHINE HEADING: runs the first block of commands below this heading.
-guide() {
+# run_guide_section MACHINE HEADING: runs the first block of commands below this heading.
+run_guide_section() {
     local commands
     say "$1: $2"
     commands=$(sed -n "/^### $2\$/,/^\`\`\`\$/p" docs/user-guide.md | sed '1,/^```sh/d;$d')
@@ -89,15 +89,15 @@ for machine in a b; do
     eventually on $machine systemctl is-active multi-user.target
 done
 
-guide a "Install the packages"
+run_guide_section a "Install the packages"
 expect inactive on a systemctl is-active metastore
 expect disabled on a systemctl is-enabled metastore
-guide a "Start the service"
+run_guide_section a "Start the service"
 on a metastorectl put key backed-up
 expect 200 http_status
 expect 403 http_status --header 'Origin: http://evil.example'
 expect 421 http_status --header 'Host: evil.example'
-guide a "Back up the service"
+run_guide_section a "Back up the service"
 on a metastorectl put key newer
 
 say "a: an upgrade restarts the member"
@@ -106,24 +106,24 @@ on a sh -c 'dpkg --install metastore_*.deb' >/dev/null
 [ "$(on a systemctl show --property MainPID metastore)" != "$before" ] || die "the upgrade did not restart the member"
 expect newer on a metastorectl get key --print-value-only
 
-guide b "Install the tarball"
-guide b "Join a cluster"
+run_guide_section b "Install the tarball"
+run_guide_section b "Join a cluster"
 eventually on a metastorectl member promote "$(on a metastorectl member list | sed -n 's/,.*10.0.0.2.*//p')"
 eventually on b metastorectl get key
 expect newer on b metastorectl get key --print-value-only
 
 on b systemctl disable --now metastore
-guide a "Force a new cluster"
+run_guide_section a "Force a new cluster"
 ! on a systemctl show-environment | grep ETCD_ || die "the next restart would force a new cluster again"
 on a metastorectl put forced yes
 expect newer on a metastorectl get key --print-value-only
 
 say "a: a restore that fails changes nothing"
 on a mv backup.db moved.db
-! (guide a "Restore the service") 2>/dev/null || die "the restore succeeded without a backup file"
+! (run_guide_section a "Restore the service") 2>/dev/null || die "the restore succeeded without a backup file"
 expect newer on a metastorectl get key --print-value-only
 on a mv moved.db backup.db
-guide a "Restore the service"
+run_guide_section a "Restore the service"
 expect backed-up on a metastorectl get key --print-value-only
 
 on a apt-get purge --yes metastore | grep "was kept"
@@ -134,7 +134,7 @@ on b rm -r /var/lib/metastore /etc/default/metastore
 (cd "$work/b/srv" && apt-get download -qq etcd-server 2>/dev/null)
 on b sh -c 'dpkg --force-depends --install etcd-server_*.deb' >/dev/null 2>&1
 eventually on b metastorectl put key from-etcd
-guide b "Replace etcd on this machine"
+run_guide_section b "Replace etcd on this machine"
 expect from-etcd on b metastorectl get key --print-value-only
 for machine in a b; do stop $machine && unset "pids[$machine]"; done
 

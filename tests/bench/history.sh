@@ -71,7 +71,7 @@ put() { load put --endpoints "$ETCDCTL_ENDPOINTS" --warm-up 0 "$@"; }
 # An archiver reads all keys into its cache at startup.
 is_cache_loaded() { put --rate 100 --seconds 1 && grep 'previous values' "$work/archiver.log"; }
 # Prints the CPU time of each member so far.
-ticks() { for member in "${member_pids[@]}"; do awk '{ print $14 + $15 }' "/proc/$member/stat"; done | jq --slurp --compact-output .; }
+cpu_ticks() { for member in "${member_pids[@]}"; do awk '{ print $14 + $15 }' "/proc/$member/stat"; done | jq --slurp --compact-output .; }
 
 # measure_overhead OTHER-WATCHES CACHE-BYTES LOAD-OPTION…: prints a table row. If OTHER-WATCHES is `yes`, each member
 # also serves a watch that mimics an API server. The archiver watches one follower, and its cost is that follower's
@@ -87,9 +87,9 @@ measure_overhead() {
         watched=$((1 + round % 2))
         ETCDCTL_ENDPOINTS=127.0.0.1:2389$((watched + 1)) start_archiver --interval=1s --cache-bytes="$cache"
         eventually is_cache_loaded
-        before=$(ticks)
+        before=$(cpu_ticks)
         put --seconds 10 "$@" >/dev/null
-        echo "[$before, $(ticks)]" | jq --argjson watched "$watched" 'transpose | map(.[1] - .[0]) |
+        echo "[$before, $(cpu_ticks)]" | jq --argjson watched "$watched" 'transpose | map(.[1] - .[0]) |
             (.[$watched] - .[3 - $watched]) as $extra | $extra / (add - $extra) * 1000 | round / 10'
         eventually is_archived
         stop "$archiver"
@@ -149,10 +149,10 @@ outage() {
 restore() {
     local restore_point start
     start_members 1
-    pods() { load fill --endpoints "$ETCDCTL_ENDPOINTS" --batch 10 --objects protobuf --keys 500000 >/dev/null; }
-    pods
+    write_pods() { load fill --endpoints "$ETCDCTL_ENDPOINTS" --batch 10 --objects protobuf --keys 500000 >/dev/null; }
+    write_pods
     start_archiver --interval=1s
-    pods
+    write_pods
     restore_point=$(revision)
     metastorectl del --prefix bench/000000000000000000 >/dev/null
     eventually is_archived

@@ -52,9 +52,9 @@ func (e expectations) allowsFailure(id string) bool {
 }
 
 // check compares the outcomes of a top-level test and its subtests with the expected ones, and describes each difference.
-func (e expectations) check(top string, outcomes map[string]outcome, aborted bool) (problems []string) {
-	if aborted && !e.allowsFailure(top) {
-		return []string{top + ": panicked or timed out"}
+func (e expectations) check(topLevelID string, outcomes map[string]outcome, aborted bool) (problems []string) {
+	if aborted && !e.allowsFailure(topLevelID) {
+		return []string{topLevelID + ": panicked or timed out"}
 	}
 	for _, id := range slices.Sorted(maps.Keys(outcomes)) {
 		switch got, want := outcomes[id], e.outcomes[id]; {
@@ -64,15 +64,15 @@ func (e expectations) check(top string, outcomes map[string]outcome, aborted boo
 		// A test also fails if one of its subtests does. The subtest is checked separately.
 		case got == fail && !e.allowsFailure(id) && !hasSubtest(outcomes, id, fail):
 			problems = append(problems, id+": unexpected failure")
-		case got == skip && e.outcomes[top] != skip && !e.allowsFailure(id):
+		case got == skip && e.outcomes[topLevelID] != skip && !e.allowsFailure(id):
 			problems = append(problems, id+": unexpected skip")
 		}
 	}
-	if e.outcomes[top] == skip && outcomes[top] != skip && !hasSubtest(outcomes, top, skip) {
-		problems = append(problems, top+": listed as skip, but nothing was skipped")
+	if e.outcomes[topLevelID] == skip && outcomes[topLevelID] != skip && !hasSubtest(outcomes, topLevelID, skip) {
+		problems = append(problems, topLevelID+": listed as skip, but nothing was skipped")
 	}
 	for _, id := range e.ids {
-		if strings.HasPrefix(id, top+"/") && outcomes[id] == "" {
+		if strings.HasPrefix(id, topLevelID+"/") && outcomes[id] == "" {
 			problems = append(problems, id+": listed, but did not run")
 		}
 	}

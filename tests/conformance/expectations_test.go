@@ -9,10 +9,10 @@ func TestCheckReportsUnexpectedOutcomes(t *testing.T) {
 	expected := must(parseExpectations("fail: why\n  s/Fails\n  s/Partly/a\nskip: why\n  s/Skips\nexclude: why\n  s/Racy/a\n"))
 	type outcomes = map[string]outcome
 	for _, c := range []struct {
-		top      string
-		outcomes outcomes
-		aborted  bool
-		problems string
+		topLevelID string
+		outcomes   outcomes
+		aborted    bool
+		problems   string
 	}{
 		{"s/T", outcomes{"s/T": pass, "s/T/a": pass}, false, ""},
 		{"s/T", outcomes{"s/T": pass, "s/T/a": skip}, false, "s/T/a: unexpected skip"},
@@ -29,7 +29,7 @@ func TestCheckReportsUnexpectedOutcomes(t *testing.T) {
 		{"s/Partly", outcomes{"s/Partly": fail, "s/Partly/a": fail}, true, "s/Partly: panicked or timed out"},
 		{"s/Partly", outcomes{"s/Partly": pass}, false, "s/Partly/a: listed, but did not run"},
 	} {
-		if got := strings.Join(expected.check(c.top, c.outcomes, c.aborted), "; "); got != c.problems {
+		if got := strings.Join(expected.check(c.topLevelID, c.outcomes, c.aborted), "; "); got != c.problems {
 			t.Errorf("%v: got %q, want %q", c.outcomes, got, c.problems)
 		}
 	}

@@ -36,23 +36,23 @@ type test struct {
 func (t *test) id() string { return t.suite.name + "/" + t.name }
 
 type runner struct {
-	bin, results, test2json, fixtures, sample string
+	bin, results, test2json, fixtures, sampleConfig string
 	// The command prefix that runs a test in a new network namespace; empty if that is not permitted.
-	isolate []string
+	isolationCommand []string
 }
 
 func newRunner() *runner {
-	var sample struct{ Dir string }
-	check(json.Unmarshal([]byte(goOutput(os.TempDir(), "mod", "download", "-json", sampleModule)), &sample))
+	var sampleConfig struct{ Dir string }
+	check(json.Unmarshal([]byte(goOutput(os.TempDir(), "mod", "download", "-json", sampleModule)), &sampleConfig))
 	r := &runner{
-		bin:       filepath.Join(*output, "bin"),
-		results:   filepath.Join(*output, "results"),
-		test2json: goOutput(etcdModule, "tool", "-n", "test2json"),
-		fixtures:  filepath.Join(goOutput(etcdModule, "list", "-f", "{{.Dir}}", "go.etcd.io/etcd/tests/v3/e2e"), "../fixtures"),
-		sample:    filepath.Join(sample.Dir, "etcd.conf.yml.sample"),
-		isolate:   findIsolationCommand(),
+		bin:              filepath.Join(*output, "bin"),
+		results:          filepath.Join(*output, "results"),
+		test2json:        goOutput(etcdModule, "tool", "-n", "test2json"),
+		fixtures:         filepath.Join(goOutput(etcdModule, "list", "-f", "{{.Dir}}", "go.etcd.io/etcd/tests/v3/e2e"), "../fixtures"),
+		sampleConfig:     filepath.Join(sampleConfig.Dir, "etcd.conf.yml.sample"),
+		isolationCommand: findIsolationCommand(),
 	}
-	if r.isolate == nil {
+	if r.isolationCommand == nil {
 		log.Print("network namespaces are not permitted, and the tests use fixed ports: running them one by one")
 		*jobs = 1
 	}
@@ -107,7 +107,7 @@ func (r *runner) run(ctx context.Context, t *test) {
 	temporary := must(os.MkdirTemp("", ""))
 	defer os.RemoveAll(temporary)
 
-	arguments := slices.Concat(r.isolate, []string{
+	arguments := slices.Concat(r.isolationCommand, []string{
 		r.binary(t.suite), "-test.run=^" + t.name + "$", "-test.v=test2json", "-test.parallel=4", fmt.Sprint("-test.timeout=", *timeout),
 	})
 	directory := t.source
@@ -115,7 +115,7 @@ func (r *runner) run(ctx context.Context, t *test) {
 		// These tests write into their directory, and read two paths relative to it.
 		directory = scratch + "/tests/work"
 		check(os.Symlink(r.fixtures, scratch+"/tests/fixtures"))
-		check(os.Symlink(r.sample, scratch+"/etcd.conf.yml.sample"))
+		check(os.Symlink(r.sampleConfig, scratch+"/etcd.conf.yml.sample"))
 		arguments = append(arguments, "-bin-dir="+r.bin)
 	}
 	command := exec.CommandContext(ctx, arguments[0], arguments[1:]...)

@@ -151,9 +151,9 @@ func relogin(ctx context.Context, c *check) {
 	c.ok("put after the restarts", err)
 }
 
-// expiry needs a store without users, and a token TTL of a second or two. It checks that requests, a watch and a
+// tokenExpiry needs a store without users, and a token TTL of a second or two. It checks that requests, a watch and a
 // lease keep-alive survive several token expirations.
-func expiry(ctx context.Context, c *check) {
+func tokenExpiry(ctx context.Context, c *check) {
 	_, err := c.client.UserAdd(ctx, "root", "rootpw")
 	c.ok("add root", err)
 	_, err = c.client.UserGrantRole(ctx, "root", "root")

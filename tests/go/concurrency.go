@@ -79,7 +79,7 @@ func mutex(ctx context.Context, c *check) {
 }
 
 func election(ctx context.Context, c *check) {
-	observer := concurrency.NewElection(newSession(c, 10), c.prefix+"seat")
+	observer := concurrency.NewElection(newSession(c, 10), c.prefix+"election")
 	_, err := observer.Leader(ctx)
 	c.fails("no leader yet", err, concurrency.ErrElectionNoLeader)
 	observeCtx, stop := context.WithCancel(ctx)
@@ -93,7 +93,7 @@ func election(ctx context.Context, c *check) {
 		session := newSession(c, 10)
 		group.Go(func() {
 			defer session.Close()
-			candidate := concurrency.NewElection(session, c.prefix+"seat")
+			candidate := concurrency.NewElection(session, c.prefix+"election")
 			must("campaign", candidate.Campaign(ctx, fmt.Sprint(worker)))
 			won <- worker
 			<-resign
@@ -112,8 +112,8 @@ func election(ctx context.Context, c *check) {
 	}
 	group.Wait()
 	c.equal("winners", len(winners), workers)
-	seen := <-observed
-	c.equal("the observer saw a leader", len(seen.Kvs), 1)
+	observation := <-observed
+	c.equal("the observer saw a leader", len(observation.Kvs), 1)
 }
 
 func softwareTransactionalMemory(ctx context.Context, c *check) {

@@ -100,7 +100,7 @@ func (c clock) now() int64 { return c.start.UnixNano() + int64(time.Since(c.star
 func history(ctx context.Context, c *check) {
 	file, err := os.Create(c.output)
 	c.ok("-output", err)
-	record := &recorder{writer: bufio.NewWriter(file)}
+	output := &recorder{writer: bufio.NewWriter(file)}
 	clk := clock{time.Now()}
 	runCtx, stop := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
@@ -124,21 +124,21 @@ func history(ctx context.Context, c *check) {
 	watchCtx, stopWatching := context.WithCancel(ctx)
 	defer stopWatching()
 	eventCount := make(chan int, 1)
-	go func() { eventCount <- recordEvents(watchCtx, c, record, &next) }()
+	go func() { eventCount <- recordEvents(watchCtx, c, output, &next) }()
 	go func() {
 		for {
-			record.flush()
+			output.flush()
 			time.Sleep(flushInterval)
 		}
 	}()
 
-	var values atomic.Uint64
+	var valueCounter atomic.Uint64
 	var workers sync.WaitGroup
 	for i := range historyWorkers {
 		workers.Go(func() {
-			w := worker{id: i, client: clients[i%historyClients], prefix: c.prefix, values: &values, clock: clk, lastSeen: map[string]int64{}}
+			w := worker{id: i, client: clients[i%historyClients], prefix: c.prefix, valueCounter: &valueCounter, clock: clk, lastModRevision: map[string]int64{}}
 			for runCtx.Err() == nil {
-				record.writeLine(w.runRandomOperation(ctx))
+				output.writeLine(w.runRandomOperation(ctx))
 				time.Sleep(historyInterval)
 			}
 		})
@@ -146,7 +146,7 @@ func history(ctx context.Context, c *check) {
 	workers.Wait()
 	endCtx, cancelEnd := context.WithTimeout(ctx, historyEndTimeout)
 	defer cancelEnd()
-	last := lastWrite(endCtx, c, record, clk, &values)
+	last := lastWrite(endCtx, c, output, clk, &valueCounter)
 	for next.Load() <= last {
 		if endCtx.Err() != nil {
 			fail("the watch did not reach the last write, revision %d", last)
@@ -155,8 +155,8 @@ func history(ctx context.Context, c *check) {
 	}
 	stopWatching()
 	c.count += <-eventCount
-	record.writeLine(map[string]any{"type": "end"})
-	record.flush()
+	output.writeLine(map[string]any{"type": "end"})
+	output.flush()
 	c.ok("close", file.Close())
 }
 
@@ -176,7 +176,7 @@ func firstRevision(ctx context.Context, c *check) int64 {
 }
 
 // recordEvents watches all keys from a revision, and returns the number of events.
-func recordEvents(ctx context.Context, c *check, record *recorder, next *atomic.Int64) int {
+func recordEvents(ctx context.Context, c *check, output *recorder, next *atomic.Int64) int {
 	count := 0
 	for {
 		channel := c.client.Watch(clientv3.WithRequireLeader(ctx), c.prefix, clientv3.WithPrefix(), clientv3.WithRev(next.Load()))
@@ -186,7 +186,7 @@ func recordEvents(ctx context.Context, c *check, record *recorder, next *atomic.
 			}
 			for _, event := range response.Events {
 				value, _ := strconv.ParseUint(string(event.Kv.Value), 10, 64)
-				record.writeLine(watchEvent{
+				output.writeLine(watchEvent{
 					Type: "event", Revision: event.Kv.ModRevision, Key: string(event.Kv.Key), Value: value,
 					Created: event.IsCreate(), Deleted: event.Type == clientv3.EventTypeDelete,
 				})
@@ -203,10 +203,10 @@ func recordEvents(ctx context.Context, c *check, record *recorder, next *atomic.
 }
 
 // lastWrite makes a write whose event marks the watch as complete, and returns its revision.
-func lastWrite(ctx context.Context, c *check, record *recorder, clk clock, values *atomic.Uint64) int64 {
+func lastWrite(ctx context.Context, c *check, output *recorder, clk clock, valueCounter *atomic.Uint64) int64 {
 	for {
 		// Use a new key for each attempt, so that a lost response does not look like a duplicate write.
-		o := operation{Type: "operation", Client: lastWriter, Action: "put", Value: values.Add(1)}
+		o := operation{Type: "operation", Client: lastWriter, Action: "put", Value: valueCounter.Add(1)}
 		o.Key = fmt.Sprintf("%s~%d", c.prefix, o.Value)
 		o.Call = clk.now()
 		callCtx, cancel := context.WithTimeout(ctx, historyCallTimeout)
@@ -215,11 +215,11 @@ func lastWrite(ctx context.Context, c *check, record *recorder, clk clock, value
 		o.End = clk.now()
 		if err == nil {
 			o.Revision = resp.Header.Revision
-			record.writeLine(o)
+			output.writeLine(o)
 			return o.Revision
 		}
 		o.Error = err.Error()
-		record.writeLine(o)
+		output.writeLine(o)
 		if ctx.Err() != nil {
 			fail("the store did not accept the last write: %v", err)
 		}
@@ -228,13 +228,13 @@ func lastWrite(ctx context.Context, c *check, record *recorder, clk clock, value
 
 // worker runs operations sequentially.
 type worker struct {
-	id     int
-	client *clientv3.Client
-	prefix string
-	values *atomic.Uint64
-	clock  clock
-	// lastSeen holds the mod revision that the last get of each key returned.
-	lastSeen map[string]int64
+	id           int
+	client       *clientv3.Client
+	prefix       string
+	valueCounter *atomic.Uint64
+	clock        clock
+	// lastModRevision holds the mod revision that the last get of each key returned.
+	lastModRevision map[string]int64
 }
 
 func (w *worker) runRandomOperation(ctx context.Context) operation {
@@ -248,13 +248,13 @@ func (w *worker) runRandomOperation(ctx context.Context) operation {
 	o.Call = w.clock.now()
 	switch {
 	case choice < 45:
-		o.Action, o.Value = "put", w.values.Add(1)
+		o.Action, o.Value = "put", w.valueCounter.Add(1)
 		var resp *clientv3.PutResponse
 		if resp, err = w.client.Put(callCtx, key, strconv.FormatUint(o.Value, 10)); err == nil {
 			o.Revision = resp.Header.Revision
 		}
 	case choice < 65:
-		o.Action, o.Value, o.Expected = "swap", w.values.Add(1), w.lastSeen[key]
+		o.Action, o.Value, o.Expected = "swap", w.valueCounter.Add(1), w.lastModRevision[key]
 		var resp *clientv3.TxnResponse
 		resp, err = w.client.Txn(callCtx).
 			If(clientv3.Compare(clientv3.ModRevision(key), "=", o.Expected)).
@@ -273,11 +273,11 @@ func (w *worker) runRandomOperation(ctx context.Context) operation {
 		var resp *clientv3.GetResponse
 		if resp, err = w.client.Get(callCtx, key); err == nil {
 			o.Revision = resp.Header.Revision
-			w.lastSeen[key] = 0
+			w.lastModRevision[key] = 0
 			if len(resp.Kvs) == 1 {
 				o.Seen, _ = strconv.ParseUint(string(resp.Kvs[0].Value), 10, 64)
 				o.SeenRevision = resp.Kvs[0].ModRevision
-				w.lastSeen[key] = o.SeenRevision
+				w.lastModRevision[key] = o.SeenRevision
 			}
 		}
 	}

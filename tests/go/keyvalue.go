@@ -32,14 +32,14 @@ func keyValue(ctx context.Context, c *check) {
 		_, err = c.client.Put(ctx, fmt.Sprintf("%slist/%02d", c.prefix, i), fmt.Sprint(25-i))
 		c.ok("put", err)
 	}
-	pages, start, seen := 0, c.prefix+"list/", 0
+	pages, start, keysRead := 0, c.prefix+"list/", 0
 	end := clientv3.GetPrefixRangeEnd(start)
-	var pinned int64
+	var listRevision int64
 	for {
-		got, err = c.client.Get(ctx, start, clientv3.WithRange(end), clientv3.WithLimit(10), clientv3.WithRev(pinned))
+		got, err = c.client.Get(ctx, start, clientv3.WithRange(end), clientv3.WithLimit(10), clientv3.WithRev(listRevision))
 		c.ok("page", err)
-		c.equal("count of a page", got.Count, 25-seen)
-		pinned, pages, seen = got.Header.Revision, pages+1, seen+len(got.Kvs)
+		c.equal("count of a page", got.Count, 25-keysRead)
+		listRevision, pages, keysRead = got.Header.Revision, pages+1, keysRead+len(got.Kvs)
 		if !got.More {
 			break
 		}
@@ -79,13 +79,13 @@ func transactions(ctx context.Context, c *check) {
 	c.ok("create", err)
 	c.equal("created", created.Succeeded, true)
 	c.equal("value in the transaction", string(created.Responses[1].GetResponseRange().Kvs[0].Value), "1")
-	again, err := c.client.Txn(ctx).
+	secondCreate, err := c.client.Txn(ctx).
 		If(clientv3.Compare(clientv3.CreateRevision(key), "=", 0)).
 		Then(clientv3.OpPut(key, "2")).
 		Else(clientv3.OpGet(key)).Commit()
 	c.ok("create again", err)
-	c.equal("created again", again.Succeeded, false)
-	c.equal("existing value", string(again.Responses[0].GetResponseRange().Kvs[0].Value), "1")
+	c.equal("created again", secondCreate.Succeeded, false)
+	c.equal("existing value", string(secondCreate.Responses[0].GetResponseRange().Kvs[0].Value), "1")
 
 	swapped, err := c.client.Txn(ctx).
 		If(clientv3.Compare(clientv3.ModRevision(key), "=", created.Header.Revision)).

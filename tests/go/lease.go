@@ -19,9 +19,9 @@ func leases(ctx context.Context, c *check) {
 	remaining, err := c.client.TimeToLive(ctx, granted.ID, clientv3.WithAttachedKeys())
 	c.ok("time to live", err)
 	c.equal("attached keys", len(remaining.Keys), 1)
-	once, err := c.client.KeepAliveOnce(ctx, granted.ID)
+	renewal, err := c.client.KeepAliveOnce(ctx, granted.ID)
 	c.ok("keep alive once", err)
-	c.equal("TTL after keep-alive", once.TTL, 60)
+	c.equal("TTL after keep-alive", renewal.TTL, 60)
 	list, err := c.client.Leases(ctx)
 	c.ok("list", err)
 	c.equal("listed", len(list.Leases) > 0, true)
@@ -40,11 +40,11 @@ func leases(ctx context.Context, c *check) {
 	c.equal("TTL of a revoked lease", remaining.TTL, -1)
 
 	// A lease that is not renewed expires, and its keys are deleted in one revision.
-	short, err := c.client.Grant(ctx, 5)
+	shortLease, err := c.client.Grant(ctx, 5)
 	c.ok("grant", err)
 	watch := c.client.Watch(ctx, c.prefix, clientv3.WithPrefix(), clientv3.WithFilterPut())
 	for _, name := range []string{"x", "y", "z"} {
-		_, err = c.client.Put(ctx, c.prefix+name, "", clientv3.WithLease(short.ID))
+		_, err = c.client.Put(ctx, c.prefix+name, "", clientv3.WithLease(shortLease.ID))
 		c.ok("put", err)
 	}
 	response := <-watch

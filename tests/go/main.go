@@ -105,7 +105,7 @@ var commands = map[string]func(context.Context, *check){
 	"wire":      wire,
 	"auth":      authentication,
 	"relogin":   relogin,
-	"expiry":    expiry,
+	"expiry":    tokenExpiry,
 	"history":   history,
 }
 

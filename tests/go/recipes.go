@@ -124,17 +124,17 @@ func barriers(c *check) {
 	})
 	c.ok("wait at a barrier that is not held", barrier.Wait())
 
-	var entered, left atomic.Int32
+	var enterCalls, leaveCalls atomic.Int32
 	runWorkers(c, func(_ int, session *concurrency.Session) {
 		double := recipe.NewDoubleBarrier(session, c.prefix+"double", workers)
-		entered.Add(1)
+		enterCalls.Add(1)
 		must("enter", double.Enter())
-		if entered.Load() != workers {
+		if enterCalls.Load() != workers {
 			fail("entered before all workers arrived")
 		}
-		left.Add(1)
+		leaveCalls.Add(1)
 		must("leave", double.Leave())
-		if left.Load() != workers {
+		if leaveCalls.Load() != workers {
 			fail("left before all workers called Leave")
 		}
 	})

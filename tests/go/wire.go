@@ -12,7 +12,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 )
 
-const unsupportedEncoding = "foreign"
+const unsupportedEncoding = "unsupported"
 
 type unsupportedCompressor struct{ encoding.Compressor }
 
@@ -40,9 +40,9 @@ func wire(ctx context.Context, c *check) {
 	}
 
 	health := healthpb.NewHealthClient(connection)
-	checked, err := health.Check(ctx, &healthpb.HealthCheckRequest{})
+	healthResponse, err := health.Check(ctx, &healthpb.HealthCheckRequest{})
 	c.ok("health", err)
-	c.equal("health", checked.Status, healthpb.HealthCheckResponse_SERVING)
+	c.equal("health", healthResponse.Status, healthpb.HealthCheckResponse_SERVING)
 	_, err = health.Check(ctx, &healthpb.HealthCheckRequest{Service: "etcdserverpb.KV"})
 	c.equal("health of a service", err, "rpc error: code = NotFound desc = unknown service")
 	listed, err := health.List(ctx, &healthpb.HealthListRequest{})
@@ -105,5 +105,5 @@ func compression(ctx context.Context, c *check, kv pb.KVClient, watch pb.WatchCl
 	_, err = kv.Put(ctx, &pb.PutRequest{Key: key, Value: bomb}, useGzip)
 	c.equal("decompression bomb", err, "rpc error: code = ResourceExhausted desc = grpc: received message after decompression larger than max 2097152")
 	_, err = kv.Put(ctx, &pb.PutRequest{Key: key}, grpc.UseCompressor(unsupportedEncoding))
-	c.equal("unsupported encoding", err, `rpc error: code = Unimplemented desc = grpc: Decompressor is not installed for grpc-encoding "foreign"`)
+	c.equal("unsupported encoding", err, `rpc error: code = Unimplemented desc = grpc: Decompressor is not installed for grpc-encoding "unsupported"`)
 }

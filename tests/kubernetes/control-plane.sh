@@ -92,11 +92,11 @@ fi
 
 client_url() { echo "$scheme://127.0.0.1:$((23790 + $1))"; }
 peer_url() { echo "$scheme://127.0.0.1:$((23800 + $1))"; }
-named_peer() { echo "member-$1=$(peer_url "$1")"; }
+initial_cluster_entry() { echo "member-$1=$(peer_url "$1")"; }
 # comma_separated FUNCTION: calls FUNCTION for each member, and joins the outputs with commas.
 comma_separated() { for member in $(seq "$members"); do "$1" "$member"; done | paste --serial --delimiters=,; }
-clients=$(comma_separated client_url)
-peers=$(comma_separated named_peer)
+client_urls=$(comma_separated client_url)
+peers=$(comma_separated initial_cluster_entry)
 
 # start_member NUMBER [OPTION…]
 start_member() {
@@ -127,12 +127,12 @@ kill_members() {
 etcd_client_url() { echo "$scheme://127.0.0.1:$((23820 + $1))"; }
 etcd_mirror_url() { echo "$scheme://127.0.0.1:$((23830 + $1))"; }
 etcd_peer() { echo "$scheme://127.0.0.1:$((23840 + $1))"; }
-named_etcd() { echo "etcd-$1=$(etcd_peer "$1")"; }
+etcd_initial_cluster_entry() { echo "etcd-$1=$(etcd_peer "$1")"; }
 start_etcd() {
     local member=$1 extra_urls=${2:-}
     "$etcd_bin/etcd" --name "etcd-$member" --data-dir "$work/etcd-$member" --listen-peer-urls "$(etcd_peer "$member")" \
         --initial-advertise-peer-urls "$(etcd_peer "$member")" --listen-client-urls "$extra_urls$(etcd_mirror_url "$member")" \
-        --advertise-client-urls "$(etcd_mirror_url "$member")" --log-level warn --initial-cluster "$(comma_separated named_etcd)" \
+        --advertise-client-urls "$(etcd_mirror_url "$member")" --log-level warn --initial-cluster "$(comma_separated etcd_initial_cluster_entry)" \
         "${member_tls[@]}" >>"$work/etcd-$member.log" 2>&1 &
     echo $! >"$work/etcd-$member.pid"
     processes+=($!)
@@ -143,7 +143,7 @@ if [ "$mode" = live-migration ]; then
     apiserver_store=$(comma_separated etcd_client_url)
 else
     for member in $(seq "$members"); do start_member "$member"; done
-    apiserver_store=$clients
+    apiserver_store=$client_urls
 fi
 openssl genrsa -out "$work/account.key" 2048 2>/dev/null
 echo 'token,admin,admin,"system:masters"' >"$work/tokens.csv"
@@ -306,11 +306,11 @@ cut_over() {
     processes+=("$rounds_pid")
     has_finished_rounds() { [ "$(wc -l <"$work/rounds")" -ge "$1" ]; }
 
-    ctl() { "${server%/*}/metastorectl" --endpoints "$clients" "${client_tls[@]}" "$@"; }
+    ctl() { "${server%/*}/metastorectl" --endpoints "$client_urls" "${client_tls[@]}" "$@"; }
     etcdctl() { "$etcd_bin/etcdctl" --endpoints "$1" "${client_tls[@]}" "${@:2}"; }
     peers=
     for member in 1 2 3; do
-        peers+=${peers:+,}$(named_peer "$member")
+        peers+=${peers:+,}$(initial_cluster_entry "$member")
         [ "$member" = 1 ] || eventually "member $member is added" ctl member add "member-$member" --peer-urls "$(peer_url "$member")"
         start_member "$member" --initial-cluster-state "$([ "$member" = 1 ] && echo new || echo existing)" \
             --listen-client-urls "$(client_url "$member"),$(etcd_client_url "$member")" \
@@ -368,11 +368,11 @@ if grep -iE 'inconsisten|cache is out of sync' "$work/apiserver.log" >&2; then
     exit 1
 fi
 same_hash() {
-    "$etcd_bin/etcdctl" --endpoints "$clients" ${client_tls[@]+"${client_tls[@]}"} endpoint hashkv --rev "$1" \
+    "$etcd_bin/etcdctl" --endpoints "$client_urls" ${client_tls[@]+"${client_tls[@]}"} endpoint hashkv --rev "$1" \
         -w json | grep -o '"hash":[0-9]*' | sort | uniq -c | awk -v members="$members" '{ same = $1 == members } END { exit !(NR == 1 && same) }'
 }
 revision() {
-    "$etcd_bin/etcdctl" --endpoints "$clients" ${client_tls[@]+"${client_tls[@]}"} get / -w json |
+    "$etcd_bin/etcdctl" --endpoints "$client_urls" ${client_tls[@]+"${client_tls[@]}"} get / -w json |
         grep -o '"revision":[0-9]*' | head -n 1 | cut -d: -f2
 }
 current_revision=""

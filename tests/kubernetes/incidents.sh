@@ -44,8 +44,8 @@ crd() {
     object apiextensions.k8s.io/v1/CustomResourceDefinition "" "${1,}s.shop.example" \
         "spec: {group: shop.example, scope: Namespaced, names: {kind: $1, plural: ${1,}s}, versions: [$versions]}"
 }
-# chart NAME: installs the manifests on stdin as a Helm chart.
-chart() {
+# install_chart NAME: installs the manifests on stdin as a Helm chart.
+install_chart() {
     mkdir -p "$work/$1/templates"
     echo "{apiVersion: v2, name: $1, version: 1.0.0}" >"$work/$1/Chart.yaml"
     cat >"$work/$1/templates/all.yaml"
@@ -101,7 +101,7 @@ incident_namespace() {
 # Helm deletes the Namespace last.
 incident_helm() {
     volume second-data Retain | apply_stdin
-    { object v1/Namespace "" second && claim second data && application second production; } | chart second
+    { object v1/Namespace "" second && claim second data && application second production; } | install_chart second
     record_state second
     helm uninstall second
     eventually "the namespace is gone" is_deleted second
@@ -111,7 +111,7 @@ incident_helm() {
 
 incident_crds() {
     local namespace uid
-    { crd Certificate v1 && crd Issuer v1; } | chart issuer
+    { crd Certificate v1 && crd Issuer v1; } | install_chart issuer
     kubectl wait --for=condition=Established crd --all >/dev/null
     for namespace in canary third fourth; do
         { object v1/Namespace "" $namespace && object shop.example/v1/Certificate $namespace web && object shop.example/v1/Issuer $namespace ca; } | apply_stdin
@@ -251,7 +251,7 @@ check_invariants() {
 
 undo_incidents() {
     local name number picked
-    local -x ETCDCTL_ENDPOINTS=$clients XDG_STATE_HOME=$work
+    local -x ETCDCTL_ENDPOINTS=$client_urls XDG_STATE_HOME=$work
     start archiver "$history" archive --to="$work/history" --spool-dir="$work/spool" --interval=1s
     for name in ${INCIDENTS-namespace helm crds operator apply wipe}; do
         "incident_$name"

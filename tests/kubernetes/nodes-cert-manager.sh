@@ -15,7 +15,7 @@ cert_manager=$!
 
 secret_serial() { field secret "$1" '{.data.tls\.crt}' | base64 -d | openssl x509 -noout -serial; }
 presents_current_certificate() { local serial; serial=$(secret_serial issued-server-tls) && is "$serial" certificate_serial "$1"; }
-issued_incarnations() { for member in $(members issued); do incarnation "$member-0"; done; }
+member_incarnations() { for member in $(members issued); do incarnation "$member-0"; done; }
 # Checks that the members reloaded the Secrets without restarting, and authenticate the operator and a new client.
 uses_current_certificates() {
     local member
@@ -25,7 +25,7 @@ uses_current_certificates() {
     eventually "three members serve" has_converged issued 3
     eventually "the certificates are ready" is True condition issued CertificatesReady
     is word value issued secret
-    is "$(cat "$work/incarnations")" issued_incarnations || { echo "a member has restarted"; return 1; }
+    is "$(cat "$work/incarnations")" member_incarnations || { echo "a member has restarted"; return 1; }
 }
 
 issue_certificates() {
@@ -42,7 +42,7 @@ issue_certificates() {
         tls: {duration: 1h, client: {mode: Required, clientAuth: true}, issuer: {certManager: {issuerRef: {name: team-ca}}}}}}
 YAML
     eventually "three members serve" has_converged issued 3
-    issued_incarnations >"$work/incarnations"
+    member_incarnations >"$work/incarnations"
     in_shell issued metastorectl put secret word
     uses_current_certificates
 }

@@ -25,7 +25,7 @@ helm_rolls_back() {
 }
 step "helm rolls back an image that does not exist" helm_rolls_back
 
-undo_task() {
+apply_undo_task() {
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreTask
@@ -37,7 +37,7 @@ YAML
 undo_once() {
     in_shell git metastorectl put orders/1 old
     in_shell git metastorectl del --prefix orders/
-    undo_task
+    apply_undo_task
     is old value git orders/1
     in_shell git metastorectl put orders/1 new
 }
@@ -61,7 +61,7 @@ restore_namespace() {
     undo_did_not_run
 }
 step "a restored namespace becomes ready, and its undo does not run again" restore_namespace
-apply_again() { kubectl delete mst git-undo && undo_task && undo_did_not_run; }
+apply_again() { kubectl delete mst git-undo && apply_undo_task && undo_did_not_run; }
 step "an undo that is reapplied from Git does not run again" apply_again
 
 recover_from_total_loss() {

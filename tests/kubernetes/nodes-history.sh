@@ -98,11 +98,11 @@ step "a new cluster is restored to a point in time, and undo works without an ar
 
 kill "$object_store"
 object_store=
-bucket_is_unavailable() { ledger compact "$(put_marker away)" && eventually "BackupHealthy reports the lag" health_is '^False HistoryBehind'; }
+bucket_is_unavailable() { ledger compact "$(put_marker during-outage)" && eventually "BackupHealthy reports the lag" health_is '^False HistoryBehind'; }
 step "the bucket is unavailable" bucket_is_unavailable
 backup_health >&2
 start_object_store
-step "the bucket is back" archiving_continues back
+step "the bucket is back" archiving_continues after-outage
 
 lose_archiver_node() {
     local node

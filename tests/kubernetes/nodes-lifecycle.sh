@@ -128,9 +128,9 @@ YAML
 back_up() { kubectl metastore backup example --claim backups --wait; }
 step_under_load plain-clients "a verified backup" back_up
 backup=$(kubectl get msb -o jsonpath='{.items[0].metadata.name}')
-step "a cluster is restored from the backup" timeout "$timeout_seconds" kubectl metastore restore "$backup" --to again --wait
-is hello value again greeting || die "the restored cluster has no data"
-kubectl delete msc again --timeout="${timeout_seconds}s" >/dev/null
+step "a cluster is restored from the backup" timeout "$timeout_seconds" kubectl metastore restore "$backup" --to restored --wait
+is hello value restored greeting || die "the restored cluster has no data"
+kubectl delete msc restored --timeout="${timeout_seconds}s" >/dev/null
 
 start_object_store
 back_up_to_s3() {
@@ -150,12 +150,12 @@ step_under_load plain-clients "a verified backup into S3" back_up_to_s3
 step "a cluster is restored from S3" timeout "$timeout_seconds" kubectl metastore restore in-s3 --to from-s3 --wait
 is hello value from-s3 greeting || die "the cluster restored from S3 has no data"
 kubectl delete msc from-s3 --timeout="${timeout_seconds}s" >/dev/null
-# The PVCs of the deleted cluster `again` were retained, so a restore into a cluster of that name must be rejected.
+# The PVCs of the deleted cluster `restored` were retained, so a restore into a cluster of that name must be rejected.
 restore_is_rejected() {
     local output
-    if output=$(timeout "$timeout_seconds" kubectl metastore restore in-s3 --to again --wait 2>&1); then return 1; fi
+    if output=$(timeout "$timeout_seconds" kubectl metastore restore in-s3 --to restored --wait 2>&1); then return 1; fi
     grep "earlier cluster with this name still exists" <<<"$output"
-    kubectl delete msc again --timeout="${timeout_seconds}s"
+    kubectl delete msc restored --timeout="${timeout_seconds}s"
 }
 step "retained data takes precedence over a backup" restore_is_rejected
 
@@ -263,8 +263,8 @@ step "a single member leaves its local volume before a drain completes" drain_lo
 # --- TLS and authentication
 apply_example secure-cluster.yaml >/dev/null
 step "a cluster with TLS and users" kubectl wait --for=condition=AllMembersReady msc/secure --timeout="${timeout_seconds}s"
-secret_put() { in_shell secure metastorectl put secret word; }
-step "root writes with TLS" eventually "root may write" secret_put
+put_as_root() { in_shell secure metastorectl put secret word; }
+step "root writes with TLS" eventually "root may write" put_as_root
 # probe_peer_port SECRET: sends a request to the peer port with the certificate from this Secret.
 probe_peer_port() {
     local address

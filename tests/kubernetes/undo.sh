@@ -64,8 +64,8 @@ is_healthy() {
         is "db front front" shop get pods -o jsonpath='{.items[*].metadata.labels.app}'
 }
 has_original_uids() { uids | diff "$work/uids" - >&2; }
-# check WHEN
-check() {
+# check_restored WHEN
+check_restored() {
     eventually "the namespace is healthy again" is_healthy
     eventually "all objects have their old UIDs" has_original_uids
     sleep "${HOLD_SECONDS:-20}"
@@ -74,8 +74,8 @@ check() {
 }
 
 undo_deletions() {
-    local from=--from=$work/history errors deleted
-    local -x ETCDCTL_ENDPOINTS=$clients XDG_STATE_HOME=$work
+    local from=--from=$work/history errors deleted_at
+    local -x ETCDCTL_ENDPOINTS=$client_urls XDG_STATE_HOME=$work
     start archiver "$history" archive --to="$work/history" --spool-dir="$work/spool"
     fill_namespace
     create v1/Secret token "$(owned_by parcel top)" 'stringData: {a: b}'
@@ -83,7 +83,7 @@ undo_deletions() {
     errors=$(server_errors)
 
     kubectl delete namespace shop --wait=false
-    deleted=$SECONDS
+    deleted_at=$SECONDS
     is_gone() {
         shop delete pods --all --grace-period=0 --force
         [[ $(kubectl get namespace shop 2>&1) == *NotFound* ]]
@@ -91,11 +91,11 @@ undo_deletions() {
     eventually "the namespace is gone" is_gone
     is_compacted() { [[ $("$history" undo namespace/shop --dry-run 2>&1) == *"use --from"* ]]; }
     eventually "the deletion is compacted" is_compacted
-    until [ $((SECONDS - deleted)) -ge "${LATE_SECONDS:-0}" ]; do sleep 1; done
+    until [ $((SECONDS - deleted_at)) -ge "${LATE_SECONDS:-0}" ]; do sleep 1; done
     "$history" log namespace/shop "$from" --audit-log="$work/audit.json" | grep -E ' terminate .*/namespaces/shop +by admin with kubectl'
-    say "undoing $((SECONDS - deleted)) s after the deletion"
+    say "undoing $((SECONDS - deleted_at)) s after the deletion"
     "$history" undo namespace/shop "$from" --yes --recheck-after=10s
-    check "long after the deletion"
+    check_restored "long after the deletion"
 
     start watch "$etcd_bin/etcdctl" watch --prefix /registry/configmaps/shop/
     kubectl delete namespace shop --wait=false
@@ -104,20 +104,20 @@ undo_deletions() {
     timeout 120 bash -c "until grep -q DELETE '$work/watch.log'; do sleep 0.01; done"
     "$history" undo namespace/shop "$from" --yes --recheck-after=10s | tee "$work/middle"
     grep -q 'the deletion is still in progress' "$work/middle"
-    check "in the middle of the deletion"
+    check_restored "in the middle of the deletion"
 
     # Pods take time to terminate, and the namespace controller deletes no other object until the Pods are gone.
     kubectl delete namespace shop --wait=false
     is_terminating() { [ -n "$(shop get pods -o jsonpath='{.items[*].metadata.deletionTimestamp}')" ]; }
     eventually "the Pods are being deleted" is_terminating
     "$history" undo namespace/shop "$from" --yes --recheck-after=10s
-    check "while the Pods terminate"
+    check_restored "while the Pods terminate"
 
     kubectl delete crd parcels.shop.example
     has_no_token() { [[ $(shop get secret token 2>&1) == *NotFound* ]]; }
     eventually "the garbage collector has deleted the owned Secret" has_no_token
     "$history" undo crd/parcels.shop.example "$from" --yes --recheck-after=10s
-    check "after deleting the CRD"
+    check_restored "after deleting the CRD"
 
     [ "$(server_errors)" = "$errors" ] || { say "the API server has had errors: $(error_counts)"; return 1; }
     kubectl delete namespace shop --wait=false

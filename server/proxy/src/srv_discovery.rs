@@ -80,7 +80,7 @@ impl SrvDiscovery<'_> {
             trusted_ca_file: Some(self.ca_file).filter(|path| !path.is_empty()).map(Into::into),
             ..TlsSettings::default()
         };
-        let dialled = async {
+        let attempt = async {
             let tls = ClientTls::open(&settings)?.with_server_name(Some(self.domain.to_owned()));
             let handshake = async {
                 let stream = dial::connect_to(address).await?;
@@ -92,7 +92,7 @@ impl SrvDiscovery<'_> {
                 Err(_) => Err(anyhow!("i/o timeout")),
             }
         };
-        dialled
+        attempt
             .await
             .map_err(|error: anyhow::Error| anyhow!("{endpoint:?} failed to dial ({error})"))
     }

@@ -146,7 +146,7 @@ func (c *cluster) start(m *member, state string) {
 	command := exec.Command(args[0], args[1:]...)
 	command.Stdout, command.Stderr = output, output
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if c.server.ownGroups {
+	if c.server.separateGIDs {
 		command.SysProcAttr.Credential = &syscall.Credential{Gid: c.groupID(m)}
 	}
 	check(command.Start())

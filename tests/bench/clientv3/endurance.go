@@ -44,7 +44,7 @@ type endurance struct {
 }
 
 func runEndurance() {
-	s := server{name: "MetaStore", binary: *metastoreBinary, flags: *metastoreFlags, keepFiles: true, ownGroups: true}
+	s := server{name: "MetaStore", binary: *metastoreBinary, flags: *metastoreFlags, keepFiles: true, separateGIDs: true}
 	withCluster(s, "the endurance test", []string{"--log-level=info"}, func(c *cluster) {
 		e := &endurance{
 			cluster: c, direct: map[*member]*clientv3.Client{}, random: rand.New(rand.NewSource(*enduranceSeed)),
@@ -156,7 +156,7 @@ func (e *endurance) watchBriefly() {
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
 		events := 0
-		for response := range client.Watch(ctx, churnPrefix, prefix, clientv3.WithRev(revision-20), clientv3.WithPrevKV()) {
+		for response := range client.Watch(ctx, churnPrefix, withPrefix, clientv3.WithRev(revision-20), clientv3.WithPrevKV()) {
 			events += len(response.Events)
 		}
 		if events == 0 && e.running() {
@@ -234,7 +234,7 @@ func (e *endurance) checkFinalState() {
 	var revision int64
 	e.eventually("expiry of all leases", shortTimeout, func(ctx context.Context) {
 		expect("leases", len(must(e.Leases(ctx)).Leases), 0)
-		leased := must(e.Get(ctx, "leased/", prefix))
+		leased := must(e.Get(ctx, "leased/", withPrefix))
 		expect("leased keys", len(leased.Kvs), 0)
 		revision = leased.Header.Revision
 	})

@@ -17,7 +17,7 @@ const corruptionsMetric, repairsMetric = "metastore_storage_corruptions_total", 
 
 // injectFaults injects one fault at a time, and waits for recovery. Each round has every kind of fault, in random order.
 func (e *endurance) injectFaults() {
-	var leader, follower, either *member
+	var leader, follower, anyMember *member
 	var outage time.Duration
 	faults := []struct {
 		name string
@@ -28,17 +28,17 @@ func (e *endurance) injectFaults() {
 		{"SIGKILL the leader", true, func() { e.restartAfter(outage, syscall.SIGKILL, leader) }},
 		{"SIGKILL a follower", true, func() { e.restartAfter(outage, syscall.SIGKILL, follower) }},
 		{"SIGKILL all members", true, func() { e.restartAfter(0, syscall.SIGKILL, e.members...) }},
-		{"graceful restart", true, func() { e.restartAfter(outage, syscall.SIGTERM, either) }},
-		{"member replacement", true, func() { e.replace(either) }},
-		{"bit flip in the store", true, func() { e.corrupt(either, "member/store/*/*.sst") }},
-		{"bit flip in the Raft log", true, func() { e.corrupt(either, "member/log/*.log") }},
+		{"graceful restart", true, func() { e.restartAfter(outage, syscall.SIGTERM, anyMember) }},
+		{"member replacement", true, func() { e.replace(anyMember) }},
+		{"bit flip in the store", true, func() { e.corrupt(anyMember, "member/store/*/*.sst") }},
+		{"bit flip in the Raft log", true, func() { e.corrupt(anyMember, "member/log/*.log") }},
 		{"defragmentation", true, func() {
-			e.eventually("defragmentation", longTimeout, func(ctx context.Context) { must(e.Defragment(ctx, either.clientURL)) })
+			e.eventually("defragmentation", longTimeout, func(ctx context.Context) { must(e.Defragment(ctx, anyMember.clientURL)) })
 		}},
 		{"SIGSTOP", false, func() {
-			check(either.process.Signal(syscall.SIGSTOP))
+			check(anyMember.process.Signal(syscall.SIGSTOP))
 			e.sleep(outage)
-			check(either.process.Signal(syscall.SIGCONT))
+			check(anyMember.process.Signal(syscall.SIGCONT))
 		}},
 		{"partition the leader", false, func() { e.partition(leader, outage) }},
 		{"partition a follower", false, func() { e.partition(follower, outage) }},
@@ -62,9 +62,9 @@ func (e *endurance) injectFaults() {
 			e.sleep(e.randomSeconds(10, 25))
 			leader, outage = e.waitHealthy(), e.randomSeconds(2, 10)
 			follower = e.others(leader)[e.random.Intn(len(e.members)-1)]
-			either = []*member{leader, follower}[e.random.Intn(2)]
+			anyMember = []*member{leader, follower}[e.random.Intn(2)]
 			e.checkNoNewCorruption()
-			log.Printf("%s (leader %s, follower %s, default target %s, outage %v)", fault.name, leader.name, follower.name, either.name, outage)
+			log.Printf("%s (leader %s, follower %s, default target %s, outage %v)", fault.name, leader.name, follower.name, anyMember.name, outage)
 			start := time.Now()
 			fault.inject()
 			e.waitHealthy()

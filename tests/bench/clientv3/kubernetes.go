@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	leases, leaseBytes = "/registry/leases/kube-node-lease/", 500
-	minions, nodeBytes = "/registry/minions/", 5000
-	podKeys, podBytes  = "/registry/pods/", 15_000
+	leasePrefix, leaseBytes = "/registry/leases/kube-node-lease/", 500
+	nodePrefix, nodeBytes   = "/registry/minions/", 5000
+	podPrefix, podBytes     = "/registry/pods/", 15_000
 
 	renewInterval = 10 * time.Second
 	// Each node gets a new Pod this often: 500 Pods per second with 100,000 nodes.
@@ -100,7 +100,7 @@ func object(bytes int, due time.Time) string {
 }
 
 // podKey scatters Pods over namespaces, so that their key order differs from their creation order.
-func podKey(i int) string { return key(fmt.Sprintf("%sns-%d/pod-", podKeys, i*7919%1000), i) }
+func podKey(i int) string { return key(fmt.Sprintf("%sns-%d/pod-", podPrefix, i*7919%1000), i) }
 
 // compareAndSwap writes a key if it has the given mod revision, as kube-apiserver does, and returns the new mod
 // revision. Each key has one writer, so a conflict means that an earlier attempt has succeeded.
@@ -169,8 +169,8 @@ func (l *largeCluster) waitUntilInterval(interval float64) {
 }
 
 func (l *largeCluster) run() {
-	l.create(*nodes, nodeBytes, func(i int) string { return key(minions, i) })
-	nodeLeases := l.create(*nodes, leaseBytes, func(i int) string { return key(leases, i) })
+	l.create(*nodes, nodeBytes, func(i int) string { return key(nodePrefix, i) })
+	nodeLeases := l.create(*nodes, leaseBytes, func(i int) string { return key(leasePrefix, i) })
 	pods := l.create(max(1, int(float64(*nodes)**podsPerNode)), podBytes, podKey)
 	l.startWatches()
 	l.settle()
@@ -205,7 +205,7 @@ func (l *largeCluster) run() {
 			// To serve a consistent get from its watch cache, kube-apiserver reads the revision and requests progress.
 			l.schedule(getInterval, 100, func(i int, due time.Time) {
 				client := l.clients[i%apiServers]
-				retry(l.cluster, func(ctx context.Context) (any, error) { return client.Get(ctx, minions) })
+				retry(l.cluster, func(ctx context.Context) (any, error) { return client.Get(ctx, nodePrefix) })
 				l.latency.add(time.Since(due))
 				check(client.RequestProgress(l.ctx))
 			})
@@ -227,11 +227,11 @@ func (l *largeCluster) run() {
 func (l *largeCluster) startWatches() {
 	revision := l.revision()
 	for i, client := range l.clients {
-		options := []clientv3.OpOption{prefix, clientv3.WithRev(revision + 1), clientv3.WithProgressNotify()}
+		options := []clientv3.OpOption{withPrefix, clientv3.WithRev(revision + 1), clientv3.WithProgressNotify()}
 		if i < apiServersWithPrevKV {
 			options = append(options, clientv3.WithPrevKV())
 		}
-		for _, resource := range []string{leases, minions, podKeys} {
+		for _, resource := range []string{leasePrefix, nodePrefix, podPrefix} {
 			watch := l.watch(client, resource, options...)
 			go l.try(func() {
 				for response := range watch {
@@ -262,7 +262,7 @@ func (l *largeCluster) compactPeriodically() {
 // injectDisruptions lists all Pods. Unless there is only one member, it also kills the leader and replaces a follower.
 func (l *largeCluster) injectDisruptions() {
 	l.waitUntilInterval(1.3)
-	log.Printf("listed %d Pods", l.list(podKeys, 500, l.revision()))
+	log.Printf("listed %d Pods", l.list(podPrefix, 500, l.revision()))
 	if len(l.members) == 1 {
 		return
 	}

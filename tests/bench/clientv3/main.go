@@ -39,8 +39,8 @@ type server struct {
 	storeDir string
 	// keepFiles keeps the data directories and logs after a run.
 	keepFiles bool
-	// ownGroups gives each member its own group ID, which firewall rules can match. It requires root.
-	ownGroups bool
+	// separateGIDs gives each member its own group ID, which firewall rules can match. It requires root.
+	separateGIDs bool
 }
 
 func main() {
@@ -94,7 +94,7 @@ func compareWorkloads(servers []server, selected *regexp.Regexp) {
 						}
 						values[r][s.name] = append(values[r][s.name], value)
 					}
-					c.peak("peak memory", c.memoryBytes, func() { w.run(c, max(1, int(float64(w.size)**scale))) })
+					c.measurePeak("peak memory", c.memoryBytes, func() { w.run(c, max(1, int(float64(w.size)**scale))) })
 				})
 				if !succeeded {
 					fmt.Printf("| %s | **a run failed on %s** | | | | |\n", w.name, s.name)

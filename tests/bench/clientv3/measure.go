@@ -132,8 +132,8 @@ func (c *cluster) measureWallTime(measure string, action func()) {
 	c.report(row{measure, "ms"}, milliseconds(time.Since(start)))
 }
 
-// peak reports the highest sample during an action.
-func (c *cluster) peak(measure string, sampleBytes func() float64, action func()) {
+// measurePeak reports the highest sample during an action.
+func (c *cluster) measurePeak(measure string, sampleBytes func() float64, action func()) {
 	highest := 0.0
 	c.withBackground(20*time.Millisecond, func() { highest = max(highest, sampleBytes()) }, action)
 	c.report(row{measure, "MiB"}, highest/mebibyte)

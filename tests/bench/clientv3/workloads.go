@@ -28,12 +28,12 @@ var workloads = []workload{
 	{"connections", 300, connectAndList, nil},
 	{"tls-connections", 300, connectAndList, []string{"--auto-tls"}},
 	{"fan-out", 3, fanOut, nil},
-	{"deleted", 200_000, deleted, nil},
+	{"deleted", 200_000, deletedKeys, nil},
 	{"watched-delete", 100_000, watchedDelete, nil},
 	{"long-keys", 100_000, longKeys, []string{"--quota-backend-bytes=67108864"}},
 	{"lock", 50_000, lock, nil},
-	{"rewritten", 60, rewritten, nil},
-	{"mixed", 1000, mixed, nil},
+	{"rewritten", 60, rewrittenKeys, nil},
+	{"mixed", 1000, mixedValueSizes, nil},
 	{"pods", 50_000, pods, nil},
 	{"gigabyte", 250_000, gigabyte, nil},
 	{"churn", 120, churn, nil},
@@ -49,7 +49,7 @@ var workloads = []workload{
 }
 
 var (
-	prefix     = clientv3.WithPrefix()
+	withPrefix = clientv3.WithPrefix()
 	limitOne   = clientv3.WithLimit(1)
 	randomPool = string(must(io.ReadAll(io.LimitReader(rand.NewChaCha8([32]byte{}), 16*mebibyte))))
 )
@@ -91,10 +91,10 @@ func (c *cluster) defragment() {
 	}
 }
 
-// read measures a read of a prefix that must return want keys.
-func (c *cluster) read(measure string, repeats int, keys string, want int, options ...clientv3.OpOption) {
+// measureRead measures a read of a prefix that must return want keys.
+func (c *cluster) measureRead(measure string, repeats int, keys string, want int, options ...clientv3.OpOption) {
 	c.measureCPU(measure, repeats, 1, func(int) {
-		expect(measure, len(must(c.Get(c.ctx, keys, append(options, prefix)...)).Kvs), want)
+		expect(measure, len(must(c.Get(c.ctx, keys, append(options, withPrefix)...)).Kvs), want)
 	})
 }
 
@@ -116,8 +116,8 @@ func (c *cluster) list(keys string, pageKeys, revision int64) (count int) {
 	}
 }
 
-func (c *cluster) deleteAll(measure, keys string, want int) {
-	c.measureCPU(measure, 1, 1, func(int) { expect(measure, int(must(c.Delete(c.ctx, keys, prefix)).Deleted), want) })
+func (c *cluster) measureDelete(measure, keys string, want int) {
+	c.measureCPU(measure, 1, 1, func(int) { expect(measure, int(must(c.Delete(c.ctx, keys, withPrefix)).Deleted), want) })
 }
 
 func (c *cluster) connections(count int) (clients []*clientv3.Client) {
@@ -183,7 +183,7 @@ func connectAndList(c *cluster, connections int) {
 		defer client.Close()
 		expect("keys", len(must(client.Get(c.ctx, key("/listed/", i%keys))).Kvs), 1)
 	})
-	c.read("list of 10,000 keys", 10, "/listed/", keys)
+	c.measureRead("list of 10,000 keys", 10, "/listed/", keys)
 }
 
 func fanOut(c *cluster, seconds int) {
@@ -203,35 +203,35 @@ func fanOut(c *cluster, seconds int) {
 	}
 }
 
-func deleted(c *cluster, keys int) {
+func deletedKeys(c *cluster, keys int) {
 	c.load("/deleted/", keys, 100)
-	c.deleteAll("delete by prefix", "/deleted/", keys)
+	c.measureDelete("delete by prefix", "/deleted/", keys)
 	must(c.Put(c.ctx, "/deleted/live", ""))
-	c.read("count, before the compaction", 10, "/deleted/", 0, clientv3.WithCountOnly())
-	c.read("limit 1, before the compaction", 10, "/deleted/", 1, limitOne)
+	c.measureRead("count, before the compaction", 10, "/deleted/", 0, clientv3.WithCountOnly())
+	c.measureRead("limit 1, before the compaction", 10, "/deleted/", 1, limitOne)
 	c.measureCPU("compaction", 1, 1, func(int) { c.compact() })
-	c.read("limit 1, after the compaction", 100, "/deleted/", 1, limitOne)
+	c.measureRead("limit 1, after the compaction", 100, "/deleted/", 1, limitOne)
 	c.restart()
-	c.read("limit 1, after a restart", 100, "/deleted/", 1, limitOne)
+	c.measureRead("limit 1, after a restart", 100, "/deleted/", 1, limitOne)
 }
 
 func watchedDelete(c *cluster, keys int) {
 	c.load("/watched/", keys, 100)
-	watch := c.watch(c.Client, "/watched/", prefix, clientv3.WithPrevKV())
-	c.deleteAll("delete by prefix, under a watch with prev_kv", "/watched/", keys)
+	watch := c.watch(c.Client, "/watched/", withPrefix, clientv3.WithPrevKV())
+	c.measureDelete("delete by prefix, under a watch with prev_kv", "/watched/", keys)
 	receive(watch, keys)
 }
 
 func longKeys(c *cluster, keys int) {
 	for round := range 20 {
 		c.load(key("/long/", round)+randomValue(2048), keys/20, 0)
-		must(c.Delete(c.ctx, "/long/", prefix))
+		must(c.Delete(c.ctx, "/long/", withPrefix))
 		must(c.Put(c.ctx, "/long/live", ""))
 		c.compact()
 	}
 	c.restart()
 	c.defragment()
-	c.read("limit 1", 100, "/long/", 1, limitOne)
+	c.measureRead("limit 1", 100, "/long/", 1, limitOne)
 	c.report(row{"store files with one key left", "MiB"}, c.storeBytes()/mebibyte)
 }
 
@@ -239,7 +239,7 @@ func longKeys(c *cluster, keys int) {
 func lock(c *cluster, sessions int) {
 	for round := range sessions / 500 {
 		c.load(key("/lock/", round), 500, 0)
-		must(c.Delete(c.ctx, "/lock/", prefix))
+		must(c.Delete(c.ctx, "/lock/", withPrefix))
 		c.compact()
 	}
 	c.measureCPU("session, lock and unlock", 500, 1, func(int) {
@@ -251,22 +251,22 @@ func lock(c *cluster, sessions int) {
 	})
 }
 
-func rewritten(c *cluster, rewrites int) {
+func rewrittenKeys(c *cluster, rewrites int) {
 	const keys = 5000
 	revision := c.load("/leases/", keys, 500)
 	for range rewrites {
 		c.load("/leases/", keys, 500)
 	}
 	old := clientv3.WithRev(revision)
-	c.read("limit 1 at the old revision", 10, "/leases/", 1, old, limitOne)
-	c.read("list at the old revision", 10, "/leases/", keys, old)
-	c.read("keys only at the old revision", 10, "/leases/", keys, old, clientv3.WithKeysOnly())
+	c.measureRead("limit 1 at the old revision", 10, "/leases/", 1, old, limitOne)
+	c.measureRead("list at the old revision", 10, "/leases/", keys, old)
+	c.measureRead("keys only at the old revision", 10, "/leases/", keys, old, clientv3.WithKeysOnly())
 	c.measureCPU("pages of 500 at the old revision", 10, 1, func(int) { expect("keys", c.list("/leases/", 500, revision), keys) })
 	other := c.connect()
 	must(other.Get(c.ctx, "none"))
 	var latencies []float64
 	c.withBackground(0, func() {
-		c.get("/leases/", prefix, old, limitOne)
+		c.get("/leases/", withPrefix, old, limitOne)
 		c.list("/leases/", 500, revision)
 	}, func() {
 		for range 200 {
@@ -277,17 +277,17 @@ func rewritten(c *cluster, rewrites int) {
 		}
 	})
 	c.report(row{"p99 of another client's gets during lists at the old revision", "ms"}, quantile(latencies, 0.99))
-	c.read("list at the current revision", 10, "/leases/", keys)
+	c.measureRead("list at the current revision", 10, "/leases/", keys)
 	c.measureCPU("compaction", 1, 1, func(int) { c.compact() })
 }
 
-func mixed(c *cluster, keys int) {
+func mixedValueSizes(c *cluster, keys int) {
 	for i := range keys {
 		must(c.Put(c.ctx, key("/small/", i), randomValue(2048)))
 		must(c.Put(c.ctx, key("/large/", i), randomValue(256<<10)))
 	}
-	c.read("list of 2 KiB values between large ones", 10, "/small/", keys)
-	c.read("keys only of the large values", 10, "/large/", keys, clientv3.WithKeysOnly())
+	c.measureRead("list of 2 KiB values between large ones", 10, "/small/", keys)
+	c.measureRead("keys only of the large values", 10, "/large/", keys, clientv3.WithKeysOnly())
 }
 
 func pods(c *cluster, keys int) {
@@ -297,9 +297,9 @@ func pods(c *cluster, keys int) {
 	}
 	pages("pages of 10,000", 10_000)
 	pages("pages of 500", 500)
-	c.read("filter that finds nothing", 2, "/pods/", 0, clientv3.WithMinModRev(revision+1))
-	c.read("newest 10, sorted by revision", 2, "/pods/", min(keys, 10), clientv3.WithLimit(10), clientv3.WithSort(clientv3.SortByModRevision, clientv3.SortDescend))
-	c.read("keys only", 2, "/pods/", keys, clientv3.WithKeysOnly())
+	c.measureRead("filter that finds nothing", 2, "/pods/", 0, clientv3.WithMinModRev(revision+1))
+	c.measureRead("newest 10, sorted by revision", 2, "/pods/", min(keys, 10), clientv3.WithLimit(10), clientv3.WithSort(clientv3.SortByModRevision, clientv3.SortDescend))
+	c.measureRead("keys only", 2, "/pods/", keys, clientv3.WithKeysOnly())
 	c.measureCPU("get of a random key, 32 clients", 1+keys/5, 32, func(int) { c.get(key("/pods/", rand.IntN(keys))) })
 	hashAndSnapshot(c)
 	c.parallel(keys/10, 32, func(int) { must(c.Put(c.ctx, key("/pods/", rand.IntN(keys)), randomValue(4096))) })
@@ -313,7 +313,7 @@ func pods(c *cluster, keys int) {
 	})
 	c.report(row{"store files after the rewrite", "MiB"}, c.storeBytes()/mebibyte)
 	c.watch(c.Client, "/unrelated", clientv3.WithPrevKV())
-	c.deleteAll("delete all, with an unrelated prev_kv watch", "/pods/", keys)
+	c.measureDelete("delete all, with an unrelated prev_kv watch", "/pods/", keys)
 }
 
 func hashAndSnapshot(c *cluster) {
@@ -355,8 +355,8 @@ func churn(c *cluster, rounds int) {
 		}
 		must(c.Compact(c.ctx, previous, clientv3.WithCompactPhysical()))
 	})
-	c.read("list of the Events at the end", 20, "/events/", len(live)*eventsPerRound)
-	c.read("list of the Leases at the end", 20, "/leases/", nodes)
+	c.measureRead("list of the Events at the end", 20, "/events/", len(live)*eventsPerRound)
+	c.measureRead("list of the Leases at the end", 20, "/leases/", nodes)
 	c.report(row{"all files at the end", "MiB"}, c.diskBytes()/mebibyte)
 }
 
@@ -372,15 +372,15 @@ func resumeWatches(c *cluster, revisions int) {
 	c.measureCPU("2,000 watches from the start", 1, 1, func(int) {
 		c.parallel(watchers, watchers, func(i int) { receive(c.Watch(c.ctx, key("/quiet/", i), clientv3.WithRev(1)), 1) })
 	})
-	c.measureCPU("one watch from the start", 1, 1, func(int) { receive(c.Watch(c.ctx, "/busy/", prefix, clientv3.WithRev(1)), revisions) })
+	c.measureCPU("one watch from the start", 1, 1, func(int) { receive(c.Watch(c.ctx, "/busy/", withPrefix, clientv3.WithRev(1)), revisions) })
 }
 
 func largeValues(c *cluster, puts int) {
 	// With 50 keys, etcd sometimes exceeds the quota.
 	const keys = 40
 	ticks := time.Tick(20 * time.Millisecond)
-	c.peak("peak of all files", c.diskBytes, func() {
-		c.peak("peak of the store files, quota 128 MiB", c.storeBytes, func() {
+	c.measurePeak("peak of all files", c.diskBytes, func() {
+		c.measurePeak("peak of the store files, quota 128 MiB", c.storeBytes, func() {
 			c.measureCPU("put of 1 MiB", puts, 1, func(i int) {
 				<-ticks
 				must(c.Put(c.ctx, key("/large/", i%keys), randomValue(mebibyte)))
@@ -435,7 +435,7 @@ func auth(c *cluster, keys int) {
 }
 
 func expiry(c *cluster, leases int) {
-	deletions := c.watch(c.Client, "/expiring/", prefix, clientv3.WithFilterPut())
+	deletions := c.watch(c.Client, "/expiring/", withPrefix, clientv3.WithFilterPut())
 	before := c.settle()
 	c.measureWallTime("from the first grant until all keys are gone", func() {
 		c.parallel(leases, 64, func(i int) {
@@ -461,7 +461,7 @@ func idle(c *cluster, seconds int) {
 func million(c *cluster, keys int) {
 	c.load("/million/", keys, 256)
 	c.load("/million/", keys/5, 256)
-	c.read("first page of 500", 3, "/million/", min(keys, 500), clientv3.WithLimit(500))
+	c.measureRead("first page of 500", 3, "/million/", min(keys, 500), clientv3.WithLimit(500))
 	c.compact()
 	slowest := time.Duration(0)
 	c.withBackground(time.Millisecond, func() {
@@ -477,11 +477,11 @@ func million(c *cluster, keys int) {
 	c.measureWallTime("restart", c.restart)
 	c.measureCPU("delete by prefix", 1, 1, func(int) {
 		// The request can time out on either server. It is still applied.
-		if _, err := c.Delete(c.ctx, "/million/", prefix); !errors.Is(err, rpctypes.ErrTimeout) {
+		if _, err := c.Delete(c.ctx, "/million/", withPrefix); !errors.Is(err, rpctypes.ErrTimeout) {
 			check(err)
 		}
 		// A read need not wait for an unacknowledged write, but the next write does.
 		retry(c, func(ctx context.Context) (any, error) { return c.Put(ctx, "/other", "") })
-		expect("keys left", int(must(c.Get(c.ctx, "/million/", prefix, clientv3.WithCountOnly())).Count), 0)
+		expect("keys left", int(must(c.Get(c.ctx, "/million/", withPrefix, clientv3.WithCountOnly())).Count), 0)
 	})
 }

@@ -35,9 +35,9 @@ pub struct IdleResults {
     /// The server's idle CPU usage, as a share of one core.
     pub idle_cpu: f64,
     /// The time from a put until all watches have its event.
-    pub event: Duration,
+    pub event_latency: Duration,
     /// The time from a restart after `kill -9` until all clients are watching again.
-    pub reconnect: Duration,
+    pub reconnect_time: Duration,
 }
 
 /// Totals across all clients.
@@ -76,14 +76,14 @@ pub async fn measure_idle(cluster: &mut Cluster) -> Result<IdleResults, ServerEr
     let started = Instant::now();
     let _: PutResponse = writer.unary("etcdserverpb.KV/Put", &put).await?;
     wait_for_count(&totals.events, CONNECTIONS * WATCHES_PER_CLIENT).await?;
-    let event = started.elapsed();
+    let event_latency = started.elapsed();
 
     cluster.stop(Signal::KILL).await?;
     wait_for_count(&totals.watches, 0).await?;
     let started = Instant::now();
     cluster.restart().await?;
     wait_for_count(&totals.watches, CONNECTIONS * WATCHES_PER_CLIENT).await?;
-    Ok(IdleResults { connection_bytes, idle_cpu, event, reconnect: started.elapsed() })
+    Ok(IdleResults { connection_bytes, idle_cpu, event_latency, reconnect_time: started.elapsed() })
 }
 
 async fn wait_for_count(count: &AtomicUsize, expected: usize) -> Result<(), CallError> {

@@ -32,7 +32,7 @@ const JOIN: MaintenanceRows = MaintenanceRows {
     before: "huge-join-before",
     during: "huge-join-during",
     max: "huge-join-max",
-    growth: "huge-join-growth",
+    p99_ratio: "huge-join-growth",
 };
 
 /// Measures throughput, a restart, a learner's join and a snapshot. `cluster` must have one member initially.

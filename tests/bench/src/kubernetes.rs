@@ -129,16 +129,16 @@ pub async fn measure_failover(cluster: &mut Cluster) -> Result<Duration, ServerE
     let mut survivor = Endpoint::new(&endpoints[1]).connect().await?;
     put(&mut survivor, "failover").await?;
     cluster.kill(&endpoints[0])?;
-    let killed = Instant::now();
+    let killed_at = Instant::now();
     // Retry while there is no leader, as clients do.
     while !matches!(timeout(WRITE_TIMEOUT, put(&mut survivor, "failover")).await, Ok(Ok(()))) {
-        if killed.elapsed() > MAX_WAIT {
+        if killed_at.elapsed() > MAX_WAIT {
             let problem = format!("no write succeeded within {MAX_WAIT:?} of killing the leader");
             return Err(CallError::Unexpected(problem).into());
         }
         sleep(Duration::from_millis(1)).await;
     }
-    Ok(killed.elapsed())
+    Ok(killed_at.elapsed())
 }
 
 async fn put(connection: &mut Connection, key: &'static str) -> Result<(), CallError> {

@@ -105,8 +105,9 @@ impl Results {
         }
         let values = |side: usize, group, row| {
             let in_round = |outcomes: &Vec<Outcome>| {
-                let mut same = outcomes.iter().filter(|one| one.group == group && one.row == row);
-                same.next().map(|outcome| outcome.values.clone())
+                let mut matching =
+                    outcomes.iter().filter(|one| one.group == group && one.row == row);
+                matching.next().map(|outcome| outcome.values.clone())
             };
             self.sides[side].iter().map(in_round).collect()
         };

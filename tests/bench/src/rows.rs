@@ -380,8 +380,8 @@ pub async fn measure_group(
             let idle = connections::measure_idle(&mut cluster).await?;
             emit("connection-memory", Measurement::Number(idle.connection_bytes / 1024.0, "KiB"));
             emit("connection-idle-cpu", Measurement::Number(idle.idle_cpu * 100.0, "%"));
-            emit("connection-event", milliseconds(idle.event));
-            emit("connection-restart", Measurement::Number(idle.reconnect.as_secs_f64(), "s"));
+            emit("connection-event", milliseconds(idle.event_latency));
+            emit("connection-restart", Measurement::Number(idle.reconnect_time.as_secs_f64(), "s"));
         }
         Group::Large => measure_large(plan, &mut cluster, &mut emit).await?,
         Group::Objects => measure_objects(plan, &cluster, &mut emit).await?,
@@ -532,13 +532,13 @@ async fn measure_objects(
 }
 
 /// The names of the rows that [`measure_under_load`] emits: the operation's duration, the p99 put latency before and
-/// during the operation, the slowest put, and the ratio of the two p99 values (`growth`).
+/// during the operation, the slowest put, and the ratio of the two p99 values (`p99_ratio`).
 pub(crate) struct MaintenanceRows {
     pub(crate) seconds: &'static str,
     pub(crate) before: &'static str,
     pub(crate) during: &'static str,
     pub(crate) max: &'static str,
-    pub(crate) growth: &'static str,
+    pub(crate) p99_ratio: &'static str,
 }
 
 const COMPACTION: MaintenanceRows = MaintenanceRows {
@@ -546,7 +546,7 @@ const COMPACTION: MaintenanceRows = MaintenanceRows {
     before: "compaction-before",
     during: "compaction-during",
     max: "compaction-max",
-    growth: "compaction-growth",
+    p99_ratio: "compaction-growth",
 };
 
 const DEFRAGMENT: MaintenanceRows = MaintenanceRows {
@@ -554,7 +554,7 @@ const DEFRAGMENT: MaintenanceRows = MaintenanceRows {
     before: "defragment-before",
     during: "defragment-during",
     max: "defragment-max",
-    growth: "defragment-growth",
+    p99_ratio: "defragment-growth",
 };
 
 /// Measures put latency at a steady rate, before and during `call`.
@@ -589,8 +589,8 @@ pub(crate) async fn measure_under_load(
     emit(rows.before, milliseconds(Duration::from_micros(before.p99_us)));
     emit(rows.during, milliseconds(Duration::from_micros(during.p99_us)));
     emit(rows.max, milliseconds(Duration::from_micros(during.max_us)));
-    let growth = during.p99_us as f64 / before.p99_us.max(1) as f64;
-    emit(rows.growth, Measurement::Number(growth, "×"));
+    let p99_ratio = during.p99_us as f64 / before.p99_us.max(1) as f64;
+    emit(rows.p99_ratio, Measurement::Number(p99_ratio, "×"));
     Ok(())
 }
 

@@ -153,15 +153,15 @@ func TestRevocationBeforeFailedDelete(t *testing.T) {
 		output := model.MaybeEtcdResponse{EtcdResponse: response, Error: err}
 		operations = append(operations, porcupine.Operation{Input: request, Output: output, Call: now, Return: now + 1})
 	}
-	written := &model.TxnResponse{Results: []model.EtcdOperationResult{{}}}
+	putResponse := &model.TxnResponse{Results: []model.EtcdOperationResult{{}}}
 	empty := &model.RangeResponse{KVs: []model.KeyValue{}}
 	call(get, model.EtcdResponse{Revision: 1, Range: empty}, "")
 	call(model.EtcdRequest{Type: model.LeaseGrant, LeaseGrant: &model.LeaseGrantRequest{LeaseID: 1}},
 		model.EtcdResponse{Revision: 1, LeaseGrant: &model.LeaseGrantResponse{}}, "")
-	call(put("a", 1), model.EtcdResponse{Revision: 2, Txn: written}, "")
+	call(put("a", 1), model.EtcdResponse{Revision: 2, Txn: putResponse}, "")
 	call(model.EtcdRequest{Type: model.LeaseRevoke, LeaseRevoke: &model.LeaseRevokeRequest{LeaseID: 1}},
 		model.EtcdResponse{Revision: 3, LeaseRevoke: &model.LeaseRevokeResponse{}}, "")
-	call(put("b", 0), model.EtcdResponse{Revision: 4, Txn: written}, "")
+	call(put("b", 0), model.EtcdResponse{Revision: 4, Txn: putResponse}, "")
 	call(txn(deleteKey("a")), model.EtcdResponse{}, "timeout")
 
 	history := []model.EtcdRequest{put("a", 0), txn(deleteKey("a")), put("b", 0)}

@@ -9,7 +9,7 @@ use metastore_etcd_files::format::etcd_log::EtcdLog;
 
 /// The layout of bbolt's meta pages: content offset, checksummed length, and the offset of the second page.
 const META_OFFSET: usize = 16;
-const META_CHECKED_BYTES: usize = 56;
+const META_HASHED_BYTES: usize = 56;
 const SECOND_META_OFFSET: usize = 4096;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
@@ -41,14 +41,14 @@ fn fix_checksums(content: &[u8]) -> Vec<u8> {
     let mut bytes = content.to_vec();
     for page in [0, SECOND_META_OFFSET] {
         let meta = page + META_OFFSET;
-        let Some(checked) = bytes.get(meta..meta + META_CHECKED_BYTES) else {
+        let Some(hashed_bytes) = bytes.get(meta..meta + META_HASHED_BYTES) else {
             break;
         };
         // FNV-1a.
-        let sum = checked.iter().fold(0xcbf2_9ce4_8422_2325_u64, |sum, byte| {
+        let sum = hashed_bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |sum, byte| {
             (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
         });
-        let offset = meta + META_CHECKED_BYTES;
+        let offset = meta + META_HASHED_BYTES;
         if let Some(checksum) = bytes.get_mut(offset..offset + 8) {
             checksum.copy_from_slice(&sum.to_le_bytes());
         }

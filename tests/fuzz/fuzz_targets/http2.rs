@@ -34,8 +34,8 @@ const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 /// How much the frame layer may buffer for a client that does not read, in both directions combined.
 const BUFFERED_BYTES_MAX: usize = 256 * 1024;
 /// The virtual clock advances only when all tasks are blocked, so this sleep ends once all tasks are idle.
-const IDLE: Duration = Duration::from_millis(1);
-const LARGE: usize = 1 << 20;
+const UNTIL_IDLE: Duration = Duration::from_millis(1);
+const LARGE_BYTES: usize = 1 << 20;
 
 type Requests = Arc<Mutex<Vec<(Method, Uri, HeaderMap)>>>;
 
@@ -49,11 +49,11 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let run = async {
         match mode % 3 {
             0 => {
-                let times = if size == u8::MAX { LARGE / 2 / (frames.len() + 1) } else { 1 };
+                let times = if size == u8::MAX { LARGE_BYTES / 2 / (frames.len() + 1) } else { 1 };
                 let sent = [PREFACE, &frames.repeat(times)].concat();
                 let chunked = echo(&sent, chunks(sent.len())).await;
                 assert!(
-                    chunked == echo(&sent, [LARGE; 4]).await,
+                    chunked == echo(&sent, [LARGE_BYTES; 4]).await,
                     "the output depends on the chunking"
                 );
             }
@@ -92,7 +92,7 @@ async fn echo(sent: &[u8], chunks: [usize; 4]) -> Vec<u8> {
         writer.shutdown().await.expect("a shutdown");
     };
     let receive = async {
-        sleep(IDLE).await;
+        sleep(UNTIL_IDLE).await;
         assert!(!*is_sent.lock() || sent.len() <= BUFFERED_BYTES_MAX + 2 * chunks[0]);
         receive(&mut reader).await
     };
@@ -117,7 +117,7 @@ async fn echo(sent: &[u8], chunks: [usize; 4]) -> Vec<u8> {
 /// Sends the same frames to hyper with and without the frame layer. The layer may make hyper accept more requests, but
 /// must not lose or change a request that plain hyper accepts.
 async fn compare_with_hyper(frames: &[u8], chunks: [usize; 4]) {
-    let (plain_client, socket) = duplex(LARGE);
+    let (plain_client, socket) = duplex(LARGE_BYTES);
     let plain = Requests::default();
     tokio::spawn(run_hyper(socket, Arc::clone(&plain), 10));
     let (layered_client, socket) = duplex(chunks[0]);
@@ -131,9 +131,9 @@ async fn compare_with_hyper(frames: &[u8], chunks: [usize; 4]) {
     });
     // Send one frame at a time, or an error in a later frame could close the connection before a request is recorded.
     for frame in [PREFACE].into_iter().chain(split_frames(frames).map(|(frame, _)| frame)) {
-        let is_open = send(&mut to_plain, frame, &[LARGE]).await;
+        let is_open = send(&mut to_plain, frame, &[LARGE_BYTES]).await;
         send(&mut to_layered, frame, &chunks[1..]).await;
-        sleep(IDLE).await;
+        sleep(UNTIL_IDLE).await;
         let (plain, layered) = (plain.lock().pop(), layered.lock().pop());
         if !is_open || plain.is_none() && layered.is_some() {
             return;
@@ -153,11 +153,11 @@ async fn serve_slow_client(frames: &[u8], chunks: [usize; 4], body_bytes: usize)
     let (mut reader, mut writer) = split(client);
     let send = async {
         send(&mut writer, &[PREFACE, frames].concat(), &chunks[1..]).await;
-        sleep(2 * IDLE).await;
+        sleep(2 * UNTIL_IDLE).await;
         writer.shutdown().await.expect("a shutdown");
     };
     let receive = async {
-        sleep(IDLE).await;
+        sleep(UNTIL_IDLE).await;
         receive(&mut reader).await
     };
     let (result, (), received) = tokio::join!(server, send, receive);

@@ -28,7 +28,7 @@ static KEYS: LazyLock<[Ed25519KeyPair; 4]> = LazyLock::new(|| {
 
 /// The concatenated `issued-*` seeds. Their private keys were discarded, so a certificate with a valid signature from
 /// one of those keys must occur in these bytes.
-static ISSUED: LazyLock<Vec<u8>> = LazyLock::new(|| {
+static ISSUED_SEEDS: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let seeds = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/x509"));
     let seeds = seeds.expect("the seeds").map(|seed| seed.expect("a seed"));
     seeds
@@ -109,7 +109,7 @@ fn has_path(chain: &[InputCertificate]) -> bool {
     let has_signed = |issuer: usize, child: usize| {
         let key = &*parsed[issuer].public_key().subject_public_key.data;
         let is_in_seeds = |bytes: &[u8]| {
-            !bytes.is_empty() && ISSUED.windows(bytes.len()).any(|window| window == bytes)
+            !bytes.is_empty() && ISSUED_SEEDS.windows(bytes.len()).any(|window| window == bytes)
         };
         match chain[child].signer {
             Some(signer) => signer.public_key().as_ref() == key,

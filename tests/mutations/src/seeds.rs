@@ -91,8 +91,8 @@ impl Iterator for Seeds {
         } else {
             self.remaining -= 1;
             // The next seed is random. With `next + 1`, runs with adjacent `SEED` values would share most cases.
-            let following = StdRng::seed_from_u64(self.next).random();
-            Some(std::mem::replace(&mut self.next, following))
+            let next_seed = StdRng::seed_from_u64(self.next).random();
+            Some(std::mem::replace(&mut self.next, next_seed))
         };
         self.current
     }

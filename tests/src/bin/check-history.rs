@@ -241,7 +241,7 @@ fn gaps<'a>(operations: impl Iterator<Item = &'a RecordedOp>, phase: &Phase) -> 
 mod tests {
     use super::*;
 
-    const RECORD: &str = r#"{"type":"operation","client":0,"call":1000000000,"end":2000000000,"key":"k","action":"put","value":1,"revision":2}
+    const HISTORY: &str = r#"{"type":"operation","client":0,"call":1000000000,"end":2000000000,"key":"k","action":"put","value":1,"revision":2}
 {"type":"event","revision":2,"key":"k","value":1,"created":true}
 {"type":"operation","client":1,"call":3000000000,"end":4000000000,"key":"k","action":"swap","value":2,"expected":2,"error":"deadline"}
 {"type":"operation","client":0,"call":5000000000,"end":6000000000,"key":"k","action":"get","seen":1,"seenRevision":2,"revision":2}
@@ -251,27 +251,27 @@ mod tests {
 
     #[test]
     fn a_valid_history_is_linearizable() {
-        let history = read_history(RECORD).unwrap();
+        let history = read_history(HISTORY).unwrap();
         assert_eq!((history.operations.len(), history.events.len()), (4, 2));
         history.check_operations().unwrap();
     }
 
     #[test]
     fn a_missing_event_or_end_marker_is_rejected() {
-        let lost: String = RECORD
+        let without_event: String = HISTORY
             .lines()
             .filter(|line| !line.contains("\"created\""))
             .map(|line| format!("{line}\n"))
             .collect();
-        let violation = read_history(&lost).unwrap().check_operations().unwrap_err();
+        let violation = read_history(&without_event).unwrap().check_operations().unwrap_err();
         assert!(violation.contains("contradicts the events"), "{violation}");
-        let truncated = RECORD.replace("{\"type\":\"end\"}", "");
+        let truncated = HISTORY.replace("{\"type\":\"end\"}", "");
         assert!(read_history(&truncated).unwrap_err().contains("no end"));
     }
 
     #[test]
     fn gaps_are_measured_within_their_phase() {
-        let history = read_history(RECORD).unwrap();
+        let history = read_history(HISTORY).unwrap();
         let phases = read_phases("1000000000 9000000000 all of it").unwrap();
         let writes = history.operations.iter().filter(|o| is_write(o) && has_response(o));
         // Client 0 got its only response at 2 s. The final writer does not count as a worst-affected client.

@@ -184,9 +184,9 @@ impl State {
     fn touch(&mut self, cache_key: &Bytes) -> Option<Bytes> {
         let now = self.tick();
         let entry = self.entries.get_mut(cache_key)?;
-        let before = std::mem::replace(&mut entry.used_at, now);
+        let last_used_at = std::mem::replace(&mut entry.used_at, now);
         let response = entry.response.clone();
-        self.lru.remove(&before);
+        self.lru.remove(&last_used_at);
         self.lru.insert(now, cache_key.clone());
         Some(response)
     }
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn a_write_invalidates_overlapping_responses() {
-        for (requested, changed, stays) in [
+        for (requested, changed, stays_cached) in [
             (("a", ""), ("a", ""), false),
             (("a", ""), ("b", ""), true),
             (("a", "c"), ("b", ""), false),
@@ -257,7 +257,7 @@ mod tests {
             fill(&cache, &cache_key);
             assert!(is_cached(&cache, &cache_key));
             cache.invalidate(&interval(changed.0, changed.1));
-            assert_eq!(is_cached(&cache, &cache_key), stays, "{requested:?} {changed:?}");
+            assert_eq!(is_cached(&cache, &cache_key), stays_cached, "{requested:?} {changed:?}");
         }
     }
 

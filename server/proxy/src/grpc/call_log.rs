@@ -72,7 +72,7 @@ impl CallLog {
         self.log_line(Side::Cluster, "", vec![("grpc.response.error", error.into())]);
     }
 
-    fn message(&self, side: Side, message: Bytes) {
+    fn log_message(&self, side: Side, message: Bytes) {
         let descriptor = self.descriptor.as_ref().map(|method| match side {
             Side::Client => method.input(),
             Side::Cluster => method.output(),
@@ -126,7 +126,7 @@ impl LoggedBody {
     fn feed(&mut self, data: &[u8]) {
         self.buffer.extend_from_slice(data);
         while let Some((_, message)) = take_message(&mut self.buffer) {
-            self.log.message(self.side, message);
+            self.log.log_message(self.side, message);
         }
     }
 }

@@ -81,7 +81,7 @@ impl KeyValueProxy {
     ) -> Result<Response<Body>, Status> {
         let mut request: RangeRequest = decode(message)?;
         if !self.kv.namespace.is_empty() {
-            self.kv.namespace.range(&mut request)?;
+            self.kv.namespace.prefix_range(&mut request)?;
         }
         let path = rpc::RANGE_STREAM.path();
         let body = one_message(&request);
@@ -116,8 +116,8 @@ impl KeyValueProxy {
         let request: PutRequest = decode(message.clone())?;
         let interval = Interval::of_key(&request.key);
         let path = rpc::PUT.path();
-        let forward =
-            self.kv.write(path, headers, request, message, Namespace::put, Namespace::strip_put);
+        let (prefix, strip) = (Namespace::prefix_put, Namespace::strip_put);
+        let forward = self.kv.write(path, headers, request, message, prefix, strip);
         self.write(forward, &[interval]).await
     }
 
@@ -126,14 +126,8 @@ impl KeyValueProxy {
         let request: DeleteRangeRequest = decode(message.clone())?;
         let interval = Interval { key: request.key.clone(), range_end: request.range_end.clone() };
         let path = rpc::DELETE_RANGE.path();
-        let forward = self.kv.write(
-            path,
-            headers,
-            request,
-            message,
-            Namespace::delete_range,
-            Namespace::strip_delete_range,
-        );
+        let (prefix, strip) = (Namespace::prefix_delete_range, Namespace::strip_delete_range);
+        let forward = self.kv.write(path, headers, request, message, prefix, strip);
         self.write(forward, &[interval]).await
     }
 
@@ -143,8 +137,8 @@ impl KeyValueProxy {
         let mut changed = Vec::new();
         collect_invalidations(&request, &mut changed);
         let path = rpc::TXN.path();
-        let forward =
-            self.kv.write(path, headers, request, message, Namespace::txn, Namespace::strip_txn);
+        let (prefix, strip) = (Namespace::prefix_txn, Namespace::strip_txn);
+        let forward = self.kv.write(path, headers, request, message, prefix, strip);
         self.write(forward, &changed).await
     }
 
@@ -195,9 +189,9 @@ fn is_anonymous(headers: &HeaderMap) -> bool {
 }
 
 fn cache_key(request: &RangeRequest) -> CacheKey {
-    let encoded = RangeRequest { serializable: true, ..request.clone() };
+    let normalized = RangeRequest { serializable: true, ..request.clone() };
     CacheKey {
-        encoded: encode(&encoded),
+        encoded: encode(&normalized),
         interval: Interval { key: request.key.clone(), range_end: request.range_end.clone() },
         revision: request.revision,
     }

@@ -183,8 +183,8 @@ impl Members {
     /// Renews a lease three times per TTL until it expires.
     async fn keep_alive(&self, id: i64, ttl: i64) {
         let lifetime = Duration::from_secs(u64::try_from(ttl).unwrap_or(0).max(1));
-        let mut renewed = Instant::now();
-        while renewed.elapsed() < lifetime {
+        let mut renewed_at = Instant::now();
+        while renewed_at.elapsed() < lifetime {
             tokio::time::sleep(lifetime / 3).await;
             match tokio::time::timeout(
                 lifetime,
@@ -193,7 +193,7 @@ impl Members {
             .await
             {
                 Ok(Ok(response)) if response.ttl == 0 => return,
-                Ok(Ok(_)) => renewed = Instant::now(),
+                Ok(Ok(_)) => renewed_at = Instant::now(),
                 Ok(Err(error)) => {
                     tracing::debug!(error = error.message(), "failed to renew the lease");
                 }

@@ -118,7 +118,7 @@ async fn proxy(options: Options) -> anyhow::Result<()> {
     let services = Proxy::new(&options, &upstream, listen_tls.as_ref())?;
     services.members.start();
     sync_endpoints(&upstream, options.endpoints_auto_sync_interval);
-    let serving = Arc::new(ConnectionContext::new(
+    let context = Arc::new(ConnectionContext::new(
         services,
         &ConnectionOptions {
             max_concurrent_streams: options.max_concurrent_streams,
@@ -129,13 +129,13 @@ async fn proxy(options: Options) -> anyhow::Result<()> {
     ));
     if let Some((socket, endpoint)) = metrics_socket {
         let socket = socket.register(ListenerKind::Metrics)?;
-        tokio::spawn(accept(socket, Arc::new(endpoint), Arc::clone(&serving)));
+        tokio::spawn(accept(socket, Arc::new(endpoint), Arc::clone(&context)));
     }
     let endpoint = endpoint(listen_tls.as_ref(), Traffic::Both)?;
     let socket = socket.register(ListenerKind::Clients)?;
     tracing::info!(address = options.listen_addr, "started gRPC proxy");
     init_daemon::notify_ready();
-    accept(socket, Arc::new(endpoint), serving).await;
+    accept(socket, Arc::new(endpoint), context).await;
     Ok(())
 }
 
@@ -247,9 +247,9 @@ fn dial_tls(options: &Options) -> anyhow::Result<Option<ClientTls>> {
              server TLS certificates. This option should be enabled only for testing purposes."
         );
     }
-    let opened = ClientTls::open(&settings);
+    let client_tls = ClientTls::open(&settings);
     tracing::info!("tls-info" = %settings, "gRPC proxy client TLS");
-    Ok(Some(opened?))
+    Ok(Some(client_tls?))
 }
 
 /// Periodically replaces the endpoints with the cluster's members.
@@ -297,11 +297,11 @@ fn sync_endpoints(upstream: &Cluster, interval: Duration) {
 }
 
 /// Accepts connections forever.
-async fn accept(socket: Socket, endpoint: Arc<ClientEndpoint>, serving: Arc<ConnectionContext>) {
+async fn accept(socket: Socket, endpoint: Arc<ClientEndpoint>, context: Arc<ConnectionContext>) {
     loop {
         match socket.accept().await.and_then(|stream| stream.detach()) {
             Ok(stream) => {
-                tokio::spawn(serve(stream, Arc::clone(&endpoint), Arc::clone(&serving)));
+                tokio::spawn(serve(stream, Arc::clone(&endpoint), Arc::clone(&context)));
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a client connection");

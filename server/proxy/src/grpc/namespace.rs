@@ -50,17 +50,17 @@ impl Namespace {
     }
 
     /// Prefixes the request's range. Fails with `EmptyKey` if its key is empty.
-    pub fn range(&self, request: &mut RangeRequest) -> Result<(), EtcdError> {
+    pub fn prefix_range(&self, request: &mut RangeRequest) -> Result<(), EtcdError> {
         self.prefix_interval(&mut request.key, &mut request.range_end)
     }
 
     /// Prefixes the request's key. Fails with `EmptyKey` if it is empty.
-    pub fn put(&self, request: &mut PutRequest) -> Result<(), EtcdError> {
+    pub fn prefix_put(&self, request: &mut PutRequest) -> Result<(), EtcdError> {
         self.prefix_interval(&mut request.key, &mut Bytes::new())
     }
 
     /// Prefixes the request's range. Fails with `EmptyKey` if its key is empty.
-    pub fn delete_range(&self, request: &mut DeleteRangeRequest) -> Result<(), EtcdError> {
+    pub fn prefix_delete_range(&self, request: &mut DeleteRangeRequest) -> Result<(), EtcdError> {
         self.prefix_interval(&mut request.key, &mut request.range_end)
     }
 
@@ -75,7 +75,7 @@ impl Namespace {
 
     /// Prefixes all keys of a transaction. Fails with `EmptyKey` if a key is empty, because the cluster could not
     /// detect an empty key once it has the prefix.
-    pub fn txn(&self, request: &mut TxnRequest) -> Result<(), EtcdError> {
+    pub fn prefix_txn(&self, request: &mut TxnRequest) -> Result<(), EtcdError> {
         for Compare { key, range_end, .. } in &mut request.compare {
             self.prefix_interval(key, range_end)?;
         }
@@ -88,10 +88,10 @@ impl Namespace {
     fn prefix_operation(&self, operation: &mut RequestOp) -> Result<(), EtcdError> {
         use request_op::Request;
         match &mut operation.request {
-            Some(Request::RequestRange(range)) => self.range(range),
-            Some(Request::RequestPut(put)) => self.put(put),
-            Some(Request::RequestDeleteRange(delete)) => self.delete_range(delete),
-            Some(Request::RequestTxn(txn)) => self.txn(txn),
+            Some(Request::RequestRange(range)) => self.prefix_range(range),
+            Some(Request::RequestPut(put)) => self.prefix_put(put),
+            Some(Request::RequestDeleteRange(delete)) => self.prefix_delete_range(delete),
+            Some(Request::RequestTxn(txn)) => self.prefix_txn(txn),
             // Leave an empty operation for the cluster to reject.
             None => Ok(()),
         }
@@ -191,14 +191,14 @@ mod tests {
             success: vec![RequestOp { request: Some(request_op::Request::RequestTxn(nested)) }],
             failure: Vec::new(),
         };
-        namespace.txn(&mut request).expect("keys");
+        namespace.prefix_txn(&mut request).expect("keys");
         assert_eq!(request.compare[0].key, "ns/a");
         assert_eq!(request.compare[0].range_end, "ns0");
         let Some(request_op::Request::RequestTxn(nested)) = &request.success[0].request else {
             panic!("expected a nested transaction");
         };
         assert_eq!(nested.failure[0], put("ns/b"));
-        assert_eq!(namespace.put(&mut PutRequest::default()), Err(EtcdError::EmptyKey));
+        assert_eq!(namespace.prefix_put(&mut PutRequest::default()), Err(EtcdError::EmptyKey));
     }
 
     #[test]

@@ -63,7 +63,7 @@ impl UpstreamKv {
         if self.namespace.is_empty() {
             return self.monotonic_range(headers, message).await;
         }
-        self.namespace.range(&mut request)?;
+        self.namespace.prefix_range(&mut request)?;
         let response = self.monotonic_range(headers, encode(&request)).await?;
         let mut response: RangeResponse = decode(response)?;
         self.namespace.strip_range(&mut response);

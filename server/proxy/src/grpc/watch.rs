@@ -145,7 +145,7 @@ struct Receiver {
     wants_fragments: bool,
     filters: Vec<EventType>,
     /// Notified when the cluster accepts or rejects the watch. `None` afterwards.
-    created: Option<oneshot::Sender<()>>,
+    create_waiter: Option<oneshot::Sender<()>>,
     last_header: Option<ResponseHeader>,
 }
 
@@ -160,7 +160,7 @@ struct ClientStream {
 #[derive(Default)]
 struct Watches {
     /// The [`WatchKey`] of each watch, and the id of its receiver.
-    opened: HashMap<i64, (WatchKey, u64)>,
+    by_id: HashMap<i64, (WatchKey, u64)>,
     /// Where the search for a free id starts. As in etcd, ids are not reused.
     next_id: i64,
 }
@@ -186,9 +186,9 @@ impl ClientStream {
     fn choose_id(&self, requested: i64) -> Option<i64> {
         let mut watches = self.watches.lock();
         if requested != 0 {
-            return Some(requested).filter(|id| !watches.opened.contains_key(id));
+            return Some(requested).filter(|id| !watches.by_id.contains_key(id));
         }
-        let free = (watches.next_id..).find(|id| !watches.opened.contains_key(id))?;
+        let free = (watches.next_id..).find(|id| !watches.by_id.contains_key(id))?;
         watches.next_id = free + 1;
         Some(free)
     }
@@ -330,7 +330,7 @@ impl WatchProxy {
             wants_progress: create.progress_notify,
             wants_fragments: create.fragment,
             filters: filters(&create),
-            created: Some(sender),
+            create_waiter: Some(sender),
             last_header: None,
         };
         self.add(watch_key, receiver, create.start_revision);
@@ -339,7 +339,7 @@ impl WatchProxy {
     }
 
     fn remove_watches(&self, stream: &ClientStream) {
-        let watches = std::mem::take(&mut stream.watches.lock().opened);
+        let watches = std::mem::take(&mut stream.watches.lock().by_id);
         for (watch_key, id) in watches.into_values() {
             self.remove(&watch_key, id);
         }
@@ -353,7 +353,7 @@ impl WatchProxy {
         let id = self.allocate_id();
         let stream = Arc::clone(&receiver.stream);
         let entry = (watch_key.clone(), id);
-        stream.watches.lock().opened.insert(receiver.watch_id, entry);
+        stream.watches.lock().by_id.insert(receiver.watch_id, entry);
         let mut groups = self.0.groups.lock();
         let group = Arc::clone(groups.entry(watch_key.clone()).or_default());
         let mut locked = group.lock();
@@ -371,7 +371,7 @@ impl WatchProxy {
     }
 
     fn cancel(&self, watch_id: i64, stream: &Arc<ClientStream>) {
-        let Some((watch_key, id)) = stream.watches.lock().opened.remove(&watch_id) else {
+        let Some((watch_key, id)) = stream.watches.lock().by_id.remove(&watch_id) else {
             return;
         };
         if let Some(receiver) = self.remove(&watch_key, id) {
@@ -493,7 +493,7 @@ impl BroadcastGroup {
             for receiver in broadcast.receivers.values_mut() {
                 if receiver.stream.requires_leader {
                     receiver.stream.fail(EtcdError::NoLeader.into());
-                    receiver.created = None;
+                    receiver.create_waiter = None;
                 }
             }
             return Some(broadcast.next_revision);
@@ -561,20 +561,21 @@ impl BroadcastGroup {
 
 impl Broadcast {
     fn dispatch(&mut self, response: WatchResponse, coalesced: &IntCounter) {
-        let after_header = response.header.as_ref().map_or(0, |header| header.revision) + 1;
+        let after_header_revision =
+            response.header.as_ref().map_or(0, |header| header.revision) + 1;
         if response.created {
             self.is_created = true;
             if self.next_revision == 0 {
-                self.next_revision = after_header;
+                self.next_revision = after_header_revision;
             }
-            self.is_synced = self.next_revision >= after_header;
+            self.is_synced = self.next_revision >= after_header_revision;
             for receiver in self.receivers.values_mut() {
                 receiver.send_created(response.header, self.next_revision);
             }
             return;
         }
         if response.events.is_empty() {
-            self.next_revision = self.next_revision.max(after_header);
+            self.next_revision = self.next_revision.max(after_header_revision);
             self.is_synced = true;
             for receiver in self.receivers.values_mut() {
                 receiver.send_progress(response.header);
@@ -586,12 +587,12 @@ impl Broadcast {
         if let Some((last, _)) = events.last() {
             self.next_revision = self.next_revision.max(last + 1);
         }
-        self.is_synced |= self.next_revision >= after_header;
+        self.is_synced |= self.next_revision >= after_header_revision;
         for receiver in self.receivers.values_mut() {
             receiver.send_events(response.header, &events);
         }
-        let saved = self.receivers.len().saturating_sub(1) as u64;
-        coalesced.inc_by(saved);
+        let coalesced_receivers = self.receivers.len().saturating_sub(1) as u64;
+        coalesced.inc_by(coalesced_receivers);
     }
 }
 
@@ -603,7 +604,7 @@ fn revision_of(event: &Event) -> i64 {
 impl Receiver {
     fn send_created(&mut self, header: Option<ResponseHeader>, next_revision: i64) {
         // If the upstream watch was reopened, the client already has its create response.
-        let Some(waiter) = self.created.take() else {
+        let Some(waiter) = self.create_waiter.take() else {
             return;
         };
         if self.next_revision == 0 {
@@ -621,7 +622,7 @@ impl Receiver {
     }
 
     fn send_progress(&mut self, header: Option<ResponseHeader>) {
-        if self.wants_progress && self.created.is_none() {
+        if self.wants_progress && self.create_waiter.is_none() {
             self.last_header = header;
             self.stream.send(&WatchResponse {
                 header,
@@ -663,8 +664,8 @@ impl Receiver {
 
     /// Notifies the client that the cluster has cancelled the watch.
     fn send_canceled(self, response: &WatchResponse) {
-        let was_created = self.created.is_none();
-        self.stream.watches.lock().opened.remove(&self.watch_id);
+        let was_created = self.create_waiter.is_none();
+        self.stream.watches.lock().by_id.remove(&self.watch_id);
         self.stream.send(&WatchResponse {
             header: response.header,
             watch_id: if was_created { self.watch_id } else { NO_WATCH_ID },
@@ -694,12 +695,12 @@ fn fragments(response: WatchResponse) -> Vec<WatchResponse> {
     let mut parts = vec![empty.clone()];
     let mut bytes = 0;
     for event in response.events {
-        let added = event.encoded_len();
-        if bytes > 0 && bytes + added >= FRAGMENT_BYTES {
+        let event_bytes = event.encoded_len();
+        if bytes > 0 && bytes + event_bytes >= FRAGMENT_BYTES {
             parts.push(empty.clone());
             bytes = 0;
         }
-        bytes += added;
+        bytes += event_bytes;
         let part = parts.last_mut().expect("parts is never empty");
         part.events.push(event);
     }

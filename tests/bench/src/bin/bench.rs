@@ -104,7 +104,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
         return Err(format!("{} is on tmpfs; use a real disk", arguments.data.display()).into());
     }
     fs::create_dir_all(&arguments.results)?;
-    let mut raw =
+    let mut raw_results =
         File::create(arguments.results.join(format!("{}.jsonl", format_utc_now("%Y%m%dT%H%M%S"))))?;
     let servers = [
         Server {
@@ -135,11 +135,11 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
                 let started = Instant::now();
                 let mut emit = |outcome: metastore_bench::rows::Outcome| {
                     let line = serde_json::json!({
-                        "program": server.name, "round": round,
+                        "server": server.name, "round": round,
                         "group": format!("{group:?}"), "row": outcome.row, "values": outcome.values,
                     });
                     // Ignore write errors: the table does not depend on the raw results.
-                    let _ = writeln!(raw, "{line}");
+                    let _ = writeln!(raw_results, "{line}");
                     results.add(side, outcome);
                 };
                 let result = measure_group(&plan, group, server, &arguments.data, &mut emit).await;

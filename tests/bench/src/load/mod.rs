@@ -168,7 +168,6 @@ pub struct LoadReport {
     /// CPU time of the measured processes per operation, in microseconds.
     pub server_cpu_us: f64,
     /// The share of the machine's CPU that other processes used, from 0 to 1.
-    #[serde(rename = "foreign_share")]
     pub background_cpu_share: f64,
     /// CPU time per operation of the measured processes by thread name, in microseconds.
     pub threads_us: BTreeMap<String, f64>,

@@ -62,7 +62,7 @@ fn random_pod(random: &mut StdRng) -> Value {
     let suffix: u32 = random.random_range(0..0xf_ffff);
     let address = format!("10.{}.{}.{}", node / 256, node % 256, random.random_range(2..255));
     let labels = json!({"app.kubernetes.io/name": name, "app.kubernetes.io/part-of": "shop", "pod-template-hash": template_hash});
-    let managed = |manager: &str, fields: &str, delay: u32| {
+    let managed_fields = |manager: &str, fields: &str, delay: u32| {
         json!({"manager": manager, "operation": "Update", "apiVersion": "v1", "time": time(delay),
                "fieldsType": "FieldsV1", "fieldsV1": fields})
     };
@@ -82,8 +82,8 @@ fn random_pod(random: &mut StdRng) -> Value {
             "ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": format!("{name}-{template_hash}"),
                                  "uid": owner_uid, "controller": true, "blockOwnerDeletion": true}],
             "managedFields": [
-                managed("kube-controller-manager", MANAGED_BY_CONTROLLER, 0),
-                managed("kubelet", MANAGED_BY_KUBELET, 4),
+                managed_fields("kube-controller-manager", MANAGED_BY_CONTROLLER, 0),
+                managed_fields("kubelet", MANAGED_BY_KUBELET, 4),
             ],
         },
         "spec": {
@@ -131,21 +131,21 @@ const MANAGED_BY_KUBELET: &str = r#"{"f:status":{"f:conditions":{"k:{\"type\":\"
 
 /// Encodes JSON as protobuf. An object becomes a message with sequentially numbered fields.
 fn encode_value(field: u32, value: &Value, encoded: &mut Vec<u8>) {
-    let mut bytes = |content: &[u8]| {
+    let mut write_bytes = |content: &[u8]| {
         prost::encoding::encode_varint(u64::from(field << 3 | 2), encoded);
         prost::encoding::encode_varint(content.len() as u64, encoded);
         encoded.extend_from_slice(content);
     };
     match value {
         Value::Null => {}
-        Value::String(text) => bytes(text.as_bytes()),
+        Value::String(text) => write_bytes(text.as_bytes()),
         Value::Array(items) => items.iter().for_each(|item| encode_value(field, item, encoded)),
         Value::Object(fields) => {
             let mut message = Vec::new();
             for (number, value) in (1..).zip(fields.values()) {
                 encode_value(number, value, &mut message);
             }
-            bytes(&message);
+            write_bytes(&message);
         }
         Value::Bool(_) | Value::Number(_) => {
             prost::encoding::encode_varint(u64::from(field << 3), encoded);

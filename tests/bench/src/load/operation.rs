@@ -43,8 +43,8 @@ pub struct Worker {
     /// The next page's first key, and the list's revision, which is 0 for a new list.
     list_cursor: (u64, i64),
     /// The compare-and-swap keys with their last known mod revisions, and the index of the next one.
-    swap_keys: Vec<(Bytes, i64)>,
-    swap_next: usize,
+    cas_keys: Vec<(Bytes, i64)>,
+    next_cas_index: usize,
 }
 
 impl Worker {
@@ -57,7 +57,7 @@ impl Worker {
     ) -> Self {
         let keys = &options.keys;
         let serializable = options.operation == Operation::GetSerializable;
-        let swap_keys = (0..CAS_KEYS_PER_CLIENT)
+        let cas_keys = (0..CAS_KEYS_PER_CLIENT)
             .map(|index| {
                 let number = (client * CAS_KEYS_PER_CLIENT + index) as u64;
                 (Bytes::from(keys.key(number)), 0)
@@ -76,8 +76,8 @@ impl Worker {
             shared: Arc::clone(shared),
             random: StdRng::from_os_rng(),
             list_cursor: (0, 0),
-            swap_keys,
-            swap_next: 0,
+            cas_keys,
+            next_cas_index: 0,
         }
     }
 
@@ -126,7 +126,7 @@ impl Worker {
     }
 
     async fn fill(&mut self) -> Result<u64, CallError> {
-        let first = self.shared.next.fetch_add(self.options.batch, Relaxed);
+        let first = self.shared.next_key.fetch_add(self.options.batch, Relaxed);
         let end = (first + self.options.batch).min(self.options.keys.keys);
         if first >= end {
             return Ok(0);
@@ -143,7 +143,7 @@ impl Worker {
 
     /// Puts the next `batch` keys, wrapping around.
     async fn put_batch(&mut self) -> Result<u64, CallError> {
-        let first = self.shared.next.fetch_add(self.options.batch, Relaxed);
+        let first = self.shared.next_key.fetch_add(self.options.batch, Relaxed);
         let (count, keys) = (self.options.batch, self.options.keys.keys);
         let success = (first..first + count).map(|number| self.put_operation(number % keys));
         let success = success.collect();
@@ -200,9 +200,9 @@ impl Worker {
 
     /// Each client has its own keys, so conflicts only occur until it has learned their revisions.
     async fn compare_and_swap(&mut self, recorder: &mut Recorder) -> Result<u64, CallError> {
-        let index = self.swap_next % self.swap_keys.len();
-        self.swap_next += 1;
-        let (key, expected) = self.swap_keys[index].clone();
+        let index = self.next_cas_index % self.cas_keys.len();
+        self.next_cas_index += 1;
+        let (key, expected) = self.cas_keys[index].clone();
         let value = Bytes::from_static(random_value(self.options.value_bytes, &mut self.random));
         let request = TxnRequest {
             compare: vec![Compare {
@@ -217,7 +217,7 @@ impl Worker {
         };
         let response = self.connection.call(&self.txn, frame(&request)).await?;
         let succeeded = wire::varint_field(&response, 2) == 1;
-        self.swap_keys[index].1 = if succeeded {
+        self.cas_keys[index].1 = if succeeded {
             header_revision(&response)
         } else {
             recorder.conflicts += 1;
@@ -278,7 +278,9 @@ impl Worker {
     fn choose_key(&mut self) -> u64 {
         match self.options.key_order {
             KeyOrder::Random => self.random.random_range(0..self.options.keys.keys),
-            KeyOrder::Sequential => self.shared.next.fetch_add(1, Relaxed) % self.options.keys.keys,
+            KeyOrder::Sequential => {
+                self.shared.next_key.fetch_add(1, Relaxed) % self.options.keys.keys
+            }
         }
     }
 

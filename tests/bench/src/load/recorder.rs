@@ -20,7 +20,7 @@ pub struct RunState {
     measuring: AtomicBool,
     stopped: watch::Sender<bool>,
     /// The index of the next key, for workloads that use keys sequentially.
-    pub next: AtomicU64,
+    pub next_key: AtomicU64,
 }
 
 impl RunState {

@@ -105,7 +105,7 @@ async fn write(
             }
             () = fan_out.shared.wait_for_stop() => return recorder,
         }
-        let number = fan_out.shared.next.fetch_add(1, Relaxed) % keys.keys;
+        let number = fan_out.shared.next_key.fetch_add(1, Relaxed) % keys.keys;
         let body = template.fill_with_timestamp(number, fan_out.now(), &mut random);
         if let Err(error) = connection.call(&method, body).await {
             recorder.record_failure(&error);
