@@ -411,7 +411,7 @@ impl RunningCommand {
         kill_process(Pid::from_child(&self.child.0), Signal::INT).unwrap();
     }
 
-    fn line(&self) -> String {
+    fn next_line(&self) -> String {
         self.lines
             .recv_timeout(scaled_timeout(COMMAND_TIMEOUT))
             .expect("etcdctl prints another line")
@@ -438,22 +438,22 @@ async fn etcdctl_watch_elect_keep_alive_and_lock_work() {
 
     let watch =
         RunningCommand::start(&endpoint, &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"]);
-    assert_eq!([watch.line(), watch.line(), watch.line()], ["PUT", "w/a", "1"]);
+    assert_eq!([watch.next_line(), watch.next_line(), watch.next_line()], ["PUT", "w/a", "1"]);
     client.put("w/a", "2").await.unwrap();
-    let lines: Vec<_> = (0..5).map(|_| watch.line()).collect();
+    let lines: Vec<_> = (0..5).map(|_| watch.next_line()).collect();
     assert_eq!(lines, ["PUT", "w/a", "1", "w/a", "2"]);
     let output = run_etcdctl(&endpoint, &["del", "w/a"]);
     assert!(output.starts_with('1'), "{output}");
-    let lines: Vec<_> = (0..5).map(|_| watch.line()).collect();
+    let lines: Vec<_> = (0..5).map(|_| watch.next_line()).collect();
     assert_eq!(lines, ["DELETE", "w/a", "2", "w/a", ""]);
     drop(watch);
 
-    let elect = RunningCommand::start(&endpoint, &["elect", "vote", "first"]);
-    assert!(elect.line().starts_with("vote/"));
-    assert_eq!(elect.line(), "first");
-    let listen = RunningCommand::start(&endpoint, &["elect", "--listen", "vote"]);
-    assert!(listen.line().starts_with("vote/"));
-    assert_eq!(listen.line(), "first");
+    let first = RunningCommand::start(&endpoint, &["elect", "vote", "first"]);
+    assert!(first.next_line().starts_with("vote/"));
+    assert_eq!(first.next_line(), "first");
+    let observer = RunningCommand::start(&endpoint, &["elect", "--listen", "vote"]);
+    assert!(observer.next_line().starts_with("vote/"));
+    assert_eq!(observer.next_line(), "first");
     let second = RunningCommand::start(&endpoint, &["elect", "vote", "second"]);
     eventually("two candidates are campaigning", COMMAND_TIMEOUT, || async {
         let request = metastore_proto::etcdserverpb::RangeRequest {
@@ -467,30 +467,30 @@ async fn etcdctl_watch_elect_keep_alive_and_lock_work() {
     })
     .await;
     // SIGINT makes etcdctl resign, and the second candidate becomes the leader.
-    elect.interrupt();
-    assert!(second.line().starts_with("vote/"));
-    assert_eq!(second.line(), "second");
-    assert!(listen.line().starts_with("vote/"));
-    assert_eq!(listen.line(), "second");
-    drop((elect, listen, second));
+    first.interrupt();
+    assert!(second.next_line().starts_with("vote/"));
+    assert_eq!(second.next_line(), "second");
+    assert!(observer.next_line().starts_with("vote/"));
+    assert_eq!(observer.next_line(), "second");
+    drop((first, observer, second));
 
     let output = run_etcdctl(&endpoint, &["lease", "grant", "3"]);
     let lease = output.split_whitespace().nth(1).unwrap().to_owned();
     let keep_alive = RunningCommand::start(&endpoint, &["lease", "keep-alive", &lease]);
     for _ in 0..4 {
-        assert!(keep_alive.line().contains("keepalived with TTL(3)"));
+        assert!(keep_alive.next_line().contains("keepalived with TTL(3)"));
     }
     drop(keep_alive);
 
     let holder = RunningCommand::start(&endpoint, &["lock", "mutex"]);
-    assert!(holder.line().starts_with("mutex/"));
+    assert!(holder.next_line().starts_with("mutex/"));
     let waiter = RunningCommand::start(&endpoint, &["lock", "mutex"]);
     assert!(
         waiter.lines.recv_timeout(Duration::from_millis(300)).is_err(),
         "two clients hold the lock"
     );
     holder.interrupt();
-    assert!(waiter.line().starts_with("mutex/"));
+    assert!(waiter.next_line().starts_with("mutex/"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -592,23 +592,23 @@ async fn etcdctl_check_perf_runs_without_errors() {
 async fn run_go_check(
     endpoints: &str,
     command: &str,
-    time: Duration,
+    duration: Duration,
     on_ready: impl AsyncFnOnce(),
 ) {
-    let mut binary = Command::new(tool("clientv3-check"));
-    binary
-        .args(["-endpoints", endpoints, "-duration", &format!("{}s", time.as_secs()), command])
+    let mut process = Command::new(tool("clientv3-check"));
+    process
+        .args(["-endpoints", endpoints, "-duration", &format!("{}s", duration.as_secs()), command])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    let mut child = binary.spawn().unwrap();
+    let mut child = process.spawn().unwrap();
     let mut out = BufReader::new(child.stdout.take().unwrap());
     let mut err = child.stderr.take().unwrap();
-    if time > Duration::ZERO {
+    if duration > Duration::ZERO {
         block_in_place(|| out.read_line(&mut String::new())).unwrap();
         on_ready().await;
     }
-    let status = block_in_place(|| wait(&mut child, CLIENT_TIMEOUT + time));
+    let status = block_in_place(|| wait(&mut child, CLIENT_TIMEOUT + duration));
     let mut text = String::new();
     let _ = out.read_to_string(&mut text);
     let _ = err.read_to_string(&mut text);

@@ -103,14 +103,14 @@ fn check(cases: &[Case<'_>]) {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-fn arguments<'a>(cases: &'a [&'a [&'a str]]) -> Vec<Case<'a>> {
+fn flag_cases<'a>(cases: &'a [&'a [&'a str]]) -> Vec<Case<'a>> {
     cases.iter().map(|arguments| Case { environment: &[], arguments, file: None }).collect()
 }
 
 #[test]
 #[ignore = "needs external tools"]
 fn command_line_syntax_errors_match_etcd() {
-    check(&arguments(&[
+    check(&flag_cases(&[
         &["--nmae=a"],
         &["serve"],
         &["--pre-vote", "false"],
@@ -142,7 +142,7 @@ fn command_line_syntax_errors_match_etcd() {
 #[test]
 #[ignore = "needs external tools"]
 fn validation_errors_match_etcd() {
-    check(&arguments(&[
+    check(&flag_cases(&[
         &["--listen-client-urls=http://127.0.0.1:2379"],
         &["--listen-peer-urls=http://example.com:2380"],
         &["--listen-metrics-urls=http://example.com:1"],
@@ -200,7 +200,7 @@ fn initial_cluster_errors_match_etcd() {
         with_listeners(&["--initial-cluster-state=existing", "--initial-cluster=a=http://x:1"]),
     ];
     let cases: Vec<&[&str]> = cases.iter().map(Vec::as_slice).collect();
-    check(&arguments(&cases));
+    check(&flag_cases(&cases));
 }
 
 #[test]

@@ -81,12 +81,12 @@ async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u
     .await;
     let leader = &cluster.members[cluster.leader().await];
     let client = leader.client();
-    let (before, end) = (raft_term(leader).await, Instant::now() + DURATION);
+    let (first_term, end) = (raft_term(leader).await, Instant::now() + DURATION);
     let (puts, reads) = tokio::join!(
         measure_latencies(end, || client.put("key", "value")),
         measure_latencies(end, || client.get("key")),
     );
-    let elections = raft_term(leader).await - before;
+    let elections = raft_term(leader).await - first_term;
     let median =
         |latencies: &[Duration]| latencies.get(latencies.len() / 2).copied().unwrap_or(DURATION);
     let (put, read) = (median(&puts), median(&reads));
@@ -169,7 +169,7 @@ async fn short_leader_pauses_cause_no_election() {
             Cluster::start_with_options(ClusterOptions { flags, ..options() }, 3).await;
         let leader = cluster.leader().await;
         let client = cluster.members[(leader + 1) % 3].client();
-        let before = raft_term(&cluster.members[leader]).await;
+        let first_term = raft_term(&cluster.members[leader]).await;
         let end = Instant::now() + PAUSES * 2 * pause;
         let pauses = async {
             for _ in 0..PAUSES {
@@ -181,7 +181,7 @@ async fn short_leader_pauses_cause_no_election() {
         };
         let (puts, ()) =
             tokio::join!(measure_latencies(end, || client.put("key", "value")), pauses);
-        let elections = raft_term(&cluster.members[leader]).await - before;
+        let elections = raft_term(&cluster.members[leader]).await - first_term;
         let row = format!("{PAUSES} leader pauses of {}", milliseconds(pause));
         report(format!("{row}, new leaders"), elections);
         report(format!("{row}, longest put"), milliseconds(puts[puts.len() - 1]));

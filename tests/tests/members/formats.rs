@@ -58,7 +58,7 @@ impl Fixtures {
         self.run(&format!("metastorectl {flags} {ROOT} {arguments}"))
     }
 
-    fn member(&self, engine: &str) -> MemberBuilder {
+    fn builder(&self, engine: &str) -> MemberBuilder {
         let builder = MemberBuilder::new(Binary::MetaStore).data_dir(&self.path(engine));
         builder.flag(format!("--engine={engine}"))
     }
@@ -128,7 +128,7 @@ fn remove_fields(value: &mut Value, fields: &[&str]) {
 }
 
 async fn assert_data_dir_opens(fixtures: &Fixtures, engine: &str) {
-    let member = fixtures.member(engine).start().await;
+    let member = fixtures.builder(engine).start().await;
     let expected = fixtures.expected(engine);
     assert_eq!(fixtures.data(&member), expected["data"]);
     assert_eq!(fixtures.members(&member), expected["members"]);

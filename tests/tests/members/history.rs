@@ -179,11 +179,11 @@ impl ArchiveFixture {
     fn revert(&self, output: &str) {
         let prefix = "to revert it, run: metastore-history ";
         let arguments = output.lines().find_map(|line| line.strip_prefix(prefix)).unwrap();
-        let binary = self.command(&[]);
-        let variables = binary.get_envs().filter_map(|(name, value)| Some((name, value?)));
+        let template = self.command(&[]);
+        let variables = template.get_envs().filter_map(|(name, value)| Some((name, value?)));
         let mut bash = Command::new("bash");
         bash.args(["-c", &format!("$0 {arguments} --yes --allow-delete=namespaces")])
-            .arg(binary.get_program());
+            .arg(template.get_program());
         run_command(bash.envs(variables)).unwrap();
     }
 

@@ -139,14 +139,14 @@ async fn a_member_with_a_smaller_quota_raises_the_alarm_for_itself() {
         cluster.members[index].terminate().await;
         cluster.members[index].add_flag("--quota-backend-bytes=100000");
         cluster.members[index].restart().await;
-        let self_id = member_id(&cluster.members[index]).await;
+        let restarted_id = member_id(&cluster.members[index]).await;
         let other = cluster.members[(index + 1) % 3].client();
         // The other members have room and accept the write. The restarted member exceeds its quota on apply.
         let _ = other.put("large", "x".repeat(200_000)).await;
         eventually("the restarted member raises the alarm", TIMEOUT, || async {
             let raised = alarms(&other).await;
-            let is_self = raised.iter().any(|alarm| alarm.member_id == self_id);
-            is_self.then_some(()).ok_or(format!("{raised:?}"))
+            let is_raised = raised.iter().any(|alarm| alarm.member_id == restarted_id);
+            is_raised.then_some(()).ok_or(format!("{raised:?}"))
         })
         .await;
         let rejected = other.put("a", "1").await.unwrap_err();

@@ -44,7 +44,7 @@ pub struct Session {
     /// Tokens by name.
     pub tokens: HashMap<String, String>,
     /// Leader keys from campaigns, by election name.
-    leaders: HashMap<String, LeaderKey>,
+    leader_keys: HashMap<String, LeaderKey>,
     /// Sessions with a client certificate, by common name.
     pub by_certificate: HashMap<String, Session>,
 }
@@ -154,7 +154,7 @@ impl Session {
             election: ElectionClient::new(client.channel.clone()),
             client,
             tokens: HashMap::new(),
-            leaders: HashMap::new(),
+            leader_keys: HashMap::new(),
             by_certificate: HashMap::new(),
         }
     }
@@ -411,12 +411,12 @@ impl Session {
         let request = RangeRequest { key, range_end, ..RangeRequest::default() };
         let request = self.request(caller, request);
         let mut responses = self.client.kv.range_stream(request).await?.into_inner();
-        let mut all = String::from("ok");
-        while let Some(part) = responses.next().await {
-            let part = part?.range_response.unwrap_or_default();
-            all += &format!(" {} {}", format_pairs(&part.kvs), part.count);
+        let mut output = String::from("ok");
+        while let Some(chunk) = responses.next().await {
+            let chunk = chunk?.range_response.unwrap_or_default();
+            output += &format!(" {} {}", format_pairs(&chunk.kvs), chunk.count);
         }
-        Ok(all)
+        Ok(output)
     }
 
     async fn watch(
@@ -554,14 +554,14 @@ impl Session {
         }
         let first = bytes(words, 0);
         let lease = number(words, 1);
-        let leader = self.leaders.get(&text(words, 0)).cloned();
+        let leader = self.leader_keys.get(&text(words, 0)).cloned();
         let leader = Some(leader.unwrap_or_else(|| LeaderKey {
             name: first.clone(),
             key: Bytes::from([&first[..], b"/404"].concat()),
             rev: 1,
             lease: 0x404,
         }));
-        let ok = |key: &[u8], has_explicit_lease: bool| {
+        let format_ok = |key: &[u8], has_explicit_lease: bool| {
             if has_explicit_lease {
                 format!("ok {}", key.escape_ascii())
             } else {
@@ -572,7 +572,7 @@ impl Session {
         Ok(match name {
             "lock" => {
                 let response = call!(lock.lock, LockRequest { name: first, lease });
-                ok(&response.key, lease != 0)
+                format_ok(&response.key, lease != 0)
             }
             "unlock" => {
                 call!(lock.unlock, UnlockRequest { key: first });
@@ -582,8 +582,8 @@ impl Session {
                 let request =
                     CampaignRequest { name: first, lease, value: Bytes::from_static(b"value") };
                 let leader = call!(election.campaign, request).leader.unwrap_or_default();
-                let outcome_text = ok(&leader.key, lease != 0);
-                self.leaders.insert(text(words, 0), leader);
+                let outcome_text = format_ok(&leader.key, lease != 0);
+                self.leader_keys.insert(text(words, 0), leader);
                 outcome_text
             }
             "proclaim" => {

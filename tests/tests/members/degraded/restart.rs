@@ -21,7 +21,7 @@ fn was_not_accepted(status: &Status) -> bool {
 }
 
 /// Watches a key on one member forever, reconnecting as needed.
-async fn watch(endpoint: String) {
+async fn watch_loop(endpoint: String) {
     let client = Client::new(&endpoint);
     loop {
         let create = pb::WatchCreateRequest { key: "key".into(), ..Default::default() };
@@ -34,7 +34,7 @@ async fn watch(endpoint: String) {
 }
 
 /// Writes to one member until stopped. Returns the number of successes, and the errors with an unknown outcome.
-async fn put(endpoint: String, stop: Arc<AtomicBool>) -> (usize, Vec<Status>) {
+async fn put_loop(endpoint: String, stop: Arc<AtomicBool>) -> (usize, Vec<Status>) {
     let client = Client::new(&endpoint);
     let (mut succeeded, mut unknown) = (0, Vec::new());
     while !stop.load(Ordering::Relaxed) {
@@ -59,8 +59,8 @@ async fn a_rolling_restart_drops_no_requests() {
         let mut clients = Vec::new();
         let mut watchers = JoinSet::new();
         for endpoint in cluster.endpoints() {
-            watchers.spawn(watch(endpoint.clone()));
-            let puts = (0..CLIENTS).map(|_| put(endpoint.clone(), Arc::clone(&stop)));
+            watchers.spawn(watch_loop(endpoint.clone()));
+            let puts = (0..CLIENTS).map(|_| put_loop(endpoint.clone(), Arc::clone(&stop)));
             clients.extend(puts.map(tokio::spawn));
         }
         let mut slowest_shutdown = Duration::ZERO;

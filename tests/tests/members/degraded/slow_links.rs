@@ -65,15 +65,15 @@ async fn a_new_member_needs_one_snapshot_while_clients_write() {
             }
         });
         let started = Instant::now();
-        let (newest, _) = cluster.spawn_member(true).await;
-        let newest = &cluster.members[newest];
+        let (learner, _) = cluster.spawn_member(true).await;
+        let learner = &cluster.members[learner];
         client.put("last", "value").await.unwrap();
-        let has_caught_up = async {
-            while !matches!(newest.client().get_serializable("last").await, Ok((Some(_), _))) {
+        let catch_up = async {
+            while !matches!(learner.client().get_serializable("last").await, Ok((Some(_), _))) {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         };
-        let caught_up = tokio::time::timeout(scaled_timeout(TIMEOUT), has_caught_up).await;
+        let caught_up = tokio::time::timeout(scaled_timeout(TIMEOUT), catch_up).await;
         let row = "new member over 1 MB/s while clients write";
         match caught_up {
             Ok(()) => report(row, milliseconds(started.elapsed())),

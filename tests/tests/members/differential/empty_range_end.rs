@@ -27,9 +27,9 @@ fn key_with_empty_end(key: &str) -> Vec<u8> {
 async fn call(client: &Client, path: &str, request: Vec<u8>) -> tonic::Streaming<Bytes> {
     let mut grpc = tonic::client::Grpc::new(client.channel.clone());
     grpc.ready().await.unwrap();
-    let open = usize::from(path.ends_with("/Watch"));
-    let requests =
-        futures::stream::iter([Bytes::from(request)]).chain(futures::stream::pending().take(open));
+    let keep_open = usize::from(path.ends_with("/Watch"));
+    let requests = futures::stream::iter([Bytes::from(request)])
+        .chain(futures::stream::pending().take(keep_open));
     let call = grpc.streaming(tonic::Request::new(requests), path.parse().unwrap(), BytesCodec);
     call.await.unwrap().into_inner()
 }

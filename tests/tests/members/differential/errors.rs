@@ -111,8 +111,8 @@ async fn raise_kv_errors(client: &Client, raised: &mut RaisedErrors) {
     let puts = |count| put_txn(std::iter::repeat_n("k".to_owned(), count), 0);
     raised.expect(E::TooManyOps, kv.txn(puts(129)).await);
     raised.expect(E::DuplicateKey, kv.txn(puts(2)).await);
-    let sorted = pb::RangeRequest { sort_order: 9, ..range("k") };
-    raised.expect(E::InvalidSortOption, kv.range(sorted).await);
+    let bad_sort = pb::RangeRequest { sort_order: 9, ..range("k") };
+    raised.expect(E::InvalidSortOption, kv.range(bad_sort).await);
     let version = AsciiMetadataValue::try_from(&b"\xff"[..]).unwrap();
     raised.expect(
         E::InvalidClientAPIVersion,

@@ -17,8 +17,8 @@ async fn put_all(client: &Client, keys: impl IntoIterator<Item = String>, value_
     futures::stream::iter(keys)
         .map(|key| client.put(key, value.clone()))
         .buffer_unordered(CONCURRENT_PUTS)
-        .for_each(|done| async {
-            done.unwrap();
+        .for_each(|result| async {
+            result.unwrap();
         })
         .await;
 }

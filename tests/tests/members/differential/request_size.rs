@@ -63,19 +63,19 @@ async fn send(client: &Client, mut request: pb::TxnRequest) -> Result<(), Status
 
 /// Bisects for the largest size that does not fail with `request is too large`.
 async fn max_accepted_size(client: &Client, build: BuildRequest) -> usize {
-    let (mut passes, mut fails) = (REQUEST_BYTES_MAX - 200, REQUEST_BYTES_MAX);
-    while fails - passes > 1 {
-        let size = usize::midpoint(passes, fails);
+    let (mut max_ok, mut too_large) = (REQUEST_BYTES_MAX - 200, REQUEST_BYTES_MAX);
+    while too_large - max_ok > 1 {
+        let size = usize::midpoint(max_ok, too_large);
         match send(client, build(size)).await {
             Err(status) if status.message() == "etcdserver: request is too large" => {
                 assert_eq!(status.code(), Code::InvalidArgument);
-                fails = size;
+                too_large = size;
             }
             Err(status) if status.message() != "etcdserver: key not found" => panic!("{status}"),
-            _ => passes = size,
+            _ => max_ok = size,
         }
     }
-    passes
+    max_ok
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

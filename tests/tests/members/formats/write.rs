@@ -49,14 +49,14 @@ impl Fixtures {
         let has_archive = engine == "rocksdb";
         let flags = ["--bcrypt-cost=4", "--snapshot-count=5", "--snapshot-catchup-entries=2"];
         let mut member =
-            flags.into_iter().fold(self.member(engine), MemberBuilder::flag).start().await;
+            flags.into_iter().fold(self.builder(engine), MemberBuilder::flag).start().await;
         for command in ["user add root:secret", "user grant-role root root", "auth enable"] {
             self.metastorectl(&member, command);
         }
         for round in 1..=2 {
             // Only the first round's archiver merges its change files, so the archive has merged and unmerged files.
             let merge_interval = if round == 1 { "1s" } else { "1h" };
-            let archiver = has_archive.then(|| self.archiver(&member, merge_interval));
+            let archiver = has_archive.then(|| self.start_archiver(&member, merge_interval));
             self.wait_for_archive(&member, has_archive).await;
             let revision = self.run_workload(&member, round);
             self.wait_for_archive(&member, has_archive).await;
@@ -145,7 +145,7 @@ impl Fixtures {
         revision
     }
 
-    fn archiver(&self, member: &Member, merge_interval: &str) -> KillOnDrop {
+    fn start_archiver(&self, member: &Member, merge_interval: &str) -> KillOnDrop {
         let mut command = self.command(&format!(
             "metastore-history archive --endpoints={} {ROOT} --to=history --age-key-file=age.key --spool-dir=spool \
              --interval=100ms --merge-interval={merge_interval}",

@@ -242,12 +242,12 @@ async fn election_transcript(member: &Member) -> Vec<String> {
     let request = LeaderRequest { name: "seat".into() };
     // The response headers arrive only when a leader is elected.
     let observer = clients.clone();
-    let observed = tokio::spawn(async move { observer.election.clone().observe(request).await });
+    let stream = tokio::spawn(async move { observer.election.clone().observe(request).await });
     let (first, at) = clients.campaign("seat", 0x2001, "a").await.unwrap();
     lines.push(format!("{first:?} at {at}"));
-    let mut observed = observed.await.unwrap().unwrap().into_inner();
+    let mut stream = stream.await.unwrap().unwrap().into_inner();
     let mut next = async || {
-        let observation = tokio::time::timeout(scaled_timeout(TIMEOUT), observed.next()).await;
+        let observation = tokio::time::timeout(scaled_timeout(TIMEOUT), stream.next()).await;
         let observation = observation.expect("an observation in time").unwrap().unwrap();
         let pair = observation.kv.expect("a leader").decode().unwrap();
         format!("observed {pair:?} at {}", revision(observation.header))

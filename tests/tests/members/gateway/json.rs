@@ -57,8 +57,8 @@ pub fn normalize(text: &str, address: &str) -> String {
     let mut quoted = false;
     let mut escaped = false;
     for character in text.chars() {
-        let after_comma = !quoted && character == ' ' && out.ends_with(',');
-        if !after_comma {
+        let is_extra_space = !quoted && character == ' ' && out.ends_with(',');
+        if !is_extra_space {
             out.push(character);
         }
         if character == '"' && !escaped {

@@ -169,18 +169,18 @@ async fn a_long_poll_returns_on_a_change() {
             let address = address.clone();
             tokio::spawn(async move { request.send(&address).await })
         };
-        let waiting = poll("/kv/k?wait=15", &etag(&created));
-        let absent = poll("/kv/new?wait=15", "\"0\"");
+        let change_poll = poll("/kv/k?wait=15", &etag(&created));
+        let create_poll = poll("/kv/new?wait=15", "\"0\"");
         tokio::time::sleep(Duration::from_millis(200)).await;
-        assert!(!waiting.is_finished() && !absent.is_finished());
+        assert!(!change_poll.is_finished() && !create_poll.is_finished());
         let changed = api.put("/kv/k", b"2", &[]).await;
-        let polled = waiting.await.unwrap();
+        let polled = change_poll.await.unwrap();
         assert_eq!((polled.status, &polled.body[..]), (200, &b"2"[..]));
         api.put("/kv/new", b"born", &[]).await;
-        assert_eq!(absent.await.unwrap().text(), "born");
-        let waiting = poll("/kv/k?wait=15", &etag(&changed));
+        assert_eq!(create_poll.await.unwrap().text(), "born");
+        let change_poll = poll("/kv/k?wait=15", &etag(&changed));
         api.delete("/kv/k", &[]).await;
-        assert_error(&waiting.await.unwrap(), 404);
+        assert_error(&change_poll.await.unwrap(), 404);
         // Without a change, the poll times out.
         let timed_out = HttpRequest::new("GET", "/kv/new")
             .header("If-None-Match", &etag(&api.get("/kv/new").await))
@@ -230,18 +230,18 @@ async fn events_resume_from_the_last_event_id() {
         assert!(first[2].contains("\"key\":\"p/a\"") && first[2].contains("\"value\":\"MQ==\""));
         assert_eq!(next_event(&mut stream).await[1], "id: 4");
         // Two deletes share one revision, and only the last event of a revision has an ID.
-        let gone = next_event(&mut stream).await;
-        assert_eq!(gone, ["event: delete", "data: {\"key\":\"p/a\",\"mod_revision\":5}"]);
+        let deletion = next_event(&mut stream).await;
+        assert_eq!(deletion, ["event: delete", "data: {\"key\":\"p/a\",\"mod_revision\":5}"]);
         assert_eq!(next_event(&mut stream).await[..2], ["event: delete", "id: 5"]);
         drop(stream);
 
-        let mut again =
+        let mut resumed =
             subscribe("/kv?prefix=p/").header("Last-Event-ID", "2").open(&address).await;
-        assert_eq!(next_event(&mut again).await[..2], ["event: ready", "id: 2"]);
-        assert_eq!(next_event(&mut again).await[1], "id: 4");
-        let mut one = subscribe("/kv/other?since=0").open(&address).await;
-        next_event(&mut one).await;
-        assert_eq!(next_event(&mut one).await[1], "id: 3");
+        assert_eq!(next_event(&mut resumed).await[..2], ["event: ready", "id: 2"]);
+        assert_eq!(next_event(&mut resumed).await[1], "id: 4");
+        let mut key_stream = subscribe("/kv/other?since=0").open(&address).await;
+        next_event(&mut key_stream).await;
+        assert_eq!(next_event(&mut key_stream).await[1], "id: 3");
         assert_error(&api.send(subscribe("/kv/k?since=x")).await, 400);
 
         let compact = HttpRequest::new("POST", "/v3/kv/compaction").body(r#"{"revision":"5"}"#);
@@ -275,18 +275,18 @@ async fn a_key_with_a_ttl_expires() {
         let granted = api.send(HttpRequest::new("POST", "/leases?ttl=60")).await;
         assert_eq!(granted.status, 201, "{}", granted.text());
         let id = granted.json()["id"].as_str().unwrap().to_owned();
-        let address = format!("/leases/{id}");
-        assert_eq!(granted.header("location"), Some(address.as_str()));
+        let lease_path = format!("/leases/{id}");
+        assert_eq!(granted.header("location"), Some(lease_path.as_str()));
         assert_eq!(api.put(&format!("/kv/a%20b?lease={id}"), b"", &[]).await.status, 201);
-        let lease = api.get(&address).await.json();
+        let lease = api.get(&lease_path).await.json();
         assert_eq!(lease["granted_ttl"], 60);
         assert_eq!(lease["keys"][0], "a%20b");
-        let keep_alive = HttpRequest::new("POST", &format!("{address}/keepalive"));
+        let keep_alive = HttpRequest::new("POST", &format!("{lease_path}/keepalive"));
         assert_eq!(api.send(keep_alive.clone()).await.json()["ttl"], 60);
-        assert_eq!(api.delete(&address, &[]).await.status, 204);
+        assert_eq!(api.delete(&lease_path, &[]).await.status, 204);
         assert_eq!(api.get("/kv/a%20b").await.status, 404);
         assert_error(&api.send(keep_alive).await, 404);
-        assert_error(&api.delete(&address, &[]).await, 404);
+        assert_error(&api.delete(&lease_path, &[]).await, 404);
         assert_error(&api.put("/kv/k?lease=12345", b"", &[]).await, 404);
         assert_error(&api.put("/kv/k?lease=1&ttl=2", b"", &[]).await, 400);
         // A rejected write does not leak its lease.
@@ -308,9 +308,9 @@ async fn bad_requests_get_problem_details() {
         assert_error(&api.get("/kv/k?revision=100").await, 400);
         assert_error(&api.get("/kv/k?serializable=maybe").await, 400);
         assert_error(&api.get("/kv/k?wait=1&wait=2").await, 400);
-        let wrong = api.send(HttpRequest::new("POST", "/kv/k")).await;
-        assert_error(&wrong, 405);
-        assert_eq!(wrong.header("allow"), Some("GET, HEAD, PUT, DELETE"));
+        let wrong_method = api.send(HttpRequest::new("POST", "/kv/k")).await;
+        assert_error(&wrong_method, 405);
+        assert_eq!(wrong_method.header("allow"), Some("GET, HEAD, PUT, DELETE"));
         let large = vec![b'x'; 3 << 20];
         assert_error(&api.put("/kv/k", &large, &[]).await, 413);
         let preflight = HttpRequest::new("OPTIONS", "/kv/k").header("Origin", "http://a.example");
@@ -318,9 +318,9 @@ async fn bad_requests_get_problem_details() {
         assert_eq!(preflight.status, 200);
         let allowed = preflight.header("access-control-allow-headers").unwrap();
         assert!(allowed.contains("if-match") && allowed.contains("last-event-id"));
-        let description = api.get("/openapi.json").await.json();
-        assert_eq!(description["openapi"], "3.1.0");
-        assert!(description["paths"]["/kv/{key}"]["put"].is_object());
+        let openapi = api.get("/openapi.json").await.json();
+        assert_eq!(openapi["openapi"], "3.1.0");
+        assert!(openapi["paths"]["/kv/{key}"]["put"].is_object());
 
         let builder = MemberBuilder::new(Binary::MetaStore).flag("--enable-http-api=false");
         let disabled = builder.start().await;

@@ -112,11 +112,11 @@ async fn disallowed_origins_cannot_write_or_open_a_websocket() {
             ("https://good.example", true),
             (same_origin.as_str(), true),
         ] {
-            let written = put.clone().header("Origin", origin).send(&address).await;
-            let watched = handshake("/v3/watch").header("Origin", origin);
-            let watched = watched.open(&address).await;
+            let put_response = put.clone().header("Origin", origin).send(&address).await;
+            let upgrade = handshake("/v3/watch").header("Origin", origin);
+            let upgrade = upgrade.open(&address).await;
             let expected = if is_allowed { (200, 101) } else { (403, 403) };
-            assert_eq!((written.status, watched.status), expected, "{origin}");
+            assert_eq!((put_response.status, upgrade.status), expected, "{origin}");
             let stored = member.client().get("a").await.unwrap().0;
             assert_eq!(stored.is_some(), is_allowed, "{origin}");
         }

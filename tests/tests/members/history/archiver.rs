@@ -400,10 +400,10 @@ async fn a_restore_point_during_archiver_downtime_is_rejected() {
         sleep(Duration::from_secs(3)).await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         let rejection = eventually("the archive covers the timestamp", TIMEOUT, || async {
-            let since = setup.log("a")[0]["time"].as_str().unwrap().to_owned();
-            setup.export_at(&since)?;
-            let (second, _) = since.split_once('.').ok_or("no fractional seconds")?;
-            Ok(setup.export_at(&format!("{second}Z")))
+            let write_time = setup.log("a")[0]["time"].as_str().unwrap().to_owned();
+            setup.export_at(&write_time)?;
+            let (whole_seconds, _) = write_time.split_once('.').ok_or("no fractional seconds")?;
+            Ok(setup.export_at(&format!("{whole_seconds}Z")))
         });
         assert_contains(
             &rejection.await.unwrap_err(),
@@ -762,11 +762,11 @@ async fn a_large_deletion_takes_little_memory_and_can_be_undone() {
             setup.put(&format!("a/{number}"), &"x".repeat(1 << 20)).await;
         }
         let archiver = setup.start_synced_archiver(&["--cache-bytes=0"]).await;
-        let process = format!("/proc/{}", archiver.process.0.id());
+        let proc_dir = format!("/proc/{}", archiver.process.0.id());
         // Reset the peak RSS, which the snapshot has raised.
-        fs::write(format!("{process}/clear_refs"), "5").unwrap();
+        fs::write(format!("{proc_dir}/clear_refs"), "5").unwrap();
         let peak_mb = || {
-            let status = fs::read_to_string(format!("{process}/status")).unwrap();
+            let status = fs::read_to_string(format!("{proc_dir}/status")).unwrap();
             let line = status.lines().find(|line| line.starts_with("VmHWM")).unwrap();
             line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() / 1024
         };

@@ -203,8 +203,8 @@ async fn custom_prefixes_secret_annotations_and_recreated_claims_are_handled_saf
         setup.delete_prefix(key).await;
         setup.assert_undo("prefix=/kubernetes.io/", 1, "set --kubernetes-prefix");
 
-        let copy = json!({"metadata": {"annotations": {"kapp.k14s.io/original": "hunter2"}}});
-        setup.store("secrets/shop/c", copy).await;
+        let secret = json!({"metadata": {"annotations": {"kapp.k14s.io/original": "hunter2"}}});
+        setup.store("secrets/shop/c", secret).await;
         setup.remove("secrets/shop/c").await;
         assert!(!setup.run(&["show", "secret/c", "-n", "shop"]).contains("hunter2"));
 
@@ -341,7 +341,7 @@ async fn values_that_would_break_the_api_server_are_omitted() {
 async fn the_only_encrypted_secret_is_omitted_after_an_api_server_restart() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
-        let start = async |identity: &str| {
+        let start_api_server = async |identity: &str| {
             setup
                 .store(
                     "leases/kube-system/apiserver-a",
@@ -349,13 +349,13 @@ async fn the_only_encrypted_secret_is_omitted_after_an_api_server_restart() {
                 )
                 .await
         };
-        start("first").await;
+        start_api_server("first").await;
         setup.put("/registry/secrets/shop/only", "k8s:enc:aescbc:v1:key1:text").await;
         setup.remove("secrets").await;
         setup.undo("secrets -n shop --dry-run", 0);
         setup.remove("leases").await;
         setup.undo("secrets -n shop --dry-run", 0);
-        start("second").await;
+        start_api_server("second").await;
         setup.assert_undo("secrets -n shop", 3, "may lack the encryption key");
         setup.remove("leases").await;
         setup.assert_undo("secrets -n shop", 3, "may lack the encryption key");
