@@ -365,7 +365,7 @@ async fn etcdctl_auth_output_matches_etcd() {
     assert_same_output(oracle, member, AUTH_COMMANDS).await;
 }
 
-/// Keeps all field names, but only the values that are the same on every store.
+/// Keeps all field names, but only store-independent values. The patterns omit the first letter, whose case varies.
 fn status_fields(text: &str) -> String {
     text.split([',', '\n'])
         .filter(|field| !field.contains("downgradeInfo"))
@@ -588,7 +588,7 @@ async fn etcdctl_check_perf_runs_without_errors() {
     assert!(output.contains(": Throughput ") && !output.contains("too many errors"), "{output}");
 }
 
-/// Runs a clientv3-check command. If `time` is nonzero, waits for the command to print READY, and calls `on_ready`.
+/// Runs a clientv3-check command. If `duration` is nonzero, waits for it to print READY, and calls `on_ready`.
 async fn run_go_check(
     endpoints: &str,
     command: &str,

@@ -38,7 +38,7 @@ const RANDOM_SCRIPTS: u64 = 20;
 const REGRESSION_SEEDS: &[u64] = &[661473519096471112, 15514599809643399690];
 /// Timeout for a table of test cases or a random script.
 const TEST_TIMEOUT: Duration = Duration::from_secs(400);
-/// A test stops after this many differences.
+/// The random test stops after this many scripts have differed.
 const DIFFERENCES_MAX: usize = 60;
 
 /// The servers being compared. The first is etcd, the test oracle.

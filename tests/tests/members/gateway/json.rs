@@ -361,7 +361,7 @@ async fn methods_headers_and_legacy_paths_match_etcd() {
     .await;
 }
 
-/// Opens a stream, runs `on_open`, and returns the first `lines` lines.
+/// Opens a stream, runs `on_open`, and returns the status followed by the requested number of lines.
 async fn stream_lines(
     member: &Member,
     request: HttpRequest,

@@ -518,7 +518,7 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
         setup.assert_fails(&verify, "Error: timeline 1 is missing revisions 3 to 3");
         assert_eq!(setup.export_at("2"), Ok(2));
 
-        // Only snapshots contain users, so adding a user makes the archiver take a snapshot.
+        // Users are archived only in snapshots, so adding a user makes the archiver take a snapshot.
         setup.ctl(&["user", "add", "ann:secret"]);
         wait_until("there is a second snapshot", || setup.files("000001/snapshots").len() > 1)
             .await;

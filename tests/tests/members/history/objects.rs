@@ -86,7 +86,7 @@ async fn a_namespace_is_restored_with_owners_first_and_without_orphans() {
         let marked = setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.delete_objects(&objects.map(|(path, ..)| path)).await;
-        // `example.com/shop/one` is cluster-scoped, although its key resembles one in the namespace `shop`.
+        // `example.com/shop/one` is cluster-scoped: `shop` is its resource name, not a namespace.
         setup.delete_objects(&["example.com/shop/one", "configmaps/shop/leaving"]).await;
 
         let undo = ["undo", "namespace/shop", "--yes", "--without=jobs", "--recheck-after=100ms"];

@@ -37,7 +37,7 @@ impl ArchiveFixture {
         setup
     }
 
-    /// Writes an object whose UID is its path, and whose kind is its resource in the singular.
+    /// Writes an object. Its UID defaults to `path`, and its kind is the singular resource name, such as `secret`.
     async fn store(&self, path: &str, mut object: Value) -> i64 {
         let resource = path.split('/').find(|part| !part.contains('.')).unwrap();
         object["kind"] = json!(resource.trim_end_matches('s'));
@@ -575,7 +575,7 @@ async fn the_claims_of_an_owned_stateful_set_are_not_written_after_it() {
         for path in [PVC, PV] {
             assert_eq!(setup.mod_revision(path).await, setup.mod_revision(set).await);
         }
-        // An owner reference could make the garbage collector delete the PVC, and with it the PV.
+        // The undo drops the owner reference, which could make the garbage collector delete the PVC and thus the PV.
         let (claim, _) = setup.keys(&format!("/registry/{PVC}")).await.pop_first().unwrap().1;
         assert!(claim.contains(PVC) && !claim.contains("ownerReferences"), "{claim}");
     })
