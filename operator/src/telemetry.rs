@@ -23,7 +23,7 @@ pub struct Telemetry {
     archive_behind: IntGaugeVec,
     last_backup: IntGaugeVec,
     expected_targets: IntGaugeVec,
-    /// The times of the first and the latest of the current consecutive failures.
+    /// When the current streak of failed reconciliations began, and when the latest one failed.
     failures: Mutex<Option<(Instant, Instant)>>,
 }
 
@@ -157,7 +157,7 @@ impl Telemetry {
         self.is_leader.set(i64::from(is_leader));
     }
 
-    /// Whether reconciliations are succeeding.
+    /// Returns false once reconciliations have failed continuously for `STUCK_AFTER`.
     pub(crate) fn is_alive(&self) -> bool {
         self.failures.lock().is_none_or(|(first, latest)| latest - first < STUCK_AFTER)
     }

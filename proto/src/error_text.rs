@@ -169,7 +169,7 @@ etcd_errors! {
     TimeoutDueToConnectionLost = Unavailable, "etcdserver: request timed out, possibly due to connection lost";
     /// A lease renewal timed out waiting for entries to be applied.
     TimeoutWaitAppliedIndex = Unavailable, "etcdserver: request timed out, waiting for the applied index took too long";
-    /// Membership cannot change, because not all members have been connected for five seconds.
+    /// Membership cannot change until all members have been connected for at least five seconds.
     Unhealthy = Unavailable, "etcdserver: unhealthy cluster";
     /// The CORRUPT alarm is raised.
     Corrupt = DataLoss, "etcdserver: corrupt cluster";

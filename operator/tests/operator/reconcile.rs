@@ -51,7 +51,7 @@ const SHORT_REQUEST_TIMEOUT: Duration = Duration::from_millis(300);
 struct World {
     objects: BTreeMap<String, Value>,
     state: ClusterState,
-    /// Keyed by Pod name.
+    /// The running members, keyed by Pod name.
     running: BTreeMap<String, RunningMember>,
     addresses: Addresses,
     /// Pods that are not members.

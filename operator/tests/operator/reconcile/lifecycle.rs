@@ -8,7 +8,7 @@ use metastore_proto::etcdserverpb as pb;
 
 /// A scenario must converge within this many passes, including those that crash or hit a fault.
 const MAX_SCENARIO_PASSES: usize = 400;
-/// Testing all crash points takes minutes, so each run tests only one shard of them, chosen by the seed.
+/// Testing every crash point takes minutes, so they are split into this many shards. The seed picks one per run.
 const SHARDS: u64 = 24;
 
 /// The number of clusters simulated concurrently. They mostly wait for I/O.

@@ -139,8 +139,8 @@ impl Services {
     }
 }
 
-/// A write's response of up to this size is sent even if the client is over `--client-max-inflight-bytes`. The HTTP/2
-/// stream itself already uses about this much memory.
+/// Up to this size, the response to a write is sent even if the client is over `--client-max-inflight-bytes`. The
+/// HTTP/2 stream itself already uses about this much memory.
 const SMALL_RESPONSE_BYTES: usize = 4096;
 
 /// A unary call in flight.

@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::admission::{Call, StreamCall};
 
-/// Forces the archiver to reopen its stream, so that its permissions are rechecked.
+/// A stream ends after this long, so that the archiver's permissions are rechecked when it reconnects.
 const STREAM_LIFETIME: Duration = Duration::from_secs(60);
 
 pub async fn lookups(

@@ -62,7 +62,7 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
         .await?;
     let mut create_revision = registered.header.as_ref().map_or(0, |header| header.revision);
     if let Some(existing) = concurrency::range_result(&registered, 0)? {
-        // This lease is already a candidate.
+        // A candidate with this lease is already campaigning.
         create_revision = existing.create_revision;
         if existing.value != request.value
             && let Err(status) =

@@ -160,7 +160,7 @@ async fn renew(
     call: &StreamCall,
     request: LeaseKeepAliveRequest,
 ) -> Result<LeaseKeepAliveResponse, Status> {
-    // Build the header before renewing, so that its revision cannot be later than a revocation of the lease.
+    // Build the header first, so that a successful renewal never reports a revision after the lease's revocation.
     let header = call.keyspace().header();
     let ttl = call.keyspace().renew_lease(LeaseId(request.id), &call.credentials).await?;
     Ok(LeaseKeepAliveResponse { header: Some(header), id: request.id, ttl })

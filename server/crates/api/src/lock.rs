@@ -28,7 +28,7 @@ pub async fn lock(call: &Call, request: LockRequest) -> Result<LockResponse, Sta
     let create_revision = if queued.succeeded {
         queued.header.as_ref().map_or(0, |header| header.revision)
     } else {
-        // This lease is already in the queue.
+        // A key with this lease is already queued for the lock.
         concurrency::range_result(&queued, 0)?.map_or(0, |waiter| waiter.create_revision)
     };
     let is_owner = concurrency::range_result(&queued, 1)?

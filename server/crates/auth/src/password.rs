@@ -10,7 +10,7 @@ const COST_DEFAULT: u32 = 10;
 /// bcrypt only uses this many bytes. Go rejects a longer password.
 const PASSWORD_BYTES_MAX: usize = 72;
 
-/// `--bcrypt-cost`: each step doubles the work of a hash.
+/// `--bcrypt-cost`: raising it by one doubles the time to hash a password.
 #[derive(Clone, Copy, Debug)]
 pub struct BcryptCost(u32);
 

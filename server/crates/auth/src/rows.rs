@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 /// The row for whether authentication is enabled: one byte, 1 or 0. Disabled if missing.
 pub const ENABLED_ROW: Bytes = Bytes::from_static(b"enabled");
-/// The row for the auth revision: 8 bytes, big-endian. 1 if missing.
+/// The row for the auth revision: 8 bytes, big-endian. If the row is missing, the revision is 1.
 pub const REVISION_ROW: Bytes = Bytes::from_static(b"revision");
 
 pub(crate) const USER_PREFIX: &[u8] = b"user/";

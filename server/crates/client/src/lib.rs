@@ -409,7 +409,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Replaces the token `old`, unless another request already has. Returns whether there is a new token.
+    /// Logs in to replace the token `old`, unless it was already replaced. Returns whether there is a new token.
     async fn renew_token(&self, old: &Option<HeaderValue>) -> Result<bool, Status> {
         let Some(credentials) = &self.0.options.credentials else {
             return Ok(false);

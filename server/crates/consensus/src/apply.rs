@@ -134,7 +134,7 @@ impl AppliedWatermark {
     /// Advances the applied position to `position`, never backwards, and wakes the readers that were waiting for it or
     /// for an earlier position.
     pub(crate) fn publish(&self, position: LogPosition) {
-        // Index before term: a reader that sees a term also sees at least its first applied index.
+        // Store the index first, so that a reader that sees the new term also sees an index from that term.
         self.next.fetch_max(position.index + 1, Ordering::SeqCst);
         self.term.fetch_max(position.term, Ordering::SeqCst);
         if self.waiter_count.load(Ordering::SeqCst) == 0 {
@@ -406,7 +406,7 @@ impl StateMachineAdapter {
         match &self.executor {
             ApplyExecutor::Thread { jobs, unfinished, .. } if !self.executor.is_inline(&job) => {
                 unfinished.fetch_add(1, Ordering::Relaxed);
-                // Fails only if the thread has exited, which the receiver reports.
+                // Fails only if the thread has exited. The caller then gets an error from `result`.
                 let _ = jobs.send((job, done)).await;
             }
             ApplyExecutor::Thread { .. } | ApplyExecutor::Inline => {

@@ -43,7 +43,7 @@ impl ProposalLimiter {
 
     /// Waits until a command of this size may enter the Raft core. Hold the permit until the command completes.
     pub(crate) async fn acquire(&self, command_bytes: usize) -> OwnedSemaphorePermit {
-        // A command larger than the whole budget runs on its own.
+        // A command that exceeds the budget takes all of it, so no other proposal runs concurrently.
         let bytes = (command_bytes + PROPOSAL_OVERHEAD_BYTES).min(self.bytes_max) as u32;
         if !self.disk_is_behind()
             && let Ok(permit) = self.budget.clone().try_acquire_many_owned(bytes)
