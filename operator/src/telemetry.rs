@@ -24,7 +24,7 @@ pub struct Telemetry {
     last_backup: IntGaugeVec,
     expected_targets: IntGaugeVec,
     /// When the current streak of failed reconciliations began, and when the latest one failed.
-    failures: Mutex<Option<(Instant, Instant)>>,
+    failure_streak: Mutex<Option<(Instant, Instant)>>,
 }
 
 impl Telemetry {
@@ -84,7 +84,7 @@ impl Telemetry {
             archive_behind,
             last_backup,
             expected_targets,
-            failures: Mutex::new(None),
+            failure_streak: Mutex::new(None),
         })
     }
 
@@ -93,12 +93,12 @@ impl Telemetry {
         self.reconcile_duration
             .with_label_values(&[outcome(succeeded)])
             .observe(duration.as_secs_f64());
-        let mut failures = self.failures.lock();
+        let mut failure_streak = self.failure_streak.lock();
         let now = Instant::now();
         // Failures from before a long idle period do not count.
-        let recent = failures.filter(|&(_, latest)| now - latest < STUCK_AFTER + duration);
+        let recent = failure_streak.filter(|&(_, latest)| now - latest < STUCK_AFTER + duration);
         let first = recent.map_or(now, |(first, _)| first);
-        *failures = (!succeeded).then_some((first, now));
+        *failure_streak = (!succeeded).then_some((first, now));
     }
 
     /// Counts an action.
@@ -159,7 +159,7 @@ impl Telemetry {
 
     /// Returns false once reconciliations have failed continuously for `STUCK_AFTER`.
     pub(crate) fn is_alive(&self) -> bool {
-        self.failures.lock().is_none_or(|(first, latest)| latest - first < STUCK_AFTER)
+        self.failure_streak.lock().is_none_or(|(first, latest)| latest - first < STUCK_AFTER)
     }
 
     /// Renders the metrics in the Prometheus text format.

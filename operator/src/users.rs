@@ -177,7 +177,7 @@ async fn sync_user(
     };
     let applied = user.status.as_ref();
     let applied = applied.and_then(|status| status.password.as_ref());
-    let permissions: Vec<_> = user.spec.permissions.iter().map(permission).collect();
+    let permissions: Vec<_> = user.spec.permissions.iter().map(to_key_range).collect();
     let is_password_current = applied == Some(&desired);
     for change in
         user_changes(&name, &permissions, &user.spec.roles, is_password_current, &observed)
@@ -196,12 +196,12 @@ async fn get_or_create_secret(
 ) -> anyhow::Result<Secret> {
     let namespace = user.namespace().unwrap_or_default();
     let api: Api<Secret> = context.api(&namespace);
-    let secret = names::user_secret(&user.name_any());
-    if let Some(existing) = api.get_opt(&secret).await? {
+    let secret_name = names::user_secret(&user.name_any());
+    if let Some(existing) = api.get_opt(&secret_name).await? {
         return Ok(existing);
     }
     let metadata = ObjectMeta {
-        name: Some(secret),
+        name: Some(secret_name),
         namespace: Some(namespace),
         labels: Some(string_map([
             (names::MANAGED_BY_LABEL, names::MANAGED_BY),
@@ -216,7 +216,7 @@ async fn get_or_create_secret(
 }
 
 /// Converts a permission to the key range that the server's API expects.
-fn permission(permission: &UserPermission) -> (KeyRange, Access) {
+fn to_key_range(permission: &UserPermission) -> (KeyRange, Access) {
     let bytes = |text: &Option<String>| text.clone().unwrap_or_default().into_bytes();
     let range = match permission.prefix.as_deref() {
         Some("") => (b"\0".to_vec(), b"\0".to_vec()),

@@ -66,19 +66,19 @@ where
     K: kube::Resource,
 {
     let metadata = object.meta();
-    let events: Api<Event> = Api::namespaced(client.clone(), metadata.namespace.as_ref()?);
+    let api: Api<Event> = Api::namespaced(client.clone(), metadata.namespace.as_ref()?);
     let selector = format!("regarding.uid={},type=Warning", metadata.uid.as_ref()?);
-    let listed = events.list(&ListParams::default().fields(&selector)).await;
-    let listed = listed.inspect_err(|error| tracing::debug!(%error, "failed to list Events"));
+    let result = api.list(&ListParams::default().fields(&selector)).await;
+    let result = result.inspect_err(|error| tracing::debug!(%error, "failed to list Events"));
     let time = |event: &Event| {
         let last_observed = event.series.as_ref().map(|series| series.last_observed_time.0);
         let last = event.deprecated_last_timestamp.as_ref().map(|time| time.0);
         let first = event.event_time.as_ref().map(|time| time.0);
         last_observed.max(last).max(first)
     };
-    let all = listed.ok()?.items.into_iter();
+    let events = result.ok()?.items.into_iter();
     // Scheduling failures show in the Pod's own status, so these Events are redundant or outdated.
     let newest =
-        all.filter(|event| event.reason.as_deref() != Some("FailedScheduling")).max_by_key(time)?;
+        events.filter(|e| e.reason.as_deref() != Some("FailedScheduling")).max_by_key(time)?;
     newest.note
 }

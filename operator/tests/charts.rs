@@ -18,7 +18,7 @@ const MAX_DIFF_LINES: usize = 400;
 
 /// Returns each chart with an override for each of its values, in `--set-json` syntax.
 fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
-    let text = |value: &str| format!("\"{value}\"");
+    let quoted = |value: &str| format!("\"{value}\"");
     let on = || "true".to_owned();
     let off = || "false".to_owned();
     let json = str::to_owned;
@@ -27,7 +27,7 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
             ("nodeSelector", json(r#"{"disk": "fast"}"#)),
             ("tolerations", json(r#"[{"operator": "Exists"}]"#)),
             ("affinity", json(r#"{"nodeAffinity": {}}"#)),
-            ("priorityClassName", text("system-cluster-critical")),
+            ("priorityClassName", quoted("system-cluster-critical")),
             ("podAnnotations", json(r#"{"a": "b"}"#)),
             ("podLabels", json(r#"{"a": "b"}"#)),
             ("commonLabels", json(r#"{"a": "b"}"#)),
@@ -46,31 +46,31 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
                     r#"[{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "extra"}}]"#,
                 ),
             ),
-            ("global.imageRegistry", text("registry.example.com")),
-            ("image.registry", text("registry.example.com")),
-            ("image.repository", text("other/image")),
-            ("image.tag", text("1.2.3")),
-            ("image.digest", text(DIGEST)),
-            ("image.pullPolicy", text("Always")),
+            ("global.imageRegistry", quoted("registry.example.com")),
+            ("image.registry", quoted("registry.example.com")),
+            ("image.repository", quoted("other/image")),
+            ("image.tag", quoted("1.2.3")),
+            ("image.digest", quoted(DIGEST)),
+            ("image.pullPolicy", quoted("Always")),
             ("image.pullSecrets", json(r#"["registry"]"#)),
-            ("logLevel", text("debug")),
+            ("logLevel", quoted("debug")),
             ("resources", json(r#"{"limits": {"memory": "1Gi"}}"#)),
         ]
     };
     let mut operator = pod_fields();
     operator.extend([
         ("networkPolicy.enabled", on()),
-        ("serverImage.registry", text("registry.example.com")),
-        ("serverImage.repository", text("other/server")),
-        ("serverImage.version", text("1.2.3")),
+        ("serverImage.registry", quoted("registry.example.com")),
+        ("serverImage.repository", quoted("other/server")),
+        ("serverImage.version", quoted("1.2.3")),
         ("replicas", json("2")),
         ("watch.namespaces", json(r#"["one", "two"]"#)),
         ("rbac.create", off()),
         ("rbac.aggregateClusterRoles", off()),
         ("serviceAccount.create", off()),
-        ("serviceAccount.name", text("own")),
+        ("serviceAccount.name", quoted("own")),
         ("serviceAccount.annotations", json(r#"{"a": "b"}"#)),
-        ("logFormat", text("text")),
+        ("logFormat", quoted("text")),
         ("extraEnv", json(r#"[{"name": "A", "value": "b"}]"#)),
         ("monitoring.podMonitor", on()),
         ("monitoring.prometheusRule", on()),
@@ -84,7 +84,7 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
             ),
         ),
         ("updateStrategy", json(r#"{"type": "Recreate"}"#)),
-        ("fullnameOverride", text("other")),
+        ("fullnameOverride", quoted("other")),
         // `labels` and `runbookUrl` only affect the output if the PodMonitor or PrometheusRule is also enabled.
         ("monitoring", json(r#"{"podMonitor": true, "labels": {"release": "prometheus"}}"#)),
         (
@@ -96,11 +96,11 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
     standalone.extend([
         ("networkPolicy.enabled", off()),
         ("replicaCount", json("5")),
-        ("clusterDomain", text("example.local")),
-        ("initialClusterToken", text("token")),
+        ("clusterDomain", quoted("example.local")),
+        ("initialClusterToken", quoted("token")),
         ("extraEnvVars", json(r#"[{"name": "A", "value": "b"}]"#)),
-        ("autoCompactionMode", text("revision")),
-        ("autoCompactionRetention", text("1h")),
+        ("autoCompactionMode", quoted("revision")),
+        ("autoCompactionRetention", quoted("1h")),
         ("quotaBackendBytes", json("4294967296")),
         (
             "auth.client",
@@ -110,15 +110,15 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
             "auth.peer",
             json(r#"{"secureTransport": false}"#),
         ),
-        ("auth.peer.existingSecret", text("peer")),
+        ("auth.peer.existingSecret", quoted("peer")),
         ("auth.peer.acceptPlainText", on()),
         ("persistence.enabled", off()),
-        ("persistence.storageClass", text("fast")),
-        ("persistence.size", text("20Gi")),
+        ("persistence.storageClass", quoted("fast")),
+        ("persistence.size", quoted("20Gi")),
         ("persistence.annotations", json(r#"{"a": "b"}"#)),
-        ("persistentVolumeClaimRetentionPolicy.whenDeleted", text("Delete")),
-        ("persistentVolumeClaimRetentionPolicy.whenScaled", text("Delete")),
-        ("service.type", text("NodePort")),
+        ("persistentVolumeClaimRetentionPolicy.whenDeleted", quoted("Delete")),
+        ("persistentVolumeClaimRetentionPolicy.whenScaled", quoted("Delete")),
+        ("service.type", quoted("NodePort")),
         ("service.annotations", json(r#"{"a": "b"}"#)),
         ("pdb.create", off()),
         ("metrics.podMonitor.enabled", on()),
@@ -128,7 +128,7 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
             json(r#"[{"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}]"#),
         ),
         ("podSecurityContext.fsGroup", json("1000")),
-        ("podSecurityContext.fsGroupChangePolicy", text("Always")),
+        ("podSecurityContext.fsGroupChangePolicy", quoted("Always")),
         ("terminationGracePeriodSeconds", json("30")),
         ("sidecars", json(r#"[{"name": "other", "image": "other"}]"#)),
         ("initContainers", json(r#"[{"name": "first", "image": "other"}]"#)),
@@ -144,7 +144,7 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
         (
             "metastore-cluster",
             vec![
-                ("name", text("other")),
+                ("name", quoted("other")),
                 ("labels", json(r#"{"a": "b"}"#)),
                 ("annotations", json(r#"{"a": "b"}"#)),
                 ("spec.replicas", json("5")),
@@ -159,7 +159,7 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
                         r#"{"nightly": {"schedule": "0 3 * * *", "store": {"pvc": {"claimName": "backups"}}}}"#,
                     ),
                 ),
-                ("test.image", text("registry.example.com/metastore:1.2.3")),
+                ("test.image", quoted("registry.example.com/metastore:1.2.3")),
             ],
         ),
         ("metastore", standalone),
@@ -247,21 +247,21 @@ fn diff(before: &str, after: &str) -> String {
 /// Truncates long diffs, such as the dashboard's, to keep the snapshots readable.
 fn truncate(diff: &str) -> String {
     let lines: Vec<_> = diff.lines().collect();
-    let more = lines.len().saturating_sub(MAX_DIFF_LINES);
-    let mut text = lines[..lines.len() - more].join("\n") + "\n";
-    if more > 0 {
-        text += &format!("({more} more lines)\n");
+    let omitted = lines.len().saturating_sub(MAX_DIFF_LINES);
+    let mut text = lines[..lines.len() - omitted].join("\n") + "\n";
+    if omitted > 0 {
+        text += &format!("({omitted} more lines)\n");
     }
     text
 }
 
 /// Collects the paths of all non-empty objects if `objects_only` is set, and of all leaf values otherwise.
-fn paths(values: &Value, prefix: &str, objects_only: bool, paths: &mut Vec<String>) {
+fn collect_paths(values: &Value, prefix: &str, objects_only: bool, paths: &mut Vec<String>) {
     for (name, value) in values.as_object().into_iter().flatten() {
         let path = format!("{prefix}{name}");
         let is_object = value.as_object().is_some_and(|fields| !fields.is_empty());
         if is_object {
-            self::paths(value, &format!("{path}."), objects_only, paths);
+            self::collect_paths(value, &format!("{path}."), objects_only, paths);
         }
         if is_object == objects_only {
             paths.push(path);
@@ -292,13 +292,13 @@ fn every_chart_value_changes_the_rendered_output() {
             assert!(!diff.is_empty(), "{chart}: {name}={value} changes nothing");
             report += &format!("# {name}={value}\n{}\n", truncate(&diff));
         }
-        let mut all = Vec::new();
-        paths(&values(chart), "", false, &mut all);
+        let mut value_paths = Vec::new();
+        collect_paths(&values(chart), "", false, &mut value_paths);
         let is_covered = |path: &String| {
             let is_under = |name: &str| path == name || path.starts_with(&format!("{name}."));
             changes.iter().any(|(name, _)| is_under(name) || name.starts_with(&format!("{path}.")))
         };
-        let missing: Vec<_> = all.iter().filter(|path| !is_covered(path)).collect();
+        let missing: Vec<_> = value_paths.iter().filter(|path| !is_covered(path)).collect();
         assert!(missing.is_empty(), "{chart}: untested values {missing:?}");
         // The CRD chart needs no snapshot of its default output, because the CRDs are checked in under `crds/`.
         if chart != "metastore-operator-crds" {
@@ -316,7 +316,7 @@ fn unknown_values_are_rejected_at_every_level() {
     };
     for (chart, _) in charts() {
         let mut objects = vec![String::new()];
-        paths(&values(chart), "", true, &mut objects);
+        collect_paths(&values(chart), "", true, &mut objects);
         for object in objects {
             let first = object.split('.').next().unwrap();
             if PASSTHROUGH_VALUES.contains(&first) {

@@ -163,26 +163,26 @@ async fn back_up_and_restore(target: Target, unauthorized: Target) {
     let size = report["sizeBytes"].as_u64().unwrap();
     assert!(size > u64::try_from(LARGE_VALUE_COUNT * LARGE_VALUE_BYTES).unwrap(), "{report}");
     assert!(report["hashKv"].is_u64(), "{report}");
-    let verified = job.run("verify").unwrap();
-    assert!(verified.contains("matches the live data"), "{verified}");
+    let message = job.run("verify").unwrap();
+    assert!(message.contains("matches the live data"), "{message}");
 
     assert_restores(&job, &expected).await;
 
     // Verification fails for a missing artifact and for invalid credentials.
     job.settings["artifact"] = json!("default/example/1/second.db");
-    let missing = job.run("verify").unwrap_err();
-    assert!(missing.contains("has no manifest"), "{missing}");
+    let error = job.run("verify").unwrap_err();
+    assert!(error.contains("has no manifest"), "{error}");
     job.settings["artifact"] = json!("default/example/1/first.db");
     job.target = &unauthorized;
-    let denied = job.run("verify").unwrap_err();
-    assert!(!denied.is_empty());
+    let error = job.run("verify").unwrap_err();
+    assert!(!error.is_empty());
     job.target = &target;
     job.run("verify").expect("valid credentials still work");
 
     job.run("delete").unwrap();
     job.run("delete").expect("deletion is idempotent");
-    let gone = job.run("verify").unwrap_err();
-    assert!(gone.contains("has no manifest"), "{gone}");
+    let error = job.run("verify").unwrap_err();
+    assert!(error.contains("has no manifest"), "{error}");
 }
 
 /// Runs the restore init container, starts a member on its output and checks the data.
@@ -204,8 +204,8 @@ async fn assert_restores(job: &LocalJob<'_>, expected: &[String]) {
     settings["bumpRevision"] = json!(1000);
     let restore = LocalJob { settings, ..*job };
     restore.run("restore").unwrap();
-    let again = restore.run("restore").unwrap();
-    assert!(again.contains("nothing is restored"), "{again}");
+    let message = restore.run("restore").unwrap();
+    assert!(message.contains("nothing is restored"), "{message}");
     let member = builder.data_dir(&data).start().await;
     assert_eq!(digests(&member.client()).await, expected);
 }

@@ -136,8 +136,8 @@ async fn latest_or_empty_does_not_restore_a_backup_that_fails_verification() {
         let message = std::fs::read_to_string(dir.join("message")).unwrap();
         if status.success() { Ok(message) } else { Err(message) }
     };
-    let intact = agent("backup", "n/c/1/a.db").await.unwrap();
-    let mut report: BackupReport = serde_json::from_str(&intact).unwrap();
+    let valid_manifest = agent("backup", "n/c/1/a.db").await.unwrap();
+    let mut report: BackupReport = serde_json::from_str(&valid_manifest).unwrap();
     report.hash_kv = report.hash_kv.map(|hash| !hash);
     let manifest = dir.join("n/c/1/a.db.manifest.json");
     std::fs::write(&manifest, serde_json::to_string(&report).unwrap()).unwrap();
@@ -145,7 +145,7 @@ async fn latest_or_empty_does_not_restore_a_backup_that_fails_verification() {
     assert!(error.contains("n/c/1/a.db, is unusable: the data differs"), "{error}");
     assert!(!dir.join("data").exists());
 
-    std::fs::write(&manifest, intact).unwrap();
+    std::fs::write(&manifest, valid_manifest).unwrap();
     assert_eq!(agent("restore", "n/c").await.unwrap(), "restored revision 2 of n/c/1/a.db");
 
     std::fs::remove_file(&manifest).unwrap();

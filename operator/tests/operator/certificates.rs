@@ -93,14 +93,14 @@ fn certificate_is_reissued_for_a_new_name_and_before_expiry() {
 /// The clock was ahead at signing time, or is behind now. Up to a day of skew is tolerated.
 #[test]
 fn not_yet_valid_certificates_are_reissued() {
-    let before = |hours: i64| Timestamp::now() - jiff::SignedDuration::from_hours(hours);
+    let hours_ago = |hours: i64| Timestamp::now() - jiff::SignedDuration::from_hours(hours);
     with_cluster(0, |cluster| {
         let ca = test_ca(cluster);
         let secret = leaf_secret(&ca);
         for (hours, needs_issuing, step) in
             [(23, false, None), (25, true, Some(RotationStep::TrustNew))]
         {
-            let now = before(hours);
+            let now = hours_ago(hours);
             let leaf = leaf(&["c.n.svc"]);
             assert_eq!(leaf.needs_issuing(Some(&secret), Some(&ca), now, now), needs_issuing);
             assert_eq!(ca.next_step(cluster, now), step);
@@ -216,12 +216,12 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
 fn untrusted_ca_is_rotated_before_signing() {
     with_cluster(0, |cluster| {
         let (former, other) = (test_ca(cluster), test_ca(cluster));
-        let after = |trust_bundle: Option<String>| {
+        let rotate_for_bundle = |trust_bundle: Option<String>| {
             former.rotate_if_untrusted(trust_bundle, cluster).unwrap()
         };
-        assert_eq!(after(None), None);
-        assert_eq!(after(Some(other.trust_bundle() + &former.trust_bundle())), None);
-        let successor = after(Some(other.trust_bundle())).unwrap();
+        assert_eq!(rotate_for_bundle(None), None);
+        assert_eq!(rotate_for_bundle(Some(other.trust_bundle() + &former.trust_bundle())), None);
+        let successor = rotate_for_bundle(Some(other.trust_bundle())).unwrap();
         assert!(successor.trust_bundle().contains(&other.current.0));
         assert!(!successor.has_signing_key());
         // The operator repeats the call if it crashes before writing the certificates. That must not start a second

@@ -28,7 +28,7 @@ const PREFIX: &str = "shop$$/";
 struct Node {
     dir: TempDir,
     member: Member,
-    port: u16,
+    archiver_port: u16,
     spec: ClusterSpec,
     platform: PlatformSettings,
 }
@@ -45,7 +45,7 @@ impl Node {
         let platform = PlatformSettings::default();
         let (member, spec) =
             (Member::start(server_under_test()).await, serde_json::from_value(spec).unwrap());
-        Self { dir, member, port: free_port(), spec, platform }
+        Self { dir, member, archiver_port: free_port(), spec, platform }
     }
 
     fn cluster(&self) -> Cluster<'_> {
@@ -73,7 +73,7 @@ impl Node {
             .replace("\"/scratch", &format!("\"{}", scratch.display()))
             .replace("=/scratch", &format!("={}", scratch.display()))
             .replace("http://c.n.svc:2379", &self.member.endpoint())
-            .replace("0.0.0.0:2381", &format!("127.0.0.1:{}", self.port));
+            .replace("0.0.0.0:2381", &format!("127.0.0.1:{}", self.archiver_port));
         let container: Value = serde_json::from_str(&text).unwrap();
         let mut command = Command::new(container["command"][0].as_str().unwrap());
         command.args(container["args"].as_array().unwrap().iter().map(|arg| arg.as_str().unwrap()));
@@ -115,7 +115,7 @@ impl Node {
 
     async fn wait_until_archived(&self, revision: i64) {
         eventually("the revision is archived", TIMEOUT, || async {
-            let url = format!("http://127.0.0.1:{}/status", self.port);
+            let url = format!("http://127.0.0.1:{}/status", self.archiver_port);
             let body = Command::new("curl").args(["-s", &url]).output().await.unwrap().stdout;
             match serde_json::from_slice::<HistoryReport>(&body) {
                 Ok(report) if report.from.is_some() && report.revision >= revision => Ok(()),

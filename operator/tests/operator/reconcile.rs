@@ -162,8 +162,8 @@ impl Server {
             Method::PATCH => merge(after.get_or_insert_with(|| json!({})), body.clone()),
             _ => after = Some(body.clone()),
         }
-        if let (Some((at, fields)), Some(object)) = (&world.webhook, &mut after)
-            && *at == path
+        if let (Some((webhook_path, fields)), Some(object)) = (&world.webhook, &mut after)
+            && *webhook_path == path
         {
             merge(object, fields.clone());
         }
@@ -202,7 +202,7 @@ impl Server {
             let claim = names::claim(pod.strip_suffix("-0").unwrap());
             objects.contains_key(&format!("pods/{pod}"))
                 && state.volumes.get(&claim) == Some(&member.id)
-                && state.list.iter().any(|listed| listed.id == member.id)
+                && state.members.iter().any(|listed| listed.id == member.id)
         });
         let pods: Vec<_> = world.all("pods").map(|(name, _)| name.to_owned()).collect();
         for pod in pods {
@@ -328,7 +328,7 @@ impl World {
         self.state.volumes.retain(|name, id| {
             let claim = objects.get(&format!("persistentvolumeclaims/{name}"));
             let is_deleted = claim.is_none();
-            if is_deleted && self.state.list.iter().any(|member| member.id == *id) {
+            if is_deleted && self.state.members.iter().any(|member| member.id == *id) {
                 let text = format!("the volume of the member {id:x} was deleted");
                 self.state.violations.push(text);
             }
@@ -507,7 +507,7 @@ struct Harness {
 }
 
 /// Creates an operator whose default server image is `repository:version`.
-async fn operator(
+async fn new_operator(
     repository: &str,
     version: &str,
     client: kube::Client,
@@ -548,7 +548,7 @@ impl Harness {
         let client = client_with_timeout(&config, request_timeout).unwrap();
         Self {
             server,
-            context: operator("a", "0.1.0", client.clone(), client_port).await,
+            context: new_operator("a", "0.1.0", client.clone(), client_port).await,
             client,
             client_port,
             url,
@@ -715,7 +715,7 @@ fn counter_only_status_changes_are_written_once_a_minute() {
     assert_eq!(StatusChange::between(&first, &stuck), StatusChange::Significant);
 
     let now = Timestamp::from_second(1_800_000_000).unwrap();
-    let written = |seconds_ago: i64, subresource: Option<&str>| ObjectMeta {
+    let written_ago = |seconds_ago: i64, subresource: Option<&str>| ObjectMeta {
         managed_fields: Some(vec![ManagedFieldsEntry {
             manager: Some(names::FIELD_MANAGER.into()),
             subresource: subresource.map(Into::into),
@@ -725,9 +725,9 @@ fn counter_only_status_changes_are_written_once_a_minute() {
         ..ObjectMeta::default()
     };
     for (seconds_ago, is_due) in [(0, false), (59, false), (60, true), (-30, false)] {
-        let written = written(seconds_ago, Some("status"));
-        assert_eq!(should_write_counters(&written, now), is_due, "{seconds_ago}");
+        let metadata = written_ago(seconds_ago, Some("status"));
+        assert_eq!(should_write_counters(&metadata, now), is_due, "{seconds_ago}");
     }
-    assert!(should_write_counters(&written(0, None), now), "not a status write");
+    assert!(should_write_counters(&written_ago(0, None), now), "not a status write");
     assert!(should_write_counters(&ObjectMeta::default(), now));
 }

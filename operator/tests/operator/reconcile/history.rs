@@ -7,7 +7,7 @@ use super::lifecycle::three_member_cluster;
 use super::plugin::plugin_with_input;
 use super::*;
 
-async fn with_history() -> Harness {
+async fn cluster_with_history() -> Harness {
     let harness = three_member_cluster().await;
     let s3 = json!({"bucket": "b", "credentialsSecretRef": {"name": "keys"}});
     harness.spec()["history"] = json!({"store": {"s3": s3}});
@@ -17,7 +17,7 @@ async fn with_history() -> Harness {
 
 #[tokio::test]
 async fn archiver_rolls_on_secret_change_and_is_deleted_when_disabled() {
-    let harness = with_history().await;
+    let harness = cluster_with_history().await;
     let template = || harness.get("deployments/c-history")["spec"]["template"].clone();
     // The API server drops empty lists.
     let drop_list = json!({"spec": {"template": {"spec": {"imagePullSecrets": null}}}});
@@ -35,7 +35,7 @@ async fn archiver_rolls_on_secret_change_and_is_deleted_when_disabled() {
 
 #[tokio::test]
 async fn archiver_progress_causes_no_status_write() {
-    let harness = with_history().await;
+    let harness = cluster_with_history().await;
     let revision = Arc::new(AtomicU64::new(1));
     let respond = move || async move {
         let revision = revision.fetch_add(1, Ordering::Relaxed);
@@ -62,7 +62,7 @@ async fn archiver_progress_causes_no_status_write() {
 }
 
 /// A cluster in which every undo Job reports the same plan.
-async fn with_undo_plan() -> Harness {
+async fn cluster_with_undo_plan() -> Harness {
     let harness = three_member_cluster().await;
     let plan = UndoStatus {
         revision: 77,
@@ -80,7 +80,7 @@ async fn with_undo_plan() -> Harness {
 
 #[tokio::test]
 async fn plugin_applies_an_undo_plan_only_after_confirmation() {
-    let harness = with_undo_plan().await;
+    let harness = cluster_with_undo_plan().await;
     let applied_undos = || {
         let specs = harness
             .paths("metastoretasks")
@@ -107,7 +107,7 @@ async fn plugin_applies_an_undo_plan_only_after_confirmation() {
 
 #[tokio::test]
 async fn operator_crashing_after_each_write_creates_one_undo_job() {
-    let harness = with_undo_plan().await;
+    let harness = cluster_with_undo_plan().await;
     add_task(&mut harness.world(), "u", json!({"undo": {"target": "key=a"}}));
     *harness.server.crash_policy.lock() = CrashPolicy::AfterEachWrite;
     harness.settle().await;
@@ -133,7 +133,7 @@ fn recreate(harness: &Harness, path: &str) -> Value {
 
 #[tokio::test]
 async fn restored_or_reapplied_task_does_not_run_again() {
-    let harness = with_undo_plan().await;
+    let harness = cluster_with_undo_plan().await;
     add_task(&mut harness.world(), "u", json!({"undo": {"target": "key=a"}}));
     harness.settle().await;
     assert_eq!(harness.get("metastoretasks/u")["status"]["phase"], "Succeeded");

@@ -61,16 +61,16 @@ const LIFECYCLE: &[Scenario] = &[
     Scenario {
         title: "raise a NOSPACE alarm",
         trigger: |world| {
-            for member in world.state.list.clone() {
+            for member in world.state.members.clone() {
                 raise_alarm(world, pb::AlarmType::Nospace, member.id);
-                world.state.sizes.insert(member.id, QUOTA);
+                world.state.db_sizes.insert(member.id, QUOTA);
             }
             world.state.revision += 1000;
         },
         is_done: |world| {
             let started = &world.object("configmaps/c-identity")["data"]["reclaimStarted"];
             world.state.alarms.is_empty()
-                && world.state.compacted == world.state.revision
+                && world.state.compact_revision == world.state.revision
                 && started.is_null()
                 && is_defragmented(world)
         },
@@ -78,11 +78,11 @@ const LIFECYCLE: &[Scenario] = &[
     Scenario {
         title: "run tasks",
         trigger: |world| {
-            for member in world.state.list.clone() {
-                world.state.sizes.insert(member.id, DB_SIZE);
+            for member in world.state.members.clone() {
+                world.state.db_sizes.insert(member.id, DB_SIZE);
             }
             world.state.revision += 1000;
-            let member = world.state.list[0].name.clone();
+            let member = world.state.members[0].name.clone();
             for (name, task) in [
                 ("a", json!({"defrag": {}})),
                 ("b", json!({"compact": {"revision": 0}})),
@@ -107,7 +107,7 @@ const LIFECYCLE: &[Scenario] = &[
     },
     Scenario {
         title: "restore in place",
-        trigger: restore,
+        trigger: add_restore_task,
         is_done: |world| is_restored(world) && condition_is(world, "AllMembersUpdated", "True"),
     },
     Scenario {
@@ -121,7 +121,7 @@ const LIFECYCLE: &[Scenario] = &[
         is_done: |world| {
             let is_new = |member: &pb::Member| member.peer_ur_ls[0].ends_with(".svc.example:2380");
             has_voters(world, 3)
-                && world.state.list.iter().all(is_new)
+                && world.state.members.iter().all(is_new)
                 && condition_is(world, "AllMembersUpdated", "True")
         },
     },
@@ -158,7 +158,7 @@ pub(super) async fn converge(harness: &Harness, title: &'static str, is_done: fn
     scenario.run(harness, "no faults").await;
 }
 
-pub(super) fn restore(world: &mut World) {
+pub(super) fn add_restore_task(world: &mut World) {
     world.state.restores += 1;
     let task = json!({"restoreInPlace": {
         "acceptDataLoss": "7777",
@@ -180,9 +180,9 @@ pub(super) fn spec(world: &mut World) -> &mut Value {
 }
 
 pub(super) fn has_voters(world: &World, count: usize) -> bool {
-    let list = &world.state.list;
-    list.len() == count
-        && list.iter().all(|member| !member.is_learner && world.is_running(member.id))
+    let members = &world.state.members;
+    members.len() == count
+        && members.iter().all(|member| !member.is_learner && world.is_running(member.id))
         && world.all("statefulsets").count() == count
 }
 
@@ -197,8 +197,8 @@ pub(super) fn condition_is(world: &World, kind: &str, status: &str) -> bool {
 }
 
 fn follower(world: &World) -> u64 {
-    let mut list = world.state.list.iter();
-    list.find(|member| member.id != world.state.leader).unwrap().id
+    let mut members = world.state.members.iter();
+    members.find(|member| member.id != world.state.leader).unwrap().id
 }
 
 fn raise_alarm(world: &mut World, kind: pb::AlarmType, member_id: u64) {
@@ -206,8 +206,8 @@ fn raise_alarm(world: &mut World, kind: pb::AlarmType, member_id: u64) {
 }
 
 fn is_defragmented(world: &World) -> bool {
-    let sizes = &world.state.sizes;
-    world.state.list.iter().all(|member| sizes.get(&member.id) == Some(&DB_IN_USE))
+    let db_sizes = &world.state.db_sizes;
+    world.state.members.iter().all(|member| db_sizes.get(&member.id) == Some(&DB_IN_USE))
 }
 
 impl Scenario {
@@ -371,7 +371,7 @@ async fn alarms_are_reported_when_they_cannot_be_listed() {
 }
 
 /// A cluster with a `defrag` task.
-async fn with_defrag_task() -> Harness {
+async fn cluster_with_defrag_task() -> Harness {
     let harness = three_member_cluster().await;
     add_task(&mut harness.world(), "defrag", json!({"defrag": {}}));
     harness
@@ -379,7 +379,7 @@ async fn with_defrag_task() -> Harness {
 
 #[tokio::test]
 async fn failing_long_running_call_backs_off() {
-    let harness = with_defrag_task().await;
+    let harness = cluster_with_defrag_task().await;
     harness.world().failing_rpc = Some("Defragment");
     let mut failures = 0;
     for _ in 0..20 {
@@ -393,7 +393,7 @@ async fn failing_long_running_call_backs_off() {
 /// Defragmentation can outlast a pass. The operator sends one request and keeps reconciling meanwhile.
 #[tokio::test]
 async fn long_running_call_is_sent_once_and_polled() {
-    let harness = with_defrag_task().await;
+    let harness = cluster_with_defrag_task().await;
     harness.world().hanging_rpc = Some("Defragment");
     for _ in 0..5 {
         assert!(harness.pass().await);
@@ -404,8 +404,8 @@ async fn long_running_call_is_sent_once_and_polled() {
     for _ in 0..MAX_PASSES {
         harness.pass().await;
         let world = harness.world();
-        let mut list = world.state.list.iter();
-        if has_voters(&world, 3) && list.all(|member| member.id != lost) {
+        let mut members = world.state.members.iter();
+        if has_voters(&world, 3) && members.all(|member| member.id != lost) {
             return;
         }
     }
@@ -423,12 +423,12 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
         found.unwrap().clone()
     };
     let state = harness.world().state.clone();
-    for (rejected_method, part, code, reason, expected) in [
+    for (rejected_method, path_part, code, reason, expected) in [
         ("PATCH", "/statefulsets/", 500, "ReconcileFailed", "rejected with 500"),
         ("PATCH", "/statefulsets/", 429, "ReconcileFailed", "rejected with 429"),
         ("GET", "/pods", 503, "ObservationFailed", "rejected with 503"),
     ] {
-        harness.server.faults.lock().always_reject = Some((rejected_method, part, code));
+        harness.server.faults.lock().always_reject = Some((rejected_method, path_part, code));
         harness.spec()["config"] = json!({"logLevel": "error"});
         for _ in 0..5 {
             assert!(harness.try_pass().await.unwrap().is_err());

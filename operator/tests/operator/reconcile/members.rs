@@ -27,14 +27,14 @@ pub(super) const QUOTA: i64 = 2 << 30;
 /// The replicated state of the cluster, and the local state of each member.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ClusterState {
-    pub(super) list: Vec<pb::Member>,
+    pub(super) members: Vec<pb::Member>,
     pub(super) leader: u64,
     last_id: u64,
     pub(super) alarms: Vec<pb::AlarmMember>,
     /// Database sizes in bytes, by member ID.
-    pub(super) sizes: BTreeMap<u64, i64>,
+    pub(super) db_sizes: BTreeMap<u64, i64>,
     pub(super) revision: i64,
-    pub(super) compacted: i64,
+    pub(super) compact_revision: i64,
     pub(super) auth: Auth,
     /// The number of times a cluster was bootstrapped.
     pub(super) bootstraps: u32,
@@ -205,19 +205,19 @@ impl World {
     }
 
     fn running_voters(&self) -> usize {
-        let voters = self.state.list.iter().filter(|member| !member.is_learner);
+        let voters = self.state.members.iter().filter(|member| !member.is_learner);
         voters.filter(|member| self.is_running(member.id)).count()
     }
 
     pub(super) fn has_quorum(&self) -> bool {
-        let voters = self.state.list.iter().filter(|member| !member.is_learner).count();
+        let voters = self.state.members.iter().filter(|member| !member.is_learner).count();
         self.running_voters() > voters / 2
     }
 
     /// Starts a member on a volume: it resumes from its data, or else bootstraps or joins as configured.
     pub(super) fn start_on_volume(&mut self, name: &str, claim: &str, config: &str) -> Option<u64> {
         let is_listed =
-            |state: &ClusterState, id: u64| state.list.iter().any(|member| member.id == id);
+            |state: &ClusterState, id: u64| state.members.iter().any(|member| member.id == id);
         if let Some(id) = self.state.volumes.get(claim).copied() {
             return is_listed(&self.state, id).then_some(id);
         }
@@ -229,7 +229,7 @@ impl World {
             }
             state.last_id += 1;
             let id = state.last_id;
-            state.list = vec![pb::Member {
+            state.members = vec![pb::Member {
                 id,
                 name: name.to_owned(),
                 peer_ur_ls: metastore_operator_resources::join_list(config)
@@ -240,21 +240,21 @@ impl World {
             }];
             state.leader = id;
             state.revision = 1000;
-            state.sizes.insert(id, DB_SIZE);
+            state.db_sizes.insert(id, DB_SIZE);
             state.volumes.insert(claim.to_owned(), id);
             return Some(id);
         }
         let initial_cluster = metastore_operator_resources::join_list(config);
-        if initial_cluster.len() != state.list.len() {
+        if initial_cluster.len() != state.members.len() {
             return None;
         }
         let own_url = initial_cluster.into_iter().find(|(other, _)| other == name)?.1;
         let member = state
-            .list
+            .members
             .iter_mut()
             .find(|member| member.name.is_empty() && member.peer_ur_ls == [own_url.as_str()])?;
         member.name = name.to_owned();
-        state.sizes.insert(member.id, DB_SIZE);
+        state.db_sizes.insert(member.id, DB_SIZE);
         state.volumes.insert(claim.to_owned(), member.id);
         Some(member.id)
     }
@@ -266,11 +266,11 @@ impl World {
             return;
         }
         let can_lead = |id: u64| {
-            let member = self.state.list.iter().find(|member| member.id == id);
+            let member = self.state.members.iter().find(|member| member.id == id);
             member.is_some_and(|member| !member.is_learner) && self.is_running(id)
         };
         if !can_lead(self.state.leader) {
-            let mut ids = self.state.list.iter().map(|member| member.id);
+            let mut ids = self.state.members.iter().map(|member| member.id);
             self.state.leader = ids.find(|id| can_lead(*id)).unwrap_or(0);
         }
     }
@@ -310,7 +310,7 @@ impl World {
             },
             "MemberList" => Ok(pb::MemberListResponse {
                 header: self.header(id),
-                members: self.state.list.clone(),
+                members: self.state.members.clone(),
             }
             .encode_to_vec()),
             "MemberAdd" => self.add(&decode(body)),
@@ -319,7 +319,7 @@ impl World {
             "MemberUpdate" => self.update(&decode(body)),
             "MoveLeader" => self.move_leader(id, &decode(body)),
             "Defragment" => {
-                self.state.sizes.insert(id, DB_IN_USE);
+                self.state.db_sizes.insert(id, DB_IN_USE);
                 Ok(pb::DefragmentResponse::default().encode_to_vec())
             }
             "Alarm" => Ok(self.alarm(&decode(body)).encode_to_vec()),
@@ -404,7 +404,7 @@ impl World {
     }
 
     fn status(&self, id: u64) -> pb::StatusResponse {
-        let member = self.state.list.iter().find(|member| member.id == id);
+        let member = self.state.members.iter().find(|member| member.id == id);
         let errors = self.state.alarms.iter().map(|alarm| {
             let kind = pb::AlarmType::try_from(alarm.alarm).unwrap().as_str_name();
             match alarm.member_id {
@@ -417,7 +417,7 @@ impl World {
             header: self.header(id),
             version: "3.7.0".into(),
             storage_version: "3.7.0".into(),
-            db_size: self.state.sizes.get(&id).copied().unwrap_or(0),
+            db_size: self.state.db_sizes.get(&id).copied().unwrap_or(0),
             db_size_in_use: DB_IN_USE,
             leader: self.state.leader,
             raft_index: 100,
@@ -430,20 +430,20 @@ impl World {
 
     fn add(&mut self, request: &pb::MemberAddRequest) -> RpcResult {
         let state = &mut self.state;
-        if state.list.iter().any(|member| member.peer_ur_ls == request.peer_ur_ls) {
+        if state.members.iter().any(|member| member.peer_ur_ls == request.peer_ur_ls) {
             return Err((Code::FailedPrecondition, "etcdserver: Peer URLs already exists"));
         }
         if !request.is_learner {
             state.violations.push("a member was added as a voter".into());
         }
-        if state.list.iter().any(|member| member.is_learner) {
+        if state.members.iter().any(|member| member.is_learner) {
             return Err((
                 Code::FailedPrecondition,
                 "etcdserver: too many learner members in cluster",
             ));
         }
         state.last_id += 1;
-        state.list.push(pb::Member {
+        state.members.push(pb::Member {
             id: state.last_id,
             peer_ur_ls: request.peer_ur_ls.clone(),
             is_learner: true,
@@ -454,8 +454,8 @@ impl World {
 
     fn promote(&mut self, request: &pb::MemberPromoteRequest) -> RpcResult {
         let is_ready = self.is_running(request.id);
-        let mut list = self.state.list.iter_mut();
-        let member = list.find(|member| member.id == request.id).ok_or(UNKNOWN_MEMBER)?;
+        let mut members = self.state.members.iter_mut();
+        let member = members.find(|member| member.id == request.id).ok_or(UNKNOWN_MEMBER)?;
         if !is_ready || !member.is_learner {
             let text = "etcdserver: can only promote a learner member which is in sync with leader";
             return Err((Code::FailedPrecondition, text));
@@ -465,9 +465,9 @@ impl World {
     }
 
     fn remove(&mut self, request: &pb::MemberRemoveRequest) -> RpcResult {
-        let position = self.state.list.iter().position(|member| member.id == request.id);
-        let removed = self.state.list.remove(position.ok_or(UNKNOWN_MEMBER)?);
-        if !removed.is_learner && self.state.leader == request.id && self.state.list.len() > 1 {
+        let position = self.state.members.iter().position(|member| member.id == request.id);
+        let removed = self.state.members.remove(position.ok_or(UNKNOWN_MEMBER)?);
+        if !removed.is_learner && self.state.leader == request.id && self.state.members.len() > 1 {
             self.state.violations.push(format!("the leader {:x} was removed", request.id));
         }
         if !self.has_quorum() {
@@ -477,8 +477,8 @@ impl World {
     }
 
     fn update(&mut self, request: &pb::MemberUpdateRequest) -> RpcResult {
-        let mut list = self.state.list.iter_mut();
-        let member = list.find(|member| member.id == request.id).ok_or(UNKNOWN_MEMBER)?;
+        let mut members = self.state.members.iter_mut();
+        let member = members.find(|member| member.id == request.id).ok_or(UNKNOWN_MEMBER)?;
         member.peer_ur_ls.clone_from(&request.peer_ur_ls);
         Ok(pb::MemberUpdateResponse::default().encode_to_vec())
     }
@@ -488,7 +488,7 @@ impl World {
             return Err((Code::FailedPrecondition, "etcdserver: not leader"));
         }
         let is_voter = |member: &pb::Member| member.id == request.target_id && !member.is_learner;
-        if !self.state.list.iter().any(is_voter) || !self.is_running(request.target_id) {
+        if !self.state.members.iter().any(is_voter) || !self.is_running(request.target_id) {
             return Err((Code::FailedPrecondition, "etcdserver: bad leader transferee"));
         }
         self.state.leader = request.target_id;
@@ -506,11 +506,11 @@ impl World {
     }
 
     fn compact(&mut self, request: &pb::CompactionRequest) -> RpcResult {
-        if request.revision <= self.state.compacted {
+        if request.revision <= self.state.compact_revision {
             let text = "etcdserver: mvcc: required revision has been compacted";
             return Err((Code::OutOfRange, text));
         }
-        self.state.compacted = request.revision;
+        self.state.compact_revision = request.revision;
         Ok(pb::CompactionResponse::default().encode_to_vec())
     }
 

@@ -52,7 +52,7 @@ async fn run_plugin(harness: &Harness, arguments: &[&str], input: &str) -> std::
         tokio::select! {
             biased;
             output = &mut output => return output.unwrap(),
-            alive = harness.pass() => assert!(alive),
+            has_completed = harness.pass() => assert!(has_completed),
         }
     }
 }
@@ -62,8 +62,8 @@ async fn restart_rolls_each_member_once_and_the_leader_last() {
     let harness = three_member_cluster().await;
     let leader = {
         let state = &harness.world().state;
-        let mut list = state.list.iter();
-        let leader = list.find(|member| member.id == state.leader).unwrap();
+        let mut members = state.members.iter();
+        let leader = members.find(|member| member.id == state.leader).unwrap();
         format!("PATCH statefulsets/{}", leader.name)
     };
     harness.server.changes.lock().clear();

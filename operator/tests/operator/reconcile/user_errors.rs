@@ -3,8 +3,8 @@
 use metastore_operator::testing::{reconcile_backup_once, reconcile_schedule_once};
 
 use super::lifecycle::{
-    condition_is, converge, has_replaced_lost_volume, has_voters, is_restored, restore, spec,
-    three_member_cluster,
+    add_restore_task, condition_is, converge, has_replaced_lost_volume, has_voters, is_restored,
+    spec, three_member_cluster,
 };
 use super::*;
 
@@ -25,7 +25,7 @@ fn password_matches(world: &World, secret: &str, user: &str) -> bool {
     world.state.auth.users.get(user).is_some_and(|actual| *stored == base64(actual))
 }
 
-async fn with_authentication() -> Harness {
+async fn cluster_with_auth() -> Harness {
     let harness = three_member_cluster().await;
     harness.spec()["auth"] = json!({"enabled": true});
     converge(&harness, "enable auth", |world| {
@@ -38,7 +38,7 @@ async fn with_authentication() -> Harness {
 
 #[tokio::test]
 async fn deleted_root_secret_is_restored() {
-    let harness = with_authentication().await;
+    let harness = cluster_with_auth().await;
     let before = password(&harness, "c-root");
     harness.world().objects.remove("secrets/c-root");
     converge(&harness, "the root Secret is deleted", |world| {
@@ -50,7 +50,7 @@ async fn deleted_root_secret_is_restored() {
 
 #[tokio::test]
 async fn changed_root_password_is_applied() {
-    let harness = with_authentication().await;
+    let harness = cluster_with_auth().await;
     harness.world().object_mut("secrets/c-root")["data"]["password"] = base64("another");
     converge(&harness, "the password in the root Secret changes", |world| {
         world.state.auth.users["root"] == "another"
@@ -62,7 +62,7 @@ async fn changed_root_password_is_applied() {
 async fn operator_regains_access_after_losing_its_user_or_a_password() {
     let operator_can_log_in =
         |world: &World| password_matches(world, "secrets/c-operator", names::OPERATOR_USER);
-    let harness = with_authentication().await;
+    let harness = cluster_with_auth().await;
     harness.world().state.auth.users.remove(names::OPERATOR_USER);
     converge(&harness, "the operator's user is deleted", operator_can_log_in).await;
     harness.world().objects.remove("secrets/c-operator");
@@ -78,7 +78,7 @@ async fn operator_regains_access_after_losing_its_user_or_a_password() {
 #[tokio::test]
 async fn transient_login_failure_resets_no_password() {
     for is_root_rejected in [false, true] {
-        let harness = with_authentication().await;
+        let harness = cluster_with_auth().await;
         harness.world().failing_login = Some(names::OPERATOR_USER);
         if is_root_rejected {
             harness.world().state.auth.users.insert("root".to_owned(), "changed".to_owned());
@@ -100,7 +100,7 @@ fn passwords_match_secrets(world: &World) -> bool {
 
 #[tokio::test]
 async fn cluster_survives_deletion_of_all_secrets() {
-    let harness = with_authentication().await;
+    let harness = cluster_with_auth().await;
     harness.world().objects.retain(|path, _| !path.starts_with("secrets/"));
     converge(&harness, "kubectl delete secret -l metastore.io/cluster=c", passwords_match_secrets)
         .await;
@@ -109,7 +109,7 @@ async fn cluster_survives_deletion_of_all_secrets() {
 /// The Kubernetes control plane is rebuilt, or the volumes move to another Kubernetes cluster.
 #[tokio::test]
 async fn cluster_recovers_from_its_volumes_and_spec() {
-    let harness = with_authentication().await;
+    let harness = cluster_with_auth().await;
     harness.world().objects.retain(|path, _| {
         path.starts_with("persistentvolumeclaims/") || path.starts_with("metastoreclusters/")
     });
@@ -134,7 +134,7 @@ async fn cluster_recovers_from_its_volumes_and_spec() {
 /// Argo CD prunes objects that have its tracking label and no owner reference.
 #[tokio::test]
 async fn persistent_objects_are_safe_from_gitops_pruning() {
-    let harness = with_authentication().await;
+    let harness = cluster_with_auth().await;
     let world = harness.world();
     let persistent: Vec<_> = world
         .objects
@@ -206,7 +206,7 @@ async fn members_are_managed_while_the_spec_is_rejected() {
     harness.spec()["maintenance"] = json!({"window": {"schedule": "never", "duration": "1h"}});
     harness.world().lose_any_volume();
     converge(&harness, "an invalid spec and a lost volume", |world| {
-        world.state.list.len() == 3 && world.all_claims_bound()
+        world.state.members.len() == 3 && world.all_claims_bound()
     })
     .await;
 }
@@ -260,7 +260,7 @@ async fn members_are_replaced_while_other_objects_cannot_converge() {
 /// The Secret belongs to the user, so the operator does not recreate it.
 #[tokio::test]
 async fn members_are_managed_while_the_user_provided_secret_is_missing() {
-    let harness = with_authentication().await;
+    let harness = cluster_with_auth().await;
     let secret = harness.world().object("secrets/c-root");
     harness.insert("secrets/own", secret);
     harness.spec()["auth"]["rootSecretRef"] = json!({"name": "own"});
@@ -271,10 +271,10 @@ async fn members_are_managed_while_the_user_provided_secret_is_missing() {
     })
     .await;
     harness.world().objects.remove("secrets/own");
-    let name = harness.world().state.list[0].name.clone();
+    let name = harness.world().state.members[0].name.clone();
     harness.world().objects.remove(&format!("configmaps/{name}"));
     converge(&harness, "the user-provided Secret and a member's ConfigMap are deleted", |world| {
-        let mut members = world.state.list.iter();
+        let mut members = world.state.members.iter();
         members.all(|member| exists(world, &format!("configmaps/{}", member.name)))
     })
     .await;
@@ -337,7 +337,7 @@ async fn unmanaged_certificate_is_not_overwritten() {
 
 #[tokio::test]
 async fn password_removed_from_its_secret_is_restored() {
-    let harness = with_authentication().await;
+    let harness = cluster_with_auth().await;
     let before = password(&harness, "c-root");
     harness.world().object_mut("secrets/c-root")["data"] = json!({"key": "eA=="});
     harness.spec()["config"] = json!({"logLevel": "warn"});
@@ -367,7 +367,7 @@ fn delete_with_data(world: &mut World) {
 /// The operator names its CA Secret `<cluster>-ca`, but a user may have given that name to a cert-manager CA.
 #[tokio::test]
 async fn only_operator_owned_secrets_are_deleted_with_the_data() {
-    let harness = with_authentication().await;
+    let harness = cluster_with_auth().await;
     let stored = json!({"metadata": {"name": "c-ca"}, "data": {"tls.key": "eA=="}});
     harness.insert("secrets/c-ca", stored);
     delete_with_data(&mut harness.world());
@@ -420,7 +420,7 @@ async fn deleting_volume_claims_loses_no_data() {
     converge(&harness, "all claims are deleted, and hibernation is requested", |world| {
         let mut sets = world.all("statefulsets");
         let mut claims = world.all("persistentvolumeclaims");
-        world.state.list.len() == 3
+        world.state.members.len() == 3
             && sets.all(|(_, set)| set["spec"]["replicas"] == 0)
             && claims.all(|(_, claim)| claim["metadata"]["deletionTimestamp"].is_null())
     })
@@ -431,7 +431,7 @@ async fn deleting_volume_claims_loses_no_data() {
 #[tokio::test]
 async fn cluster_without_a_version_keeps_its_current_version() {
     let mut harness = three_member_cluster().await;
-    let image = |harness: &Harness| {
+    let member_images = |harness: &Harness| {
         let sets = harness.paths("statefulsets");
         let images = sets.iter().map(|set| {
             let pod = &harness.get(set)["spec"]["template"]["spec"];
@@ -439,15 +439,15 @@ async fn cluster_without_a_version_keeps_its_current_version() {
         });
         images.collect::<Vec<_>>()
     };
-    let before = image(&harness);
-    harness.context = operator("a", "0.2.0", harness.client.clone(), harness.client_port).await;
+    let before = member_images(&harness);
+    harness.context = new_operator("a", "0.2.0", harness.client.clone(), harness.client_port).await;
     harness.settle().await;
-    assert_eq!(image(&harness), before);
+    assert_eq!(member_images(&harness), before);
     let identity = "configmaps/c-identity";
     harness.world().objects.remove(identity);
     harness.settle().await;
     assert!(!harness.get(identity).is_null());
-    assert_eq!(image(&harness), before, "after losing the identity ConfigMap");
+    assert_eq!(member_images(&harness), before, "after losing the identity ConfigMap");
     harness.spec()["version"] = json!("0.2.0");
     converge(&harness, "the user sets the new version", |world| {
         world.all("pods").all(|(_, pod)| pod["spec"]["containers"][0]["image"] == "a:0.2.0")
@@ -486,7 +486,7 @@ async fn backup_and_restore_work_while_the_spec_is_rolled_back() {
     assert_eq!(container["resources"], Value::Null);
 
     // Do not bump the generation, or the operator would retry the bad spec.
-    restore(&mut harness.world());
+    add_restore_task(&mut harness.world());
     for _ in 0..3 * MAX_PASSES {
         harness.try_pass().await;
         if is_restored(&harness.world()) {
@@ -501,7 +501,7 @@ async fn restore_keeps_the_members_until_its_volume_can_be_created() {
     let harness = three_member_cluster().await;
     let members = harness.paths("statefulsets");
     harness.server.faults.lock().always_reject = Some(("PATCH", "/persistentvolumeclaims/", 403));
-    restore(&mut harness.world());
+    add_restore_task(&mut harness.world());
     harness.settle().await;
     assert_eq!(harness.paths("statefulsets"), members);
     harness.assert_status_contains("a new volume in addition to the old ones: rejected with 403");
@@ -514,7 +514,7 @@ async fn test_restore_completes_despite_a_sidecar() {
     for safety_backup in [true, false] {
         let harness = three_member_cluster().await;
         harness.world().has_sidecars = true;
-        restore(&mut harness.world());
+        add_restore_task(&mut harness.world());
         harness.world().object_mut("metastoretasks/f")["spec"]["restoreInPlace"]["safetyBackup"] =
             json!(safety_backup);
         converge(&harness, "a restore", |world| world.state.bootstraps == 2).await;
@@ -572,14 +572,14 @@ async fn wrong_operator_registry_is_rolled_back_without_losing_volumes() {
     harness.settle().await;
     let claims = harness.paths("persistentvolumeclaims");
     harness.context =
-        operator("nowhere", "0.1.0", harness.client.clone(), harness.client_port).await;
+        new_operator("nowhere", "0.1.0", harness.client.clone(), harness.client_port).await;
     let is_rolled_back = |world: &World| {
         let status = world.object("metastoreclusters/c")["status"].clone();
         status["conditions"][0]["reason"] == "OperatorRolledBack" && status["ready"] == "3/3"
     };
     converge(&harness, "an operator with a wrong registry", is_rolled_back).await;
     assert_eq!(harness.paths("persistentvolumeclaims"), claims);
-    let fixed = operator("b", "0.1.0", harness.client.clone(), harness.client_port);
+    let fixed = new_operator("b", "0.1.0", harness.client.clone(), harness.client_port);
     harness.context = fixed.await;
     converge(&harness, "the registry is fixed", |world| {
         world.all("pods").all(|(_, pod)| pod["spec"]["containers"][0]["image"] == "b:0.1.0")
@@ -599,7 +599,7 @@ async fn storage_class_change_replaces_members() {
     harness.spec()["storage"]["storageClassName"] = json!("fast");
     converge(&harness, "the storage class changes from slow to fast", |world| {
         let mut claims = world.all("persistentvolumeclaims");
-        world.state.list.len() == 3
+        world.state.members.len() == 3
             && world.all("persistentvolumeclaims").count() == 3
             && claims.all(|(_, claim)| claim["spec"]["storageClassName"] == "fast")
     })

@@ -217,12 +217,12 @@ impl Call {
         } else {
             Credentials::None
         };
-        let checked =
+        let verdict =
             match services.check(&parts.headers, learner_policy(&request), CallType::Unary) {
                 Ok(_) => services.check_client(clients, &credentials).await,
                 Err(error) => Err(error),
             };
-        if let Err(error) = checked {
+        if let Err(error) = verdict {
             let status = Status::from(error);
             metrics.end(status.code());
             return Err(reject(status));
@@ -381,7 +381,7 @@ impl StreamCall {
     }
 }
 
-/// Serves a server-streaming call. `open` creates the response stream.
+/// Serves a server-streaming call. `handler` creates the response stream.
 pub async fn serve_stream<Req, Resp, F>(
     services: Services,
     rpc: &'static Rpc,
@@ -389,7 +389,7 @@ pub async fn serve_stream<Req, Resp, F>(
     remote: Option<SocketAddr>,
     learner_policy: fn(&Req) -> bool,
     clients: AllowedClients,
-    open: fn(StreamCall, Req) -> F,
+    handler: fn(StreamCall, Req) -> F,
 ) -> Response<ResponseBody>
 where
     Req: Message + Default + 'static,
@@ -413,7 +413,7 @@ where
             let learner_may_serve = learner_policy(&request);
             let call = StreamCall::begin(services, headers, extensions, learner_may_serve, clients)
                 .await?;
-            open(call, request).await.map(tonic::Response::new)
+            handler(call, request).await.map(tonic::Response::new)
         }
     });
     let response = counters::observe(rpc, request, |request| async move {

@@ -32,19 +32,19 @@ struct TrackedWatch {
 impl EarlyProgress {
     /// Called after the client at `remote` has read `key` and the response held at most one key-value pair.
     pub fn after_read(&self, remote: SocketAddr, key: &[u8]) {
-        self.notify_progress(remote, |watched| watched.starts_with(key));
+        self.notify_progress(remote, |prefix| prefix.starts_with(key));
     }
 
     /// Called after a transaction from `remote` has failed. `key` is the key of its first comparison.
     pub fn after_conflict(&self, remote: SocketAddr, key: &[u8]) {
-        self.notify_progress(remote, |watched| key.starts_with(watched));
+        self.notify_progress(remote, |prefix| key.starts_with(prefix));
     }
 
     fn notify_progress(&self, remote: SocketAddr, is_affected: impl Fn(&[u8]) -> bool) {
         let clients = self.0.read();
         let watches = clients.get(&remote).into_iter().flatten();
-        for watched in watches.filter(|watched| is_affected(&watched.key)) {
-            watched.stream.send_unsolicited_progress();
+        for watch in watches.filter(|watch| is_affected(&watch.key)) {
+            watch.stream.send_unsolicited_progress();
         }
     }
 
@@ -84,7 +84,7 @@ impl Drop for TrackedStream {
         let Some(watches) = clients.get_mut(&self.remote) else {
             return;
         };
-        watches.retain(|watched| !watched.stream.same_stream(&self.stream));
+        watches.retain(|watch| !watch.stream.same_stream(&self.stream));
         if watches.is_empty() {
             clients.remove(&self.remote);
         }

@@ -34,17 +34,17 @@ async fn write_value(
     lease: i64,
     value: Bytes,
 ) -> Result<Option<ResponseHeader>, Status> {
-    let written = session
+    let response = session
         .txn(TxnRequest {
             compare: vec![concurrency::create_revision_is(key, create_revision)],
             success: vec![concurrency::put(key, value, lease)],
             ..Default::default()
         })
         .await?;
-    if !written.succeeded {
+    if !response.succeeded {
         return Err(Status::unknown("election: not leader"));
     }
-    Ok(written.header)
+    Ok(response.header)
 }
 
 /// Campaigns and waits until elected.
@@ -53,15 +53,15 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
     let lease = session.lease(request.lease).await?;
     let prefix = concurrency::waiter_prefix(&request.name);
     let key = concurrency::waiter_key(&prefix, lease);
-    let registered = session
+    let response = session
         .txn(TxnRequest {
             compare: vec![concurrency::create_revision_is(&key, 0)],
             success: vec![concurrency::put(&key, request.value.clone(), lease)],
             failure: vec![concurrency::get_key(&key)],
         })
         .await?;
-    let mut create_revision = registered.header.as_ref().map_or(0, |header| header.revision);
-    if let Some(existing) = concurrency::range_result(&registered, 0)? {
+    let mut create_revision = response.header.as_ref().map_or(0, |header| header.revision);
+    if let Some(existing) = concurrency::range_result(&response, 0)? {
         // A candidate with this lease is already campaigning.
         create_revision = existing.create_revision;
         if existing.value != request.value
@@ -79,17 +79,17 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
     guard.disarm();
     wait_result?;
     Ok(CampaignResponse {
-        header: registered.header,
+        header: response.header,
         leader: Some(LeaderKey { name: request.name, key, rev: create_revision, lease }),
     })
 }
 
 /// Streams the leader after each change. As in etcd, a failed read or watch ends the stream without an error.
 fn leaders(session: Session, prefix: Bytes) -> impl Stream<Item = LeaderResponse> + Send {
-    let first = concurrency::first_by_create_rev(&prefix, range_request::SortOrder::Ascend);
+    let get_leader = concurrency::first_by_create_rev(&prefix, range_request::SortOrder::Ascend);
     async_stream::stream! {
         loop {
-            let Ok(range) = session.range(first.clone()).await else { return };
+            let Ok(range) = session.range(get_leader.clone()).await else { return };
             let leader = match range.kvs.first() {
                 Some(pair) => Some((range.header, pair.clone())),
                 None => first_candidate(&session, &prefix, range.header.as_ref()).await,
@@ -146,8 +146,8 @@ pub async fn proclaim(call: &Call, request: ProclaimRequest) -> Result<ProclaimR
 
 pub async fn leader(call: &Call, request: LeaderRequest) -> Result<LeaderResponse, Status> {
     let prefix = concurrency::waiter_prefix(&request.name);
-    let first = concurrency::first_by_create_rev(&prefix, range_request::SortOrder::Ascend);
-    let response = session(call).range(first).await?;
+    let get_leader = concurrency::first_by_create_rev(&prefix, range_request::SortOrder::Ascend);
+    let response = session(call).range(get_leader).await?;
     let kv =
         response.kvs.into_iter().next().ok_or_else(|| Status::unknown("election: no leader"))?;
     Ok(LeaderResponse { header: response.header, kv: Some(kv) })
@@ -156,8 +156,8 @@ pub async fn leader(call: &Call, request: LeaderRequest) -> Result<LeaderRespons
 pub async fn resign(call: &Call, request: ResignRequest) -> Result<ResignResponse, Status> {
     let leader = request.leader.ok_or_else(|| Status::unknown(MISSING_LEADER_KEY))?;
     let resignation = resign_txn(&leader.key, leader.rev);
-    let resigned = session(call).txn(resignation).await?;
-    Ok(ResignResponse { header: resigned.header })
+    let response = session(call).txn(resignation).await?;
+    Ok(ResignResponse { header: response.header })
 }
 
 pub async fn observe(

@@ -234,14 +234,14 @@ pub async fn delete_range(
 ) -> Result<DeleteRangeResponse, Status> {
     let keyspace = call.keyspace();
     validate::delete_range(&request)?;
-    let range = traces::is_enabled().then(|| {
+    let attributes = traces::is_enabled().then(|| {
         vec![
             KeyValue::new("range_begin", traces::text(&request.key)),
             KeyValue::new("range_end", traces::text(&request.range_end)),
         ]
     });
     let proposal = pin!(keyspace.propose(request, &call.credentials));
-    let attributes = || range.unwrap_or_default();
+    let attributes = || attributes.unwrap_or_default();
     let mut response = traces::in_span("delete_range", attributes, proposal).await?;
     keyspace.complete_header(&mut response.header);
     Ok(response)
@@ -512,12 +512,12 @@ fn stream_range(
         let mut chunk_keys = first_chunk_keys(&request);
         loop {
             let read_started = Instant::now();
-            let (rest, chunk) = run_blocking(move || {
+            let (advanced_cursor, chunk) = run_blocking(move || {
                 let chunk = cursor.next_chunk(chunk_keys);
                 Ok((cursor, chunk))
             })
             .await?;
-            cursor = rest;
+            cursor = advanced_cursor;
             observe_range(read_started, chunk.is_ok());
             let chunk = chunk.map_err(RequestError::from)?;
             let done = chunk.done;

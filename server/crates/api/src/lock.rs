@@ -18,23 +18,23 @@ pub async fn lock(call: &Call, request: LockRequest) -> Result<LockResponse, Sta
         &prefix,
         range_request::SortOrder::Ascend,
     ));
-    let queued = session
+    let response = session
         .txn(TxnRequest {
             compare: vec![concurrency::create_revision_is(&key, 0)],
             success: vec![concurrency::put(&key, Bytes::new(), lease), get_owner.clone()],
             failure: vec![concurrency::get_key(&key), get_owner],
         })
         .await?;
-    let create_revision = if queued.succeeded {
-        queued.header.as_ref().map_or(0, |header| header.revision)
+    let create_revision = if response.succeeded {
+        response.header.as_ref().map_or(0, |header| header.revision)
     } else {
         // A key with this lease is already queued for the lock.
-        concurrency::range_result(&queued, 0)?.map_or(0, |waiter| waiter.create_revision)
+        concurrency::range_result(&response, 0)?.map_or(0, |waiter| waiter.create_revision)
     };
-    let is_owner = concurrency::range_result(&queued, 1)?
+    let is_owner = concurrency::range_result(&response, 1)?
         .is_none_or(|owner| owner.create_revision == create_revision);
     let header = if is_owner {
-        queued.header
+        response.header
     } else {
         wait_for_lock(&session, &prefix, &key, create_revision).await?
     };

@@ -141,9 +141,9 @@ impl FileReceiver for Sender {
             if self.chunk.capacity() == 0 {
                 self.chunk.reserve_exact(CHUNK_BYTES);
             }
-            let part = bytes.len().min(CHUNK_BYTES - self.chunk.len());
-            self.chunk.extend_from_slice(&bytes[..part]);
-            bytes = &bytes[part..];
+            let length = bytes.len().min(CHUNK_BYTES - self.chunk.len());
+            self.chunk.extend_from_slice(&bytes[..length]);
+            bytes = &bytes[length..];
             if self.chunk.len() == CHUNK_BYTES {
                 self.send_chunk()?;
             }

@@ -98,41 +98,41 @@ impl SimpleTokens {
 mod tests {
     use super::*;
 
-    fn at(seconds: u64) -> Duration {
+    fn secs(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
     }
 
     #[test]
     fn debug_output_omits_tokens() {
-        let tokens = SimpleTokens::new(at(10));
-        tokens.assign("secret.1", "alice", at(0));
+        let tokens = SimpleTokens::new(secs(10));
+        tokens.assign("secret.1", "alice", secs(0));
         assert!(!format!("{tokens:?}").contains("secret"));
     }
 
     #[test]
     fn using_a_token_extends_its_ttl() {
-        let tokens = SimpleTokens::new(at(10));
-        tokens.assign("a.1", "alice", at(0));
-        assert_eq!(tokens.user("a.1", at(9)).as_deref(), Some("alice"));
-        assert_eq!(tokens.user("a.1", at(18)).as_deref(), Some("alice"));
-        assert_eq!(tokens.user("a.1", at(28)), None);
-        assert_eq!(tokens.user("b.1", at(0)), None);
-        tokens.remove_expired(at(27));
+        let tokens = SimpleTokens::new(secs(10));
+        tokens.assign("a.1", "alice", secs(0));
+        assert_eq!(tokens.user("a.1", secs(9)).as_deref(), Some("alice"));
+        assert_eq!(tokens.user("a.1", secs(18)).as_deref(), Some("alice"));
+        assert_eq!(tokens.user("a.1", secs(28)), None);
+        assert_eq!(tokens.user("b.1", secs(0)), None);
+        tokens.remove_expired(secs(27));
         assert_eq!(tokens.len(), 1);
-        tokens.remove_expired(at(28));
+        tokens.remove_expired(secs(28));
         assert!(tokens.is_empty());
     }
 
     #[test]
     fn tokens_are_invalidated_by_user_or_all_at_once() {
         let tokens = SimpleTokens::new(Duration::ZERO);
-        tokens.assign("a.1", "alice", at(0));
-        tokens.assign("a.2", "alice", at(0));
-        tokens.assign("b.3", "bob", at(0));
+        tokens.assign("a.1", "alice", secs(0));
+        tokens.assign("a.2", "alice", secs(0));
+        tokens.assign("b.3", "bob", secs(0));
         tokens.retain_users(|user| user != "alice");
-        assert_eq!(tokens.user("a.1", at(1)), None);
-        assert_eq!(tokens.user("b.3", at(299)).as_deref(), Some("bob"));
+        assert_eq!(tokens.user("a.1", secs(1)), None);
+        assert_eq!(tokens.user("b.3", secs(299)).as_deref(), Some("bob"));
         tokens.clear();
-        assert_eq!(tokens.user("b.3", at(1)), None);
+        assert_eq!(tokens.user("b.3", secs(1)), None);
     }
 }

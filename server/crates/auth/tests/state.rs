@@ -85,14 +85,14 @@ fn change_password(name: &str, hash: &'static [u8]) -> Request {
     })
 }
 
-fn grant(user: &str, role: &str) -> Request {
+fn grant_role(user: &str, role: &str) -> Request {
     Request::AuthUserGrantRole(AuthUserGrantRoleRequest {
         user: user.to_owned(),
         role: role.to_owned(),
     })
 }
 
-fn revoke(name: &str, role: &str) -> Request {
+fn revoke_role(name: &str, role: &str) -> Request {
     Request::AuthUserRevokeRole(AuthUserRevokeRoleRequest {
         name: name.to_owned(),
         role: role.to_owned(),
@@ -146,13 +146,13 @@ fn store_with_auth() -> Store {
     let mut store = Store::default();
     store.apply_all([
         user_add("root"),
-        grant("root", "root"),
+        grant_role("root", "root"),
         user_add("alice"),
         role_add("reader-writer"),
         grant_permission("reader-writer", Read, "r", "s"),
         grant_permission("reader-writer", Write, "w", "x"),
         grant_permission("reader-writer", Readwrite, "b", ""),
-        grant("alice", "reader-writer"),
+        grant_role("alice", "reader-writer"),
         enable(),
     ]);
     store
@@ -192,7 +192,7 @@ fn no_password_users_ignore_password_changes() {
     store.apply_all([add, change_password("certificate", b"hash")]);
     let user = store.state.user("certificate").expect("added");
     assert!(user.has_no_password() && user.record.password.is_empty());
-    store.apply_all([user_add("root"), grant("root", "root"), enable()]);
+    store.apply_all([user_add("root"), grant_role("root", "root"), enable()]);
     store.assert_fails(authenticate("certificate"), AuthFailed);
 }
 
@@ -202,19 +202,19 @@ fn roles_are_granted_and_revoked() {
     store.assert_fails(role_add(""), RoleEmpty);
     store.apply_all([role_add("b"), role_add("a"), user_add("alice")]);
     store.assert_fails(role_add("a"), RoleAlreadyExist);
-    store.assert_fails(grant("bob", "a"), UserNotFound);
-    store.assert_fails(grant("alice", "c"), RoleNotFound);
+    store.assert_fails(grant_role("bob", "a"), UserNotFound);
+    store.assert_fails(grant_role("alice", "c"), RoleNotFound);
     // The role root need not exist.
-    store.apply_all([grant("alice", "b"), grant("alice", "root"), grant("alice", "a")]);
+    store.apply_all(["b", "root", "a"].map(|role| grant_role("alice", role)));
     let roles = &store.state.user("alice").expect("added").record.roles;
     assert_eq!(*roles, ["a", "b", "root"]);
     let revision = store.state.revision;
-    store.apply_all([grant("alice", "a")]);
+    store.apply_all([grant_role("alice", "a")]);
     assert_eq!(store.state.revision, revision, "granting is idempotent");
 
-    store.assert_fails(revoke("bob", "a"), UserNotFound);
-    store.assert_fails(revoke("alice", "c"), RoleNotGranted);
-    store.apply_all([revoke("alice", "root"), role_delete("b")]);
+    store.assert_fails(revoke_role("bob", "a"), UserNotFound);
+    store.assert_fails(revoke_role("alice", "c"), RoleNotGranted);
+    store.apply_all([revoke_role("alice", "root"), role_delete("b")]);
     assert_eq!(store.state.revision, revision + 2);
     assert_eq!(store.state.user("alice").expect("added").record.roles, ["a"]);
     store.assert_fails(role_delete("b"), RoleNotFound);
@@ -279,14 +279,14 @@ fn authentication_requires_and_protects_root() {
     store.assert_fails(authenticate("root"), AuthNotEnabled);
     store.apply_all([user_add("root")]);
     store.assert_fails(enable(), RootRoleNotExist);
-    store.apply_all([grant("root", "root"), role_add("root")]);
+    store.apply_all([grant_role("root", "root"), role_add("root")]);
     let revision = store.state.revision;
     store.apply_all([enable(), enable()]);
     assert_eq!(store.state.revision, revision, "enabling does not advance the revision");
 
     store.assert_fails(user_delete("root"), InvalidAuthMgmt);
     store.assert_fails(role_delete("root"), InvalidAuthMgmt);
-    store.assert_fails(revoke("root", "root"), InvalidAuthMgmt);
+    store.assert_fails(revoke_role("root", "root"), InvalidAuthMgmt);
     store.assert_fails(authenticate("unknown"), AuthFailed);
     assert_eq!(
         store.apply(authenticate("root")),
@@ -345,11 +345,11 @@ fn compare(key: &'static str, range_end: &'static str) -> TxnRequest {
     }
 }
 
-fn success(request: Op) -> TxnRequest {
+fn txn_then(request: Op) -> TxnRequest {
     TxnRequest { success: vec![op(request)], ..TxnRequest::default() }
 }
 
-fn failure(request: Op) -> TxnRequest {
+fn txn_else(request: Op) -> TxnRequest {
     TxnRequest { failure: vec![op(request)], ..TxnRequest::default() }
 }
 
@@ -384,18 +384,18 @@ fn commands_require_permission_on_all_affected_keys() {
         (Request::Txn(compare("r", "s")), None),
         (Request::Txn(compare("r", "t")), denied),
         (Request::Txn(compare("w1", "")), denied),
-        (Request::Txn(success(Op::RequestRange(range("w1", "")))), denied),
-        (Request::Txn(failure(Op::RequestRange(range("r1", "")))), None),
+        (Request::Txn(txn_then(Op::RequestRange(range("w1", "")))), denied),
+        (Request::Txn(txn_else(Op::RequestRange(range("r1", "")))), None),
         // Both branches are checked, whichever is taken.
-        (Request::Txn(success(Op::RequestPut(put("r1", 0, false)))), denied),
-        (Request::Txn(failure(Op::RequestPut(put("r1", 0, false)))), denied),
-        (Request::Txn(failure(Op::RequestPut(put("w1", 2, false)))), denied),
-        (Request::Txn(success(Op::RequestDeleteRange(delete("w", "x", true)))), denied),
+        (Request::Txn(txn_then(Op::RequestPut(put("r1", 0, false)))), denied),
+        (Request::Txn(txn_else(Op::RequestPut(put("r1", 0, false)))), denied),
+        (Request::Txn(txn_else(Op::RequestPut(put("w1", 2, false)))), denied),
+        (Request::Txn(txn_then(Op::RequestDeleteRange(delete("w", "x", true)))), denied),
         // Nested transactions are checked too.
         (Request::Txn(nested(compare("w1", ""))), denied),
-        (Request::Txn(nested(nested(failure(Op::RequestPut(put("r1", 0, false)))))), denied),
-        (Request::Txn(nested(success(Op::RequestPut(put("w1", 0, false))))), None),
-        (Request::Txn(success(Op::RequestTxn(TxnRequest::default()))), None),
+        (Request::Txn(nested(nested(txn_else(Op::RequestPut(put("r1", 0, false)))))), denied),
+        (Request::Txn(nested(txn_then(Op::RequestPut(put("w1", 0, false))))), None),
+        (Request::Txn(txn_then(Op::RequestTxn(TxnRequest::default()))), None),
         (lease_revoke(1, 0), None),
         (lease_revoke(2, 0), denied),
         (lease_revoke(2, 7), None),
@@ -404,7 +404,7 @@ fn commands_require_permission_on_all_affected_keys() {
         (user_add("bob"), denied),
         (disable(), denied),
         (enable(), denied),
-        (grant("alice", "root"), denied),
+        (grant_role("alice", "root"), denied),
     ];
     let alice = store.identity("alice");
     let root = store.identity("root");

@@ -54,9 +54,9 @@ pub struct Certificate {
     /// The extended key usages (serverAuth, clientAuth), or `None` if any usage is allowed.
     pub(crate) usages: Option<(bool, bool)>,
     pub(crate) names: Vec<Name>,
-    pub(crate) subtrees: Option<ConstraintSubtrees>,
+    pub(crate) name_constraints: Option<ConstraintSubtrees>,
     /// Why the certificate cannot be used, if it has an unsupported critical extension.
-    pub(crate) unsupported: Option<String>,
+    pub(crate) unsupported_reason: Option<String>,
 }
 
 /// The extended key usage that a certificate is verified for.
@@ -112,7 +112,7 @@ impl Certificate {
             authority_key_id: None,
             signature: Signature {
                 algorithm: algorithm_at(der, 1)?,
-                signed: parsed.tbs_certificate.as_ref().to_vec(),
+                signed_data: parsed.tbs_certificate.as_ref().to_vec(),
                 bytes: parsed.signature_value.data.to_vec(),
             },
             is_pre_v3: parsed.version() != X509Version::V3,
@@ -121,8 +121,8 @@ impl Certificate {
             may_sign_certificates: true,
             usages: None,
             names: Vec::new(),
-            subtrees: None,
-            unsupported: None,
+            name_constraints: None,
+            unsupported_reason: None,
         };
         let extensions = parsed.extensions_map().map_err(malformed)?;
         for extension in extensions.values() {
@@ -159,8 +159,8 @@ impl Certificate {
                 !self.names.is_empty()
             }
             ParsedExtension::NameConstraints(constraints) => {
-                let (subtrees, is_supported) = ConstraintSubtrees::parse(constraints)?;
-                self.subtrees = Some(subtrees);
+                let (name_constraints, is_supported) = ConstraintSubtrees::parse(constraints)?;
+                self.name_constraints = Some(name_constraints);
                 is_supported
             }
             ParsedExtension::SubjectKeyIdentifier(id) => {
@@ -174,7 +174,7 @@ impl Certificate {
             }
             // Certificate policies are not checked, so reject any certificate that constrains or maps them.
             ParsedExtension::PolicyConstraints(_) | ParsedExtension::PolicyMappings(_) => {
-                self.unsupported =
+                self.unsupported_reason =
                     Some("it requires certificate policies, which are not checked".into());
                 true
             }
@@ -190,7 +190,7 @@ impl Certificate {
         };
         if extension.critical && !is_handled {
             let oid = truncated(&extension.oid);
-            self.unsupported = Some(format!("unhandled critical extension {oid}"));
+            self.unsupported_reason = Some(format!("unhandled critical extension {oid}"));
         }
         Ok(())
     }
@@ -273,7 +273,7 @@ mod tests {
     fn an_error_quotes_only_the_start_of_a_long_oid() {
         let mut extension = CustomExtension::from_oid_content(&[1; 10_000], Vec::new());
         extension.set_criticality(true);
-        let error = parse_with_extension(extension).unwrap().unsupported.unwrap();
+        let error = parse_with_extension(extension).unwrap().unsupported_reason.unwrap();
         assert!(error.starts_with("unhandled critical extension 1.1.1."), "{error}");
         assert!(error.len() < 300, "{} bytes", error.len());
     }

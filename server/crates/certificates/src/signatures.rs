@@ -39,7 +39,7 @@ pub struct PublicKey {
 pub(crate) struct Signature {
     /// Contents of the DER `AlgorithmIdentifier`.
     pub(crate) algorithm: Vec<u8>,
-    pub(crate) signed: Vec<u8>,
+    pub(crate) signed_data: Vec<u8>,
     pub(crate) bytes: Vec<u8>,
 }
 
@@ -65,7 +65,7 @@ impl Signature {
             .find(|(id, _)| strip_null(id.as_ref()) == strip_null(&self.algorithm))
             .map(|(_, scheme)| *scheme)
             .ok_or(SignatureError::Algorithm)?;
-        if key.verify_signature(scheme, &self.signed, &self.bytes) {
+        if key.verify_signature(scheme, &self.signed_data, &self.bytes) {
             Ok(())
         } else {
             Err(SignatureError::Mismatch)

@@ -70,7 +70,7 @@ impl TrustStore {
             intermediates: &intermediates,
             usage,
             now,
-            tried: 0,
+            issuers_tried: 0,
             hint: None,
             error: None,
         };
@@ -84,7 +84,7 @@ struct ChainBuilder<'a> {
     intermediates: &'a [Certificate],
     usage: Usage,
     now: UnixTime,
-    tried: usize,
+    issuers_tried: usize,
     /// Why the first candidate issuer did not match.
     hint: Option<String>,
     /// Why the first complete chain was rejected.
@@ -126,8 +126,8 @@ impl<'a> ChainBuilder<'a> {
         // Rotated CAs may share a name, so try matching key ids first.
         issuers.sort_by_key(|(issuer, _)| child.has_different_key_id(issuer));
         for (issuer, is_trusted) in issuers {
-            self.tried += 1;
-            if self.tried > ISSUERS_MAX {
+            self.issuers_tried += 1;
+            if self.issuers_tried > ISSUERS_MAX {
                 return false;
             }
             chain.push(issuer);
@@ -182,8 +182,8 @@ impl<'a> ChainBuilder<'a> {
     }
 
     fn check_validity(&self, certificate: &Certificate) -> Result<(), VerifyError> {
-        if let Some(unsupported) = &certificate.unsupported {
-            return Err(VerifyError::Invalid(with_subject(certificate, unsupported)));
+        if let Some(unsupported_reason) = &certificate.unsupported_reason {
+            return Err(VerifyError::Invalid(with_subject(certificate, unsupported_reason)));
         }
         if certificate.is_valid_at(self.now) {
             return Ok(());
@@ -205,11 +205,11 @@ impl<'a> ChainBuilder<'a> {
                 let reason = "certificate specifies an incompatible key usage";
                 return Err(with_subject(certificate, reason));
             }
-            let Some(subtrees) = &certificate.subtrees else {
+            let Some(name_constraints) = &certificate.name_constraints else {
                 return Ok(());
             };
             chain[..position].iter().try_for_each(|child| {
-                subtrees.check(&child.names).map_err(|reason| {
+                name_constraints.check(&child.names).map_err(|reason| {
                     let message = "a root or intermediate certificate is not authorized to sign for this name";
                     with_subject(child, &format!("{message}: {reason}"))
                 })
@@ -235,8 +235,8 @@ impl Certificate {
 
     /// Whether this certificate's authority key id differs from the key id of `issuer`.
     fn has_different_key_id(&self, issuer: &Self) -> bool {
-        let (expected, key) = (&self.authority_key_id, &issuer.subject_key_id);
-        expected.is_some() && key.is_some() && expected != key
+        let (expected, actual) = (&self.authority_key_id, &issuer.subject_key_id);
+        expected.is_some() && actual.is_some() && expected != actual
     }
 
     /// Checks that `issuer` may sign certificates and has signed this one.
@@ -282,10 +282,10 @@ mod tests {
     fn verify(
         trusted: &TrustStore,
         leaf: &CertificateDer<'_>,
-        sent: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
     ) -> Result<(), String> {
         trusted
-            .verify(leaf, sent, Usage::Client, UnixTime::now())
+            .verify(leaf, intermediates, Usage::Client, UnixTime::now())
             .map(drop)
             .map_err(|error| error.to_string())
     }
@@ -294,12 +294,12 @@ mod tests {
     #[test]
     fn an_untrusted_key_is_never_used_for_verification() {
         let (_, trusted) = new_ca("trusted", None);
-        let (untrusted, sent) = new_ca("untrusted", None);
+        let (untrusted, issuer_der) = new_ca("untrusted", None);
         let (same_name, _) = new_ca("untrusted", None);
         let trusted = trust_store(&[trusted]);
         for issuer in [untrusted, same_name] {
             let (_, leaf) = new_ca("client", Some(&issuer));
-            let message = verify(&trusted, &leaf, std::slice::from_ref(&sent));
+            let message = verify(&trusted, &leaf, std::slice::from_ref(&issuer_der));
             let message = message.expect_err("it is not trusted");
             // This hint appears only after a signature check has failed.
             assert!(!message.contains("possibly because"), "{message}");
@@ -312,9 +312,9 @@ mod tests {
         let certificates: Vec<_> = roots.iter().map(|(_, der)| der.clone()).collect();
         let trusted = trust_store(&certificates);
         for (issuer, _) in [&roots[0], &roots[ISSUERS_MAX], &roots[2 * ISSUERS_MAX - 1]] {
-            let (intermediate, sent) = new_ca("intermediate", Some(issuer));
+            let (intermediate, issuer_der) = new_ca("intermediate", Some(issuer));
             let (_, leaf) = new_ca("client", Some(&intermediate));
-            assert_eq!(verify(&trusted, &leaf, &[sent]), Ok(()));
+            assert_eq!(verify(&trusted, &leaf, &[issuer_der]), Ok(()));
         }
     }
 }

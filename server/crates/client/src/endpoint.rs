@@ -173,8 +173,8 @@ impl Endpoint {
     /// Sends a request and waits for the full response, or for the start of a stream.
     async fn send(&self, request: Request<Body>, is_unary: bool) -> Result<Response<Body>, Status> {
         let is_lease_renewal = is_lease_renewal(&request, is_unary);
-        let sent = self.connection.send(request).await;
-        let response = sent.map_err(|error| Status::unavailable(error.to_string()))?;
+        let result = self.connection.send(request).await;
+        let response = result.map_err(|error| Status::unavailable(error.to_string()))?;
         self.has_failed.store(false, Ordering::Relaxed);
         let status = Status::from_header_map(response.headers());
         let has_status = status.is_some();

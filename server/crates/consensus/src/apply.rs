@@ -94,7 +94,7 @@ pub struct AppliedTerm {
     /// Term of the last applied entry.
     pub term: Term,
     /// Snapshots installed since startup. Their entries were not applied individually.
-    snapshots: u64,
+    snapshot_count: u64,
 }
 
 impl AppliedTerm {
@@ -105,7 +105,7 @@ impl AppliedTerm {
 
     /// Whether a snapshot has been installed since `earlier`.
     pub fn has_snapshot_since(self, earlier: Self) -> bool {
-        self.snapshots != earlier.snapshots
+        self.snapshot_count != earlier.snapshot_count
     }
 
     /// Whether an entry of a later term has been applied since `earlier`, with no snapshot in between. If so, every
@@ -120,11 +120,11 @@ impl AppliedTerm {
 pub(crate) struct AppliedWatermark {
     term: AtomicU64,
     /// Index of the next entry to apply, or 0 if nothing has been applied.
-    next: AtomicU64,
+    next_index: AtomicU64,
     /// Payload bytes passed to the state machine since startup.
     payload_bytes: AtomicU64,
     /// Snapshots installed since startup.
-    snapshots: AtomicU64,
+    snapshot_count: AtomicU64,
     waiter_count: AtomicUsize,
     waiters: Mutex<BTreeMap<(u64, u64), completion::Sender<()>>>,
     next_waiter_id: AtomicU64,
@@ -135,7 +135,7 @@ impl AppliedWatermark {
     /// for an earlier position.
     pub(crate) fn publish(&self, position: LogPosition) {
         // Store the index first, so that a reader that sees the new term also sees an index from that term.
-        self.next.fetch_max(position.index + 1, Ordering::SeqCst);
+        self.next_index.fetch_max(position.index + 1, Ordering::SeqCst);
         self.term.fetch_max(position.term, Ordering::SeqCst);
         if self.waiter_count.load(Ordering::SeqCst) == 0 {
             return;
@@ -156,7 +156,7 @@ impl AppliedWatermark {
     pub(crate) fn term(&self) -> AppliedTerm {
         // Load the term first: a reader that sees a snapshot's term must also see the snapshot.
         let term = Term(self.term.load(Ordering::SeqCst));
-        AppliedTerm { term, snapshots: self.snapshots.load(Ordering::SeqCst) }
+        AppliedTerm { term, snapshot_count: self.snapshot_count.load(Ordering::SeqCst) }
     }
 
     /// Payload bytes passed to the state machine since startup.
@@ -166,17 +166,17 @@ impl AppliedWatermark {
 
     pub(crate) fn position(&self) -> Option<LogPosition> {
         let term = self.term.load(Ordering::SeqCst);
-        let next = self.next.load(Ordering::SeqCst);
+        let next = self.next_index.load(Ordering::SeqCst);
         next.checked_sub(1).map(|index| LogPosition { term, index })
     }
 
     pub(crate) fn index(&self) -> Option<u64> {
-        self.next.load(Ordering::SeqCst).checked_sub(1)
+        self.next_index.load(Ordering::SeqCst).checked_sub(1)
     }
 
     /// Waits, possibly forever, until the entry at `index` has been applied.
     pub(crate) async fn wait(&self, index: u64) {
-        if self.next.load(Ordering::SeqCst) > index {
+        if self.next_index.load(Ordering::SeqCst) > index {
             return;
         }
         let (sender, receiver) = completion::channel();
@@ -187,7 +187,7 @@ impl AppliedWatermark {
             waiters.insert(key, sender);
             self.waiter_count.store(waiters.len(), Ordering::SeqCst);
             // Check again after registering: either we see the new index, or the publisher sees the waiter.
-            if self.next.load(Ordering::SeqCst) > index {
+            if self.next_index.load(Ordering::SeqCst) > index {
                 waiters.remove(&key);
                 self.waiter_count.store(waiters.len(), Ordering::SeqCst);
                 return;
@@ -228,7 +228,7 @@ enum ApplyExecutor {
     Thread {
         jobs: mpsc::Sender<(Job, ResultSender)>,
         /// Jobs queued or running on the thread.
-        unfinished: Arc<AtomicUsize>,
+        pending_jobs: Arc<AtomicUsize>,
         /// Whether the caller may apply inline. See [`StateMachineAdapter::single_member`].
         single_member: Arc<AtomicBool>,
         /// Maximum entries to apply inline.
@@ -244,12 +244,12 @@ impl ApplyExecutor {
         match (self, job) {
             (Self::Inline, _) => true,
             (
-                Self::Thread { unfinished, single_member, inline_entries_max, .. },
+                Self::Thread { pending_jobs, single_member, inline_entries_max, .. },
                 Job::Apply { entries, .. },
             ) => {
                 entries.len() <= *inline_entries_max
                     && single_member.load(Ordering::Relaxed)
-                    && unfinished.load(Ordering::Acquire) == 0
+                    && pending_jobs.load(Ordering::Acquire) == 0
             }
             (Self::Thread { .. }, Job::Install { .. }) => false,
         }
@@ -278,7 +278,7 @@ impl Applier {
             }
             Job::Install { directory, applied } => {
                 let last = applied.position;
-                self.watermark.snapshots.fetch_add(1, Ordering::SeqCst);
+                self.watermark.snapshot_count.fetch_add(1, Ordering::SeqCst);
                 self.state_machine.install_snapshot(&directory, applied).map(|()| last)
             }
         };
@@ -335,15 +335,15 @@ impl StateMachineAdapter {
     ) -> io::Result<(Self, std::thread::JoinHandle<()>)> {
         let mut adapter = Self::inline(state_machine, log, watermark, fatal, counters);
         let (jobs, mut receiver) = mpsc::channel::<(Job, ResultSender)>(CHUNKS_IN_FLIGHT_MAX);
-        let unfinished = Arc::new(AtomicUsize::new(0));
+        let pending_jobs = Arc::new(AtomicUsize::new(0));
         let applier = adapter.applier.clone();
         let thread = std::thread::Builder::new().name("apply".into()).spawn({
-            let unfinished = unfinished.clone();
+            let pending_jobs = pending_jobs.clone();
             move || {
                 // This channel parks an idle thread at once. Spinning first would cost 3% of the server's CPU time.
                 while let Some((job, done)) = receiver.blocking_recv() {
                     let result = applier.run(job);
-                    unfinished.fetch_sub(1, Ordering::Release);
+                    pending_jobs.fetch_sub(1, Ordering::Release);
                     // Fails only if the Raft core has stopped.
                     let _ = done.send(result);
                 }
@@ -352,7 +352,7 @@ impl StateMachineAdapter {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         adapter.executor = ApplyExecutor::Thread {
             jobs,
-            unfinished,
+            pending_jobs,
             single_member: adapter.single_member.clone(),
             inline_entries_max: match cores {
                 // With two CPUs, the thread that serves clients uses one CPU and the Raft thread uses the other, so
@@ -404,8 +404,8 @@ impl StateMachineAdapter {
     async fn submit(&self, job: Job) -> oneshot::Receiver<Result<(), StateMachineError>> {
         let (done, result) = oneshot::channel();
         match &self.executor {
-            ApplyExecutor::Thread { jobs, unfinished, .. } if !self.executor.is_inline(&job) => {
-                unfinished.fetch_add(1, Ordering::Relaxed);
+            ApplyExecutor::Thread { jobs, pending_jobs, .. } if !self.executor.is_inline(&job) => {
+                pending_jobs.fetch_add(1, Ordering::Relaxed);
                 // Fails only if the thread has exited. The caller then gets an error from `result`.
                 let _ = jobs.send((job, done)).await;
             }

@@ -187,14 +187,14 @@ fn prefixes_json(prefixes: Vec<PrefixStats>) -> Value {
     json!({ "prefixes": prefixes.collect::<Vec<_>>() })
 }
 
-fn names_json(names: KeyPage) -> Value {
-    let items = names.matches.into_iter().map(|name| {
+fn names_json(page: KeyPage) -> Value {
+    let items = page.matches.into_iter().map(|entry| {
         json!({
-            "key": key_encoding::encode(&name.key),
-            "bytes": name.bytes,
+            "key": key_encoding::encode(&entry.key),
+            "bytes": entry.bytes,
         })
     });
-    json!({ "count": names.count, "items": items.collect::<Vec<_>>() })
+    json!({ "count": page.count, "items": items.collect::<Vec<_>>() })
 }
 
 fn error_response(error: RequestError) -> (StatusCode, Value) {
