@@ -109,7 +109,7 @@ const ALL_BETA: &str = "AllBeta";
 /// The gates that were set, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeatureGates {
-    set: BTreeMap<String, bool>,
+    overrides: BTreeMap<String, bool>,
 }
 
 impl FeatureGates {
@@ -139,19 +139,19 @@ impl FeatureGates {
     pub(super) fn set(&mut self, name: &str, value: bool) -> Result<(), GateError> {
         if name == ALL_ALPHA || name == ALL_BETA {
             for gate in FEATURE_GATES.iter().filter(|gate| gate.is_alpha == (name == ALL_ALPHA)) {
-                self.set.entry(gate.name.to_owned()).or_insert(value);
+                self.overrides.entry(gate.name.to_owned()).or_insert(value);
             }
         } else if !FEATURE_GATES.iter().any(|gate| gate.name == name) {
             return Err(GateError::Unknown(name.to_owned()));
         }
-        self.set.insert(name.to_owned(), value);
+        self.overrides.insert(name.to_owned(), value);
         Ok(())
     }
 
     /// Whether the gate is enabled, explicitly or by default.
     #[must_use]
     pub fn is_enabled(&self, name: &str) -> bool {
-        self.set
+        self.overrides
             .get(name)
             .copied()
             .unwrap_or_else(|| FEATURE_GATES.iter().any(|gate| gate.name == name && gate.default))
@@ -159,7 +159,7 @@ impl FeatureGates {
 
     /// The gates that were set to a non-default value but have no effect.
     pub(super) fn changed_without_effect(&self) -> impl Iterator<Item = &str> {
-        self.set.iter().filter_map(|(name, value)| {
+        self.overrides.iter().filter_map(|(name, value)| {
             FEATURE_GATES
                 .iter()
                 .any(|gate| gate.name == name && gate.default != *value && !gate.has_effect)
@@ -171,7 +171,7 @@ impl FeatureGates {
 impl fmt::Display for FeatureGates {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let pairs: Vec<_> =
-            self.set.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            self.overrides.iter().map(|(name, value)| format!("{name}={value}")).collect();
         formatter.write_str(&pairs.join(","))
     }
 }

@@ -235,7 +235,7 @@ fn type_mismatch(path: &str, kind: Kind, json: &Json) -> ConfigError {
         Kind::Duration => " (durations are integer nanoseconds in the configuration file)",
         _ => "",
     };
-    let owner = match path.split_once('.') {
+    let go_struct = match path.split_once('.') {
         Some(("client-transport-security" | "peer-transport-security", _)) => {
             "securityConfig.configJSON"
         }
@@ -254,7 +254,7 @@ fn type_mismatch(path: &str, kind: Kind, json: &Json) -> ConfigError {
         _ => json_type(json).to_owned(),
     };
     ConfigError::invalid(format!(
-        "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {actual} into Go struct field {owner}.{path} of type {}{hint}",
+        "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {actual} into Go struct field {go_struct}.{path} of type {}{hint}",
         if path == "host-whitelist" { "string" } else { kind.go_type() }
     ))
 }

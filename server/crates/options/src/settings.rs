@@ -14,7 +14,7 @@ const V2_STAGES: &[&str] = &["write-only", "write-only-skip-check", "write-only-
 /// Options by name. Options that are not set have their default.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    set: BTreeMap<&'static str, Value>,
+    values: BTreeMap<&'static str, Value>,
 }
 
 /// What a name on the command line, in the environment or in the file refers to.
@@ -81,7 +81,7 @@ impl Settings {
                 let value = parse_boolean(text)?;
                 let mut gates = FeatureGates::from(self.value(FEATURE_GATES_OPTION));
                 gates.set(gate, value)?;
-                self.set.insert(FEATURE_GATES_OPTION, Value::Gates(gates));
+                self.values.insert(FEATURE_GATES_OPTION, Value::Gates(gates));
             }
         }
         Ok(())
@@ -89,24 +89,24 @@ impl Settings {
 
     /// Sets a value, replacing any earlier one.
     pub fn set_value(&mut self, option: &'static OptionSpec, value: Value) {
-        self.set.insert(option.name, value);
+        self.values.insert(option.name, value);
     }
 
     /// True if the command line, the environment or the configuration file set this option.
     #[must_use]
     pub fn is_set(&self, name: &'static str) -> bool {
-        self.set.contains_key(name)
+        self.values.contains_key(name)
     }
 
     /// The options that were set, in the order of the table.
     pub fn explicitly_set(&self) -> impl Iterator<Item = (&'static OptionSpec, &Value)> {
-        OPTIONS.iter().filter_map(|option| Some((option, self.set.get(option.name)?)))
+        OPTIONS.iter().filter_map(|option| Some((option, self.values.get(option.name)?)))
     }
 
     /// The value of an option in `OPTIONS`.
     #[must_use]
     pub fn value(&self, name: &'static str) -> Value {
-        self.set.get(name).cloned().unwrap_or_else(|| {
+        self.values.get(name).cloned().unwrap_or_else(|| {
             find(name).expect("the option is defined in OPTIONS").default_value()
         })
     }

@@ -41,9 +41,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let totals = Arc::new(Totals::default());
     let options = LogOptions { observer: Some(totals.clone()), ..LogOptions::default() };
     let identity = LogIdentity { cluster_id: 1, member_id: 1 };
-    let opening = Instant::now();
+    let open_started = Instant::now();
     let log = RaftLog::open(Arc::new(RealDisk), directory.as_ref(), identity, options)?;
-    println!("opened in {:?}", opening.elapsed());
+    println!("opened in {:?}", open_started.elapsed());
 
     let (permit_sender, permits) = mpsc::sync_channel(in_flight);
     for _ in 0..in_flight {

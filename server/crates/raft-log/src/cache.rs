@@ -118,21 +118,21 @@ impl EntryCache {
 pub(crate) struct ReadBudget {
     /// `None` once exhausted.
     remaining_bytes: Option<usize>,
-    started: bool,
+    has_entry: bool,
 }
 
 impl ReadBudget {
     pub fn new(max_bytes: usize) -> Self {
-        Self { remaining_bytes: Some(max_bytes), started: false }
+        Self { remaining_bytes: Some(max_bytes), has_entry: false }
     }
 
     /// Charges a payload to the budget, and returns whether the entry fits.
     pub fn take(&mut self, payload_bytes: usize) -> bool {
         self.remaining_bytes =
             self.remaining_bytes.and_then(|rest| rest.checked_sub(payload_bytes));
-        let first = !self.started;
-        self.started = true;
-        first || self.remaining_bytes.is_some()
+        let is_first = !self.has_entry;
+        self.has_entry = true;
+        is_first || self.remaining_bytes.is_some()
     }
 }
 

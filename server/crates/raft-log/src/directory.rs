@@ -35,19 +35,19 @@ impl LogDirectory {
     /// Creates the spare: a zeroed file that will become the next segment. A background thread passes `stop`, a flag
     /// that cancels the call when set.
     pub fn preallocate_spare(&self, bytes: u64, stop: Option<&AtomicBool>) -> Result<(), LogError> {
-        let unfinished = self.file_path(UNFINISHED_SPARE_NAME);
-        let file = self.disk.create(&unfinished).map_err(LogError::io("create", &unfinished))?;
-        let result = self.fill_spare(&unfinished, &*file, bytes, stop);
+        let temp_path = self.file_path(UNFINISHED_SPARE_NAME);
+        let file = self.disk.create(&temp_path).map_err(LogError::io("create", &temp_path))?;
+        let result = self.fill_spare(&temp_path, &*file, bytes, stop);
         if result.is_err() {
             // Do not leave a partial file on a full disk. Report the original error.
-            let _ = self.disk.remove(&unfinished);
+            let _ = self.disk.remove(&temp_path);
         }
         result
     }
 
     fn fill_spare(
         &self,
-        unfinished: &Path,
+        temp_path: &Path,
         file: &dyn DiskFile,
         bytes: u64,
         stop: Option<&AtomicBool>,
@@ -61,16 +61,16 @@ impl LogDirectory {
             }
             let length = (bytes - offset).min(chunk.len() as u64);
             file.write_at(&chunk[..length as usize], offset)
-                .map_err(LogError::io("reserve space for", unfinished))?;
+                .map_err(LogError::io("reserve space for", temp_path))?;
             offset += length;
             chunks += 1;
             let is_sync_due = stop.is_some() && chunks % ZERO_CHUNKS_PER_SYNC == 0;
             if is_sync_due || offset == bytes {
-                file.sync_data().map_err(LogError::io("sync", unfinished))?;
+                file.sync_data().map_err(LogError::io("sync", temp_path))?;
             }
         }
         let spare = self.file_path(SPARE_NAME);
-        self.disk.rename(unfinished, &spare).map_err(LogError::io("rename", unfinished))?;
+        self.disk.rename(temp_path, &spare).map_err(LogError::io("rename", temp_path))?;
         self.sync()
     }
 

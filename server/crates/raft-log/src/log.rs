@@ -424,7 +424,7 @@ impl RaftLog {
         match self.enqueue(wake_thread, done, prepare) {
             Ok(()) => {
                 if let Some(writer) = writer {
-                    self.drive(writer);
+                    self.run_writer(writer);
                 }
             }
             Err((done, error)) => {
@@ -471,7 +471,7 @@ impl RaftLog {
 
     /// Runs the writer on the calling thread. If the writer is busy, as it is when a completion submits a request,
     /// the thread that holds the writer lock picks up the request.
-    fn drive(&self, writer: &Mutex<Option<Writer>>) {
+    fn run_writer(&self, writer: &Mutex<Option<Writer>>) {
         loop {
             {
                 let Some(mut writer) = writer.try_lock() else {

@@ -254,30 +254,30 @@ impl Replay {
         segment: &Segment,
         reader: &mut RecordReader<'_>,
     ) -> Result<(), LogError> {
-        let damaged = self.offset;
+        let valid_end = self.offset;
         // Each group has at least one record, which bounds the groups per segment. A record whose group number is
         // outside this range is stale, for example from before the file was recycled.
         let groups_max = segment.bytes / RECORD_HEADER_BYTES as u64 + 1;
         let groups = self.group..=self.group.saturating_add(groups_max);
-        let mut torn_end = damaged;
+        let mut torn_end = valid_end;
         while let Some((offset, header)) = reader
-            .find(torn_end.max(damaged), &groups)
+            .find(torn_end.max(valid_end), &groups)
             .map_err(LogError::io("read", &segment.path))?
         {
-            if u64::from(header.group_start) > damaged {
+            if u64::from(header.group_start) > valid_end {
                 let reason = format!(
                     "no valid record, but a later write follows at {offset}, so this data had been synced"
                 );
-                return Err(LogError::corrupt(&segment.path, damaged, reason));
+                return Err(LogError::corrupt(&segment.path, valid_end, reason));
             }
             torn_end = offset + header.record_bytes();
             self.group = self.group.max(header.group);
         }
         self.rewrite_last_group(segment)?;
-        if torn_end > damaged {
+        if torn_end > valid_end {
             tracing::warn!(
                 segment = %segment.path.display(),
-                offset = damaged,
+                offset = valid_end,
                 "raft log: the last write was interrupted; its incomplete part is ignored"
             );
         }
@@ -385,7 +385,7 @@ impl Replay {
     /// Checks that nothing is missing before the oldest segment.
     fn finish(&mut self, oldest: &Path, oldest_sequence: u64) -> Result<LogState, LogError> {
         let first = self.state.first_index();
-        let missing = match self.state.purged {
+        let has_gap = match self.state.purged {
             // Nothing was ever purged, so no segment was ever removed.
             None => oldest_sequence != 1,
             Some(_) => {
@@ -393,7 +393,7 @@ impl Replay {
                     && self.index.first().is_none_or(|point| point.index > first)
             }
         };
-        if missing {
+        if has_gap {
             let reason = format!(
                 "entries from {first} on were not found: an earlier segment file is missing, or was deleted by hand"
             );

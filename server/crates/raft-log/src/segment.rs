@@ -227,10 +227,10 @@ impl<'a> RecordReader<'a> {
             return Ok(None);
         }
         if offset < self.start || end > self.start + self.buffer.len() as u64 {
-            let rest = self.segment.bytes - offset;
+            let remaining = self.segment.bytes - offset;
             let read_bytes = length.max(self.chunk_bytes) as u64;
             self.buffer.clear();
-            self.buffer.resize(read_bytes.min(rest) as usize, 0);
+            self.buffer.resize(read_bytes.min(remaining) as usize, 0);
             self.segment.file.read_at(&mut self.buffer, offset)?;
             self.start = offset;
         }
@@ -267,8 +267,8 @@ impl<'a> RecordReader<'a> {
         groups: &std::ops::RangeInclusive<u64>,
     ) -> io::Result<Option<(u64, RecordHeader)>> {
         while offset + RECORD_HEADER_BYTES as u64 <= self.segment.bytes {
-            let rest = self.segment.bytes - offset;
-            let length = rest.min(self.chunk_bytes.max(RECORD_HEADER_BYTES) as u64) as usize;
+            let remaining = self.segment.bytes - offset;
+            let length = remaining.min(self.chunk_bytes.max(RECORD_HEADER_BYTES) as u64) as usize;
             let chunk = self.bytes(offset, length)?.expect("the length is clamped to the segment");
             let limit = length - RECORD_HEADER_BYTES;
             let candidate = (0..=limit).step_by(8).find(|position| {

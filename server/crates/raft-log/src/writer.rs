@@ -87,7 +87,7 @@ pub(crate) struct Writer {
 /// A segment removal that a background thread is making durable.
 struct SegmentRemoval {
     /// Signalled once the removal is durable. The space is freed afterwards.
-    durable: mpsc::Receiver<Result<(), LogError>>,
+    sync_result: mpsc::Receiver<Result<(), LogError>>,
     /// Whether one of the segments was recycled as the spare (the preallocated next segment).
     has_recycled: bool,
 }
@@ -472,14 +472,14 @@ impl Writer {
         // Do not overwrite a recycled file until its rename is durable.
         let has_recycled = self.removal.as_ref().is_some_and(|removal| removal.has_recycled);
         self.finish_removal(has_recycled)?;
-        let needed = (FIRST_WRITE_BYTES as u64 + record_bytes).next_multiple_of(4096);
+        let min_bytes = (FIRST_WRITE_BYTES as u64 + record_bytes).next_multiple_of(4096);
         let header = SegmentHeader {
             identity: self.directory.identity,
             sequence: self.segment.sequence + 1,
             first_index: self.next,
             previous_end: self.offset,
             first_group: self.group,
-            segment_bytes: self.next_segment_bytes().max(needed),
+            segment_bytes: self.next_segment_bytes().max(min_bytes),
         };
         let records = self.encode_state(&header);
         self.segment = self.directory.start_segment(&header, &records, self.spare_ready)?;
@@ -531,11 +531,11 @@ impl Writer {
         }
         let retired: Vec<Arc<Segment>> = {
             let mut inner = self.shared.inner.lock();
-            let needed = match inner.index.first() {
+            let oldest_live_segment = match inner.index.first() {
                 Some(point) => point.segment,
                 None => self.segment.sequence,
             };
-            let retained = inner.segments.split_off(&needed);
+            let retained = inner.segments.split_off(&oldest_live_segment);
             std::mem::replace(&mut inner.segments, retained).into_values().collect()
         };
         if retired.is_empty() {
@@ -563,15 +563,15 @@ impl Writer {
         }
         // Syncing the directory and freeing the files would each delay the next write by about 10 ms.
         let directory = self.directory.clone();
-        let (durable, removal) = mpsc::sync_channel(1);
+        let (sender, sync_result) = mpsc::sync_channel(1);
         let remover = thread::Builder::new().name("raft-log-remove".to_owned()).spawn(move || {
             // The receiver is gone if the log has been closed.
-            let _ = durable.send(directory.sync());
+            let _ = sender.send(directory.sync());
             removed.into_iter().for_each(free_gradually);
         });
         match remover {
             Ok(_) => {
-                self.removal = Some(SegmentRemoval { durable: removal, has_recycled });
+                self.removal = Some(SegmentRemoval { sync_result, has_recycled });
                 Ok(())
             }
             Err(error) => {
@@ -586,17 +586,17 @@ impl Writer {
         let Some(removal) = &self.removal else {
             return Ok(true);
         };
-        let durable = if wait {
-            removal.durable.recv().map_err(TryRecvError::from)
+        let sync_result = if wait {
+            removal.sync_result.recv().map_err(TryRecvError::from)
         } else {
-            removal.durable.try_recv()
+            removal.sync_result.try_recv()
         };
-        if let Err(TryRecvError::Empty) = durable {
+        if let Err(TryRecvError::Empty) = sync_result {
             return Ok(false);
         }
         self.removal = None;
         // A closed channel means that the thread panicked.
-        durable.unwrap_or_else(|_| self.directory.sync())?;
+        sync_result.unwrap_or_else(|_| self.directory.sync())?;
         Ok(true)
     }
 

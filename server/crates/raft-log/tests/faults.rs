@@ -256,7 +256,7 @@ fn a_full_disk_fails_the_log_and_loses_nothing() {
     let (disk, mut model) = disk_with_log(10);
     disk.set_capacity(Some(2 * LogOptions::SEGMENT_BYTES_MIN));
     let log = open(&disk).unwrap();
-    let mut failed = None;
+    let mut failure = None;
     for index in 10..1000 {
         let entry = entry(index, 100);
         match complete(|done| log.append(vec![entry.clone()], done)) {
@@ -265,14 +265,14 @@ fn a_full_disk_fails_the_log_and_loses_nothing() {
                 model.entries.insert(index, entry);
             }
             Err(error) => {
-                failed = Some(error);
+                failure = Some(error);
                 break;
             }
         }
     }
-    let failed = failed.expect("the disk fills up");
-    assert_eq!(failed.kind(), io::ErrorKind::StorageFull);
-    assert!(failed.to_string().contains("the disk is full"), "{failed}");
+    let failure = failure.expect("the disk fills up");
+    assert_eq!(failure.kind(), io::ErrorKind::StorageFull);
+    assert!(failure.to_string().contains("the disk is full"), "{failure}");
     // The first error is permanent, for reads too.
     disk.set_capacity(None);
     let later = complete(|done| log.save_vote(Bytes::new(), done)).unwrap_err();
@@ -338,20 +338,20 @@ fn an_entry_larger_than_a_segment_survives_reopening() {
 fn invalid_requests_are_rejected_and_change_nothing() {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();
-    let rejected = |request: &dyn Fn(Completion)| {
+    let assert_invalid = |request: &dyn Fn(Completion)| {
         let before = log.state();
         let error = complete(request).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
         assert_eq!(log.state(), before);
     };
-    rejected(&|done| log.append(vec![entry(2, 1)], done));
+    assert_invalid(&|done| log.append(vec![entry(2, 1)], done));
     complete(|done| log.append(vec![entry(1, 1), entry(2, 1)], done)).unwrap();
-    rejected(&|done| log.append(vec![entry(2, 1)], done));
-    rejected(&|done| log.append(vec![entry(3, 1), entry(5, 1)], done));
-    rejected(&|done| log.save_vote(vec![0; 5000].into(), done));
+    assert_invalid(&|done| log.append(vec![entry(2, 1)], done));
+    assert_invalid(&|done| log.append(vec![entry(3, 1), entry(5, 1)], done));
+    assert_invalid(&|done| log.save_vote(vec![0; 5000].into(), done));
     complete(|done| log.purge(LogPosition { term: 1, index: 2 }, done)).unwrap();
-    rejected(&|done| log.truncate_after(Some(LogPosition { term: 1, index: 1 }), done));
-    rejected(&|done| log.truncate_after(None, done));
+    assert_invalid(&|done| log.truncate_after(Some(LogPosition { term: 1, index: 1 }), done));
+    assert_invalid(&|done| log.truncate_after(None, done));
     // The log is still usable after the rejected requests.
     complete(|done| log.append(vec![entry(3, 1)], done)).unwrap();
 }

@@ -82,18 +82,18 @@ fn acknowledged_changes_survive_power_failures() {
 #[test]
 fn a_power_failure_at_any_operation_loses_no_acknowledged_change() {
     with_seeds(2, |random| {
-        let script_seed: u64 = random.random();
+        let workload_seed: u64 = random.random();
         let run = |disk: &SimulatedDisk| {
-            let mut script = StdRng::seed_from_u64(script_seed);
-            let stepwise = script.random();
-            let options = small_options(&mut script);
+            let mut workload_rng = StdRng::seed_from_u64(workload_seed);
+            let stepwise = workload_rng.random();
+            let options = small_options(&mut workload_rng);
             let mut driver = Driver::new(Model::default());
             let Ok(log) = open(disk, &options, stepwise) else {
                 return driver;
             };
             for _ in 0..60 {
-                driver.request(&log, &mut script);
-                if stepwise && script.random_range(0..3) == 0 {
+                driver.request(&log, &mut workload_rng);
+                if stepwise && workload_rng.random_range(0..3) == 0 {
                     log.step();
                 }
                 if !disk.has_power() {

@@ -164,13 +164,13 @@ impl Replication {
 
     /// Checks for a leader once per election timeout until shutdown. Drives [`Self::wait_until_leaderless`].
     pub async fn monitor_leader(self: Arc<Self>) {
-        let mut misses = 0;
+        let mut leaderless_ticks = 0;
         while self.sleep(self.options.election_timeout).await {
-            misses = match self.leader() {
-                None => misses + 1,
+            leaderless_ticks = match self.leader() {
+                None => leaderless_ticks + 1,
                 Some(_) => 0,
             };
-            let is_leaderless = misses >= LEADERLESS_ELECTIONS_MAX;
+            let is_leaderless = leaderless_ticks >= LEADERLESS_ELECTIONS_MAX;
             self.leaderless.send_if_modified(|before| {
                 std::mem::replace(before, is_leaderless) != is_leaderless
             });
@@ -271,9 +271,9 @@ impl Replication {
 
     /// Chooses a timeout error like etcd's `parseProposeCtxErr`.
     fn timeout_error(&self, started: Instant) -> EtcdError {
-        if let Some(elected) = *self.last_elected.lock() {
-            let leader_lost = elected.checked_sub(2 * self.options.election_timeout);
-            if leader_lost.is_some_and(|lost| started > lost) && started < elected {
+        if let Some(elected_at) = *self.last_elected.lock() {
+            let leader_lost = elected_at.checked_sub(2 * self.options.election_timeout);
+            if leader_lost.is_some_and(|lost| started > lost) && started < elected_at {
                 return EtcdError::TimeoutDueToLeaderFail;
             }
         }

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::{PeerCall, PeerResponse, Replication};
 
 /// Interval between pings.
-const INTERVAL: Duration = Duration::from_millis(500);
+const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// A peer counts as disconnected if a ping takes longer than both this timeout and the election timeout.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between warnings about an unresponsive peer: etcd's `statusErrorInterval`.
@@ -86,7 +86,7 @@ impl PeerHealth {
 
     fn mark_inactive(&self, local: MemberId, member: MemberId, error: &PeerError) {
         let now = Instant::now();
-        let before = {
+        let previous_state = {
             let mut peers = self.members.lock();
             let since = match peers.get(&member) {
                 Some(PeerState::Inactive { warn_at, .. }) if now < *warn_at => return,
@@ -98,7 +98,7 @@ impl PeerHealth {
         };
         // etcd's wording, which runbooks search for.
         let (local, remote) = (format!("{local:x}"), format!("{member:x}"));
-        match before {
+        match previous_state {
             // No warning yet: the members of a new cluster start at about the same time.
             None => {}
             Some(PeerState::Active { .. }) => {
@@ -132,7 +132,7 @@ pub async fn run(replication: Arc<Replication>) {
         futures::future::join_all(others.map(|id| ping(&replication, *id))).await;
         replication.peer_health.members.lock().retain(|id, _| members.contains(id));
         tokio::select! {
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = tokio::time::sleep(PING_INTERVAL) => {}
             () = replication.peer_health.inactive_peer_pinged.notified() => {}
             // Watch the Raft configuration, because a new member appears there before it appears in `MemberList`.
             Ok(_) = status.wait_for(|status| member_ids(status) != members) => {}

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_confirmation_resets_the_timer() {
+    async fn ending_the_timer_cancels_the_timeout() {
         let timer = Arc::new(ReadIndexTimer::default());
         timer.end();
         timer.begin(TIMEOUT);

@@ -9,7 +9,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_e
 pub struct InvalidEscape;
 
 /// Everything is escaped except RFC 3986's unreserved characters and the slash.
-const ENCODED: &AsciiSet =
+const ESCAPED_CHARACTERS: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
 
 /// Decodes a percent-encoded key.
@@ -29,7 +29,7 @@ pub fn decode(text: &str) -> Result<Bytes, InvalidEscape> {
 
 /// Percent-encodes a key.
 pub fn encode(key: &[u8]) -> String {
-    percent_encode(key, ENCODED).to_string()
+    percent_encode(key, ESCAPED_CHARACTERS).to_string()
 }
 
 #[cfg(test)]

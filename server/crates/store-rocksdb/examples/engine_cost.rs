@@ -143,15 +143,15 @@ impl Bench {
         let name = format!("{state}: per key, page of {PAGE_KEYS}");
         measure(&name, pages * PAGE_KEYS as u64, || {
             for _ in 0..pages {
-                let mut left = PAGE_KEYS;
+                let mut remaining = PAGE_KEYS;
                 let range = KeyRange::new(key_name(self.random_key()), Bytes::from_static(b"\0"));
                 self.engine.scan_latest(
                     &range,
                     Direction::Forward,
                     RowParts::All,
                     &mut |_, _| {
-                        left -= 1;
-                        break_if(left == 0)
+                        remaining -= 1;
+                        break_if(remaining == 0)
                     },
                 )?;
             }

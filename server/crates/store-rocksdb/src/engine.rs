@@ -313,12 +313,12 @@ impl RocksDbEngine {
         // The reclaimer compacts key ranges in which scans skip many entries. Do not report snapshot scans to it,
         // because a compaction cannot remove the entries that a snapshot pins.
         if !matches!(mode, ScanMode::At(_)) {
-            let covered = match (iterator.key(), direction) {
+            let scanned_range = match (iterator.key(), direction) {
                 (None, _) => (lower, upper),
                 (Some(last), Direction::Forward) => (lower, Some(last)),
                 (Some(last), Direction::Backward) => (last, upper),
             };
-            self.reclaimer.record_scan(family, covered, visited as u64, skipped());
+            self.reclaimer.record_scan(family, scanned_range, visited as u64, skipped());
         }
         Ok(end)
     }
@@ -568,11 +568,11 @@ impl Engine for RocksDbEngine {
     }
 
     fn flush(&self) -> Result<(), EngineError> {
-        let mut wait = FlushOptions::default();
-        wait.set_wait(true);
+        let mut options = FlushOptions::default();
+        options.set_wait(true);
         let families: Vec<_> = self.families().collect();
         let written = self.written_bytes.load(Ordering::Relaxed);
-        self.db.flush_cfs_opt(&families, &wait).map_err(self.map_error("flushing"))?;
+        self.db.flush_cfs_opt(&families, &options).map_err(self.map_error("flushing"))?;
         self.flushed_bytes.fetch_max(written, Ordering::Relaxed);
         Ok(())
     }
@@ -612,10 +612,10 @@ impl Engine for RocksDbEngine {
             // freed as RocksDB deletes them. Release the links after each table, to avoid doubling the disk usage.
             let old_files = PinnedSstFiles::pin(&self.directory).ok();
             // The bottommost level has nothing to reclaim, unless a trivial move brought tombstones there.
-            for last_level in
+            for bottommost in
                 [BottommostLevelCompaction::Skip, BottommostLevelCompaction::ForceOptimized]
             {
-                options.set_bottommost_level_compaction(last_level);
+                options.set_bottommost_level_compaction(bottommost);
                 self.db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &options);
                 let (entries, tombstones) = self.file_entries(family)?;
                 if tombstones <= entries / 10 {
@@ -643,12 +643,14 @@ impl Engine for RocksDbEngine {
         let memtables = self.sum_property(properties::CUR_SIZE_ALL_MEM_TABLES)?;
         let written = self.written_bytes.load(Ordering::Relaxed);
         let unflushed = written.saturating_sub(self.flushed_bytes.load(Ordering::Relaxed));
-        let history = |name| self.family_property(self.family(REVISIONS), name);
-        let live = properties::ESTIMATE_LIVE_DATA_SIZE;
+        let revisions_property = |name| self.family_property(self.family(REVISIONS), name);
+        let live_size = properties::ESTIMATE_LIVE_DATA_SIZE;
         Ok(EngineSize {
             physical_bytes: files + memtables.min(unflushed),
-            history_bytes: history(properties::LIVE_SST_FILES_SIZE)?,
-            index_bytes: self.sum_property(live)?.saturating_sub(history(live)?),
+            history_bytes: revisions_property(properties::LIVE_SST_FILES_SIZE)?,
+            index_bytes: self
+                .sum_property(live_size)?
+                .saturating_sub(revisions_property(live_size)?),
         })
     }
 
@@ -742,9 +744,9 @@ fn revision_key(revision: Revision) -> [u8; REVISION_KEY_LEN] {
 
 /// Syncs a checkpoint's files, its directory and the parent directory.
 fn sync_checkpoint(directory: &Path) -> Result<(), EngineError> {
-    let failed = |error| io_error("syncing the checkpoint in", directory, error);
-    for entry in fs::read_dir(directory).map_err(failed)? {
-        let path = entry.map_err(failed)?.path();
+    let to_error = |error| io_error("syncing the checkpoint in", directory, error);
+    for entry in fs::read_dir(directory).map_err(to_error)? {
+        let path = entry.map_err(to_error)?.path();
         fs::File::open(&path)
             .and_then(|file| file.sync_all())
             .map_err(|error| io_error("syncing", &path, error))?;

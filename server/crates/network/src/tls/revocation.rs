@@ -50,8 +50,8 @@ impl RevocationList {
         for certificate in chain {
             let serial = Certificate::from_der(certificate)?.serial;
             if serials.contains(&serial) {
-                let hexadecimal: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
-                return Err(TlsError::Revoked(hexadecimal));
+                let serial_hex: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
+                return Err(TlsError::Revoked(serial_hex));
             }
         }
         Ok(())

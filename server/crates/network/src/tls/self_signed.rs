@@ -60,23 +60,23 @@ pub fn generate(
     if generated.key_file.exists() && is_valid_now(&generated.cert_file) {
         return Ok(generated);
     }
-    let failed = |error: &dyn std::fmt::Display| {
+    let to_error = |error: &dyn std::fmt::Display| {
         TlsError::Settings(format!("cannot generate a certificate in {}: {error}", dir.display()))
     };
-    let years = u32::try_from(years).map_err(|error| failed(&error))?;
+    let years = u32::try_from(years).map_err(|error| to_error(&error))?;
     let not_after = SystemTime::now()
         .checked_add(YEAR.saturating_mul(years))
-        .ok_or_else(|| failed(&"--self-signed-cert-validity is too large"))?;
+        .ok_or_else(|| to_error(&"--self-signed-cert-validity is too large"))?;
     tracing::warn!(hosts = hosts.join(","), years, "automatically generate certificates");
-    let (certificate, key) = create_pem(hosts, not_after).map_err(|error| failed(&error))?;
+    let (certificate, key) = create_pem(hosts, not_after).map_err(|error| to_error(&error))?;
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(dir)
-        .map_err(|error| failed(&error))?;
-    write(&generated.cert_file, &certificate, 0o644).map_err(|error| failed(&error))?;
+        .map_err(|error| to_error(&error))?;
+    write(&generated.cert_file, &certificate, 0o644).map_err(|error| to_error(&error))?;
     tracing::info!(path = %generated.cert_file.display(), "created cert file");
-    write(&generated.key_file, &key, 0o600).map_err(|error| failed(&error))?;
+    write(&generated.key_file, &key, 0o600).map_err(|error| to_error(&error))?;
     tracing::info!(path = %generated.key_file.display(), "created key file");
     Ok(generated)
 }

@@ -169,7 +169,7 @@ impl Driver {
     }
 
     /// A completion that counts everything requested so far as acknowledged.
-    fn acknowledge(&self) -> Completion {
+    fn ack_callback(&self) -> Completion {
         let count = self.changes.len();
         let acknowledged = self.acknowledged.clone();
         Box::new(move |result: io::Result<()>| {
@@ -212,7 +212,7 @@ impl Driver {
         for entry in &entries {
             self.record_change(Change::Entry(entry.clone()));
         }
-        log.append(entries, self.acknowledge());
+        log.append(entries, self.ack_callback());
     }
 
     fn vote(&mut self, log: &RaftLog, random: &mut StdRng) {
@@ -221,7 +221,7 @@ impl Driver {
         vote.resize(random.random_range(8..40), 0);
         let vote = Bytes::from(vote);
         self.record_change(Change::Vote(vote.clone()));
-        log.save_vote(vote, self.acknowledge());
+        log.save_vote(vote, self.ack_callback());
     }
 
     fn random_position(&self, random: &mut StdRng) -> Option<LogPosition> {
@@ -247,7 +247,7 @@ impl Driver {
             },
         };
         self.record_change(Change::Truncate(position));
-        log.truncate_after(position, self.acknowledge());
+        log.truncate_after(position, self.ack_callback());
     }
 
     fn purge(&mut self, log: &RaftLog, random: &mut StdRng) {
@@ -260,7 +260,7 @@ impl Driver {
         };
         let Some(position) = position else { return };
         self.record_change(Change::Purge(position));
-        log.purge(position, self.acknowledge());
+        log.purge(position, self.ack_callback());
     }
 
     /// Checks a reopened log: it must equal the base plus a prefix of the changes that includes all acknowledged ones.
