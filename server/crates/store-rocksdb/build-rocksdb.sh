@@ -84,7 +84,7 @@ as_root() {
     sudo "$@"
 }
 
-# A package's source directory: the one that cargo has unpacked, or else the one that it reports (it
+# A package's source directory, from cargo's registry cache or else from `cargo metadata` (which
 # downloads the sources if needed; registries, vendoring and patches all work).
 source_dir() {
     local path

@@ -9,7 +9,7 @@
 //!
 //! The rules are etcd's: a configuration file replaces flags *and* environment, setting an option by both flag and
 //! variable is an error, and validation has the same order and messages. Parsing never opens the store, binds a socket
-//! or resolves a name.
+//! or does a DNS lookup.
 
 mod bootstrap;
 mod discovery;

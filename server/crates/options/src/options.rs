@@ -200,7 +200,7 @@ pub fn find(name: &str) -> Option<&'static OptionSpec> {
 
 /// Flags of etcd 3.5 and 3.6 that became feature gates, and the gate of each.
 ///
-/// etcd 3.7 rejects them, but older manifests still have them, so they are accepted here.
+/// etcd 3.7 rejects them, but older manifests still have them, so MetaStore accepts them.
 pub const GATE_FLAG_ALIASES: &[(&str, &str)] = &[
     ("experimental-initial-corrupt-check", "InitialCorruptCheck"),
     ("experimental-compact-hash-check-enabled", "CompactHashCheck"),
@@ -258,8 +258,8 @@ fn compaction_batch_limit(revisions: i64) -> usize {
     }
 }
 
-/// Defaults to half the cores, because the requests of one busy client thread need more than one additional core for
-/// Raft and storage.
+/// Defaults to half the cores, because each busy client thread generates more than one core's worth of work for Raft
+/// and storage.
 fn client_threads(threads: usize) -> usize {
     match threads {
         0 => std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)),

@@ -97,7 +97,7 @@ fn data_in_the_other_default_directory_is_not_ignored() {
     for (owner, other) in [("etcd", "metastore"), ("metastore", "etcd")] {
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(directory.path().join(format!("a.{owner}/member"))).unwrap();
-        // An absolute name makes the test independent of the working directory.
+        // Using an absolute path as the member name makes the test independent of the working directory.
         let name = format!("--name={}/a", directory.path().display());
         let Err(error) = parse_as(other, &[name.as_str()], &[]) else {
             panic!("{other} should not start")

@@ -32,10 +32,10 @@ const DEFAULT_NAME: &str = "default";
 /// The maximum election timeout, as in etcd.
 const ELECTION_MS_MAX: u128 = 50_000;
 
-/// Heartbeats that must fit into an election timeout, so that a follower survives four lost ones.
+/// Heartbeats that must fit into an election timeout, so that four lost ones do not trigger an election.
 const HEARTBEATS_PER_ELECTION: u128 = 5;
 
-/// Above this size etcd warns: a quota that large hides a store that grows without bounds.
+/// Above this size etcd warns: with such a quota, unbounded growth of the store goes unnoticed.
 const QUOTA_WARNING_BYTES: u64 = 8 * 1024 * 1024 * 1024;
 
 /// Above this size etcd warns: one large request delays all others.
@@ -137,8 +137,8 @@ fn check_rotation(
         .map_err(ConfigError::invalid)
 }
 
-/// Resolves the default advertised URLs. If the member listens on all interfaces, the machine's address replaces
-/// `localhost`, and is returned.
+/// Resolves the default advertised URLs. If the member listens on all interfaces, replaces `localhost` with the
+/// machine's address and returns that address.
 fn resolve_advertised_urls(
     options: &mut Options,
     settings: &Settings,

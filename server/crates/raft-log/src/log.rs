@@ -259,8 +259,8 @@ impl RaftLog {
         });
     }
 
-    /// Saves the commit position as a hint. It is written with the next request or by [`RaftLog::write_commit_hints`], but
-    /// not synced, so a crash may restore an older one.
+    /// Saves the commit position as a hint. It is written with the next request or by [`RaftLog::write_commit_hints`],
+    /// but not synced, so recovery may find an older position.
     ///
     /// If the hint is written after the preceding entries were synced, it also proves to recovery that those entries
     /// were durable (see [`crate::record`]).

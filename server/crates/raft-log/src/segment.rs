@@ -89,7 +89,7 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    /// Seed of the checksums. The low half of the sequence number is enough: 2^32 segments are
+    /// Seed of the checksums. The low 32 bits of the sequence number are enough: 2^32 segments are
     /// 256 PiB of log.
     pub fn seed(&self) -> u32 {
         self.sequence as u32

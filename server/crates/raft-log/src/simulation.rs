@@ -308,7 +308,7 @@ impl FileState {
     fn lose_unsynced(&mut self, choose: &mut dyn FnMut(usize) -> usize) {
         for (sector, unsynced) in std::mem::take(&mut self.unsynced) {
             let chosen = choose(unsynced.versions.len() + 1);
-            // The last choice is the current version.
+            // Choosing `versions.len()` keeps the current content.
             if let Some(version) = unsynced.versions.get(chosen) {
                 let start = sector * SECTOR_BYTES;
                 let end = (start + SECTOR_BYTES).min(self.content.len());

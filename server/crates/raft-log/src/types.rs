@@ -115,8 +115,8 @@ pub struct LogOptions {
     /// Segment size in bytes; default 64 MiB, as in etcd. Must be at least [`LogOptions::SEGMENT_BYTES_MIN`], below 4
     /// GiB, and a multiple of 512. It may change across restarts. An oversized entry gets a larger segment.
     pub segment_bytes: u64,
-    /// Cache size for written entries, counting payloads plus a fixed overhead per entry. The default of 8 MiB covers
-    /// unapplied entries and followers that keep up. With 0, only unwritten entries are cached.
+    /// Cache size for written entries, counting payloads plus a fixed overhead per entry. The default of 8 MiB is
+    /// enough for the apply loop and up-to-date followers. With 0, only unwritten entries are cached.
     pub cache_bytes: usize,
     /// Maximum bytes queued for writing; default 512 MiB.
     ///

@@ -107,8 +107,8 @@ const FREE_STEP_BYTES: u64 = 4 << 20;
 /// Delay between the steps of freeing a segment, during which the disk can serve the log's syncs.
 const FREE_STEP_DELAY: Duration = Duration::from_millis(5);
 
-/// Frees an unlinked segment gradually, because freeing it at once would delay other syncs. If a reader still holds
-/// it, it is freed when that reader drops it.
+/// Frees an unlinked segment gradually, because freeing it at once would delay other syncs. A segment that a reader
+/// still holds is freed when the reader drops it.
 fn free_gradually(segment: Arc<Segment>) {
     let Ok(segment) = Arc::try_unwrap(segment) else {
         return;

@@ -498,7 +498,7 @@ fn arbitrary_damage_never_yields_wrong_data() {
         for _ in 0..random.random_range(1..12) {
             let path = &segments[random.random_range(0..segments.len())];
             let length = disk.content(path).unwrap().len() as u64;
-            // Real disks damage runs of bytes.
+            // On real disks, corruption affects consecutive bytes.
             let start = random.random_range(0..length);
             for offset in start..(start + random.random_range(1..40)).min(length) {
                 disk.flip_bit(path, offset, random.random_range(0..8));

@@ -1,7 +1,7 @@
 //! Request sizes for `--max-request-bytes`, computed to match etcd's log entries.
 //!
-//! Requests that can reach the limit use etcd's protobuf messages, with field tags of the same length. Only the header
-//! (request ID and user) differs in size.
+//! Requests large enough to hit the limit use etcd's protobuf messages, with field tags of the same length. Only the
+//! header (request ID and user) differs in size.
 
 use metastore_proto::internal::Command;
 use prost::encoding::{encoded_len_varint, key_len};

@@ -148,7 +148,7 @@ impl Replication {
         }
     }
 
-    /// Closes client streams so that clients reconnect to other members. Everything else runs until shutdown.
+    /// Closes client streams so that clients reconnect to other members. The member keeps running.
     pub fn drain(&self) {
         self.draining.send_replace(true);
     }

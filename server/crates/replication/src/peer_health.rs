@@ -122,8 +122,8 @@ impl PeerHealth {
 
 /// Pings all peers periodically, and immediately when one starts or joins.
 ///
-/// A member is thus connected to its peers by the time it serves clients, so membership changes are allowed five
-/// seconds later, as in etcd.
+/// The immediate ping connects a member to its peers by the time it serves clients, so membership changes are allowed
+/// five seconds later, as in etcd.
 pub async fn run(replication: Arc<Replication>) {
     let mut status = replication.watch_status();
     while !replication.is_stopping() {

@@ -25,8 +25,8 @@ impl Replication {
         }
     }
 
-    /// Like [`Replication::linearize`], for a read-only request that etcd sends through its log. It gets the
-    /// backpressure, metrics and timeout errors of a proposal of that `kind`.
+    /// Like [`Replication::linearize`], for a read-only request that etcd sends through its log. Backpressure, metrics
+    /// and timeout errors are the same as for a proposal of that `kind`.
     ///
     /// # Errors
     /// `RequestTooManyRequests` under backpressure, `NotProposed` without a leader, a timeout error, or `Stopped`. All are

@@ -127,8 +127,8 @@ impl LatestRow {
         }
     }
 
-    /// Decodes a row. `copy` receives the inline key-value pair, so that callers that need only the metadata can skip
-    /// the copy.
+    /// Decodes a row. `copy` is called to copy the inline key-value pair. It can return `None` if the caller needs only
+    /// the metadata.
     ///
     /// # Errors
     /// [`RecordError`] if the row is corrupt.

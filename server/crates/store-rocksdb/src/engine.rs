@@ -29,14 +29,14 @@ use crate::options::{
 };
 use crate::reclaim::{Reclaimer, SlowRange, skipped_entries};
 
-/// The number of rows in a scan segment. Each segment uses a new iterator.
+/// A long scan is split into segments of this many rows. Each segment uses a new iterator.
 ///
 /// An iterator pins the memtables and SST files that existed when it was created, so a single iterator for a slow scan
 /// would keep obsolete files on disk. The next iterator sees a newer state, which [`Engine`] allows. Only the first
 /// segment fills the block cache, so that a large scan does not evict the blocks of other reads.
 const SCAN_SEGMENT_ROWS: usize = 10_000;
 
-/// How many rows a [`ScanMode::Limited`] scan visits between checks of how many entries RocksDB has skipped.
+/// How many rows a [`ScanMode::Limited`] scan visits between checks of its skip limit.
 const SKIPPED_CHECK_ROWS: usize = 16;
 
 /// A record's overhead in a write batch, across both tables: keys, tags, lengths and metadata varints.

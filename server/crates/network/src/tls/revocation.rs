@@ -21,7 +21,7 @@ pub(super) struct RevocationList {
 }
 
 impl RevocationList {
-    /// As in etcd, the file need not exist yet. Until it does, all connections with a certificate are rejected.
+    /// As in etcd, the file need not exist yet. Until it does, connections that present a certificate are rejected.
     pub(super) fn new(path: &Path) -> Self {
         let revocations = Self { path: path.to_owned(), watched: ArcSwapOption::empty() };
         if let Err(error) = revocations.serials() {
