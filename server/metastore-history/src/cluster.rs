@@ -373,9 +373,9 @@ impl Cluster {
             ..WatchCreateRequest::default()
         });
         let (requests, mut queue) = mpsc::channel(1);
-        let later = stream::poll_fn(move |context| queue.poll_recv(context));
+        let later_requests = stream::poll_fn(move |context| queue.poll_recv(context));
         let mut client = WatchClient::new(self.0.clone()).max_decoding_message_size(usize::MAX);
-        let mut request = Request::new(stream::iter([create]).chain(later));
+        let mut request = Request::new(stream::iter([create]).chain(later_requests));
         request.metadata_mut().insert(WATCH_BATCH_EVENTS_KEY, MetadataValue::from_static("true"));
         let responses = with_timeout(client.watch(request)).await?;
         let (responses, received_at) = (responses.into_inner(), Instant::now());

@@ -131,7 +131,7 @@ pub async fn run(
         changes,
         compact_revision,
         without,
-        last: HashMap::new(),
+        last_changes: HashMap::new(),
         leases: BTreeMap::new(),
     };
     let bytes = tokio::task::block_in_place(|| {
@@ -191,7 +191,7 @@ struct Store {
     compact_revision: i64,
     without: Vec<Vec<u8>>,
     /// The last change to each key up to the compact revision.
-    last: HashMap<Vec<u8>, Revision>,
+    last_changes: HashMap<Vec<u8>, Revision>,
     /// The rows of the bbolt bucket `lease`.
     leases: BTreeMap<Vec<u8>, Vec<u8>>,
 }
@@ -218,15 +218,15 @@ impl Store {
 
     /// Determines which rows survive compaction and which leases to export. `ttls` comes from the change files.
     fn compact(&mut self, ttls: &HashMap<i64, i64>) -> anyhow::Result<()> {
-        let (mut last, mut leased) = (HashMap::new(), HashMap::new());
+        let (mut last_changes, mut leased) = (HashMap::new(), HashMap::new());
         self.rows(&mut |row| {
             let key = row.key();
             if row.revision.main <= self.compact_revision {
                 // A deletion at the compact revision stays, so that a watch can begin there.
                 if row.is_deletion && row.revision.main < self.compact_revision {
-                    last.remove(key)
+                    last_changes.remove(key)
                 } else {
-                    last.insert(key.to_vec(), row.revision)
+                    last_changes.insert(key.to_vec(), row.revision)
                 };
             }
             match LeaseOnlyKeyValue::decode(row.pair)?.lease {
@@ -235,7 +235,7 @@ impl Store {
             };
             Ok(())
         })?;
-        self.last = last;
+        self.last_changes = last_changes;
         self.leases = self.snapshot.file.rows("lease")?.into_iter().collect();
         for id in leased.into_values() {
             let row = id.to_be_bytes().to_vec();
@@ -272,7 +272,7 @@ impl Store {
                 self.rows(&mut |row| {
                     let key = row.key();
                     let is_retained = row.revision.main > self.compact_revision
-                        || self.last.get(key) == Some(&row.revision);
+                        || self.last_changes.get(key) == Some(&row.revision);
                     if is_retained && !self.without.iter().any(|prefix| key.starts_with(prefix)) {
                         builder.row(row.revision.to_key(row.is_deletion).as_bytes(), row.pair)?;
                     }

@@ -268,7 +268,7 @@ impl Detector {
         let is_batch = events.len() > 1 && !events.iter().all(is_cascade);
         // Leased keys (locks, registrations, Events) are ephemeral, so their changes are routine. Routine changes are
         // added last, because they cannot start an incident.
-        for routine in [false, true] {
+        for is_routine_pass in [false, true] {
             for event in events {
                 let name = self.registry.parse_key(&event.pair.key);
                 let is_routine =
@@ -279,7 +279,7 @@ impl Detector {
                 let is_ignored = |name: ObjectKey| {
                     name.resource == "events" || !event.is_deletion && name.resource == "leases"
                 };
-                if is_routine == routine && !name.is_some_and(is_ignored) {
+                if is_routine == is_routine_pass && !name.is_some_and(is_ignored) {
                     self.add_event(event, when, is_routine, is_batch);
                 }
             }
@@ -472,8 +472,8 @@ impl Detector {
             .map(Link::Uid)
             .chain(self.registry.namespace_and_crd(&candidate.key).map(Link::NamespaceOrCrd));
         for link in causes {
-            if let Some(earlier) = self.anchor(false, &link, when, CASCADE_GAP_MS) {
-                candidate.change.cause.get_or_insert_with(|| earlier.key.clone());
+            if let Some(anchor) = self.anchor(false, &link, when, CASCADE_GAP_MS) {
+                candidate.change.cause.get_or_insert_with(|| anchor.key.clone());
                 candidate.lookup_links.push((link, CASCADE_GAP_MS));
                 break;
             }
@@ -484,9 +484,9 @@ impl Detector {
             // The owners of an encrypted object are unknown, so any recent deletion in its namespace may be the cause.
             if !object.is_some_and(Object::is_readable)
                 && candidate.change.cause.is_none()
-                && let Some(earlier) = self.anchor(false, &namespace_link, when, SERIES_GAP_MS)
+                && let Some(anchor) = self.anchor(false, &namespace_link, when, SERIES_GAP_MS)
             {
-                candidate.change.cause = Some(earlier.key.clone());
+                candidate.change.cause = Some(anchor.key.clone());
                 candidate.link(namespace_link, SERIES_GAP_MS);
                 return false;
             }
@@ -533,9 +533,9 @@ impl Detector {
         when: RevisionTime,
         gap_ms: i64,
     ) -> Option<&Anchor> {
-        let earlier = self.anchors.get(&(is_edit, link.clone()))?;
-        let incident = self.incidents[self.find_root(earlier.incident)].as_ref().ok()?;
-        (!incident.is_closed && is_within(earlier.when, when, gap_ms)).then_some(earlier)
+        let anchor = self.anchors.get(&(is_edit, link.clone()))?;
+        let incident = self.incidents[self.find_root(anchor.incident)].as_ref().ok()?;
+        (!incident.is_closed && is_within(anchor.when, when, gap_ms)).then_some(anchor)
     }
 
     /// Merges the incidents linked to a change and adds the change. Starts a new incident if none is linked.
@@ -546,7 +546,7 @@ impl Detector {
             .iter()
             .filter_map(|(link, gap_ms)| self.anchor(is_edit, link, when, *gap_ms));
         let mut linked: BTreeSet<_> =
-            anchors.map(|earlier| self.find_root(earlier.incident)).collect();
+            anchors.map(|anchor| self.find_root(anchor.incident)).collect();
         // An incident can delete an object twice, because controllers recreate objects during a deletion. In all other
         // cases, a second change to the same key starts a new incident.
         linked.retain(|index| {

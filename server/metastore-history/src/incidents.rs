@@ -74,10 +74,10 @@ pub async fn run(
     };
     let line = |(incident, _): (Incident, bool)| {
         let Incident { first, last, .. } = incident;
-        let start = incident
+        let first_change = incident
             .non_routine_changes()
             .find(|(_, change)| change.when.revision == first.revision);
-        let user = start.and_then(|(key, _)| {
+        let user = first_change.and_then(|(key, _)| {
             audit.user(selection.registry.parse_key(key)?, !incident.is_edit, first.time_ms?)
         });
         let by: Vec<_> = incident.by.iter().cloned().collect();

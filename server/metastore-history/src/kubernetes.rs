@@ -235,7 +235,7 @@ impl<'a> ObjectKey<'a> {
         let (word, group) = word.split_once('.').map_or((&word[..], None), |(a, b)| (a, Some(b)));
         let resource_group = self.resource.split_once('/').filter(|_| self.crd_name().is_some());
         let plural = self.plural();
-        let is_singular = plural
+        let is_full_name = plural
             .strip_prefix(word)
             .is_some_and(|end| ["", "s", "es"].contains(&end))
             || word.strip_suffix('y').is_some_and(|stem| plural.strip_prefix(stem) == Some("ies"));
@@ -244,7 +244,7 @@ impl<'a> ObjectKey<'a> {
             Some((actual, _)) => actual == group,
             None => !group.contains('.') || group.ends_with(".k8s.io"),
         };
-        (is_singular || SHORT_NAMES.contains(&(word, plural))) && group.is_none_or(is_in_group)
+        (is_full_name || SHORT_NAMES.contains(&(word, plural))) && group.is_none_or(is_in_group)
     }
 
     /// Returns the name of the CustomResourceDefinition. `None` if the resource is built in.
@@ -256,8 +256,8 @@ impl<'a> ObjectKey<'a> {
 
     /// Whether the resource holds runtime state, which would be stale if restored.
     pub fn is_transient(&self) -> bool {
-        let workloads = ["pods", "events", "leases", "endpointslices", "services/endpoints"];
-        workloads.contains(&self.resource)
+        let runtime_state = ["pods", "events", "leases", "endpointslices", "services/endpoints"];
+        runtime_state.contains(&self.resource)
             || ["masterleases", "peerserverleases", "ipaddresses"].contains(&self.resource)
     }
 

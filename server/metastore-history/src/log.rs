@@ -176,14 +176,14 @@ impl Printer<'_> {
             when = RevisionTime { time_ms: Some(deletion_ms), is_estimate: false, ..when };
         }
         // The `managedFields` of a restored value name the client that wrote it long ago.
-        let was_deleted =
+        let live_uid =
             object.as_ref().filter(|object| object.deletion_ms().is_none()).and_then(Object::uid);
-        let was_deleted = was_deleted.is_some_and(|uid| self.deleted.remove(uid));
-        let latest = before
+        let was_deleted = live_uid.is_some_and(|uid| self.deleted.remove(uid));
+        let earlier = before
             .iter()
             .flat_map(Object::managers)
             .filter(|entry| Some(&entry.manager) == manager.map(|entry| &entry.manager));
-        let latest_ms = latest.filter_map(|manager| manager.time).map(Time::milliseconds).max();
+        let latest_ms = earlier.filter_map(|manager| manager.time).map(Time::milliseconds).max();
         let is_stale = managed_ms.is_some_and(|managed_ms| {
             Some(managed_ms) < latest_ms
                 || when.time_ms.is_some_and(|time_ms| managed_ms < time_ms - MINUTE_MS)

@@ -259,9 +259,9 @@ impl RestorePointSearch<'_> {
     /// Finds a key's last deletion (or any write, with `reverts_edits`). Returns only the key's value before that.
     pub async fn last_change_of_key(&self) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
-        let mut revisions = LOOKBACK_REVISIONS;
+        let mut lookback = LOOKBACK_REVISIONS;
         loop {
-            let (start, mut last) = (reader.lookback_start(revisions), None);
+            let (start, mut last) = (reader.lookback_start(lookback), None);
             let collect = |events: &[Event], when: RevisionTime| {
                 if let Some(event) = events.iter().find(|event| selection.contains(&event.pair.key))
                     && (self.reverts_edits || selection.begins_deletion(event))
@@ -275,7 +275,7 @@ impl RestorePointSearch<'_> {
                 if start == 1 {
                     return Err(self.not_found(&coverage, None));
                 }
-                revisions = revisions.saturating_mul(4);
+                lookback = lookback.saturating_mul(4);
                 continue;
             };
             let verb = match (event.is_deletion, selection.begins_deletion(&event)) {
@@ -338,9 +338,9 @@ impl RestorePointSearch<'_> {
                 .map(|(_, change)| change.is_recreated)
                 .collect::<Vec<_>>()
         };
-        let mut revisions = 2 * LOOKBACK_REVISIONS;
+        let mut lookback = 2 * LOOKBACK_REVISIONS;
         let (mut candidates, coverage) = loop {
-            let start = reader.lookback_start(revisions);
+            let start = reader.lookback_start(lookback);
             let (mut incidents, coverage) = self.detect(start).await?;
             incidents.retain(|(incident, _)| !hits(incident).is_empty());
             let is_candidate = |(incident, is_listed): &(Incident, bool)| {
@@ -367,7 +367,7 @@ impl RestorePointSearch<'_> {
                     });
                     return Err(self.not_found(&coverage, hint));
                 }
-                _ => revisions = revisions.saturating_mul(4),
+                _ => lookback = lookback.saturating_mul(4),
             }
         };
         let (last, _) = candidates.pop().context("there is no incident")?;
@@ -509,10 +509,10 @@ impl RestorePointSearch<'_> {
         Ok(PastState { cause: Some(cause), time_ms: incident.first.time_ms, ..past })
     }
 
-    /// Reads the values that an undo has overwritten. `writes` is that undo's saved file, or a list of its revisions.
-    async fn before_undo(&self, writes: &str) -> anyhow::Result<PastState> {
+    /// Reads the values that an undo has overwritten. `undo_ref` is that undo's saved file, or a list of its revisions.
+    async fn before_undo(&self, undo_ref: &str) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
-        let revisions: Result<BTreeSet<i64>, _> = writes.split(',').map(str::parse).collect();
+        let revisions: Result<BTreeSet<i64>, _> = undo_ref.split(',').map(str::parse).collect();
         let (revision, events) = match revisions {
             Ok(revisions) => {
                 let (first, mut events) =
@@ -532,7 +532,7 @@ impl RestorePointSearch<'_> {
                 (first - 1, events)
             }
             Err(_) => {
-                let saved = saved::read(Path::new(writes), self.key)?;
+                let saved = saved::read(Path::new(undo_ref), self.key)?;
                 let probe = saved
                     .events()
                     .next()
@@ -540,7 +540,7 @@ impl RestorePointSearch<'_> {
                 let cluster_id = reader.cluster.header(&probe).await?.cluster_id;
                 ensure!(
                     saved.base.cluster_id == cluster_id,
-                    "{writes} is from another cluster; check --endpoints"
+                    "{undo_ref} is from another cluster; check --endpoints"
                 );
                 (saved.base.revision, saved.events().cloned().collect())
             }
@@ -621,15 +621,15 @@ impl RestorePointSearch<'_> {
         };
         self.reader.cluster.scan(&range, 0, true, stop).await?;
         if has_no_leases {
-            let mut are_known = true;
+            let mut all_holders_known = true;
             let collect = |events: &[Event]| {
                 let mut puts = events.iter().filter(|event| !event.is_deletion);
-                are_known &= puts.all(|put| {
+                all_holders_known &= puts.all(|put| {
                     registry.lease_holder(&put.pair).is_some_and(|holder| known.contains(&holder))
                 });
             };
             past.has_same_api_servers =
-                self.replay_since(&range, past.revision + 1, collect).await? && are_known;
+                self.replay_since(&range, past.revision + 1, collect).await? && all_holders_known;
         }
         Ok(())
     }

@@ -268,8 +268,8 @@ pub async fn plan(
     past.state.values().chain(current.values()).try_for_each(|pair| registry.check_prefix(pair))?;
     planner.check_root()?;
     let (mut plan, mut writes) = (Plan::default(), Writes::new());
-    let deletes = options.exact || past.is_revert();
-    let newer = current.values().filter(|pair| deletes && !past.state.contains_key(&pair.key));
+    let may_delete = options.exact || past.is_revert();
+    let newer = current.values().filter(|pair| may_delete && !past.state.contains_key(&pair.key));
     for pair in past.state.values().chain(newer) {
         let (target, live) = (past.state.get(&pair.key), current.get(&pair.key));
         match planner.action(target, live).await? {
@@ -447,9 +447,9 @@ impl Planner<'_> {
         if let Some(reason) = object.map_or(is_filtered.then_some(FILTERED_OUT), |object| {
             self.exclusion_reason(object, state)
         }) {
-            let is_unknown =
+            let labels_unknown =
                 object.is_some_and(|object| !object.is_readable()) && !options.selector.is_empty();
-            return Ok((action == Action::Create).then_some(Err(if is_unknown {
+            return Ok((action == Action::Create).then_some(Err(if labels_unknown {
                 NO_LABELS
             } else {
                 reason

@@ -133,15 +133,15 @@ impl<'a> Reader<'a> {
         if self.cluster.header(range).await?.revision < snapshot.revision {
             return Ok(false);
         }
-        let (mut older, mut keys) = (State::new(), 0);
+        let (mut unchanged, mut keys_scanned) = (State::new(), 0);
         let collect = |pair: KeyValue| {
-            older
+            unchanged
                 .extend((pair.mod_revision <= snapshot.revision).then(|| (pair.key.clone(), pair)));
-            keys += 1;
-            keys < COMPARED_KEYS
+            keys_scanned += 1;
+            keys_scanned < COMPARED_KEYS
         };
         self.cluster.scan(range, 0, false, collect).await?;
-        if older.is_empty() {
+        if unchanged.is_empty() {
             let list: MemberListResponse =
                 self.cluster.call(&rpc::MEMBER_LIST, &MemberListRequest::default()).await?;
             let ids: Vec<_> =
@@ -149,15 +149,15 @@ impl<'a> Reader<'a> {
             return Ok(snapshot.file.rows("members")?.iter().any(|(id, _)| ids.contains(id)));
         }
         snapshot.rows(&mut |row| {
-            if let Some(pair) = older.get(row.key())
+            if let Some(pair) = unchanged.get(row.key())
                 && pair.mod_revision == row.revision.main
                 && KeyValue::decode(row.pair)?.value == pair.value
             {
-                older.remove(row.key());
+                unchanged.remove(row.key());
             }
             Ok(())
         })?;
-        Ok(older.is_empty())
+        Ok(unchanged.is_empty())
     }
 
     /// Returns the revision that is `revisions` before the archive's end, or 1 to search everything.
@@ -217,14 +217,14 @@ impl<'a> Reader<'a> {
                     && !self.may_be_other_cluster()
                     && self.cluster.try_header_at(range, start.max(1)).await?.is_some()
                 {
-                    let earlier = |events: &[Event]| {
+                    let visit_before_archive = |events: &[Event]| {
                         if events[0].revision() <= start {
                             visit(events, None);
                         }
                     };
-                    oldest = self.cluster.replay(range, first, earlier).await?;
+                    oldest = self.cluster.replay(range, first, visit_before_archive).await?;
                 }
-                let mut archived = |history: History| {
+                let mut visit_archived = |history: History| {
                     for mut changes in history.changes {
                         let has_reliable_time =
                             changes.until_ms - changes.after_ms <= ARCHIVE_DELAY_MAX_MS;
@@ -236,7 +236,7 @@ impl<'a> Reader<'a> {
                     Ok(())
                 };
                 let mut after = start.max(first - 1);
-                while let Err(error) = newest.read(after, last, &mut archived).await {
+                while let Err(error) = newest.read(after, last, &mut visit_archived).await {
                     let missing: MissingRevisions = error.downcast()?;
                     after = missing.last;
                     gaps.push(missing.to_string());

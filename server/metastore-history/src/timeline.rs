@@ -334,19 +334,19 @@ impl Timeline {
                 (high, files) = (middle.first_revision, &files[..files.len() / 2])
             }
         }
-        let (mut revision, mut next) = (low, None);
+        let (mut revision, mut next_window) = (low, None);
         let collect = |history: History| {
             for Changes { after_ms, until_ms, events } in history.changes {
                 if until_ms > time_ms {
-                    next.get_or_insert((after_ms, until_ms));
-                } else if next.is_none() {
+                    next_window.get_or_insert((after_ms, until_ms));
+                } else if next_window.is_none() {
                     revision = events.last().map_or(revision, Event::revision);
                 }
             }
             Ok(())
         };
         let read = self.read(low, high, collect).await;
-        let Some((after_ms, until_ms)) = next else { return read.map(|()| revision) };
+        let Some((after_ms, until_ms)) = next_window else { return read.map(|()| revision) };
         ensure!(
             after_ms >= time_ms || until_ms - after_ms <= UNCERTAINTY_MAX_MS,
             "the archiver received the changes from {} to {} late, so their times are not known; they begin with revision {}; \

@@ -347,20 +347,20 @@ impl<'a> Undo<'a> {
         let skipped = new.skipped;
         let mut new: HashMap<_, _> =
             new.writes.into_iter().map(|write| (write.key.clone(), write)).collect();
-        let (mut failed, mut has_objects) = (Failures::new(), false);
+        let (mut failed, mut dropped_objects) = (Failures::new(), false);
         for write in std::mem::take(&mut plan.writes) {
             // Tolerate changes to terminating objects, except for PVs: once a PV is deleted, its data may be gone.
             let is_terminating = write.action == Action::Create
                 && write.current.is_some()
                 && !self.is_volume(&write)
                 || terminating.contains(&write.key);
-            let is_written = content(current.get(&write.key)) != content(write.current.as_ref())
+            let is_changed = content(current.get(&write.key)) != content(write.current.as_ref())
                 && !is_terminating;
-            match new.remove(&write.key).filter(|new| !is_written && new.action == write.action) {
+            match new.remove(&write.key).filter(|new| !is_changed && new.action == write.action) {
                 Some(new) => plan.writes.push(new),
                 None => {
-                    has_objects |= !write.item.kind.is_empty();
-                    let reason = if is_written { WRITE_CONFLICT } else { OUTDATED };
+                    dropped_objects |= !write.item.kind.is_empty();
+                    let reason = if is_changed { WRITE_CONFLICT } else { OUTDATED };
                     failed.entry(reason.to_owned()).or_default().push(write.item);
                 }
             }
@@ -371,7 +371,7 @@ impl<'a> Undo<'a> {
         let has_new_objects =
             terminating.is_empty() && new.values().any(|write| !write.item.kind.is_empty());
         anyhow::ensure!(
-            !has_objects && !has_new_objects,
+            !dropped_objects && !has_new_objects,
             "the cluster has changed since the plan, so nothing was written; repeat the undo to see a new plan"
         );
         Ok(())

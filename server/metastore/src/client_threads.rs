@@ -36,7 +36,7 @@ type AcceptedConnection = (DetachedSocket, Arc<ClientEndpoint>);
 
 /// The threads that serve clients.
 pub struct ClientThreads {
-    connections: Vec<mpsc::Sender<AcceptedConnection>>,
+    senders: Vec<mpsc::Sender<AcceptedConnection>>,
     context: Arc<ConnectionContext>,
     ready: watch::Receiver<bool>,
 }
@@ -53,7 +53,7 @@ impl ClientThreads {
     ) -> std::io::Result<Self> {
         let ready = routes.services.member().ready.subscribe();
         let context = Arc::new(ConnectionContext::new(routes, options));
-        let mut connections = Vec::with_capacity(count);
+        let mut senders = Vec::with_capacity(count);
         for number in 0..count.max(1) {
             let (sender, mut receiver) =
                 mpsc::channel::<AcceptedConnection>(PENDING_CONNECTIONS_MAX);
@@ -69,9 +69,9 @@ impl ClientThreads {
                     }
                 });
             })?;
-            connections.push(sender);
+            senders.push(sender);
         }
-        Ok(Self { connections, context, ready })
+        Ok(Self { senders, context, ready })
     }
 
     /// Shuts down all connections gracefully and waits for in-flight requests to finish.
@@ -90,7 +90,7 @@ impl ClientThreads {
     }
 
     async fn accept_loop(&self, socket: &Socket, endpoint: Arc<ClientEndpoint>) {
-        for target in self.connections.iter().cycle() {
+        for target in self.senders.iter().cycle() {
             let stream = loop {
                 match socket.accept().await {
                     Ok(stream) => break stream,

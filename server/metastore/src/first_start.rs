@@ -336,7 +336,7 @@ async fn check_versions(
     let responses = futures::future::join_all(requests).await;
     let is_downgrading = responses.iter().flatten().any(|response| response == "true");
     let allowed = joinable_versions(is_downgrading);
-    let mut is_known = false;
+    let mut has_cluster_version = false;
     for (member, version) in others().zip(versions) {
         let Some(version) = version else { continue };
         if !allowed.contains(&version) {
@@ -349,9 +349,9 @@ async fn check_versions(
             );
             return Err(incompatible());
         }
-        is_known = true;
+        has_cluster_version = true;
     }
-    if is_known {
+    if has_cluster_version {
         return Ok(());
     }
     tracing::warn!("no other member has reported the version of the cluster");

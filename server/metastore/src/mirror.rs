@@ -88,11 +88,11 @@ pub async fn serve_on_source_address(
         // The source reclaimed the address while this member was down.
         fs::remove_file(marker)?;
     }
-    let member = |endpoint: &String| {
+    let client_for = |endpoint: &String| {
         source_client(&MirrorSettings { endpoints: vec![endpoint.clone()], ..settings.clone() })
     };
     let endpoints = local_endpoints(&settings.endpoints).await;
-    let members: Result<Vec<_>, _> = endpoints.iter().map(member).collect();
+    let members: Result<Vec<_>, _> = endpoints.iter().map(client_for).collect();
     tracing::info!(
         address = socket.address(),
         "waiting for the source cluster to release the address"

@@ -423,7 +423,7 @@ async fn join(
 ) -> Result<StartedMember, RunError> {
     let MemberData { identity, log, state_machine, should_bootstrap, hash_at_start } = data;
     // The first event ends the process, so one slot is enough.
-    let (events, received_events) = mpsc::channel(1);
+    let (events, event_receiver) = mpsc::channel(1);
     let (http, http_connections) = mpsc::channel(PEER_HTTP_BACKLOG);
     let peer_service = Arc::new(PeerService::new(events.clone(), http));
     let handler = Arc::clone(&peer_service) as Arc<dyn PeerHandler>;
@@ -464,7 +464,7 @@ async fn join(
     Ok(StartedMember {
         member,
         client_sockets: sockets.client_sockets,
-        events: received_events,
+        events: event_receiver,
         stop,
     })
 }
@@ -522,7 +522,7 @@ fn serve(
             tracing::info!(url = format!("{url}/ui/"), "serving the web UI");
         }
     }
-    let served = Arc::clone(&threads);
+    let client_threads = Arc::clone(&threads);
     let member = Arc::clone(member);
     let (settings, data_directory) = (config.mirror.clone(), config.data_dir.clone());
     tokio::spawn(async move {
@@ -543,10 +543,10 @@ fn serve(
                 let (keyspace, threads) = (Arc::clone(&member.keyspace), Arc::clone(&threads));
                 let marker = crate::mirror::address_marker(&data_directory, &socket);
                 tokio::spawn(async move {
-                    let served = crate::mirror::serve_on_source_address(
+                    let serving = crate::mirror::serve_on_source_address(
                         settings, keyspace, socket, threads, &marker,
                     );
-                    if let Err(error) = served.await {
+                    if let Err(error) = serving.await {
                         tracing::error!(%error, "failed to listen for clients");
                     }
                 });
@@ -560,7 +560,7 @@ fn serve(
         }
         init_daemon::notify_ready();
     });
-    Ok(served)
+    Ok(client_threads)
 }
 
 /// Waits for the leader to decide a new cluster's version, which takes milliseconds if all members are reachable.

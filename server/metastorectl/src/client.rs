@@ -198,7 +198,7 @@ fn credentials(
 #[derive(Clone)]
 pub struct Client {
     /// The channel to the endpoints.
-    pub endpoints: Cluster,
+    pub channel: Cluster,
     /// The timeout of short-running commands.
     pub command_timeout: Duration,
     receive_bytes_max: usize,
@@ -213,19 +213,19 @@ impl Client {
         if options.endpoints.is_empty() {
             return Err(Failure::bad_args("no endpoint is given"));
         }
-        let endpoints = options.cluster()?;
+        let channel = options.cluster()?;
         // Like etcdctl, wait for a member that is still starting.
         let deadline = Instant::now() + options.command_timeout;
-        while let Err(reason) = endpoints.connect().await {
+        while let Err(reason) = channel.connect().await {
             if Instant::now() + CONNECT_INTERVAL > deadline {
                 return Err(Failure::error(reason));
             }
             tokio::time::sleep(CONNECT_INTERVAL).await;
         }
         let to_failure = |status| Failure::new(ExitCode::BadConnection, status_text(&status));
-        endpoints.log_in().await.map_err(to_failure)?;
+        channel.log_in().await.map_err(to_failure)?;
         Ok(Self {
-            endpoints,
+            channel,
             command_timeout: options.command_timeout,
             receive_bytes_max: options.dial.receive_bytes_max,
         })
@@ -239,43 +239,43 @@ impl Client {
 
     /// The KV service.
     pub fn kv(&self) -> KvClient<Cluster> {
-        KvClient::new(self.endpoints.clone()).max_decoding_message_size(self.receive_bytes_max)
+        KvClient::new(self.channel.clone()).max_decoding_message_size(self.receive_bytes_max)
     }
 
     /// The Watch service.
     pub fn watch(&self) -> WatchClient<Cluster> {
-        WatchClient::new(self.endpoints.clone()).max_decoding_message_size(self.receive_bytes_max)
+        WatchClient::new(self.channel.clone()).max_decoding_message_size(self.receive_bytes_max)
     }
 
     /// The Lease service.
     pub fn lease(&self) -> LeaseClient<Cluster> {
-        LeaseClient::new(self.endpoints.clone())
+        LeaseClient::new(self.channel.clone())
     }
 
     /// The Cluster service.
     pub fn cluster(&self) -> ClusterClient<Cluster> {
-        ClusterClient::new(self.endpoints.clone())
+        ClusterClient::new(self.channel.clone())
     }
 
     /// The Maintenance service.
     pub fn maintenance(&self) -> MaintenanceClient<Cluster> {
-        MaintenanceClient::new(self.endpoints.clone())
+        MaintenanceClient::new(self.channel.clone())
             .max_decoding_message_size(self.receive_bytes_max)
     }
 
     /// The Mirror service, which etcd does not have.
     pub fn mirror(&self) -> MirrorClient<Cluster> {
-        MirrorClient::new(self.endpoints.clone())
+        MirrorClient::new(self.channel.clone())
     }
 
     /// The Storage service, which etcd does not have.
     pub fn storage(&self) -> StorageClient<Cluster> {
-        StorageClient::new(self.endpoints.clone())
+        StorageClient::new(self.channel.clone())
     }
 
     /// The Auth service.
     pub fn auth(&self) -> AuthClient<Cluster> {
-        AuthClient::new(self.endpoints.clone())
+        AuthClient::new(self.channel.clone())
     }
 
     /// Requests the member's status, with `--command-timeout`.

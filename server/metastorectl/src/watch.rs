@@ -26,7 +26,7 @@ impl Watch {
     /// Creates a watch. It is opened by the first call of [`Watch::next`].
     pub fn new(client: &Client, create: pb::WatchCreateRequest) -> Self {
         Self {
-            cluster: client.endpoints.clone(),
+            cluster: client.channel.clone(),
             create,
             responses: None,
             is_created: false,

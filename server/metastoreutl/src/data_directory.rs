@@ -102,8 +102,8 @@ impl OpenDirectory {
         if log.has_lost_tail() {
             tracing::warn!("the Raft log has lost its tail: acknowledged writes may be missing");
         }
-        let opened = EngineDirectory::new(engine, &member_directory)?.open()?;
-        let (_, reader) = metastore_store::open(opened, StoreOptions::default())?;
+        let storage = EngineDirectory::new(engine, &member_directory)?.open()?;
+        let (_, reader) = metastore_store::open(storage, StoreOptions::default())?;
         let applied = applied_position::read(&reader)?;
         Ok(Self { identity, engine, reader, applied, log, _overlay: None })
     }

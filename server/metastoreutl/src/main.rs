@@ -226,8 +226,8 @@ fn parse_engine(text: &str) -> Result<EngineKind, String> {
 }
 
 fn main() -> ExitCode {
-    let line = match CommandLine::try_parse() {
-        Ok(line) => line,
+    let cli = match CommandLine::try_parse() {
+        Ok(cli) => cli,
         Err(error) => {
             // If the output is closed, there is nowhere to report that.
             let _ = error.print();
@@ -237,7 +237,7 @@ fn main() -> ExitCode {
     init_logging();
     // Make all created files accessible only to their owner.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
-    match execute(line) {
+    match execute(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             eprintln!("Error: {}", failure.text);
@@ -256,9 +256,9 @@ fn init_logging() {
     let _ = subscriber.try_init();
 }
 
-fn execute(line: CommandLine) -> Result<(), Failure> {
-    let format = || Format::parse(&line.write_out);
-    match line.command {
+fn execute(cli: CommandLine) -> Result<(), Failure> {
+    let format = || Format::parse(&cli.write_out);
+    match cli.command {
         Command::Snapshot { command: SnapshotCommand::Status { filename } } => {
             status::run(&filename, format()?)
         }

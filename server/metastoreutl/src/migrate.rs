@@ -57,20 +57,20 @@ fn to_etcd(arguments: &MigrateArguments, snapshot: &Path) -> Result<(), Failure>
     let restored = RestoredCluster::new(&arguments.member)?;
     let database = open_snapshot(snapshot, arguments.member.skip_hash_check)?;
     let member_directory = arguments.data_dir.join("member");
-    let snapshots = member_directory.join("snap");
-    let log = match &arguments.wal_dir {
+    let snap_dir = member_directory.join("snap");
+    let wal_dir = match &arguments.wal_dir {
         Some(directory) => directory.clone(),
         None => member_directory.join("wal"),
     };
-    create_directory(&snapshots)?;
-    create_directory(&log)?;
+    create_directory(&snap_dir)?;
+    create_directory(&wal_dir)?;
     let output = EtcdRestore {
         member_id: restored.member_id,
         cluster_id: restored.cluster_id,
         members: restored.members.iter().map(StoredMember::from).collect(),
         revision_bump: restored.revision_bump,
     };
-    progress::spin("Writing etcd's database", || output.write(&database, &snapshots, &log))?;
+    progress::spin("Writing etcd's database", || output.write(&database, &snap_dir, &wal_dir))?;
     tracing::info!(
         "data-dir" = %arguments.data_dir.display(),
         "member-id" = format!("{:x}", restored.member_id),

@@ -28,7 +28,7 @@ const LOG_BATCH_BYTES: usize = 4 << 20;
 
 #[derive(Default)]
 struct Findings {
-    checked: Vec<String>,
+    summary: Vec<String>,
     problems: Vec<String>,
     count: usize,
 }
@@ -42,7 +42,7 @@ impl Findings {
     }
 
     fn report(self) -> Result<(), Failure> {
-        for line in &self.checked {
+        for line in &self.summary {
             print_line(line);
         }
         if self.count == 0 {
@@ -76,9 +76,9 @@ pub(super) fn find_problems(path: &Path) -> Result<Vec<String>, Failure> {
 
 fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
     match digest::check(path)? {
-        DigestCheck::Match => findings.checked.push("digest: ok".to_owned()),
+        DigestCheck::Match => findings.summary.push("digest: ok".to_owned()),
         DigestCheck::Absent => {
-            findings.checked.push("digest: none (a database, not a snapshot)".to_owned())
+            findings.summary.push("digest: none (a database, not a snapshot)".to_owned())
         }
         DigestCheck::Mismatch { .. } => {
             findings.problem("the SHA-256 digest does not match".to_owned())
@@ -86,7 +86,7 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
     }
     let status = status::read(path)?;
     findings
-        .checked
+        .summary
         .push(format!("pages: {} bytes, consistent; hash {:x}", status.total_bytes, status.hash));
     let file = BoltFile::open(path)?;
     let mut records = 0u64;
@@ -101,7 +101,7 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
         }
         Ok(())
     })?;
-    findings.checked.push(format!("history: {records} records up to revision {}", status.revision));
+    findings.summary.push(format!("history: {records} records up to revision {}", status.revision));
     let members = read_members(&file)?;
     let leases = file.rows("lease")?;
     for (_, value) in &leases {
@@ -120,7 +120,7 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
             findings.problem(format!("role {} is damaged ({error})", name.escape_ascii()));
         }
     }
-    findings.checked.push(format!(
+    findings.summary.push(format!(
         "members: {}, leases: {}, users: {}, roles: {}",
         members.members.len(),
         leases.len(),
@@ -162,7 +162,7 @@ fn check_log(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), F
             "the store has applied {applied} entries, but the log covers entries {first} to {end}"
         ));
     }
-    findings.checked.push(format!(
+    findings.summary.push(format!(
         "log: entries {first} to {end}, {} of them not yet in the store",
         directory.unapplied_entries()
     ));
@@ -224,7 +224,7 @@ fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(
     })?;
     outcome?;
     check_predecessors(&mut pending, findings)?;
-    findings.checked.push(format!(
+    findings.summary.push(format!(
         "history: {records} records up to revision {}, compacted to {compacted}",
         directory.reader.revision()
     ));
@@ -290,7 +290,7 @@ fn check_latest(directory: &OpenDirectory, findings: &mut Findings) -> Result<i6
         },
     )?;
     outcome?;
-    findings.checked.push(format!("keys: {live} live"));
+    findings.summary.push(format!("keys: {live} live"));
     Ok(live)
 }
 
@@ -305,9 +305,9 @@ fn check_counts(
         count_only: true,
         ..RangeRequest::default()
     };
-    let counted = directory.reader.range(&all)?.count;
-    if counted != live {
-        findings.problem(format!("the key count is {counted}, but there are {live} keys"));
+    let stored_count = directory.reader.range(&all)?.count;
+    if stored_count != live {
+        findings.problem(format!("the key count is {stored_count}, but there are {live} keys"));
     }
     Ok(())
 }
@@ -343,6 +343,6 @@ fn check_lease_keys(directory: &OpenDirectory, findings: &mut Findings) -> Resul
         ControlFlow::Continue(())
     })?;
     outcome?;
-    findings.checked.push(format!("leases: {} with {attached} keys", leases.len()));
+    findings.summary.push(format!("leases: {} with {attached} keys", leases.len()));
     Ok(())
 }

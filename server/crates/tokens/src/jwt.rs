@@ -190,12 +190,12 @@ impl Keys {
         match self {
             Self::Hmac(key) => hmac::verify(key, message.as_bytes(), signature).is_ok(),
             Self::Asymmetric { scheme, public, .. } => {
-                let sequence = match ecdsa::scalar_bytes(*scheme) {
+                let signature = match ecdsa::scalar_bytes(*scheme) {
                     Some(bytes) if signature.len() != 2 * bytes => return false,
                     Some(_) => ecdsa::to_der(signature),
                     None => signature.to_vec(),
                 };
-                public.verify_signature(*scheme, message.as_bytes(), &sequence)
+                public.verify_signature(*scheme, message.as_bytes(), &signature)
             }
         }
     }

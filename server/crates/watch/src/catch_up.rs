@@ -337,7 +337,7 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
         let scanned = &scanned[planned.group];
         if scanned.next <= planned.next {
             // The scan ended before this watcher's revision, so it has not had its turn.
-            core.restore(planned.watcher, planned.next, planned.ticket);
+            core.reinsert(planned.watcher, planned.next, planned.ticket);
             continue;
         }
         let events = scanned.chunk.since(planned.next);

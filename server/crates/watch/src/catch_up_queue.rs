@@ -20,7 +20,7 @@ pub(crate) struct CatchUpQueue {
 impl CatchUpQueue {
     pub(crate) fn push(&mut self, watcher: WatcherKey, next: i64) -> u64 {
         let ticket = self.new_ticket();
-        self.restore(watcher, next, ticket);
+        self.reinsert(watcher, next, ticket);
         ticket
     }
 
@@ -40,7 +40,7 @@ impl CatchUpQueue {
     }
 
     /// Requeues a watcher at its old position.
-    pub(crate) fn restore(&mut self, watcher: WatcherKey, next: i64, ticket: u64) {
+    pub(crate) fn reinsert(&mut self, watcher: WatcherKey, next: i64, ticket: u64) {
         self.order.insert(ticket, watcher);
         self.by_next.insert((next, ticket));
     }

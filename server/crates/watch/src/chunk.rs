@@ -77,13 +77,13 @@ impl ChunkBuilder {
 /// Tracks the memory that the chunks of large catch-up scans still hold.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LargeChunks {
-    bytes: Arc<AtomicUsize>,
+    total: Arc<AtomicUsize>,
 }
 
 /// A tracked chunk's bytes, subtracted from the total on drop.
 struct TrackedBytes {
     content: Bytes,
-    bytes: Arc<AtomicUsize>,
+    total: Arc<AtomicUsize>,
 }
 
 impl AsRef<[u8]> for TrackedBytes {
@@ -94,22 +94,22 @@ impl AsRef<[u8]> for TrackedBytes {
 
 impl Drop for TrackedBytes {
     fn drop(&mut self) {
-        self.bytes.fetch_sub(self.content.len(), Ordering::Relaxed);
+        self.total.fetch_sub(self.content.len(), Ordering::Relaxed);
     }
 }
 
 impl LargeChunks {
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
+        self.total.load(Ordering::Relaxed)
     }
 
     /// Adds a chunk to the total until its last reference is dropped.
     pub(crate) fn track(&self, mut chunk: Chunk) -> Chunk {
         if !chunk.bytes.is_empty() {
-            self.bytes.fetch_add(chunk.bytes.len(), Ordering::Relaxed);
+            self.total.fetch_add(chunk.bytes.len(), Ordering::Relaxed);
             chunk.bytes = Bytes::from_owner(TrackedBytes {
                 content: chunk.bytes,
-                bytes: Arc::clone(&self.bytes),
+                total: Arc::clone(&self.total),
             });
         }
         chunk

@@ -51,7 +51,7 @@ pub(crate) type StreamId = u64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WatcherState {
-    /// Receives changes live. `position` is its index in `Group::members`. Becomes `Paused` if its stream is full,
+    /// Receives changes live. `position` is its index in `Group::synced_watchers`. Becomes `Paused` if its stream is full,
     /// or `Queued` if the inbox overflows.
     Synced { position: usize },
     /// Waiting to read the history from `next` on.
@@ -95,7 +95,7 @@ struct SyncedWatcher {
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) selector: Selector,
-    members: Vec<SyncedWatcher>,
+    synced_watchers: Vec<SyncedWatcher>,
     /// The number of watchers, synced or not. The group is removed with the last one.
     watchers: usize,
     builder: ChunkBuilder,
@@ -137,7 +137,7 @@ pub(crate) struct Core {
     progress_due: BinaryHeap<Reverse<(Duration, StreamId)>>,
     now: Duration,
     prev_kv_watchers: usize,
-    synced: usize,
+    synced_count: usize,
     pub(crate) responses_sent: u64,
     closed: bool,
     /// Connections to wake when the lock is released.
@@ -172,7 +172,7 @@ impl Core {
             progress_due: BinaryHeap::new(),
             now: Duration::ZERO,
             prev_kv_watchers: 0,
-            synced: 0,
+            synced_count: 0,
             responses_sent: 0,
             closed: false,
             wakers: Vec::new(),
@@ -256,8 +256,8 @@ impl Core {
             return self.reject(stream_id, request, REASON_DUPLICATE_WATCH_ID.into());
         };
         let is_batched = stream.is_batched;
-        let (published, first) = self.inbox.add_watcher(is_batched);
-        if first {
+        let (published, is_first_watcher) = self.inbox.add_watcher(is_batched);
+        if is_first_watcher {
             self.dispatched_revision = published;
             self.ring.restart(published + 1);
         }
@@ -421,9 +421,9 @@ impl Core {
     /// were none. Releases the lock while it reads from the store, so only one thread may call this.
     pub(crate) fn dispatch(core: &mut MutexGuard<'_, Self>) -> Result<bool, EngineError> {
         let bytes_max = core.options.chunk_bytes_max();
-        let taken = core.inbox.take(core.dispatched_revision, bytes_max, RESPONSE_REVISIONS_MAX);
-        let made_progress = !taken.revisions.is_empty() || taken.resume_at.is_some();
-        let mut pending = VecDeque::from(taken.revisions);
+        let changes = core.inbox.take(core.dispatched_revision, bytes_max, RESPONSE_REVISIONS_MAX);
+        let made_progress = !changes.revisions.is_empty() || changes.resume_at.is_some();
+        let mut pending = VecDeque::from(changes.revisions);
         let mut first = core.dispatched_revision + 1;
         let mut bytes = 0;
         core.unsync_omitted(&pending);
@@ -465,8 +465,8 @@ impl Core {
             }
         }
         core.deliver(first);
-        core.dispatched_revision = taken.covered_revision;
-        if let Some(resume_at) = taken.resume_at {
+        core.dispatched_revision = changes.covered_revision;
+        if let Some(resume_at) = changes.resume_at {
             core.unsync_all(resume_at);
         }
         core.send_requested_progress();
@@ -526,33 +526,33 @@ impl Core {
 
     /// Sends the builders' contents, which start no earlier than revision `first`.
     fn deliver(&mut self, first: i64) {
-        let mut full = Vec::new();
+        let mut to_pause = Vec::new();
         for key in std::mem::take(&mut self.dirty_groups) {
             let group = &mut self.groups[key];
             let chunk = group.builder.finish();
-            for member in &group.members {
-                let mut next = first.max(member.min_revision);
+            for entry in &group.synced_watchers {
+                let mut next = first.max(entry.min_revision);
                 for (revision, events) in chunk.responses(next, UNBATCHED_REVISIONS_MAX) {
                     let output = WatchOutput {
-                        watch_id: member.watch_id,
+                        watch_id: entry.watch_id,
                         header_revision: revision,
                         events,
                         ..WatchOutput::default()
                     };
-                    let fragment_limit = member.fragment.then_some(self.options.fragment_bytes);
-                    if !member.queue.push_events(output, fragment_limit, 0, &mut self.wakers) {
-                        full.push((member.watcher, next));
+                    let fragment_limit = entry.fragment.then_some(self.options.fragment_bytes);
+                    if !entry.queue.push_events(output, fragment_limit, 0, &mut self.wakers) {
+                        to_pause.push((entry.watcher, next));
                         break;
                     }
                     next = revision + 1;
                     self.responses_sent += 1;
-                    if member.progress_notify {
-                        self.watchers[member.watcher].is_idle = false;
+                    if entry.progress_notify {
+                        self.watchers[entry.watcher].is_idle = false;
                     }
                 }
             }
         }
-        for (watcher, next) in full {
+        for (watcher, next) in to_pause {
             self.unsync(watcher);
             self.watchers[watcher].had_events = true;
             let ticket = self.catch_up.new_ticket();
@@ -617,7 +617,7 @@ impl Core {
             None => {
                 let key = self.groups.insert(Group {
                     selector: selector.clone(),
-                    members: Vec::new(),
+                    synced_watchers: Vec::new(),
                     watchers: 0,
                     builder: ChunkBuilder::default(),
                 });
@@ -655,12 +655,12 @@ impl Core {
             return;
         };
         let group = &mut self.groups[watcher.group];
-        if group.members.is_empty() {
+        if group.synced_watchers.is_empty() {
             self.index.insert(&group.selector.range, watcher.group);
         }
         watcher.had_events = false;
-        watcher.state = WatcherState::Synced { position: group.members.len() };
-        group.members.push(SyncedWatcher {
+        watcher.state = WatcherState::Synced { position: group.synced_watchers.len() };
+        group.synced_watchers.push(SyncedWatcher {
             watcher: key,
             queue: Arc::clone(&stream.queue),
             watch_id: watcher.watch_id,
@@ -668,7 +668,7 @@ impl Core {
             fragment: watcher.fragment,
             progress_notify: watcher.progress_notify,
         });
-        self.synced += 1;
+        self.synced_count += 1;
     }
 
     /// Removes a synced watcher from live delivery and returns its minimum revision. The caller sets its next state.
@@ -678,17 +678,17 @@ impl Core {
         };
         let group_key = self.watchers[key].group;
         let group = &mut self.groups[group_key];
-        let member = group.members.swap_remove(position);
-        debug_assert_eq!(member.watcher, key);
-        if let Some(moved) = group.members.get(position) {
+        let entry = group.synced_watchers.swap_remove(position);
+        debug_assert_eq!(entry.watcher, key);
+        if let Some(moved) = group.synced_watchers.get(position) {
             self.watchers[moved.watcher].state = WatcherState::Synced { position };
         }
-        if group.members.is_empty() {
+        if group.synced_watchers.is_empty() {
             self.index.remove(&group.selector.range, group_key);
-            group.members.shrink_to_fit();
+            group.synced_watchers.shrink_to_fit();
         }
-        self.synced -= 1;
-        member.min_revision
+        self.synced_count -= 1;
+        entry.min_revision
     }
 
     pub(crate) fn enqueue(&mut self, key: WatcherKey, next: i64) {
@@ -697,8 +697,8 @@ impl Core {
     }
 
     /// Requeues a watcher at its old position, because it has not had its turn yet.
-    pub(crate) fn restore(&mut self, key: WatcherKey, next: i64, ticket: u64) {
-        self.catch_up.restore(key, next, ticket);
+    pub(crate) fn reinsert(&mut self, key: WatcherKey, next: i64, ticket: u64) {
+        self.catch_up.reinsert(key, next, ticket);
         self.watchers[key].state = WatcherState::Queued { next, ticket };
     }
 
@@ -716,7 +716,7 @@ impl Core {
             return;
         };
         if stream.queue.pause() {
-            return self.restore(key, next, ticket);
+            return self.reinsert(key, next, ticket);
         }
         stream.paused.push(key);
         self.watchers[key].state = WatcherState::Paused { next, ticket };
@@ -731,7 +731,7 @@ impl Core {
             if let Some(Watcher { state: WatcherState::Paused { next, ticket }, .. }) =
                 self.watchers.get(key)
             {
-                self.restore(key, *next, *ticket);
+                self.reinsert(key, *next, *ticket);
             }
         }
     }
@@ -823,7 +823,7 @@ impl Core {
     }
 
     pub(crate) fn synced_count(&self) -> usize {
-        self.synced
+        self.synced_count
     }
 
     pub(crate) fn queued_bytes(&self) -> usize {

@@ -104,7 +104,7 @@ impl Hub {
         loop {
             {
                 let mut signal = self.shared.catch_up.lock();
-                while !signal.has_work && signal.drained.is_empty() && !signal.closed {
+                while !signal.has_work && signal.drained_streams.is_empty() && !signal.closed {
                     self.shared.catch_up_wake.wait(&mut signal);
                 }
                 if signal.closed {
@@ -134,10 +134,10 @@ impl Hub {
     /// # Errors
     /// [`EngineError`] if the engine fails. The member must stop.
     pub fn catch_up_step(&self) -> Result<bool, EngineError> {
-        let drained = std::mem::take(&mut self.shared.catch_up.lock().drained);
-        if !drained.is_empty() {
+        let drained_streams = std::mem::take(&mut self.shared.catch_up.lock().drained_streams);
+        if !drained_streams.is_empty() {
             let mut core = self.shared.core.lock();
-            for stream in drained {
+            for stream in drained_streams {
                 core.resume_stream(stream);
             }
         }

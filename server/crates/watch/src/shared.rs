@@ -17,7 +17,7 @@ pub(crate) struct Shared {
 #[derive(Default)]
 pub(crate) struct CatchUpSignal {
     pub(crate) has_work: bool,
-    pub(crate) drained: Vec<StreamId>,
+    pub(crate) drained_streams: Vec<StreamId>,
     pub(crate) closed: bool,
 }
 
@@ -41,7 +41,7 @@ impl Shared {
 
     /// Reports that a stream with paused watchers has drained.
     pub(crate) fn notify_drained(&self, stream: StreamId) {
-        self.catch_up.lock().drained.push(stream);
+        self.catch_up.lock().drained_streams.push(stream);
         self.catch_up_wake.notify_one();
     }
 }

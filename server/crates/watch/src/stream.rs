@@ -16,7 +16,7 @@ use crate::stream_queue::{QueuedOutput, StreamQueue};
 pub struct Stream {
     control: StreamControl,
     /// Responses taken from the queue but not yet returned.
-    taken: VecDeque<QueuedOutput>,
+    buffer: VecDeque<QueuedOutput>,
 }
 
 /// The request half of a [`Stream`], for use from another task. Does nothing once the stream is dropped.
@@ -70,7 +70,7 @@ impl StreamControl {
 
 impl Stream {
     pub(crate) fn new(shared: Arc<Shared>, id: StreamId, queue: Arc<StreamQueue>) -> Self {
-        Self { control: StreamControl { shared, id, queue }, taken: VecDeque::new() }
+        Self { control: StreamControl { shared, id, queue }, buffer: VecDeque::new() }
     }
 
     /// Returns the request half.
@@ -106,7 +106,7 @@ impl Stream {
     /// Polls for the next response, or `None` once the hub is closed. Poll only when the response can be sent: that
     /// backpressure is what bounds a slow client's memory.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchOutput>> {
-        match self.control.queue.take_next(&mut self.taken, context) {
+        match self.control.queue.take_next(&mut self.buffer, context) {
             Poll::Ready(Some((output, drained))) => {
                 if drained {
                     self.control.shared.notify_drained(self.control.id);

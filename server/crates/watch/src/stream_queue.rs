@@ -35,7 +35,7 @@ pub(crate) struct StreamQueue {
     state: Mutex<QueueState>,
     /// The cost of all responses not yet returned, including those in the consumer's buffer.
     bytes: AtomicUsize,
-    control: AtomicUsize,
+    control_count: AtomicUsize,
     /// A watcher is waiting for the queue to drain.
     paused: AtomicBool,
     limit: usize,
@@ -53,7 +53,7 @@ impl StreamQueue {
         Self {
             state: Mutex::default(),
             bytes: AtomicUsize::new(0),
-            control: AtomicUsize::new(0),
+            control_count: AtomicUsize::new(0),
             paused: AtomicBool::new(false),
             limit,
         }
@@ -71,7 +71,7 @@ impl StreamQueue {
             last.output.header_revision = output.header_revision;
             return;
         }
-        self.control.fetch_add(1, Ordering::Relaxed);
+        self.control_count.fetch_add(1, Ordering::Relaxed);
         self.append(&mut state, output, wakers);
     }
 
@@ -137,13 +137,13 @@ impl StreamQueue {
         self.limit / 2
     }
 
-    /// Polls for the next response. `taken` is the consumer's buffer. The flag is true if a paused queue has drained.
+    /// Polls for the next response. `buffer` is the consumer's buffer. The flag is true if a paused queue has drained.
     pub(crate) fn take_next(
         &self,
-        taken: &mut VecDeque<QueuedOutput>,
+        buffer: &mut VecDeque<QueuedOutput>,
         context: &mut Context<'_>,
     ) -> Poll<Option<(WatchOutput, bool)>> {
-        if taken.is_empty() {
+        if buffer.is_empty() {
             let mut state = self.state.lock();
             if state.outputs.is_empty() {
                 if state.closed {
@@ -155,12 +155,12 @@ impl StreamQueue {
                 }
                 return Poll::Pending;
             }
-            taken.shrink_to(RETAINED_CAPACITY);
-            std::mem::swap(taken, &mut state.outputs);
+            buffer.shrink_to(RETAINED_CAPACITY);
+            std::mem::swap(buffer, &mut state.outputs);
         }
-        let next = taken.pop_front().expect("the buffer is not empty");
+        let next = buffer.pop_front().expect("the buffer is not empty");
         if !next.output.has_events() {
-            self.control.fetch_sub(1, Ordering::Relaxed);
+            self.control_count.fetch_sub(1, Ordering::Relaxed);
         }
         let left = self.bytes.fetch_sub(next.cost, Ordering::SeqCst) - next.cost;
         let drained = self.paused.load(Ordering::SeqCst)
@@ -182,7 +182,7 @@ impl StreamQueue {
 
     /// Whether there is room for another control response.
     pub(crate) fn accepts_requests(&self) -> bool {
-        self.control.load(Ordering::Relaxed) < CONTROL_OUTPUTS_MAX
+        self.control_count.load(Ordering::Relaxed) < CONTROL_OUTPUTS_MAX
     }
 }
 
@@ -198,9 +198,9 @@ mod tests {
         queue.push_events(events(length), None, 0, &mut Vec::new())
     }
 
-    fn take(queue: &StreamQueue, taken: &mut VecDeque<QueuedOutput>) -> bool {
+    fn take(queue: &StreamQueue, buffer: &mut VecDeque<QueuedOutput>) -> bool {
         let mut context = Context::from_waker(Waker::noop());
-        match queue.take_next(taken, &mut context) {
+        match queue.take_next(buffer, &mut context) {
             Poll::Ready(Some((_, drained))) => drained,
             other => panic!("expected a response, got {other:?}"),
         }
@@ -209,14 +209,14 @@ mod tests {
     #[test]
     fn a_full_queue_rejects_events_and_reports_draining_once() {
         let queue = StreamQueue::new(10_000);
-        let mut taken = VecDeque::new();
+        let mut buffer = VecDeque::new();
         assert!(push(&queue, 4_000));
         assert!(push(&queue, 5_000));
         assert!(!push(&queue, 5_000));
         assert!(!queue.pause());
         assert!(!queue.pause());
-        assert!(!take(&queue, &mut taken), "still above the low watermark");
-        assert!(take(&queue, &mut taken));
+        assert!(!take(&queue, &mut buffer), "still above the low watermark");
+        assert!(take(&queue, &mut buffer));
         assert_eq!(queue.bytes(), 0);
         assert!(queue.pause(), "there is room");
     }
@@ -237,9 +237,9 @@ mod tests {
             assert!(queue.push_events(output.clone(), None, 0, &mut Vec::new()));
         }
         assert_eq!(queue.bytes(), 1_000 + 10 * OUTPUT_OVERHEAD_BYTES);
-        let mut taken = VecDeque::new();
+        let mut buffer = VecDeque::new();
         for _ in 0..10 {
-            take(&queue, &mut taken);
+            take(&queue, &mut buffer);
         }
         assert_eq!(queue.bytes(), 0);
     }
@@ -264,9 +264,9 @@ mod tests {
         let queue = StreamQueue::new(1 << 20);
         push(&queue, 1);
         queue.close(&mut Vec::new());
-        let mut taken = VecDeque::new();
-        take(&queue, &mut taken);
+        let mut buffer = VecDeque::new();
+        take(&queue, &mut buffer);
         let mut context = Context::from_waker(Waker::noop());
-        assert!(matches!(queue.take_next(&mut taken, &mut context), Poll::Ready(None)));
+        assert!(matches!(queue.take_next(&mut buffer, &mut context), Poll::Ready(None)));
     }
 }

@@ -37,7 +37,7 @@ fn the_created_response_precedes_live_events() {
     store.put("other", "x");
     store.delete("k");
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @2: created", "0 @3: PUT k=new (3)", "0 @5: DELETE k (5)"]);
+    assert_eq!(client.drain(), ["0 @2: created", "0 @3: PUT k=new (3)", "0 @5: DELETE k (5)"]);
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn separate_changes_get_separate_responses() {
     store.run_until_idle();
     store.put("k2", "b");
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @2: PUT k1=a (2)", "0 @3: PUT k2=b (3)"]);
+    assert_eq!(client.drain(), ["0 @2: PUT k1=a (2)", "0 @3: PUT k2=b (3)"]);
 }
 
 /// etcd sends a synced watcher one response per revision, and clients rely on that.
@@ -71,7 +71,7 @@ fn changes_published_together_are_batched_only_if_many() {
             let all: Vec<_> = events.into_iter().map(|(_, event)| event).collect();
             vec![format!("0 @{last}: {}", all.join(" "))]
         };
-        assert_eq!(client.all(), expected, "{changes} changes");
+        assert_eq!(client.drain(), expected, "{changes} changes");
     }
 }
 
@@ -85,7 +85,7 @@ fn a_new_watcher_skips_changes_that_were_already_readable() {
     client.stream.request_progress();
     store.publish();
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @2: created", "-1 @2: progress"]);
+    assert_eq!(client.drain(), ["0 @2: created", "-1 @2: progress"]);
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn an_empty_key_is_the_smallest_key() {
     store.put("b", "2");
     store.put("\0", "3");
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @2: PUT a=1 (2)", "0 @4: PUT \0=3 (4)", "1 @4: PUT \0=3 (4)"]);
+    assert_eq!(client.drain(), ["0 @2: PUT a=1 (2)", "0 @4: PUT \0=3 (4)", "1 @4: PUT \0=3 (4)"]);
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_range_end_of_zero_is_everything_from_the_key_on() {
     store.put("a", "1");
     store.put("z", "2");
     store.run_until_idle();
-    let mut all = client.all();
+    let mut all = client.drain();
     all.sort();
     assert_eq!(all, ["0 @3: PUT z=2 (3)", "1 @2: PUT a=1 (2)", "1 @3: PUT z=2 (3)"]);
 }
@@ -121,11 +121,11 @@ fn an_empty_range_is_rejected() {
     let mut client = store.client();
     for end in ["b", "a"] {
         client.stream.create(&WatchCreateRequest { range_end: end.into(), ..watch("b") });
-        assert_eq!(client.all(), ["-1 @1: created canceled mvcc: watcher range is empty"]);
+        assert_eq!(client.drain(), ["-1 @1: created canceled mvcc: watcher range is empty"]);
     }
     store.put("b", "1");
     store.run_until_idle();
-    assert_eq!(client.all(), Vec::<String>::new());
+    assert_eq!(client.drain(), Vec::<String>::new());
 }
 
 #[test]
@@ -136,7 +136,10 @@ fn ids_are_assigned_from_zero_and_skip_those_in_use() {
     client.stream.create(&with_id(watch("a"), 2));
     client.stream.create(&watch("a"));
     client.stream.create(&watch("a"));
-    assert_eq!(client.all(), ["0 @1: created", "2 @1: created", "1 @1: created", "3 @1: created"]);
+    assert_eq!(
+        client.drain(),
+        ["0 @1: created", "2 @1: created", "1 @1: created", "3 @1: created"]
+    );
 }
 
 #[test]
@@ -145,12 +148,12 @@ fn a_duplicate_id_is_rejected_until_canceled() {
     let mut client = store.client_watching(&with_id(watch("a"), 7));
     client.stream.create(&with_id(watch("b"), 7));
     assert_eq!(
-        client.all(),
+        client.drain(),
         ["-1 @1: created canceled mvcc: duplicate watch ID provided on the WatchStream"]
     );
     client.stream.cancel(7);
     client.stream.create(&with_id(watch("b"), 7));
-    assert_eq!(client.all(), ["7 @1: canceled", "7 @1: created"]);
+    assert_eq!(client.drain(), ["7 @1: canceled", "7 @1: created"]);
 }
 
 #[test]
@@ -159,7 +162,7 @@ fn ids_of_different_streams_are_independent() {
     store.client().create(&watch("a"));
     let mut client = store.client();
     client.stream.create(&watch("a"));
-    assert_eq!(client.all(), ["0 @1: created"]);
+    assert_eq!(client.drain(), ["0 @1: created"]);
 }
 
 #[test]
@@ -168,10 +171,10 @@ fn a_negative_start_revision_is_rejected_as_compacted() {
     let mut client = store.client();
     let rejected = "-1 @1: created canceled etcdserver: mvcc: required revision has been compacted";
     client.stream.create(&starting_at(watch("a"), -1));
-    assert_eq!(client.all(), [rejected]);
+    assert_eq!(client.drain(), [rejected]);
     // This takes precedence over a permission error.
     client.stream.reject(&starting_at(watch("a"), -1), "no");
-    assert_eq!(client.all(), [rejected]);
+    assert_eq!(client.drain(), [rejected]);
 }
 
 #[test]
@@ -180,7 +183,7 @@ fn a_denied_watch_is_created_and_canceled() {
     let mut client = store.client();
     let reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     client.stream.reject(&watch("a"), reason);
-    assert_eq!(client.all(), [format!("-1 @1: created canceled {reason}")]);
+    assert_eq!(client.drain(), [format!("-1 @1: created canceled {reason}")]);
     assert_eq!(store.hub.statistics().watchers, 0);
 }
 
@@ -194,10 +197,10 @@ fn a_watch_from_a_compacted_revision_is_canceled_after_created() {
     let mut client = store.client();
     client.stream.create(&starting_at(watch("k"), 3));
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @5: created", "0 @0: canceled compact 4"]);
+    assert_eq!(client.drain(), ["0 @5: created", "0 @0: canceled compact 4"]);
     store.put("k", "6");
     store.run_until_idle();
-    assert_eq!(client.all(), Vec::<String>::new());
+    assert_eq!(client.drain(), Vec::<String>::new());
 }
 
 #[test]
@@ -208,12 +211,12 @@ fn a_compacted_watch_can_still_be_canceled_once_as_in_etcd() {
     store.compact(3);
     let mut client = store.client();
     client.stream.create(&starting_at(with_id(watch("k"), 5), 1));
-    client.all();
+    client.drain();
     client.stream.create(&with_id(watch("k"), 5));
     client.stream.cancel(5);
     client.stream.cancel(5);
     assert_eq!(
-        client.all(),
+        client.drain(),
         [
             "-1 @3: created canceled mvcc: duplicate watch ID provided on the WatchStream",
             "5 @3: canceled"
@@ -233,7 +236,7 @@ fn a_watch_may_start_at_the_compact_revision_even_if_it_is_a_delete() {
     let mut client = store.client();
     client.stream.create(&with_prev_kv(starting_at(watch("k"), deleted)));
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @4: created", "0 @4: DELETE k (3) PUT k=4 (4)"]);
+    assert_eq!(client.drain(), ["0 @4: created", "0 @4: DELETE k (3) PUT k=4 (4)"]);
 }
 
 #[test]
@@ -248,7 +251,7 @@ fn a_past_start_replays_the_history_and_continues_live() {
     store.put("k", "5");
     store.run_until_idle();
     assert_eq!(
-        client.all(),
+        client.drain(),
         ["0 @4: created", "0 @4: PUT k=2 (2) PUT k=4 (4)", "0 @5: PUT k=5 (5)"]
     );
 }
@@ -263,7 +266,7 @@ fn a_future_start_revision_skips_earlier_events() {
         store.put("k", value);
     }
     store.run_until_idle();
-    let mut all = client.all();
+    let mut all = client.drain();
     // Progress is reported once revision 4 is reached, not before.
     all.retain(|line| line != "-1 @4: progress");
     assert_eq!(all, ["0 @4: PUT k=4 (4)", "0 @5: PUT k=5 (5)"]);
@@ -281,7 +284,7 @@ fn a_future_start_gets_no_progress_before_it_is_reached() {
     store.run_until_idle();
     client.stream.request_progress();
     store.hub.tick(Duration::from_secs(10_000));
-    assert_eq!(client.all(), Vec::<String>::new());
+    assert_eq!(client.drain(), Vec::<String>::new());
 }
 
 #[test]
@@ -297,7 +300,7 @@ fn cancel_stops_delivery_and_ignores_unknown_ids() {
     client.stream.cancel(1);
     store.put("k", "3");
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @2: canceled", "1 @2: canceled"]);
+    assert_eq!(client.drain(), ["0 @2: canceled", "1 @2: canceled"]);
     assert_eq!(store.hub.statistics().watchers, 0);
 }
 
@@ -307,16 +310,16 @@ fn stream_progress_is_sent_only_when_all_watchers_are_synced() {
     store.put("k", "2");
     let mut client = store.client();
     client.stream.request_progress();
-    assert_eq!(client.all(), Vec::<String>::new(), "no watchers, no response");
+    assert_eq!(client.drain(), Vec::<String>::new(), "no watchers, no response");
     client.create(&watch("k"));
     client.stream.request_progress();
-    assert_eq!(client.all(), ["-1 @2: progress"]);
+    assert_eq!(client.drain(), ["-1 @2: progress"]);
     client.create(&starting_at(watch("k"), 2));
     client.stream.request_progress();
-    assert_eq!(client.all(), Vec::<String>::new(), "one watcher is unsynced");
+    assert_eq!(client.drain(), Vec::<String>::new(), "one watcher is unsynced");
     store.run_until_idle();
     client.stream.request_progress();
-    assert_eq!(client.all(), ["1 @2: PUT k=2 (2)", "-1 @2: progress"]);
+    assert_eq!(client.drain(), ["1 @2: PUT k=2 (2)", "-1 @2: progress"]);
 }
 
 #[test]
@@ -327,9 +330,9 @@ fn progress_never_overtakes_events() {
     store.put("k", "2");
     // The hub has not seen revision 2 yet: the response waits for it.
     client.stream.request_progress();
-    assert_eq!(client.all(), Vec::<String>::new());
+    assert_eq!(client.drain(), Vec::<String>::new());
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @2: PUT k=2 (2)", "-1 @2: progress"]);
+    assert_eq!(client.drain(), ["0 @2: PUT k=2 (2)", "-1 @2: progress"]);
 }
 
 #[test]
@@ -341,9 +344,9 @@ fn rejected_and_compacted_watchers_do_not_block_progress() {
     let mut client = store.client_watching(&watch("k"));
     client.stream.create(&starting_at(watch("k"), 1));
     client.stream.reject(&watch("k"), "no");
-    client.all();
+    client.drain();
     client.stream.request_progress();
-    assert_eq!(client.all(), ["-1 @3: progress"]);
+    assert_eq!(client.drain(), ["-1 @3: progress"]);
 }
 
 #[test]
@@ -359,14 +362,14 @@ fn periodic_progress_goes_to_idle_watchers_with_progress_notify() {
     client.create(&watch("k"));
     store.put("k", "2");
     store.run_until_idle();
-    client.all();
+    client.drain();
     store.hub.tick(Duration::from_millis(9_999));
-    assert_eq!(client.all(), Vec::<String>::new());
+    assert_eq!(client.drain(), Vec::<String>::new());
     // Jitter adds at most 10% to the interval.
     store.hub.tick(Duration::from_secs(11));
-    assert_eq!(client.all(), ["1 @2: progress"]);
+    assert_eq!(client.drain(), ["1 @2: progress"]);
     store.hub.tick(Duration::from_secs(22));
-    assert_eq!(client.all(), ["0 @2: progress", "1 @2: progress"]);
+    assert_eq!(client.drain(), ["0 @2: progress", "1 @2: progress"]);
 }
 
 #[test]
@@ -391,7 +394,7 @@ fn all_events_of_a_revision_come_in_one_response() {
     let mut client = store.client_watching(&watch_prefix(""));
     store.apply(txn(&[("a", Some("1")), ("b", Some("2")), ("c", Some("3"))]));
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @2: PUT a=1 (2) PUT b=2 (2) PUT c=3 (2)"]);
+    assert_eq!(client.drain(), ["0 @2: PUT a=1 (2) PUT b=2 (2) PUT c=3 (2)"]);
 }
 
 #[test]
@@ -442,7 +445,7 @@ fn filters_drop_events_without_sending_empty_responses() {
     store.run_until_idle();
     store.delete("k");
     store.run_until_idle();
-    assert_eq!(client.all(), ["1 @2: PUT k=2 (2)", "0 @3: DELETE k (3)"]);
+    assert_eq!(client.drain(), ["1 @2: PUT k=2 (2)", "0 @3: DELETE k (3)"]);
 }
 
 #[test]
@@ -459,7 +462,7 @@ fn prev_kv_is_sent_on_request_except_for_creations() {
     }
     store.run_until_idle();
     assert_eq!(
-        client.all(),
+        client.drain(),
         [
             "0 @2: PUT k=0 (2)",
             "0 @3: PUT k=1 (3)",
@@ -477,7 +480,7 @@ fn prev_kv_is_sent_on_request_except_for_creations() {
     let mut client = store.client_watching(&with_prev_kv(starting_at(watch("k"), 1)));
     store.run_until_idle();
     assert_eq!(
-        client.all(),
+        client.drain(),
         [
             "0 @6: PUT k=0 (2) PUT k=1 (3) prev 0 DELETE k (4) prev 1 PUT k=3 (5) DELETE k (6) prev 3"
         ]
@@ -495,7 +498,7 @@ fn previous_values_that_are_compacted_are_left_out() {
     for _ in 0..2 {
         let mut client = store.client_watching(&with_prev_kv(starting_at(watch("k"), 3)));
         store.run_until_idle();
-        assert_eq!(client.all(), ["0 @4: PUT k=3 (3) PUT k=4 (4) prev 3"]);
+        assert_eq!(client.drain(), ["0 @4: PUT k=3 (3) PUT k=4 (4) prev 3"]);
         store.collect_garbage();
     }
 }
@@ -613,7 +616,7 @@ fn an_inbox_overflow_makes_all_watchers_catch_up() {
     assert_eq!(revisions[1], (30..102).collect::<Vec<i64>>());
     store.put("k", "v");
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @102: PUT k=v (102)", "1 @102: PUT k=v (102)"]);
+    assert_eq!(client.drain(), ["0 @102: PUT k=v (102)", "1 @102: PUT k=v (102)"]);
 }
 
 #[test]
@@ -627,9 +630,9 @@ fn omitted_events_come_from_the_history_and_leave_other_watchers_synced() {
     store.omit_last_event();
     store.put("other", "v");
     store.hub.dispatch_step().unwrap();
-    assert_eq!(client.all(), ["1 @4: PUT other=v (4)"]);
+    assert_eq!(client.drain(), ["1 @4: PUT other=v (4)"]);
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @4: DELETE k1 (3) DELETE k2 (3)"]);
+    assert_eq!(client.drain(), ["0 @4: DELETE k1 (3) DELETE k2 (3)"]);
 }
 
 #[test]
@@ -641,16 +644,16 @@ fn watchers_resume_at_their_revision_after_a_snapshot_install() {
     client.create(&starting_at(watch("k"), 100));
     store.put("k", "2");
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @2: PUT k=2 (2)"]);
+    assert_eq!(client.drain(), ["0 @2: PUT k=2 (2)"]);
     // These changes are never published to the hub, as if they had arrived in a snapshot from the leader.
     store.commit([put("k", "3"), put("k", "4"), put("k", "5")]);
     store.unpublished.clear();
     store.hub.replace_reader(store.reader.clone());
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @5: PUT k=3 (3) PUT k=4 (4) PUT k=5 (5)", "1 @5: PUT k=5 (5)"]);
+    assert_eq!(client.drain(), ["0 @5: PUT k=3 (3) PUT k=4 (4) PUT k=5 (5)", "1 @5: PUT k=5 (5)"]);
     store.put("k", "6");
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @6: PUT k=6 (6)", "1 @6: PUT k=6 (6)"]);
+    assert_eq!(client.drain(), ["0 @6: PUT k=6 (6)", "1 @6: PUT k=6 (6)"]);
 }
 
 #[test]
@@ -661,7 +664,7 @@ fn a_snapshot_install_cancels_watchers_below_its_compact_revision() {
     store.unpublished.clear();
     store.hub.replace_reader(store.reader.clone());
     store.run_until_idle();
-    assert_eq!(client.all(), ["0 @0: canceled compact 4"]);
+    assert_eq!(client.drain(), ["0 @0: canceled compact 4"]);
 }
 
 #[test]
@@ -674,7 +677,7 @@ fn unread_responses_apply_backpressure() {
         created += 1;
         assert!(created < 100_000);
     }
-    assert_eq!(client.all().len(), created);
+    assert_eq!(client.drain().len(), created);
     assert!(client.stream.accepts_requests());
 }
 
@@ -745,7 +748,7 @@ fn changes_are_batched_only_if_all_watchers_accept_it() {
     let is_batching = (0..100).any(|_| {
         store.put("k", "batched");
         std::thread::sleep(Duration::from_millis(20));
-        batched.all().is_empty()
+        batched.drain().is_empty()
     });
     assert!(is_batching);
     store.put("k", &"ends the batching delay. ".repeat(20_000));

@@ -53,7 +53,7 @@ type Interruption = Box<dyn FnOnce(&Hub) + Send>;
 #[derive(Clone, Default)]
 struct Interruptions {
     hub: Arc<OnceLock<Hub>>,
-    list: Arc<Mutex<Vec<Interruption>>>,
+    during_scan: Arc<Mutex<Vec<Interruption>>>,
     /// Injected into the next read of previous values, rather than into a scan.
     during_load: Arc<Mutex<Option<Interruption>>>,
 }
@@ -72,10 +72,10 @@ impl Interruptions {
         done.recv_timeout(Duration::from_secs(60)).expect("the hub's lock is released");
     }
 
-    fn run_some(&self, all: bool) {
-        let mut list = std::mem::take(&mut *self.list.lock().unwrap());
+    fn run_during_scan(&self, all: bool) {
+        let mut list = std::mem::take(&mut *self.during_scan.lock().unwrap());
         let later = if all { Vec::new() } else { list.split_off(list.len() / 2) };
-        self.list.lock().unwrap().extend(later);
+        self.during_scan.lock().unwrap().extend(later);
         for interruption in list {
             interruption(self.hub.get().unwrap());
         }
@@ -104,9 +104,9 @@ impl History for InterruptedReader {
         key_filter: &dyn Fn(&[u8]) -> bool,
         with_previous: bool,
     ) -> Result<EventScan, HistoryError> {
-        self.interruptions.run_some(false);
+        self.interruptions.run_during_scan(false);
         let scan = History::events(&self.reader, from, to, max_bytes, key_filter, with_previous);
-        self.interruptions.run_some(true);
+        self.interruptions.run_during_scan(true);
         scan
     }
 
@@ -132,7 +132,7 @@ impl History for InterruptedReader {
 }
 
 /// An event as a watcher with `prev_kv` must see it.
-struct Expected {
+struct ExpectedEvent {
     key: Bytes,
     event: Event,
 }
@@ -150,7 +150,7 @@ struct Watcher {
 
 struct SimulatedClient {
     client: Client,
-    requested: VecDeque<(WatchCreateRequest, bool)>,
+    pending_creates: VecDeque<(WatchCreateRequest, bool)>,
     watchers: BTreeMap<i64, Watcher>,
 }
 
@@ -160,7 +160,7 @@ struct Simulation {
     interruptions: Interruptions,
     clients: Vec<SimulatedClient>,
     /// The expected events, by revision.
-    expected: BTreeMap<i64, Vec<Expected>>,
+    expected: BTreeMap<i64, Vec<ExpectedEvent>>,
     current_kvs: HashMap<Bytes, EncodedKeyValue>,
     now: Duration,
     /// A client that reads nothing until the end.
@@ -215,7 +215,7 @@ impl Simulation {
     fn new_client(&self) -> SimulatedClient {
         SimulatedClient {
             client: self.store.client(),
-            requested: VecDeque::new(),
+            pending_creates: VecDeque::new(),
             watchers: BTreeMap::new(),
         }
     }
@@ -303,7 +303,7 @@ impl Simulation {
                 };
                 bytes += 500 + event.key_value.0.len();
                 bytes += previous.as_ref().map_or(0, |pair| pair.0.len());
-                list.push(Expected {
+                list.push(ExpectedEvent {
                     key: event.key.clone(),
                     event: Event {
                         r#type: i32::from(event.tombstone),
@@ -355,10 +355,10 @@ impl Simulation {
                 }
             }
         }
-        self.interruptions.list.lock().unwrap().extend(list);
+        self.interruptions.during_scan.lock().unwrap().extend(list);
         self.store.hub.catch_up_step().unwrap();
         // If there was no scan, run the interruptions now.
-        self.interruptions.run_some(true);
+        self.interruptions.run_during_scan(true);
     }
 
     fn create(&mut self) {
@@ -393,7 +393,7 @@ impl Simulation {
         let compacted = start != 0 && start < compact_revision;
         let client = &mut self.clients[client];
         client.client.stream.create(&request);
-        client.requested.push_back((request, compacted));
+        client.pending_creates.push_back((request, compacted));
     }
 
     fn cancel(&mut self) {
@@ -441,7 +441,7 @@ impl Simulation {
         assert!(revision <= self.store.revision());
         if response.created {
             let (request, compacted) =
-                client.requested.pop_front().expect("a create request is pending");
+                client.pending_creates.pop_front().expect("a create request is pending");
             if response.canceled {
                 let range = KeyRange::new(request.key.clone(), request.range_end.clone());
                 assert_eq!(response.watch_id, -1);
@@ -533,7 +533,7 @@ impl Simulation {
         self.run_until_idle();
         let revision = self.store.revision();
         for client in &self.clients {
-            assert!(client.requested.is_empty());
+            assert!(client.pending_creates.is_empty());
             for (id, watcher) in &client.watchers {
                 assert!(!watcher.compacted);
                 let missing = expected_events(&self.expected, watcher, revision).count();
@@ -547,7 +547,7 @@ impl Simulation {
             let all_caught_up =
                 client.watchers.values().all(|watcher| watcher.request.start_revision <= revision);
             let expected = all_caught_up && !client.watchers.is_empty();
-            let responses: Vec<String> = client.client.all();
+            let responses: Vec<String> = client.client.drain();
             let progress = format!("-1 @{revision}: progress");
             assert_eq!(responses, vec![progress; usize::from(expected)]);
         }
@@ -572,10 +572,10 @@ impl Simulation {
 
 /// The events that a watcher must get from its cursor up to a revision.
 fn expected_events<'a>(
-    expected: &'a BTreeMap<i64, Vec<Expected>>,
+    expected: &'a BTreeMap<i64, Vec<ExpectedEvent>>,
     watcher: &'a Watcher,
     up_to: i64,
-) -> impl Iterator<Item = &'a Expected> {
+) -> impl Iterator<Item = &'a ExpectedEvent> {
     let end = up_to.max(watcher.cursor - 1) + 1;
     expected
         .range(watcher.cursor..end)
@@ -635,7 +635,7 @@ fn previous_values_are_loaded_without_the_lock() {
         *interruptions.during_load.lock().unwrap() = Some(interruption);
         store.run_until_idle();
         let events: Vec<_> = keys.iter().map(|key| format!("DELETE {key} (3) prev 1")).collect();
-        assert_eq!(early.all(), [format!("1 @3: {}", events.join(" "))]);
-        assert_eq!(late.all(), ["0 @3: created", "0 @3: DELETE b (3) prev 2"]);
+        assert_eq!(early.drain(), [format!("1 @3: {}", events.join(" "))]);
+        assert_eq!(late.drain(), ["0 @3: created", "0 @3: DELETE b (3) prev 2"]);
     }
 }

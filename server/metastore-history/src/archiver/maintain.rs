@@ -211,9 +211,9 @@ async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> 
     // The newest small files are not merged yet, because a standby archiver fetches them by name.
     let before_ms = now_ms()
         - milliseconds((archiver.interval * 2 * EXPIRY_INTERVALS).min(archiver.merge_interval));
-    let mut merged = Ok(());
+    let mut merge_result = Ok(());
     for timeline in &timelines {
-        merged = merged.and(merge(timeline, before_ms).await);
+        merge_result = merge_result.and(merge(timeline, before_ms).await);
     }
     // A wall clock that jumps ahead must not expire the archive.
     let now = now_ms().min(archiver.started_ms + milliseconds(archiver.started.elapsed()));
@@ -232,7 +232,7 @@ async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> 
         })
         .await?;
     }
-    merged
+    merge_result
 }
 
 /// Deletes files. Under S3 Object Lock, deletion fails and is retried after the merge interval.
@@ -349,10 +349,10 @@ fn expired_files(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec
             |later: &Timeline| later.start.time_ms <= cutoff_ms && !later.snapshots.is_empty();
         // If a snapshot has an expired timestamp but a higher revision than an unexpired snapshot, the clock was wrong.
         // Such a snapshot must not make earlier files expire.
-        let recent =
+        let unexpired =
             snapshots.iter().position(|file| cutoff_ms < file.time_ms && file.time_ms <= now_ms);
-        let is_expired = recent.is_none() && timelines[position + 1..].iter().any(supersedes);
-        let base = (0..recent.unwrap_or(snapshots.len()))
+        let is_expired = unexpired.is_none() && timelines[position + 1..].iter().any(supersedes);
+        let base = (0..unexpired.unwrap_or(snapshots.len()))
             .filter(|index| snapshots[*index].time_ms <= cutoff_ms)
             .max_by_key(|index| snapshots[*index].time_ms);
         let (old_snapshots, old_changes) = match base {

@@ -104,7 +104,7 @@ impl Recorder<'_> {
             (now_ms(), cluster.header(&all).await)
         }));
         // Polls that the watch has not caught up with, each `(request time, cluster revision, response time)`.
-        let mut unconfirmed: VecDeque<(i64, i64, Instant)> = VecDeque::new();
+        let mut pending_polls: VecDeque<(i64, i64, Instant)> = VecDeque::new();
         let mut polled_revision = start.revision;
         let mut ticks = tokio::time::interval_at(Instant::now() + *interval, *interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -130,10 +130,10 @@ impl Recorder<'_> {
                         "the endpoints now point to another cluster"
                     );
                     polled_revision = header.revision;
-                    if unconfirmed.len() < POLLS_MAX {
-                        unconfirmed.push_back((requested_ms, header.revision, Instant::now()));
+                    if pending_polls.len() < POLLS_MAX {
+                        pending_polls.push_back((requested_ms, header.revision, Instant::now()));
                     }
-                    let pending = unconfirmed.front().filter(|(_, revision, _)| *revision > file.last_revision());
+                    let pending = pending_polls.front().filter(|(_, revision, _)| *revision > file.last_revision());
                     if pending.is_some_and(|(.., since)| watch.received_at().max(*since).elapsed() > self.idle_timeout) {
                         self.idle_timeout *= 2;
                         anyhow::bail!("the member has not sent revision {}", file.last_revision() + 1);
@@ -147,10 +147,10 @@ impl Recorder<'_> {
                     idle_ticks += 1;
                 }
             }
-            while let Some(&(requested_ms, revision, _)) = unconfirmed.front()
+            while let Some(&(requested_ms, revision, _)) = pending_polls.front()
                 && revision <= file.last_revision()
             {
-                unconfirmed.pop_front();
+                pending_polls.pop_front();
                 file.complete_ms = max_plausible_time(file.complete_ms, requested_ms);
                 if revision <= file.base.revision {
                     self.archiver.confirm_unchanged(file.base, requested_ms);

@@ -58,7 +58,7 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
             sleep(REPORT_INTERVAL).await;
             continue;
         };
-        let changed = async {
+        let members_changed = async {
             sleep(MEMBERS_INTERVAL).await;
             while members().await.is_none_or(|current| current == known_urls) {
                 sleep(MEMBERS_INTERVAL).await;
@@ -87,7 +87,7 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
             std::future::pending::<()>().await;
         }));
         tokio::select! {
-            () = changed => {}
+            () = members_changed => {}
             _ = serve_all => {}
         }
     }
@@ -114,13 +114,13 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
         "the member's history does not include the last archived revision"
     );
     report_status().await?;
-    let reports = async {
+    let report_periodically = async {
         loop {
             sleep(REPORT_INTERVAL.min(archiver.interval * 10)).await;
             report_status().await?;
         }
     };
-    let results = async {
+    let serve_lookups = async {
         let mut lookups =
             ArchiverClient::new(member.0.clone()).lookups(LookupsRequest {}).await?.into_inner();
         loop {
@@ -134,8 +134,8 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
         }
     };
     tokio::select! {
-        failed = reports => failed,
-        failed = results => failed,
+        failed = report_periodically => failed,
+        failed = serve_lookups => failed,
     }
 }
 

@@ -129,11 +129,11 @@ impl Planner<'_> {
                 self.unchecked_reason().filter(|_| is_risky)
             });
         }
-        let same = current.filter(|current| current.uid() == object.uid());
+        let same_object = current.filter(|current| current.uid() == object.uid());
         if name.is_volume() {
-            self.check_volume(write, object, same, writes).await
+            self.check_volume(write, object, same_object, writes).await
         } else if name.is_claim() {
-            self.check_claim(object, same, writes).await
+            self.check_claim(object, same_object, writes).await
         } else if name.resource == "statefulsets" {
             self.check_stateful_set(object, writes).await
         } else if let Some(current) = current.filter(|_| name.resource == CRDS) {
@@ -241,7 +241,7 @@ impl Planner<'_> {
             Some(claim)
                 if claim.uid() == Some(&uid[..])
                     && claim.deletion_ms().is_none()
-                    && registry.bound_volume_key(&claim).is_none_or(|named| named == write.key) =>
+                    && registry.bound_volume_key(&claim).is_none_or(|bound| bound == write.key) =>
             {
                 // Even an existing PVC will disappear if its namespace is being deleted.
                 let mut survives = true;
@@ -332,17 +332,18 @@ impl Planner<'_> {
         current: Option<&Object>,
         allocations: &Allocations,
     ) -> Option<Reason> {
-        let held = current.map(|current| self.unique_values(current)).unwrap_or_default();
-        let mut names = self.unique_values(object);
-        names.retain(|name| !held.contains(name));
+        let held_values = current.map(|current| self.unique_values(current)).unwrap_or_default();
+        let mut values = self.unique_values(object);
+        values.retain(|name| !held_values.contains(name));
         let is_service = object.name.resource == SERVICES;
         // Two PVs that shared a CSI volume handle at the restore point are not in conflict.
         let conflicts =
             |key: &Bytes| *key != write.key && (is_service || !self.past.state.contains_key(key));
-        if names.iter().filter_map(|name| allocations.by_value.get(name)).flatten().any(conflicts) {
+        if values.iter().filter_map(|name| allocations.by_value.get(name)).flatten().any(conflicts)
+        {
             return Some(if is_service { ADDRESS_TAKEN } else { DISK_IN_USE });
         }
-        self.unchecked_reason().filter(|_| allocations.is_partial && !names.is_empty())
+        self.unchecked_reason().filter(|_| allocations.is_partial && !values.is_empty())
     }
 
     /// Checks an object that is deleted or replaced.

@@ -16,7 +16,7 @@ use crate::selection::prefix_range;
 struct EncodingsInUse {
     encodings: HashSet<Encoding>,
     /// The encodings of the values that were written after the restore point.
-    newer: HashSet<Encoding>,
+    since_restore_point: HashSet<Encoding>,
     /// The mod revision of the oldest value in each encoding.
     oldest: HashMap<Encoding, i64>,
     api_versions: HashSet<String>,
@@ -64,9 +64,9 @@ impl Planner<'_> {
             |usage: &EncodingsInUse| !is_prerelease || usage.api_versions.contains(version);
         // A KMS v1 value does not identify its encryption key. A key rotation rewrites all values, so the encryption
         // key still works if the cluster holds a value that was written no later than the value being restored.
-        let newest = if encoding.lacks_key_id() { pair.mod_revision } else { i64::MAX };
+        let revision_max = if encoding.lacks_key_id() { pair.mod_revision } else { i64::MAX };
         let has_encoding = |usage: &EncodingsInUse| {
-            usage.oldest.get(&encoding).is_some_and(|oldest| *oldest <= newest)
+            usage.oldest.get(&encoding).is_some_and(|oldest| *oldest <= revision_max)
         };
         let usage = self
             .scan_encodings(name.resource, |usage| has_encoding(usage) && has_version(usage))
@@ -88,11 +88,11 @@ impl Planner<'_> {
                 live_ids.is_subset(&past_ids)
             };
         let reason = if is_encrypted {
-            (!is_same_process || !usage.newer.is_empty()).then_some(UNKNOWN_KEY)
+            (!is_same_process || !usage.since_restore_point.is_empty()).then_some(UNKNOWN_KEY)
         } else if usage.encodings.iter().any(|other| !matches!(other, Encoding::Encrypted(_))) {
             None
         } else if !usage.encodings.is_empty() {
-            (!is_same_process || EncodingsInUse::is_encrypted(&usage.newer))
+            (!is_same_process || EncodingsInUse::is_encrypted(&usage.since_restore_point))
                 .then_some(NOT_ENCRYPTED)
         } else if is_same_process {
             None
@@ -106,11 +106,11 @@ impl Planner<'_> {
             (may_be_encrypted || EncodingsInUse::is_encrypted(&namespaces.encodings))
                 .then_some(NOT_ENCRYPTED)
         };
-        let is_unknown = !has_version(&usage)
+        let is_unknown_format = !has_version(&usage)
             || !is_used && matches!(encoding, Encoding::Compressed | Encoding::Cbor);
         Ok(reason
             .filter(|_| !self.options.trust_encryption_keys)
-            .or((is_unknown && !is_same_process && !self.options.with_unchecked)
+            .or((is_unknown_format && !is_same_process && !self.options.with_unchecked)
                 .then_some(UNKNOWN_FORMAT)))
     }
 
@@ -127,7 +127,7 @@ impl Planner<'_> {
                 if let Some(object) = registry.object(&pair) {
                     let encoding = Encoding::detect(&pair.value);
                     usage
-                        .newer
+                        .since_restore_point
                         .extend((pair.mod_revision > past.revision).then(|| encoding.clone()));
                     let oldest = usage.oldest.entry(encoding.clone()).or_insert(i64::MAX);
                     *oldest = pair.mod_revision.min(*oldest);

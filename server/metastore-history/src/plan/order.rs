@@ -173,8 +173,8 @@ impl Planner<'_> {
         // If a wave needs several transactions, workloads are written after their `DEPENDENCIES`. Encrypted objects
         // follow, because any other object may be their owner. A Namespace is deleted after its objects.
         let rank = |write: &Write| {
-            let top = &writes[&write.root_owner];
-            match top.target.as_ref().and_then(|pair| registry.object(pair)) {
+            let root_owner_write = &writes[&write.root_owner];
+            match root_owner_write.target.as_ref().and_then(|pair| registry.object(pair)) {
                 _ if write.target.is_none() => {
                     5 + u8::from(
                         registry
@@ -197,9 +197,9 @@ impl Planner<'_> {
         let mut volumes: HashMap<Bytes, Vec<Write>> = HashMap::new();
         let mut moved = BTreeSet::new();
         for write in &mut sorted {
-            let objects = [&write.target, &write.current]
+            let claims = [&write.target, &write.current]
                 .map(|pair| registry.volume(&registry.object(pair.as_ref()?)?)?.claim);
-            let Some((claim, _)) = objects.into_iter().flatten().next() else { continue };
+            let Some((claim, _)) = claims.into_iter().flatten().next() else { continue };
             if writes.contains_key(&claim) {
                 moved.insert(write.key.clone());
                 volumes.entry(claim).or_default().push(write.clone());

@@ -8,7 +8,7 @@ pub struct Reason {
     pub text: &'static str,
 }
 
-const fn leave(text: &'static str) -> Reason {
+const fn benign(text: &'static str) -> Reason {
     Reason { is_omission: false, text }
 }
 
@@ -16,13 +16,13 @@ pub const fn omit(text: &'static str) -> Reason {
     Reason { is_omission: true, text }
 }
 
-pub const TRANSIENT: Reason = leave("stale runtime state");
-pub const FILTERED_OUT: Reason = leave("excluded by --only, --without or --selector");
-pub const LEASE_EXPIRED: Reason = leave("the lease has expired");
-pub const WAS_TERMINATING: Reason = leave("already terminating at the restore point");
-pub const DIFFERS: Reason = leave("changed since the restore point; use --overwrite to revert");
-pub const RECREATED: Reason = leave("already recreated with the same content");
-pub const OWNED_BY_POD: Reason = leave("owned by a Pod that is gone");
+pub const TRANSIENT: Reason = benign("stale runtime state");
+pub const FILTERED_OUT: Reason = benign("excluded by --only, --without or --selector");
+pub const LEASE_EXPIRED: Reason = benign("the lease has expired");
+pub const WAS_TERMINATING: Reason = benign("already terminating at the restore point");
+pub const DIFFERS: Reason = benign("changed since the restore point; use --overwrite to revert");
+pub const RECREATED: Reason = benign("already recreated with the same content");
+pub const OWNED_BY_POD: Reason = benign("owned by a Pod that is gone");
 
 pub const BARE_POD: Reason = omit("not managed by a controller; use --with=pods to restore");
 pub const NO_LABELS: Reason = omit("the labels are encrypted, so --selector cannot be applied");

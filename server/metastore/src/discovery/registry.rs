@@ -154,8 +154,8 @@ impl<'a> Registry<'a> {
                 value: Bytes::copy_from_slice(member_info.as_bytes()),
                 ..PutRequest::default()
             };
-            let written: Result<PutResponse, _> = self.invoke(&rpc::PUT, &request).await;
-            match written {
+            let result: Result<PutResponse, _> = self.invoke(&rpc::PUT, &request).await;
+            match result {
                 Ok(_) => {
                     tracing::info!(
                         "memberKey" = self.member_key(),

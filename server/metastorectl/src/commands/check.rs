@@ -186,7 +186,7 @@ async fn write_all(clients: &[Client], value_bytes: usize, queue: mpsc::Receiver
 
 async fn perf(context: Context) -> Result<(), Failure> {
     const LOADS: [(u32, usize); 4] = [(150, 50), (1000, 200), (8000, 500), (15_000, 1000)];
-    let (limit, client_count) = LOADS[load_index(context.arguments.text("load"))?];
+    let (target_rate, client_count) = LOADS[load_index(context.arguments.text("load"))?];
     let prefix = context.arguments.key("prefix");
     let clients = connect_all(&context.options, client_count).await?;
     check_prefix_is_empty(&clients[0], &prefix).await?;
@@ -194,7 +194,7 @@ async fn perf(context: Context) -> Result<(), Failure> {
     let producer = tokio::spawn({
         let prefix = prefix.clone();
         async move {
-            let mut ticks = tokio::time::interval(Duration::from_secs(1) / limit);
+            let mut ticks = tokio::time::interval(Duration::from_secs(1) / target_rate);
             let end = tokio::time::Instant::now() + PERF_DURATION;
             while tokio::time::Instant::now() < end {
                 ticks.tick().await;
@@ -215,10 +215,10 @@ async fn perf(context: Context) -> Result<(), Failure> {
     let rate = report.latencies.len() as f64 / started.elapsed().as_secs_f64();
     producer.abort();
     clean_up(&context, &clients[0], &prefix).await?;
-    evaluate(&report, rate, f64::from(limit))
+    evaluate(&report, rate, f64::from(target_rate))
 }
 
-fn evaluate(report: &Report, rate: f64, limit: f64) -> Result<(), Failure> {
+fn evaluate(report: &Report, rate: f64, target_rate: f64) -> Result<(), Failure> {
     let mut passed = !report.print_errors();
     let mut check = |is_ok: bool, pass: String, fail: String| {
         print_line(if is_ok { pass } else { fail });
@@ -226,7 +226,7 @@ fn evaluate(report: &Report, rate: f64, limit: f64) -> Result<(), Failure> {
     };
     let throughput = rate as u64 + 1;
     check(
-        rate / limit > THROUGHPUT_RATIO_MIN,
+        rate / target_rate > THROUGHPUT_RATIO_MIN,
         format!("PASS: Throughput is {throughput} writes/s"),
         format!("FAIL: Throughput too low: {throughput} writes/s"),
     );
@@ -289,18 +289,18 @@ async fn datascale(context: Context) -> Result<(), Failure> {
         [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)];
     const PAIR_BYTES: usize = 1024;
     const HALF_PAIR_BYTES: usize = 512;
-    let (limit, client_count) = LOADS[load_index(context.arguments.text("load"))?];
+    let (key_count, client_count) = LOADS[load_index(context.arguments.text("load"))?];
     let prefix = context.arguments.key("prefix");
     let clients = connect_all(&context.options, client_count).await?;
     check_prefix_is_empty(&clients[0], &prefix).await?;
     let before = resident_bytes(&context.options, "before").await?;
     print_line(format!(
-        "Start data scale check for work load [{limit} key-value pairs, {PAIR_BYTES} bytes per key-value, {client_count} concurrent clients]."
+        "Start data scale check for work load [{key_count} key-value pairs, {PAIR_BYTES} bytes per key-value, {client_count} concurrent clients]."
     ));
     let (keys, queue) = mpsc::channel(client_count);
     let key_prefix = prefix.clone();
     tokio::spawn(async move {
-        for _ in 0..limit {
+        for _ in 0..key_count {
             if keys.send(random_key(&key_prefix, HALF_PAIR_BYTES)).await.is_err() {
                 return;
             }

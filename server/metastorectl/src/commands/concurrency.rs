@@ -62,14 +62,14 @@ struct Session {
 
 impl Session {
     async fn start(client: &Client, ttl: i64, expiry_error: &'static str) -> Result<Self, Failure> {
-        let since = Instant::now();
+        let sent_at = Instant::now();
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
         let lease = client.lease().lease_grant(request).await?.into_inner();
         let granted_ttl = Duration::from_secs(lease.ttl.unsigned_abs());
         let client = client.clone();
         let keep_alive_task = tokio::spawn(async move {
             // The callback cannot fail.
-            let _ = renew_until_expired(&client, lease.id, since, granted_ttl, |_| Ok(())).await;
+            let _ = renew_until_expired(&client, lease.id, sent_at, granted_ttl, |_| Ok(())).await;
         });
         Ok(Self { lease: lease.id, keep_alive_task, expiry_error })
     }
@@ -264,14 +264,14 @@ async fn hold(
     name: &OsStr,
     value: &OsStr,
 ) -> Result<(), Failure> {
-    let held = session.run_while_alive(acquire(client, name, value, session.lease)).await?;
-    context.printer.range(&held)?;
+    let own_key = session.run_while_alive(acquire(client, name, value, session.lease)).await?;
+    context.printer.range(&own_key)?;
     session.run_while_alive(wait_for_interrupt()).await?;
-    session.run_while_alive(delete(client, &acquired_key(&held))).await
+    session.run_while_alive(delete(client, &acquired_key(&own_key))).await
 }
 
-fn acquired_key(held: &pb::RangeResponse) -> Bytes {
-    let pair = held.kvs.first().map(decode_pair);
+fn acquired_key(own_key: &pb::RangeResponse) -> Bytes {
+    let pair = own_key.kvs.first().map(decode_pair);
     pair.unwrap_or_default().key
 }
 
@@ -286,9 +286,9 @@ async fn lock(context: Context) -> Result<(), Failure> {
         return hold(&context, &client, session, name, OsStr::new("")).await;
     };
     let acquisition = acquire(&client, name, OsStr::new(""), session.lease);
-    let held = session.run_while_alive(acquisition).await?;
-    let outcome = run_locked(program, arguments, &held, &mut session).await;
-    let unlocked = session.run_while_alive(delete(&client, &acquired_key(&held))).await;
+    let own_key = session.run_while_alive(acquisition).await?;
+    let outcome = run_locked(program, arguments, &own_key, &mut session).await;
+    let unlocked = session.run_while_alive(delete(&client, &acquired_key(&own_key))).await;
     outcome.and(unlocked)
 }
 
@@ -297,13 +297,13 @@ async fn lock(context: Context) -> Result<(), Failure> {
 async fn run_locked(
     program: &OsStr,
     arguments: &[OsString],
-    held: &pb::RangeResponse,
+    own_key: &pb::RangeResponse,
     session: &mut Session,
 ) -> Result<(), Failure> {
-    let revision = held.header.as_ref().map_or(0, |header| header.revision);
+    let revision = own_key.header.as_ref().map_or(0, |header| header.revision);
     let mut child = tokio::process::Command::new(program)
         .args(arguments)
-        .env("ETCD_LOCK_KEY", OsStr::from_bytes(&acquired_key(held)))
+        .env("ETCD_LOCK_KEY", OsStr::from_bytes(&acquired_key(own_key)))
         .env("ETCD_LOCK_REV", revision.to_string())
         .stdin(Stdio::null())
         .spawn()

@@ -119,7 +119,7 @@ async fn keep_alive(context: Context) -> Result<(), Failure> {
         parse_id(&single_argument(&context, "lease keep-alive needs one argument: the lease ID")?)?;
     let client = context.client().await?;
     if context.arguments.boolean("once") {
-        let response = client.endpoints.renew_lease(LeaseId(id), client.command_timeout);
+        let response = client.channel.renew_lease(LeaseId(id), client.command_timeout);
         let response = response.await.map_err(bad_connection)?;
         if response.ttl <= 0 {
             return Err(Failure::new(
@@ -155,22 +155,22 @@ pub(super) async fn renew_until_expired(
     loop {
         let renewal = async {
             loop {
-                let sent = Instant::now();
+                let sent_at = Instant::now();
                 // Time out after half the TTL, so that if one member hangs, there is still time to try another.
-                match client.endpoints.renew_lease(LeaseId(id), ttl / 2).await {
-                    Ok(response) => return (sent, response),
+                match client.channel.renew_lease(LeaseId(id), ttl / 2).await {
+                    Ok(response) => return (sent_at, response),
                     Err(_) => sleep(RETRY_INTERVAL).await,
                 }
             }
         };
-        let Ok((sent, response)) = timeout_at(deadline, renewal).await else {
+        let Ok((sent_at, response)) = timeout_at(deadline, renewal).await else {
             return Ok(());
         };
         if response.ttl <= 0 {
             return Ok(());
         }
         ttl = Duration::from_secs(response.ttl.unsigned_abs());
-        deadline = sent + ttl;
+        deadline = sent_at + ttl;
         on_renewal(&response)?;
         // clientv3 renews at the same interval.
         sleep(ttl / 3).await;

@@ -243,10 +243,10 @@ async fn save_stream(client: &Client, path: &Path) -> Result<String, Failure> {
     let mut part_path = path.as_os_str().to_owned();
     part_path.push(".part");
     let mut part = PartialFile { path: part_path.into(), is_persisted: false };
-    let describe = |error: std::io::Error| {
+    let open_error = |error: std::io::Error| {
         Failure::new(ExitCode::Io, format!("could not open {} ({error})", part.path.display()))
     };
-    let mut file = open_private(&part.path).map_err(describe)?;
+    let mut file = open_private(&part.path).map_err(open_error)?;
     let mut blobs = client.maintenance().snapshot(pb::SnapshotRequest {}).await?.into_inner();
     let mut version = String::new();
     let progress = progress::bytes();

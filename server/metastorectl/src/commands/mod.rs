@@ -305,8 +305,8 @@ fn find(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
             };
         }
         path.push(match_subcommand(&path, &text).ok_or_else(|| unknown_command(&path, &text))?);
-        let complete = commands().find(|command| command.path == path.as_slice());
-        if let Some(command) = complete {
+        let full_match = commands().find(|command| command.path == path.as_slice());
+        if let Some(command) = full_match {
             rest.extend(remaining.cloned());
             return Ok(ParsedCommand::Command(command, rest));
         }

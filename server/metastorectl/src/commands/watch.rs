@@ -143,9 +143,9 @@ fn request(union: RequestUnion) -> pb::WatchRequest {
 async fn watch(context: Context) -> Result<(), Failure> {
     let environment = key_range_from_environment()?;
     let interactive = context.arguments.boolean("interactive");
-    let first = if interactive { None } else { Some(parse(&context.arguments, &environment)?) };
+    let spec = if interactive { None } else { Some(parse(&context.arguments, &environment)?) };
     let client = context.client().await?;
-    let Some(spec) = first else {
+    let Some(spec) = spec else {
         return run_interactive(&context, WatchStream::open(&client), &environment).await;
     };
     let exec_by_watch_id = [spec.exec];
