@@ -29,7 +29,7 @@ impl RevisionClock {
         Self { registry, time_ms: None }
     }
 
-    /// Processes one revision's events and returns its time. `archived_ms` is the archived time, if there is one.
+    /// Processes one revision's events and returns its time. `archived_ms` is the time that the archive recorded for it.
     pub fn advance(&mut self, events: &[Event], archived_ms: Option<i64>) -> RevisionTime {
         let revision = events.first().map_or(0, Event::revision);
         if archived_ms.is_some() {

@@ -202,11 +202,11 @@ pub struct Detector {
     registry: Registry,
     /// A union-find forest: `Err(index)` means that the incident was merged into the one at `index`.
     incidents: Vec<Result<Incident, usize>>,
-    /// The last change with each link. Edits (`true`) and deletions are tracked separately.
+    /// The last change with each link, keyed by `(is_edit, link)`.
     anchors: HashMap<(bool, Link), Anchor>,
     /// The incident that last deleted each key.
     deleted: HashMap<Bytes, usize>,
-    /// The last edit of each key, and the number of edits in quick succession.
+    /// The time of each key's last edit, and the number of edits in quick succession.
     edits: HashMap<Bytes, (RevisionTime, u32)>,
     routinely_edited: HashSet<Bytes>,
     /// Helm's release records, before Helm marked them as `uninstalling`.
@@ -236,7 +236,7 @@ impl Detector {
         Self { registry, incidents, anchors, deleted, edits, routinely_edited, releases }
     }
 
-    /// Returns the incidents, oldest first. Each is paired with whether it is large enough to be listed.
+    /// Returns `(incident, is_listed)` pairs, oldest first. Edits of only a few keys are not listed.
     pub fn incidents(self) -> Vec<(Incident, bool)> {
         let is_listed = |incident: &Incident| {
             let keys = incident
@@ -439,7 +439,7 @@ impl Detector {
             .map_or(0, |change| change.deleted_value_hash)
     }
 
-    /// Sets a deletion's `cause` and `is_routine`. Returns true for cascades and controller churn: do not link by time.
+    /// Sets a deletion's `cause` and `is_routine`. Returns true for cascades and controller churn, which are not grouped by time.
     fn mark_if_automatic(
         &mut self,
         candidate: &mut Candidate,

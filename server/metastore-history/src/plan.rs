@@ -378,7 +378,7 @@ impl Planner<'_> {
             }
     }
 
-    /// Returns why an object is not written at all, whatever its state.
+    /// Returns why an object is excluded from the plan, whether or not it has changed.
     fn exclusion_reason(&self, object: &Object, state: &State) -> Option<Reason> {
         let name = object.name;
         if !self.is_selected(object) {

@@ -151,7 +151,7 @@ async fn all_running(members: &Result<Vec<Arc<SourceCluster>>, RunError>) -> boo
     join_all(probes).await.into_iter().all(|is_running| is_running)
 }
 
-/// Resolves with an error message once the cluster is mirroring while this member has no usable source.
+/// If this member has no usable source, waits until the cluster starts mirroring and returns an error message.
 pub async fn wait_for_missing_source(keyspace: &Keyspace, source: &Source) -> String {
     if let Ok(Some(_)) = source {
         return std::future::pending().await;

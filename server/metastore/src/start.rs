@@ -656,7 +656,7 @@ fn log_shutdown(config: &Config, text: &'static str) {
     );
 }
 
-/// Transfers leadership to the most up-to-date voter, preferring the longest connected, and flushes the engine.
+/// Transfers leadership to the most up-to-date voter, breaking ties by connection age, and flushes the engine.
 async fn stop_gracefully(member: &Member, election_timeout: Duration) {
     let started = Instant::now();
     // A longer leadership transfer would block clients for more time than an ordinary election.

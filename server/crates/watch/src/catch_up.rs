@@ -20,7 +20,7 @@ use crate::selector::Selector;
 /// changes could arrive during every batch, and the watcher would never become synced.
 const LOCKED_REVISIONS_MAX: usize = 64;
 
-/// The lock is released anyway if those revisions need more than this many previous values from the store.
+/// Even for few revisions, the lock is released if those revisions need more than this many previous values from the store.
 const LOCKED_LOADS_MAX: usize = 1024;
 
 /// The maximum number of revisions scanned per turn, so that a watcher on rarely changing keys cannot starve others.
@@ -319,7 +319,7 @@ impl CatchUpPlan {
 /// Delivers the scanned events to the watchers that still need them.
 fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
     let scan_end = plan.next;
-    // Only large turns count against the hub-wide memory budget. The stream queue limits bound the small turns.
+    // A turn that exceeds one live response counts against the hub-wide memory budget. Queue limits bound the others.
     let is_large = plan.bytes > core.options.chunk_bytes_max();
     let track = |chunk| if is_large { core.large_chunks.track(chunk) } else { chunk };
     let scanned: Vec<ScanResult> = plan

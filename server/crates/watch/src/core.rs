@@ -458,7 +458,7 @@ impl Core {
             }
             bytes += core.collect(&revision)?;
             core.ring.push(Arc::new(revision));
-            // The inbox did not count the previous values that were loaded just now.
+            // Check the size again: the inbox's size limit did not include the previous values loaded above.
             if bytes > bytes_max {
                 core.deliver(first);
                 (first, bytes) = (number + 1, 0);

@@ -137,7 +137,7 @@ impl StreamQueue {
         self.limit / 2
     }
 
-    /// Polls for the next response. `buffer` is the consumer's buffer. The flag is true if a paused queue has drained.
+    /// Polls for the next response. `buffer` belongs to the consumer. The boolean is true if a paused queue has drained.
     pub(crate) fn take_next(
         &self,
         buffer: &mut VecDeque<QueuedOutput>,

@@ -252,7 +252,7 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
         .filter(|file| !file.is_merged)
         .take_while(|file| file.written_ms < before_ms)
         .collect();
-    // The revision just before the last merged file, and that file's last revision.
+    // Merged files cover the revisions in `(start, end]` without a gap.
     let (mut start, mut end) = (0, 0);
     if let Some(last) = timeline.changes.iter().rfind(|file| file.is_merged && !small.is_empty())
         && let Some(last) = read_if_intact(bucket, &last.name).await?

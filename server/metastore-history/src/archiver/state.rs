@@ -12,7 +12,7 @@ use crate::format::Position;
 use crate::status::{Status, seconds_since};
 use crate::timeline::TimelineEnd;
 
-/// The period and the TTL of `heartbeat.json`, in upload intervals.
+/// How often `heartbeat.json` is written, and how long it stays valid, in upload intervals.
 pub const HEARTBEAT_INTERVALS: u32 = 12;
 pub const EXPIRY_INTERVALS: u32 = 2 * HEARTBEAT_INTERVALS;
 

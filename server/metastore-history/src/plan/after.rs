@@ -16,7 +16,7 @@ use crate::selection::{State, deep_copy, prefix_range};
 pub struct OwnershipIndex {
     /// The keys and the UIDs of dependents, by the UID of their owner.
     dependents: HashMap<String, Vec<(Bytes, String)>>,
-    /// The objects of each Namespace or CRD, each with whether controllers regenerate it.
+    /// The objects of each Namespace or CRD, as `(key, is_regenerated)`.
     contents: HashMap<Bytes, Vec<(Bytes, bool)>>,
     /// The keys and the mod revisions of the objects whose owners are unknown.
     unreadable: Vec<(Bytes, i64)>,

@@ -81,7 +81,7 @@ pub const UNDECODABLE: Reason = omit("the API server would fail to decode the va
 pub const VERSION_REMOVED: Reason =
     omit("the CRD no longer has this version; `show` prints the manifest for kubectl");
 pub const VERSION_IN_USE: Reason =
-    omit("objects may be stored in a version that the old CRDs lack");
+    omit("objects may be stored in a version that the restored CRD would lack");
 pub const NO_WEBHOOK: Reason = omit("the Service of the conversion webhook is gone");
 pub const UNCHECKED: Reason = omit(
     "cannot be checked, because values are encrypted or in CBOR; use --with-unchecked to include",

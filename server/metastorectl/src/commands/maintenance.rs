@@ -238,7 +238,7 @@ async fn save_snapshot(context: Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Receives a snapshot into `<path>.part` and renames it when it is complete and synced.
+/// Receives a snapshot into `<path>.part` and renames it once it is synced. Returns the server's version.
 async fn save_stream(client: &Client, path: &Path) -> Result<String, Failure> {
     let mut part_path = path.as_os_str().to_owned();
     part_path.push(".part");
