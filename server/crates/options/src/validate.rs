@@ -470,12 +470,11 @@ fn resolve_data_dir(
         return Ok(());
     }
     let is_etcd = Path::new(program).file_stem().is_some_and(|stem| stem == "etcd");
-    let [directory, other_dir] =
-        [is_etcd, !is_etcd].map(|etcd| default_data_dir(&options.name, etcd));
+    let [directory, other] = [is_etcd, !is_etcd].map(|etcd| default_data_dir(&options.name, etcd));
     let has_data = |directory: &str| Path::new(directory).join("member").exists();
-    if has_data(&other_dir) && !has_data(&directory) {
+    if has_data(&other) && !has_data(&directory) {
         return Err(ConfigError::invalid(format!(
-            "--data-dir is not set, and there is data in {other_dir}: pass --data-dir={other_dir} to use it, \
+            "--data-dir is not set, and there is data in {other}: pass --data-dir={other} to use it, \
              or --data-dir={directory} to start with an empty store"
         )));
     }

@@ -22,9 +22,9 @@ pub enum ValueError {
     #[error(transparent)]
     Gate(#[from] GateError),
     #[error("strconv.ParseUint: parsing {0:?}: invalid syntax")]
-    U32Syntax(String),
+    Syntax32(String),
     #[error("strconv.ParseUint: parsing {0:?}: value out of range")]
-    U32Range(String),
+    Range32(String),
     #[error("invalid value")]
     Choice,
     #[error("invalid value {0:?}")]
@@ -115,10 +115,8 @@ impl Kind {
             // For uint32 flags, etcd reports the raw `strconv.ParseUint` error.
             Self::Unsigned32 => match parse_unsigned(text) {
                 Ok(number) if number <= u64::from(u32::MAX) => Value::Unsigned(number),
-                Err(ParseError::Syntax) => return Err(ValueError::U32Syntax(text.to_owned())),
-                Ok(_) | Err(ParseError::Range) => {
-                    return Err(ValueError::U32Range(text.to_owned()));
-                }
+                Err(ParseError::Syntax) => return Err(ValueError::Syntax32(text.to_owned())),
+                Ok(_) | Err(ParseError::Range) => return Err(ValueError::Range32(text.to_owned())),
             },
             Self::Signed => Value::Signed(parse_signed(text)?),
             Self::Duration => Value::Duration(parse_duration(text)?),

@@ -643,14 +643,12 @@ impl Engine for RocksDbEngine {
         let memtables = self.sum_property(properties::CUR_SIZE_ALL_MEM_TABLES)?;
         let written = self.written_bytes.load(Ordering::Relaxed);
         let unflushed = written.saturating_sub(self.flushed_bytes.load(Ordering::Relaxed));
-        let revisions_property = |name| self.family_property(self.family(REVISIONS), name);
+        let history_size = |name| self.family_property(self.family(REVISIONS), name);
         let live_size = properties::ESTIMATE_LIVE_DATA_SIZE;
         Ok(EngineSize {
             physical_bytes: files + memtables.min(unflushed),
-            history_bytes: revisions_property(properties::LIVE_SST_FILES_SIZE)?,
-            index_bytes: self
-                .sum_property(live_size)?
-                .saturating_sub(revisions_property(live_size)?),
+            history_bytes: history_size(properties::LIVE_SST_FILES_SIZE)?,
+            index_bytes: self.sum_property(live_size)?.saturating_sub(history_size(live_size)?),
         })
     }
 

@@ -87,14 +87,14 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
 
 /// Whether the directory contains a database. Fails if it has no `CURRENT` file but has data or unrelated files.
 fn has_database(directory: &Path) -> Result<bool, EngineError> {
-    let failed = |error| io_error("reading the database directory", directory, error);
+    let to_error = |error| io_error("reading the database directory", directory, error);
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-        entries => entries.map_err(failed)?,
+        entries => entries.map_err(to_error)?,
     };
     let mut names = Vec::new();
     for entry in entries {
-        names.push(entry.map_err(failed)?.file_name().to_string_lossy().into_owned());
+        names.push(entry.map_err(to_error)?.file_name().to_string_lossy().into_owned());
     }
     if names.iter().any(|name| name == "CURRENT") {
         return Ok(true);
@@ -167,12 +167,12 @@ pub fn verify_checkpoint(
     let mut options = read_only_options();
     options.set_max_open_files(VERIFY_OPEN_FILES_MAX);
     // Bypass the page cache to check what is really on disk, if the file system supports direct I/O.
-    let direct = rustix::fs::open(
+    let direct_io_probe = rustix::fs::open(
         directory.join("CURRENT"),
         OFlags::DIRECT | OFlags::CLOEXEC,
         Mode::empty(),
     );
-    options.set_use_direct_reads(direct.is_ok());
+    options.set_use_direct_reads(direct_io_probe.is_ok());
     let names = DB::list_cf(&options, directory).map_err(map_error)?;
     if !names.iter().any(|name| name == table.name()) {
         return Err(corrupt("column families are missing"));
@@ -241,10 +241,10 @@ pub(crate) fn needs_migration(db: &DB, directory: &Path) -> Result<bool, EngineE
 pub(crate) fn write_format(db: &DB, directory: &Path) -> Result<(), EngineError> {
     db.put_opt(FORMAT_KEY, FORMAT.to_be_bytes(), &write_options())
         .map_err(|error| open_error(directory, &error))?;
-    let mut wait = FlushOptions::default();
-    wait.set_wait(true);
+    let mut options = FlushOptions::default();
+    options.set_wait(true);
     let family = db.cf_handle(DEFAULT).expect("every database has its default column family");
-    db.flush_cf_opt(family, &wait).map_err(|error| open_error(directory, &error))
+    db.flush_cf_opt(family, &options).map_err(|error| open_error(directory, &error))
 }
 
 fn read_format(db: &DB, directory: &Path) -> Result<Option<u32>, EngineError> {

@@ -299,7 +299,7 @@ impl State {
         changed.notify_all();
     }
 
-    fn has_deleted_within(&self, period: Duration) -> bool {
+    fn had_deletion_within(&self, period: Duration) -> bool {
         self.last_deletions.lock().as_ref().is_some_and(|(_, time)| time.elapsed() < period)
     }
 
@@ -311,7 +311,7 @@ impl State {
         let mut next_space_check = Instant::now();
         loop {
             // Tombstones slow down every scan until they are compacted, so poll more often during a bulk deletion.
-            let interval = if self.has_deleted_within(POLL_INTERVAL) {
+            let interval = if self.had_deletion_within(POLL_INTERVAL) {
                 DELETION_IDLE_TIME
             } else {
                 POLL_INTERVAL
@@ -373,13 +373,15 @@ impl State {
     fn compact_oversized_table(&self) -> Result<Option<bool>, rocksdb::Error> {
         let Some(space) = self.space_usage() else { return Ok(None) };
         for family in self.families() {
-            let before = self.file_bytes(family)?;
-            if space.needs_compaction(before) {
+            let old_size = self.file_bytes(family)?;
+            if space.needs_compaction(old_size) {
                 let written = self.written_bytes.load(Ordering::Relaxed);
                 self.update_backpressure()?;
                 self.compact(family, None, None);
                 let added = self.written_bytes.load(Ordering::Relaxed) - written;
-                return Ok(Some(self.file_bytes(family)?.saturating_sub(added) < before / 10 * 9));
+                return Ok(Some(
+                    self.file_bytes(family)?.saturating_sub(added) < old_size / 10 * 9,
+                ));
             }
         }
         self.peak_bytes.store(space.logical, Ordering::Relaxed);
@@ -395,7 +397,7 @@ impl State {
     fn compact_slow_ranges(&self) -> Result<(), rocksdb::Error> {
         let mut ranges = self.slow_ranges.lock().clone();
         // Let a bulk deletion finish, unless its tombstones are already slowing down scans.
-        let is_deleting = self.has_deleted_within(DELETION_IDLE_TIME);
+        let is_deleting = self.had_deletion_within(DELETION_IDLE_TIME);
         let waste = |range: &SlowRange| if is_deleting { range.skipped } else { range.waste() };
         ranges.retain(|range| waste(range) >= FLUSH_COST);
         for range in ranges {

@@ -39,7 +39,7 @@ struct CountingEngine {
 }
 
 #[derive(Debug)]
-struct Work {
+struct ReadCost {
     rows: usize,
     record_bytes: usize,
 }
@@ -54,8 +54,8 @@ impl CountingEngine {
         self.record_bytes.fetch_add(record.key_value.0.len(), Ordering::Relaxed);
     }
 
-    fn measure<T>(&self, action: impl FnOnce() -> T) -> (T, Work) {
-        let take = || Work {
+    fn measure<T>(&self, action: impl FnOnce() -> T) -> (T, ReadCost) {
+        let take = || ReadCost {
             rows: self.rows.swap(0, Ordering::Relaxed),
             record_bytes: self.record_bytes.swap(0, Ordering::Relaxed),
         };
@@ -256,18 +256,18 @@ fn reads_do_not_visit_deleted_keys_even_before_a_compaction() {
         store.delete_prefix("lock/");
         store.put_all("lock/", 1000..1002, b"");
         let first = RangeRequest { limit: 1, ..list("lock/") };
-        let (response, work) = engine.measure(|| store.reader.range(&first).unwrap());
+        let (response, cost) = engine.measure(|| store.reader.range(&first).unwrap());
         assert_eq!((response.kvs.len(), response.count), (1, 2));
-        assert!(work.rows < 10, "{work:?}");
+        assert!(cost.rows < 10, "{cost:?}");
 
-        let owner = RangeRequest {
+        let oldest_key = RangeRequest {
             sort_target: SortTarget::Create.into(),
             sort_order: SortOrder::Ascend.into(),
             ..first
         };
         let RangeRequest { key, range_end, .. } = list("lock/");
         let success = [
-            request_op::Request::RequestRange(owner),
+            request_op::Request::RequestRange(oldest_key),
             request_op::Request::RequestDeleteRange(DeleteRangeRequest {
                 key,
                 range_end,
@@ -276,8 +276,8 @@ fn reads_do_not_visit_deleted_keys_even_before_a_compaction() {
         ];
         let success = success.map(|request| RequestOp { request: Some(request) }).into();
         let txn = Request::Txn(TxnRequest { success, ..TxnRequest::default() });
-        let (_, work) = engine.measure(|| store.apply([txn]));
-        assert!(work.rows < 10, "{work:?}");
+        let (_, cost) = engine.measure(|| store.apply([txn]));
+        assert!(cost.rows < 10, "{cost:?}");
     });
 }
 
@@ -296,19 +296,19 @@ fn a_read_at_an_old_revision_does_not_depend_on_the_number_of_later_versions() {
                 store.delete_prefix("key");
             }
             let read = |request| engine.measure(|| store.reader.range(&request).unwrap());
-            let (response, work) = read(old.clone());
+            let (response, cost) = read(old.clone());
             assert_eq!(response.kvs, expected);
-            assert!(work.rows <= 3 * KEYS && work.record_bytes < KEYS * 600, "{work:?}");
-            let (_, work) = read(RangeRequest { keys_only: true, ..old.clone() });
-            assert!(work.rows <= 2 * KEYS && work.record_bytes == 0, "{work:?}");
-            let (response, work) = read(RangeRequest { limit: 1, ..old.clone() });
+            assert!(cost.rows <= 3 * KEYS && cost.record_bytes < KEYS * 600, "{cost:?}");
+            let (_, cost) = read(RangeRequest { keys_only: true, ..old.clone() });
+            assert!(cost.rows <= 2 * KEYS && cost.record_bytes == 0, "{cost:?}");
+            let (response, cost) = read(RangeRequest { limit: 1, ..old.clone() });
             assert_eq!((&response.kvs[..], response.count), (&expected[..1], KEYS as i64));
-            assert!(work.rows < KEYS + 10 && work.record_bytes < 600, "{work:?}");
+            assert!(cost.rows < KEYS + 10 && cost.record_bytes < 600, "{cost:?}");
             let key = put("key", 7, b"").key;
-            let (response, work) =
+            let (response, cost) =
                 read(RangeRequest { key, range_end: Bytes::new(), ..old.clone() });
             assert_eq!(response.kvs, expected[7..8]);
-            assert!(work.rows <= 4, "{work:?}");
+            assert!(cost.rows <= 4, "{cost:?}");
         }
     });
 }
@@ -321,8 +321,8 @@ fn a_key_that_was_overwritten_once_needs_no_seek() {
             RangeRequest { revision: store.reader.revision(), keys_only: true, ..list("key") };
         let expected = store.reader.range(&old).unwrap().kvs;
         store.put_all("key", 0..100, b"new");
-        let (response, work) = engine.measure(|| store.reader.range(&old).unwrap());
-        assert_eq!((response.kvs, work.rows), (expected, 100));
+        let (response, cost) = engine.measure(|| store.reader.range(&old).unwrap());
+        assert_eq!((response.kvs, cost.rows), (expected, 100));
     });
 }
 
@@ -337,9 +337,9 @@ fn the_count_at_an_old_revision_reads_neither_the_range_nor_the_history() {
         store.delete_prefix("key000001");
         for written in [KEYS..KEYS + 7, 1000..KEYS] {
             store.put_all("key", written, b"");
-            let (response, work) = engine.measure(|| store.reader.range(&old).unwrap());
+            let (response, cost) = engine.measure(|| store.reader.range(&old).unwrap());
             assert_eq!(response.count, KEYS as i64);
-            assert!(work.rows < 512 && work.record_bytes == 0, "{work:?}");
+            assert!(cost.rows < 512 && cost.record_bytes == 0, "{cost:?}");
         }
     });
 }
@@ -356,10 +356,10 @@ fn filtered_and_sorted_ranges_load_only_returned_values() {
             ..list("pod")
         };
         for (request, returned) in [(no_matches, 0), (newest, 10)] {
-            let (response, work) = engine.measure(|| store.reader.range(&request).unwrap());
+            let (response, cost) = engine.measure(|| store.reader.range(&request).unwrap());
             assert_eq!((response.kvs.len(), response.count), (returned, 200));
             assert!(response.kvs.iter().all(|pair| pair.0.len() > 4096));
-            assert!(work.record_bytes <= returned * 4200, "{work:?}");
+            assert!(cost.record_bytes <= returned * 4200, "{cost:?}");
         }
     });
 }
@@ -370,8 +370,8 @@ fn a_compaction_reads_recently_superseded_records_once() {
         for _ in 0..10 {
             store.put_all("key", 0..100, b"value");
         }
-        let (_, work) = engine.measure(|| store.compact_at(store.reader.revision()));
-        assert!((1000..1100).contains(&work.rows), "{work:?}");
+        let (_, cost) = engine.measure(|| store.compact_at(store.reader.revision()));
+        assert!((1000..1100).contains(&cost.rows), "{cost:?}");
     });
 }
 
@@ -379,8 +379,8 @@ fn a_compaction_reads_recently_superseded_records_once() {
 fn hash_kv_scans_an_uncompacted_history_once() {
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..100, b"value");
-        let (_, work) = engine.measure(|| store.reader.hash_kv(0).unwrap());
-        assert_eq!(work.rows, 100);
+        let (_, cost) = engine.measure(|| store.reader.hash_kv(0).unwrap());
+        assert_eq!(cost.rows, 100);
     });
 }
 
@@ -389,8 +389,8 @@ fn a_large_delete_does_not_load_all_values_for_watchers() {
     on_both_engines(|engine, mut store| {
         store.put_all("pod", 0..100, &[0; 64 << 10]);
         store.reader.set_preload_prev_kv(true);
-        let (committed, work) = engine.measure(|| store.delete_prefix("pod"));
-        assert!(work.record_bytes < 1200 << 10, "{work:?}");
+        let (committed, cost) = engine.measure(|| store.delete_prefix("pod"));
+        assert!(cost.record_bytes < 1200 << 10, "{cost:?}");
         let events = &committed.events[0].events;
         assert!(events[0].previous_key_value.is_some());
         assert!(store.reader.previous_key_value(events[99].previous).unwrap().is_some());
@@ -402,8 +402,8 @@ fn a_batch_preloads_a_bounded_amount_of_previous_values() {
     on_both_engines(|engine, mut store| {
         store.put_all("pod", 0..200, &[0; 64 << 10]);
         store.reader.set_preload_prev_kv(true);
-        let ((), work) = engine.measure(|| store.put_all("pod", 0..200, b""));
-        assert!((8 << 20..9 << 20).contains(&work.record_bytes), "{work:?}");
+        let ((), cost) = engine.measure(|| store.put_all("pod", 0..200, b""));
+        assert!((8 << 20..9 << 20).contains(&cost.record_bytes), "{cost:?}");
         let next_batch = store.delete_prefix("pod");
         assert!(next_batch.events[0].events.iter().all(|event| event.previous_key_value.is_some()));
     });
@@ -418,8 +418,8 @@ fn an_event_scan_loads_a_bounded_amount_of_previous_values() {
         let mut loaded = 0;
         while next <= store.reader.revision() {
             let read = || store.reader.events(next, i64::MAX, 256 << 10, &|_| true, true).unwrap();
-            let (scan, work) = engine.measure(read);
-            assert!(work.record_bytes < 512 << 10, "{work:?}");
+            let (scan, cost) = engine.measure(read);
+            assert!(cost.record_bytes < 512 << 10, "{cost:?}");
             let events = scan.batches.iter().flat_map(|batch| &batch.events);
             loaded += events.filter(|event| event.previous_key_value.is_some()).count();
             next = scan.next;
@@ -488,9 +488,9 @@ fn try_range_aborts_when_over_budget() {
             RangeRequest { limit: 1000, revision, ..list("key") },
             RangeRequest { limit: 100, revision, ..list("large") },
         ] {
-            let (response, work) = read(request);
-            assert!(response.is_none(), "{work:?}");
-            assert!(work.rows < 4200 && work.record_bytes < 3 << 20, "{work:?}");
+            let (response, cost) = read(request);
+            assert!(response.is_none(), "{cost:?}");
+            assert!(cost.rows < 4200 && cost.record_bytes < 3 << 20, "{cost:?}");
         }
         let get =
             RangeRequest { key: put("large", 0, b"").key, revision, ..RangeRequest::default() };
@@ -509,13 +509,13 @@ fn try_lease_keys_aborts_for_a_lease_with_many_keys() {
         }
         let read = |id| engine.measure(|| store.reader.try_lease_keys(LeaseId(id)).unwrap());
         assert_eq!(read(1).0, Some(store.reader.lease_keys(LeaseId(1)).unwrap()));
-        let (keys, work) = read(2);
-        assert!(keys.is_none() && work.rows < 1000, "{work:?}");
+        let (keys, cost) = read(2);
+        assert!(keys.is_none() && cost.rows < 1000, "{cost:?}");
     });
 }
 
 #[test]
-fn a_read_that_is_overtaken_by_a_deletion_does_not_visit_earlier_deletions() {
+fn a_historical_read_does_not_visit_deletions_before_its_revision() {
     on_both_engines(|engine, mut store| {
         store.put_all("lock/", 0..1002, b"");
         store.delete_prefix("lock/00000");
@@ -525,9 +525,9 @@ fn a_read_that_is_overtaken_by_a_deletion_does_not_visit_earlier_deletions() {
         assert_eq!(expected.len(), 2);
         for deleted in ["other", "lock/00001001", "lock/00001000"] {
             store.delete_prefix(deleted);
-            let (response, work) = engine.measure(|| store.reader.range(&request).unwrap());
+            let (response, cost) = engine.measure(|| store.reader.range(&request).unwrap());
             assert_eq!(response.kvs, expected);
-            assert!(work.rows < 10, "{deleted}: {work:?}");
+            assert!(cost.rows < 10, "{deleted}: {cost:?}");
         }
     });
 }

@@ -97,7 +97,7 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let engine = open(&directory.path().join("db"));
     let stop = AtomicBool::new(false);
-    let mut before = 0;
+    let mut previous = 0;
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut number = 0;
@@ -119,13 +119,13 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
             let recovered = counter(&copy);
             assert_eq!(decode_counter(row), recovered, "the row does not match the checkpoint");
             assert!(recovered >= written, "wrote {written} batches, recovered {recovered}");
-            assert!(recovered >= before, "a later checkpoint has fewer batches");
+            assert!(recovered >= previous, "a later checkpoint has fewer batches");
             numbered_model(recovered).assert_equals(&copy);
-            before = recovered;
+            previous = recovered;
         }
         drop(stop_guard);
     });
-    assert!(before > 0, "the checkpoints were empty");
+    assert!(previous > 0, "the checkpoints were empty");
 }
 
 /// Stops the writer even if an assertion fails, so that the test does not hang.

@@ -720,9 +720,9 @@ impl Applier {
         let revision = row.revision;
         let tombstone = row.tombstone;
         if !event.previous.is_none() {
-            let known =
+            let loaded_pair =
                 previous_pair.filter(|_| live.is_some_and(|live| live.revision == event.previous));
-            event.previous_key_value = match known {
+            event.previous_key_value = match loaded_pair {
                 Some(pair) => Some(pair.clone()),
                 None if self.prev_kv_bytes < self.prev_kv_bytes_max => {
                     let pair = self.pair_at(event.previous)?;

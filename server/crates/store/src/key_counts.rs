@@ -183,13 +183,13 @@ impl KeyCounts {
 
     /// Merges undersized blocks into their predecessors. Call this after all keys are counted.
     pub fn merge_small_blocks(&self, changes: &mut BlockChanges) {
-        let small: Vec<Bytes> = changes
+        let small_fences: Vec<Bytes> = changes
             .iter()
             .filter(|(fence, count)| !fence.is_empty() && count.unwrap_or(0) < MERGE_KEYS)
             .map(|(fence, _)| fence.clone())
             .collect();
         // Iterate backwards, so that a run of small blocks merges into the first one.
-        for fence in small.into_iter().rev() {
+        for fence in small_fences.into_iter().rev() {
             let count = changes.get(&fence).copied().flatten().unwrap_or(0);
             let before = (Bound::Unbounded, Bound::Excluded(fence.clone()));
             let (previous, stored) = self

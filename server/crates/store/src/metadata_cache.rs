@@ -32,8 +32,8 @@ impl Metadata {
     /// member, so it points to a tombstone only within the same main revision. An older tombstone has no row in
     /// `latest`, and only some members may still have it cached.
     pub fn predecessor(before: Option<Self>, main: i64) -> Revision {
-        let known = before.filter(|before| !before.tombstone || before.revision.main == main);
-        known.map_or(Revision::NONE, |before| before.revision)
+        let linkable = before.filter(|before| !before.tombstone || before.revision.main == main);
+        linkable.map_or(Revision::NONE, |before| before.revision)
     }
 }
 

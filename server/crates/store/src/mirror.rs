@@ -97,11 +97,11 @@ impl Applier {
             return Ok(Err(MirrorError::Gap { current, received }));
         }
         // A transaction may change a key twice.
-        let mut changed: HashMap<&Bytes, (i64, i64)> = HashMap::new();
+        let mut pending_versions: HashMap<&Bytes, (i64, i64)> = HashMap::new();
         let mut is_lease_expiry = true;
         for change in changes {
             let pair = &change.pair;
-            let before = match changed.get(&pair.key) {
+            let before = match pending_versions.get(&pair.key) {
                 Some(before) => *before,
                 None => {
                     let live = self.live_metadata(&pair.key)?;
@@ -123,7 +123,7 @@ impl Applier {
                     key: String::from_utf8_lossy(&pair.key).into_owned(),
                 }));
             }
-            changed.insert(&pair.key, (pair.create_revision, pair.version));
+            pending_versions.insert(&pair.key, (pair.create_revision, pair.version));
         }
         Ok(Ok(is_lease_expiry))
     }

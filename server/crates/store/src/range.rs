@@ -159,10 +159,10 @@ impl<V: View> Query<'_, V> {
     fn limit_then_sort(&self) -> Result<RangeResult, ScanError> {
         let Self { view, request, range, revision, needed, limit } = *self;
         let mut entries = Vec::new();
-        let fetched = limit.saturating_add(1);
-        scan_live(view, range, Direction::Forward, revision, needed, fetched, &mut |live| {
+        let scan_max = limit.saturating_add(1);
+        scan_live(view, range, Direction::Forward, revision, needed, scan_max, &mut |live| {
             entries.push(SortEntry::new(live, entries.len(), Direction::Forward, request));
-            break_if(entries.len() == fetched)
+            break_if(entries.len() == scan_max)
         })?;
         entries.sort();
         let more = entries.len() > limit;
@@ -226,10 +226,10 @@ impl SortEntry {
 
 impl Ord for SortEntry {
     fn cmp(&self, other: &Self) -> Ordering {
-        let rank = self.number.cmp(&other.number).then_with(|| self.value.cmp(&other.value));
+        let ordering = self.number.cmp(&other.number).then_with(|| self.value.cmp(&other.value));
         match self.sort_direction {
-            Direction::Forward => rank,
-            Direction::Backward => rank.reverse(),
+            Direction::Forward => ordering,
+            Direction::Backward => ordering.reverse(),
         }
         .then_with(|| self.position.cmp(&other.position))
     }

@@ -292,14 +292,14 @@ impl Reader {
     ) -> Result<EventScan, ReadError> {
         let from = from.max(0);
         let to = to.min(self.revision());
-        let check = || {
+        let check_not_compacted = || {
             if from < self.compact_revision() {
                 Err(ReadError::Etcd(EtcdError::Compacted))
             } else {
                 Ok(())
             }
         };
-        check()?;
+        check_not_compacted()?;
         if from > to {
             return Ok(EventScan { batches: Vec::new(), next: from });
         }
@@ -315,7 +315,7 @@ impl Reader {
         hide_superseded(&mut scan, self.compact_revision());
         self.resolve_previous_up_to(&mut scan, max_bytes, with_previous)?;
         // Check again: a concurrent compaction may have removed records from the scan.
-        check()?;
+        check_not_compacted()?;
         Ok(scan)
     }
 
@@ -475,11 +475,11 @@ impl Reader {
     /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn size(&self) -> Result<StoreSize, EngineError> {
         let logical_bytes = self.logical_bytes() + EMPTY_STORE_BYTES;
-        let engine = self.shared.engine.size()?;
-        let needed =
-            engine.history_bytes.min(logical_bytes) + engine.index_bytes.min(logical_bytes);
-        let used_bytes = needed.max(logical_bytes);
-        let physical_bytes = engine.physical_bytes.max(used_bytes);
+        let sizes = self.shared.engine.size()?;
+        let live_bytes =
+            sizes.history_bytes.min(logical_bytes) + sizes.index_bytes.min(logical_bytes);
+        let used_bytes = live_bytes.max(logical_bytes);
+        let physical_bytes = sizes.physical_bytes.max(used_bytes);
         Ok(StoreSize { logical_bytes, used_bytes, physical_bytes })
     }
 
@@ -630,7 +630,7 @@ impl Reader {
         with_pairs: bool,
     ) -> Result<usize, EngineError> {
         let compact_revision = self.compact_revision();
-        let mut resolved: Vec<&mut StoredEvent> = Vec::new();
+        let mut to_load: Vec<&mut StoredEvent> = Vec::new();
         for event in batches.iter_mut().flat_map(|batch| &mut batch.events) {
             let main = event.revision.main;
             // etcd reads at `main` - 1. If that revision is compacted, it omits `prev_kv`, even if the record exists.
@@ -646,16 +646,16 @@ impl Reader {
                 };
             }
             if !event.previous.is_none() && (with_pairs || changed_twice) {
-                resolved.push(event);
+                to_load.push(event);
             }
         }
-        if resolved.is_empty() {
+        if to_load.is_empty() {
             return Ok(0);
         }
-        let revisions: Vec<Revision> = resolved.iter().map(|event| event.previous).collect();
+        let revisions: Vec<Revision> = to_load.iter().map(|event| event.previous).collect();
         let records = self.shared.engine.multi_get_revisions(&revisions)?;
         let bytes = records.iter().flatten().map(|(_, record)| record.key_value.0.len()).sum();
-        for (event, record) in resolved.into_iter().zip(records) {
+        for (event, record) in to_load.into_iter().zip(records) {
             match record {
                 Some((false, record)) => event.previous_key_value = Some(record.key_value),
                 Some((true, _)) | None => event.previous = Revision::NONE,
@@ -706,17 +706,17 @@ impl RangeCursor {
         })
     }
 
-    /// Reads the pairs and, if the limit makes this the `last` chunk, counts the keys after them.
+    /// Reads the pairs and, if the limit makes this the `is_last` chunk, counts the keys after them.
     fn read_chunk(
         &self,
         revision: i64,
-        last: bool,
+        is_last: bool,
     ) -> Result<(range::RangeResult, i64), AttemptError> {
         let view = &*self.reader.shared;
         // Skip counting the whole range: `next_chunk` computes the total as the streamed plus the remaining keys.
         let result = range::execute(view, &self.request, revision, &mut |_| Ok(0))?;
         let mut remaining = 0;
-        if last
+        if is_last
             && result.more
             && let Some(key) = next_key(&result)?
         {

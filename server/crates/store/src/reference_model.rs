@@ -203,10 +203,10 @@ impl ReferenceModel {
         let mut newest = BTreeMap::new();
         for record in self.records.iter().filter(|r| r.revision.0 <= at) {
             // etcd treats a key deleted at the hashed revision as deleted, even if the same revision recreates it.
-            let ends_deleted = newest
+            let is_deleted_at_revision = newest
                 .get(&record.pair.key)
                 .is_some_and(|last: &&ModelRecord| last.tombstone && last.revision.0 == at);
-            if !ends_deleted {
+            if !is_deleted_at_revision {
                 newest.insert(&record.pair.key, record);
             }
         }

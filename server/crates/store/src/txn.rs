@@ -80,10 +80,10 @@ impl Applier {
     pub(crate) fn execute_txn(&mut self, txn: &TxnRequest) -> Result<CommandResult, EngineError> {
         let mut path = TxnPath::new();
         choose_path(self, txn, &mut path).map_err(ScanError::into_engine_error)?;
-        let checked = self.check_txn(txn, &mut path.iter())?;
+        let check_result = self.check_txn(txn, &mut path.iter())?;
         // As in etcd, the compares and checks count as a separate read transaction.
         self.op_counts.finish_command();
-        if let Err(error) = checked {
+        if let Err(error) = check_result {
             return Ok(Err(error));
         }
         let mut write = self.begin();
@@ -98,7 +98,7 @@ impl Applier {
         path: &mut std::slice::Iter<'_, bool>,
     ) -> Result<Result<(), EtcdError>, EngineError> {
         for op in branch(txn, next_branch(path)) {
-            let checked = match &op.request {
+            let check_result = match &op.request {
                 Some(Request::RequestRange(range)) => {
                     check_range(range, self.revision(), self.compact_revision())
                 }
@@ -106,8 +106,8 @@ impl Applier {
                 Some(Request::RequestTxn(nested)) => self.check_txn(nested, path)?,
                 Some(Request::RequestDeleteRange(_)) | None => Ok(()),
             };
-            if checked.is_err() {
-                return Ok(checked);
+            if check_result.is_err() {
+                return Ok(check_result);
             }
         }
         Ok(Ok(()))
@@ -134,8 +134,8 @@ impl Applier {
                     }
                 }
                 Some(Request::RequestPut(put)) => {
-                    let reads = put.ignore_value || put.ignore_lease || put.prev_kv;
-                    self.op_counts.ranges += u64::from(reads);
+                    let reads_previous = put.ignore_value || put.ignore_lease || put.prev_kv;
+                    self.op_counts.ranges += u64::from(reads_previous);
                     Some(Response::ResponsePut(self.put(write, put)?))
                 }
                 Some(Request::RequestDeleteRange(delete)) => {

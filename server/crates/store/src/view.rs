@@ -128,16 +128,16 @@ impl View for BudgetedView<'_> {
         visit: &mut LatestVisitor<'_>,
     ) -> Result<(), ScanError> {
         self.charge(ROWS_PER_LOOKUP)?;
-        let mut charged = Ok(());
+        let mut charge_result = Ok(());
         let mut visit = |key: &[u8], row| {
-            charged = self.charge(1 + key.len() / BYTES_PER_ROW);
-            if charged.is_ok() { visit(key, row) } else { ControlFlow::Break(()) }
+            charge_result = self.charge(1 + key.len() / BYTES_PER_ROW);
+            if charge_result.is_ok() { visit(key, row) } else { ControlFlow::Break(()) }
         };
         let skipped_max = BUDGET_ROWS as u64;
         if !self.shared.engine.try_scan_latest(range, direction, parts, skipped_max, &mut visit)? {
             return Err(ScanError::OverBudget);
         }
-        charged
+        charge_result
     }
 
     fn charge(&self, rows: usize) -> Result<(), ScanError> {
@@ -264,7 +264,7 @@ pub(crate) fn scan_live(
         // The keys of a chunk share one allocation.
         let mut keys = Vec::new();
         let mut rows = Vec::new();
-        let mut covered = range.clone();
+        let mut chunk_range = range.clone();
         view.scan(&range, direction, parts(needed), &mut |key, row| {
             if existed_at(&row, revision) {
                 rows.push((keys.len()..keys.len() + key.len(), row));
@@ -274,11 +274,11 @@ pub(crate) fn scan_live(
                 return ControlFlow::Continue(());
             }
             let (up_to, after) = split_after(&range, direction, key);
-            (covered, rest) = (up_to, Some(after));
+            (chunk_range, rest) = (up_to, Some(after));
             ControlFlow::Break(())
         })?;
         let mut latest = rows.into_iter().map(|(key, row)| (&keys[key], row)).peekable();
-        let mut unsearched = view.deletion_span(covered, revision);
+        let mut unsearched = view.deletion_span(chunk_range, revision);
         loop {
             let mut deleted = Vec::new();
             if let Some(range) = unsearched.take() {
@@ -294,7 +294,7 @@ pub(crate) fn scan_live(
                     merged.push(before);
                 }
                 // A key that was deleted between the two scans is in both.
-                latest.next_if(|(same, _)| *same == &key[..]);
+                latest.next_if(|(candidate, _)| *candidate == &key[..]);
                 merged.push((&key[..], row.clone()));
             }
             if unsearched.is_none() {
@@ -455,11 +455,11 @@ fn undo_overwrites(
     Ok(())
 }
 
-/// Loads the pair for each (index, revision) and passes it to `loaded` with its index.
+/// Loads the pair for each (index, revision) and passes it to `on_pair` with its index.
 pub(crate) fn load_pairs(
     view: &impl View,
     lookups: &[(usize, Revision)],
-    mut loaded: impl FnMut(usize, EncodedKeyValue),
+    mut on_pair: impl FnMut(usize, EncodedKeyValue),
 ) -> Result<(), ScanError> {
     view.charge(lookups.len() * ROWS_PER_LOOKUP)?;
     let mut bytes = 0;
@@ -470,7 +470,7 @@ pub(crate) fn load_pairs(
         for ((index, revision), record) in lookups.iter().zip(view.revisions(&revisions)?) {
             let (_, record) = record.ok_or(ScanError::MissingRecord(*revision))?;
             bytes += record.key_value.0.len();
-            loaded(*index, record.key_value);
+            on_pair(*index, record.key_value);
         }
     }
     // This read is complete. If it has exhausted the budget, only the next read of its transaction fails.

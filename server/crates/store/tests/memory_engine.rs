@@ -151,7 +151,7 @@ fn views_are_isolated_from_writes_and_garbage_collection() {
     applier.commit().expect("the engine works");
     let size = |reader: &Reader| reader.size().expect("the engine works").physical_bytes;
     let full_size = size(&reader);
-    let mut later = Vec::new();
+    let mut new_records = Vec::new();
     engine
         .with_view(&mut |first| {
             let before = records_of(first);
@@ -162,14 +162,14 @@ fn views_are_isolated_from_writes_and_garbage_collection() {
             while reader.collect_garbage_step(3).expect("the engine works") {}
             assert_eq!(records_of(first), before, "the older view must keep all its records");
             engine.with_view(&mut |second| {
-                later = records_of(second);
+                new_records = records_of(second);
                 Ok(())
             })?;
             assert_eq!(records_of(first), before, "dropping a newer view changes nothing");
             Ok(())
         })
         .expect("the engine works");
-    assert_eq!(later.len(), 3, "two live keys and the new one: {later:?}");
+    assert_eq!(new_records.len(), 3, "two live keys and the new one: {new_records:?}");
     assert!(
         size(&reader) < full_size,
         "collected records are freed when the last view of them is dropped"

@@ -325,14 +325,14 @@ fn key_search_paginates_and_filters_by_words() {
     check(
         r"
         txn ? put a/Red 1 , put a/blue 22 , put a/green 333 , put b/red 4 -> @2 then [@2] [@2] [@2] [@2]
-        names a/                 -> a/Red=1 a/blue=2 /3
-        names a/ + a/blue        -> a/green=3 /3
-        names b/ + a             -> b/red=1 /1
-        names a/ + c             -> /3
-        names a/ re              -> a/Red=1 a/green=3 /2
-        names a/ re+n            -> a/green=3 /1
+        search a/                -> a/Red=1 a/blue=2 /3
+        search a/ + a/blue       -> a/green=3 /3
+        search b/ + a            -> b/red=1 /1
+        search a/ + c            -> /3
+        search a/ re             -> a/Red=1 a/green=3 /2
+        search a/ re+n           -> a/green=3 /1
         del a/green              -> @3 del 1
-        names a/ re+n            -> /0
+        search a/ re+n           -> /0
         ",
     );
 }

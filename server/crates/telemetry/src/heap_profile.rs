@@ -76,9 +76,9 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for SamplingAllocator<A> {
         // Record the free before another allocation can reuse the address.
         on_free(address);
         // SAFETY: as above.
-        let moved = unsafe { self.0.realloc(address, layout, size) };
-        on_alloc(moved, size);
-        moved
+        let new_address = unsafe { self.0.realloc(address, layout, size) };
+        on_alloc(new_address, size);
+        new_address
     }
 
     #[inline]
@@ -181,8 +181,8 @@ fn next_interval() -> u64 {
 
 /// Runs `work` without sampling its allocations. A nested call returns `None` without running it.
 fn without_sampling<R>(work: impl FnOnce() -> R) -> Option<R> {
-    let was_busy = IN_PROFILER.try_with(|busy| busy.replace(true)).unwrap_or(true);
-    if was_busy {
+    let is_reentrant = IN_PROFILER.try_with(|busy| busy.replace(true)).unwrap_or(true);
+    if is_reentrant {
         return None;
     }
     let result = work();
@@ -192,11 +192,11 @@ fn without_sampling<R>(work: impl FnOnce() -> R) -> Option<R> {
 
 /// Runs `work` with the samples locked. `work` may allocate, but must not take other locks.
 fn with_samples<R>(work: impl FnOnce(&mut Samples) -> R) -> Option<R> {
-    let locked = || match SAMPLES.lock() {
+    let lock_and_run = || match SAMPLES.lock() {
         Ok(mut samples) => samples.as_mut().map(work),
         Err(_) => None,
     };
-    without_sampling(locked).flatten()
+    without_sampling(lock_and_run).flatten()
 }
 
 #[cold]
@@ -292,7 +292,7 @@ pub fn heap_profile(view: View) -> Option<Vec<u8>> {
     let samples = stack_ids
         .iter()
         .map(|(frames, stack_id)| (frames, totals[*stack_id]))
-        .chain(totals.first().map(|rest| (&empty, *rest)))
+        .chain(totals.first().map(|overflow| (&empty, *overflow)))
         .filter(|(_, total)| total.allocated.count > 0.0)
         .map(|(frames, total)| messages::Sample {
             locations: locations(&mut tables, frames),
@@ -386,9 +386,9 @@ mod tests {
             {
                 assert!(text.contains(expected), "no {expected} in {text}");
             }
-            let moved = allocator.realloc(address, layout, 1 << 20);
+            let new_address = allocator.realloc(address, layout, 1 << 20);
             assert_eq!(live(), 0);
-            allocator.dealloc(moved, Layout::from_size_align(1 << 20, 8).expect("a layout"));
+            allocator.dealloc(new_address, Layout::from_size_align(1 << 20, 8).expect("a layout"));
         }
         let totals =
             with_samples(|samples| samples.totals.clone()).expect("the samples are not in use");

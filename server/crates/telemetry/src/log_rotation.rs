@@ -162,8 +162,8 @@ impl LogFiles {
             .flatten()
             .filter(|entry| {
                 let name = entry.file_name().to_string_lossy().into_owned();
-                let plain = name.strip_suffix(GZIP_SUFFIX).unwrap_or(&name);
-                plain
+                let uncompressed_name = name.strip_suffix(GZIP_SUFFIX).unwrap_or(&name);
+                uncompressed_name
                     .strip_prefix(&format!("{stem}-"))
                     .and_then(|rest| rest.strip_suffix(&extension))
                     .is_some_and(is_timestamp)
@@ -197,7 +197,7 @@ impl LogFiles {
             let too_old = days > 0
                 && fs::metadata(&path)
                     .and_then(|metadata| metadata.modified())
-                    .is_ok_and(|changed| cutoff.is_some_and(|cutoff| changed < cutoff));
+                    .is_ok_and(|modified| cutoff.is_some_and(|cutoff| modified < cutoff));
             if too_many || too_old {
                 let _ = fs::remove_file(&path);
             } else if self.options.compress && !path.to_string_lossy().ends_with(GZIP_SUFFIX) {

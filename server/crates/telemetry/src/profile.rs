@@ -155,9 +155,9 @@ impl InternTables {
         let name = self.intern(name);
         let system_name = self.intern(system_name);
         let file = self.intern(file);
-        let next = self.function_list.len() as u64 + 1;
-        let id = *self.functions.entry((system_name, file)).or_insert(next);
-        if id == next {
+        let next_id = self.function_list.len() as u64 + 1;
+        let id = *self.functions.entry((system_name, file)).or_insert(next_id);
+        if id == next_id {
             self.function_list.push(messages::Function { id, name, system_name, file });
         }
         id
@@ -178,9 +178,9 @@ impl InternTables {
 
     /// Interns a location: functions with their lines, innermost inlined one first.
     pub(super) fn location(&mut self, lines: Vec<(u64, i64)>) -> u64 {
-        let next = self.location_list.len() as u64 + 1;
-        let id = *self.locations.entry(lines.clone()).or_insert(next);
-        if id == next {
+        let next_id = self.location_list.len() as u64 + 1;
+        let id = *self.locations.entry(lines.clone()).or_insert(next_id);
+        if id == next_id {
             let lines = lines
                 .into_iter()
                 .map(|(function, line)| messages::Line { function, line })

@@ -74,10 +74,11 @@ pub fn check_read_before_publication(engine: SharedEngine) {
             response.kvs.iter().map(|pair| pair.decode().expect("a stored pair").value).collect();
         assert_eq!(values, ["old"], "read at revision {revision}");
     }
-    let around = RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() };
-    assert_eq!(reader.range(&around).expect("the engine works").kvs.len(), 1);
-    let beside = RangeRequest { key: "l".into(), ..around };
-    let response = reader.try_range(&beside).expect("the engine works");
+    let including_key =
+        RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() };
+    assert_eq!(reader.range(&including_key).expect("the engine works").kvs.len(), 1);
+    let excluding_key = RangeRequest { key: "l".into(), ..including_key };
+    let response = reader.try_range(&excluding_key).expect("the engine works");
     assert!(response.is_some(), "a deletion outside the range costs nothing");
     applier.publish(changes).expect("the engine works");
 }
@@ -147,22 +148,22 @@ pub fn check_historical_reads(engine: SharedEngine, seed: u64) {
     let (mut applier, reader) =
         open(engine.clone(), StoreOptions::default()).expect("an empty store opens");
     // The key's mod revision at each revision, or 0 if it does not exist.
-    let mut live = vec![0, 0];
+    let mut mod_revisions = vec![0, 0];
     for round in 1..=4 {
         for _ in 0..2000 {
-            let before = *live.last().expect("never empty");
-            let revision = live.len() as i64;
+            let before = *mod_revisions.last().expect("never empty");
+            let revision = mod_revisions.len() as i64;
             let request = match random.below(20) {
                 0 if before != 0 => {
-                    live.push(0);
+                    mod_revisions.push(0);
                     delete("k")
                 }
                 1..10 => {
-                    live.push(before);
+                    mod_revisions.push(before);
                     put("k\0", "other")
                 }
                 _ => {
-                    live.push(revision);
+                    mod_revisions.push(revision);
                     put("k", "value")
                 }
             };
@@ -187,7 +188,7 @@ pub fn check_historical_reads(engine: SharedEngine, seed: u64) {
                 .kvs
                 .first()
                 .map_or(0, |pair| pair.decode().expect("a stored pair").mod_revision);
-            assert_eq!(actual, live[revision as usize], "at revision {revision}");
+            assert_eq!(actual, mod_revisions[revision as usize], "at revision {revision}");
         }
     }
 }
@@ -472,8 +473,8 @@ impl Run {
         let from = self.random.revision_near(current);
         let with_previous = self.random.one_in(2);
         let max_bytes = self.random.below(200) as usize;
-        let everything = |_: &[u8]| true;
-        let scan = self.reader.events(from, i64::MAX, max_bytes, &everything, with_previous);
+        let match_all = |_: &[u8]| true;
+        let scan = self.reader.events(from, i64::MAX, max_bytes, &match_all, with_previous);
         if from.max(0) < self.model.compacted {
             assert!(client_result(scan).is_err());
             return;
@@ -488,7 +489,7 @@ impl Run {
             let next = scan.next;
             scan = self
                 .reader
-                .events(next, i64::MAX, max_bytes, &everything, with_previous)
+                .events(next, i64::MAX, max_bytes, &match_all, with_previous)
                 .expect("nothing is compacted");
             assert!(scan.next > next, "every scan must make progress");
         }

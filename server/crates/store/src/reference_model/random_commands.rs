@@ -170,11 +170,11 @@ impl RandomCommands {
     fn compare(&mut self, revision: i64) -> Compare {
         let (key, range_end) =
             if self.one_in(4) { self.range() } else { (self.key(), Bytes::new()) };
-        let near = revision - self.below(20) as i64;
+        let recent_revision = revision - self.below(20) as i64;
         let (target, union) = match self.below(5) {
             0 => (0, TargetUnion::Version(self.below(4) as i64)),
-            1 => (1, TargetUnion::CreateRevision(self.choose(&[0, near]))),
-            2 => (2, TargetUnion::ModRevision(self.choose(&[0, near]))),
+            1 => (1, TargetUnion::CreateRevision(self.choose(&[0, recent_revision]))),
+            2 => (2, TargetUnion::ModRevision(self.choose(&[0, recent_revision]))),
             3 => (3, TargetUnion::Value(self.value())),
             _ => (4, TargetUnion::Lease(self.choose(&[0, 1, 2]))),
         };

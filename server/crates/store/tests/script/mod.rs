@@ -8,7 +8,7 @@
 //! txn v(a)=0 val(a..c)>x ? put a 1 , get a : del a          -> @4 then [@4] [@4 a=1 /1]
 //! compact 3   grant 7 10   revoke 7   checkpoint 7 5   lease 7   deletion a   gc
 //! prefixes [a/]                         (name=keys/bytes, `+`: has children) -> a/b/=3/12 a/c/+=9/90
-//! names a/ word+word after                                -> up to two keys with their value sizes /total
+//! search a/ word+word after                               -> up to two keys with their value sizes /total
 //! ```
 //!
 //! `full` shows a pair as `a=1(create,mod,version,lease)`. An error is shown by its name.
@@ -105,7 +105,7 @@ impl Store {
                 let prefixes = self.reader.prefixes(prefix.as_bytes(), 100);
                 return show_prefixes(&prefixes.expect("the engine works"));
             }
-            "names" => {
+            "search" => {
                 let word = |index: usize| words.get(index).copied().unwrap_or_default().as_bytes();
                 let terms = word(2).split(|byte| *byte == b'+');
                 let terms: Vec<_> =

@@ -83,17 +83,20 @@ fn stat() -> Option<Vec<u64>> {
 fn collect_stat(families: &mut Families) {
     let Some(stat) = stat() else { return };
     let number = |field: usize| stat.get(field).copied().unwrap_or(0) as f64;
-    let ticks = clock_ticks_per_second() as f64;
+    let ticks_per_second = clock_ticks_per_second() as f64;
     families.add(
         "process_cpu_seconds_total",
-        (number(field::USER_TICKS) + number(field::SYSTEM_TICKS)) / ticks,
+        (number(field::USER_TICKS) + number(field::SYSTEM_TICKS)) / ticks_per_second,
     );
     families.add("go_threads", number(field::THREADS));
     families.add("process_virtual_memory_bytes", number(field::VIRTUAL_BYTES));
     families
         .add("process_resident_memory_bytes", number(field::RESIDENT_PAGES) * page_size() as f64);
     if let Some(boot) = boot_time_seconds() {
-        families.add("process_start_time_seconds", boot + number(field::START_TICKS) / ticks);
+        families.add(
+            "process_start_time_seconds",
+            boot + number(field::START_TICKS) / ticks_per_second,
+        );
     }
 }
 
@@ -110,9 +113,9 @@ fn boot_time_seconds() -> Option<f64> {
 fn collect_limits(families: &mut Families) {
     // Like Go's collector, report "unlimited" as `u64::MAX`.
     let limit = |resource| getrlimit(resource).current.unwrap_or(u64::MAX) as f64;
-    let files = limit(Resource::Nofile);
-    families.add("process_max_fds", files);
-    families.add("os_fd_limit", files);
+    let fd_limit = limit(Resource::Nofile);
+    families.add("process_max_fds", fd_limit);
+    families.add("os_fd_limit", fd_limit);
     families.add("process_virtual_memory_max_bytes", limit(Resource::As));
     if let Some(open) = open_files() {
         families.add("process_open_fds", open as f64);
