@@ -71,8 +71,8 @@ const MEBIBYTE: usize = 1024 * KIBIBYTE;
 #[derive(Clone, Debug)]
 pub struct RocksDbOptions {
     /// The memory for memtables and the block cache together. Memtables may use three fifths of it, up to 48 MiB.
-    /// Default 80 MiB, minimum 4 MiB. Compactions and the allocator need more on top. More memory speeds up reads of a
-    /// large database, but not writes. The filter on `latest` needs about 1.25 bytes per key.
+    /// Default 80 MiB, minimum 4 MiB. This excludes compactions and allocator overhead. More memory speeds up reads of
+    /// a large database, but not writes. The filter on `latest` needs about 1.25 bytes per key.
     pub memory_bytes: usize,
     /// Key-value pairs up to this size are also inlined in `latest`, so that a read needs one lookup instead of two. 0
     /// disables inlining. Default 1 KiB: above that, the write amplification outweighs the gain.
@@ -127,7 +127,7 @@ impl RocksDbOptions {
         // describes all of them.
         database.set_atomic_flush(true);
         database.set_paranoid_checks(true);
-        // There is a single writer. Without concurrent inserts, sequential keys such as revisions need no search.
+        // There is a single writer. Without concurrent inserts, ascending keys skip the memtable search.
         database.set_allow_concurrent_memtable_write(false);
         database.set_max_background_jobs(jobs);
         // Compactions keep the normal CPU priority. Writers and snapshots wait for them, and a busy machine can starve
@@ -262,7 +262,7 @@ impl RocksDbSettings {
     }
 }
 
-/// Enables deletion-triggered compaction. `revisions` and `versions` do without it: only hashes and exports scan the
+/// Enables deletion-triggered compaction. `revisions` and `versions` do not need it: only hashes and exports scan the
 /// compacted history, and `versions` is read with seeks. A regular compaction or [`crate::reclaim`] drops their
 /// tombstones.
 fn compact_tombstones_early(mut options: Options) -> Options {

@@ -29,8 +29,8 @@ const FLUSH_COST: u64 = 500_000;
 const BYTES_PER_SKIPPED_ENTRY: u64 = 16;
 /// A batch that deletes this many rows of a table is a bulk deletion. It is recorded as a [`SlowRange`] right away.
 const BULK_DELETION_ROWS: u64 = 1024;
-/// Each row that a bulk deletion removes counts as this many skipped entries. So about 8,000 rows trigger a
-/// compaction, which covers the last batch of a spilled deletion if it arrives after the others were compacted.
+/// Each row that a bulk deletion removes counts as this many skipped entries. About 8,000 rows then trigger a
+/// compaction, so even a single late batch of a large deletion gets compacted.
 const SKIPPED_PER_DELETED_ROW: u64 = 64;
 /// A bulk deletion counts as finished after this long without a batch.
 const DELETION_IDLE_TIME: Duration = Duration::from_millis(100);

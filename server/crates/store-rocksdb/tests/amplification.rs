@@ -1,5 +1,5 @@
 //! Read and space amplification: a request's cost is proportional to its result, and a store's size to its contents.
-//! These tests count rows and bytes on both engines, never time.
+//! These tests count rows and bytes on both engines. They do not measure time.
 #![allow(clippy::unwrap_used)]
 
 mod store;

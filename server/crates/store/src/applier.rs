@@ -313,7 +313,7 @@ impl Applier {
         rows.iter().map(|(key, _)| Ok(lease_rows::attached_key(key)?)).collect()
     }
 
-    /// Spilled deletions are [omitted](RevisionEvents::omitted) from the events in memory. This loads their events for
+    /// Spilled deletions are [omitted](RevisionEvents::omitted) from the events in memory. Loads those events for
     /// watched ranges, using about 250 bytes of memory per event. Call this before the commit, after which a compaction
     /// could remove the events.
     ///
@@ -761,7 +761,7 @@ impl Applier {
         Ok(())
     }
 
-    /// The record for a watch's `prev_kv`: the key's state at `main` - 1. This is not the immediate predecessor if a
+    /// The revision of a watch's `prev_kv`: the key's state at `main` - 1. This is not the immediate predecessor if a
     /// transaction changed the key twice.
     fn visible_previous(&self, mut previous: Revision, main: i64) -> Result<Revision, EngineError> {
         if previous.main != main {
@@ -943,7 +943,7 @@ impl Applier {
         revoke: &LeaseRevokeCommand,
         term: Term,
     ) -> Result<CommandResult, EngineError> {
-        // A deposed leader may have seen the lease expire although its successor renewed it (etcd #15247).
+        // A deposed leader may have seen the lease expire although the new leader renewed it (etcd #15247).
         if revoke.expired_in_term != 0 && revoke.expired_in_term != term.0 {
             return Ok(Err(EtcdError::LeaderChanged));
         }

@@ -18,7 +18,7 @@ const DELIMITER: u8 = b'/';
 const SAMPLES_MAX: usize = 1024;
 /// The sample budget for all prefixes in a response.
 const TOTAL_SAMPLES_MAX: usize = 32 * SAMPLES_MAX;
-/// The minimum number of consecutive values sampled at one position, that is, from one start key.
+/// The minimum number of consecutive values sampled from each start key (position).
 const SAMPLES_PER_POSITION: usize = 16;
 /// Bounds the memory of one read, since a value can be 1.5 MiB.
 const VALUES_PER_READ: usize = 32;

@@ -191,7 +191,7 @@ pub type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 /// Receives a [`ReadView`].
 pub type ViewVisitor<'a> = dyn FnMut(&dyn ReadView) -> Result<(), EngineError> + 'a;
 
-/// The result for a visitor that ends its scan if `is_done`.
+/// Returns `Break` if `is_done`, which ends a scan, and `Continue` otherwise.
 #[inline]
 pub const fn break_if(is_done: bool) -> ControlFlow<()> {
     if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

@@ -94,7 +94,7 @@ pub(crate) fn hash_all(engine: &dyn Engine, revision: i64) -> Result<u32, Engine
 /// The records at or below the compact revision that have been superseded.
 #[derive(Default)]
 struct SupersededRecords {
-    /// Superseded at or below the compact revision, but possibly not deleted yet.
+    /// Superseded at or below the compact revision, but possibly not garbage-collected yet.
     at_compaction: HashSet<Revision>,
     /// Superseded after the compact revision.
     at_revision: HashSet<Revision>,

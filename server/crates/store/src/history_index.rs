@@ -4,7 +4,7 @@
 //! the change's revision: in [`Table::Versions`] for an overwrite, in [`Table::DeletedKeys`] for a deletion. A key's
 //! first row after a revision therefore holds its state at that revision.
 //!
-//! A row serves only reads at earlier revisions, so it is deleted once the compact revision reaches its change.
+//! A row serves only reads at earlier revisions, so it is deleted once the compact revision reaches its revision.
 
 use bytes::Bytes;
 use metastore_revision_model::{

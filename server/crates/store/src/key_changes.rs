@@ -92,7 +92,7 @@ impl KeyChanges {
         Some(KeyRange { start: Bytes::copy_from_slice(lowest), end })
     }
 
-    /// The changes in the revisions `(after, up_to]`, if the log has them all and they are at most `changes_max`.
+    /// The changes in the revisions `(after, up_to]`, if the log has them all and there are at most `changes_max`.
     fn between(&self, after: i64, up_to: i64, changes_max: usize) -> Option<Iter<'_, KeyChange>> {
         if after >= up_to {
             return Some(self.changes.range(..0));

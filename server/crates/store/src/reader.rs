@@ -74,7 +74,7 @@ pub struct Reader {
 pub struct RangeChunk {
     /// The next pairs in key order.
     pub kvs: Vec<EncodedKeyValue>,
-    /// Whether this is the last chunk. The fields below are set only then.
+    /// Whether this is the last chunk. The fields below are set only in the last chunk.
     pub done: bool,
     /// Whether the request's limit truncated the result.
     pub more: bool,
@@ -186,7 +186,7 @@ impl Reader {
     }
 
     /// Like [`Reader::range`], for a thread that must not block. Returns `None` if the read needs more than about a
-    /// millisecond; call [`Reader::range`] on another thread then.
+    /// millisecond; in that case, call [`Reader::range`] on another thread.
     ///
     /// # Errors
     /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] if the revision is not readable, or [`ReadError::Engine`].
@@ -706,7 +706,7 @@ impl RangeCursor {
         })
     }
 
-    /// Reads the pairs and, if the limit makes this the `is_last` chunk, counts the keys after them.
+    /// Reads the pairs and, if this chunk reaches the limit (`is_last`), counts the keys after them.
     fn read_chunk(
         &self,
         revision: i64,

@@ -28,7 +28,7 @@ use crate::metadata_cache::Metadata;
 const FILE_NAME: &str = "memory-engine.snapshot";
 /// The last byte is the version of the format.
 const MAGIC: &[u8; 8] = b"MSMEMSN\x03";
-/// The previous version also contains the rows of an obsolete index, which are ignored.
+/// Files of the previous version also contain the rows of an obsolete index, which are ignored.
 const OLD_MAGIC: &[u8; 8] = b"MSMEMSN\x02";
 const KIND_REVISIONS: u8 = 0;
 const KIND_ROWS: u8 = 1;

@@ -69,7 +69,7 @@ pub fn range_stream(request: &RangeRequest) -> Result<(), RangeStreamError> {
 /// Checks a Put.
 ///
 /// # Errors
-/// [`EtcdError::EmptyKey`], or `ValueProvided` or `LeaseProvided` if a field is both set and ignored.
+/// [`EtcdError::EmptyKey`], or `ValueProvided` or `LeaseProvided` if that field conflicts with an `ignore_*` flag.
 pub fn put(request: &PutRequest) -> Result<(), EtcdError> {
     if request.key.is_empty() {
         return Err(EtcdError::EmptyKey);

@@ -473,7 +473,7 @@ pub(crate) fn load_pairs(
             on_pair(*index, record.key_value);
         }
     }
-    // This read is complete. If it has exhausted the budget, only the next read of its transaction fails.
+    // This read is complete, so ignore a budget overrun. The next read in the same transaction will fail instead.
     let _ = view.charge(bytes / BYTES_PER_ROW);
     Ok(())
 }

@@ -31,7 +31,7 @@ static ENABLED: AtomicBool = AtomicBool::new(false);
 /// A counting filter of live sample addresses. With it, freeing an unsampled address rarely takes the lock. A saturated
 /// count stays saturated.
 static FILTER: [AtomicU8; FILTER_SLOTS] = [const { AtomicU8::new(0) }; FILTER_SLOTS];
-/// The standard library's mutex, because it does not allocate.
+/// Uses the standard library's mutex, which does not allocate.
 static SAMPLES: Mutex<Option<Samples>> = Mutex::new(None);
 
 thread_local! {

@@ -10,7 +10,7 @@
 //! not stop a member.
 //!
 //! Events from third-party crates are capped at `warn`, and their `info` events only appear at level `debug`. `error`
-//! is reserved for what an operator must act on. A third-party event that repeats is written about once a minute,
+//! is reserved for what an administrator must fix. A third-party event that repeats is written about once a minute,
 //! except at level `debug`.
 
 use std::collections::HashSet;
@@ -40,7 +40,7 @@ pub enum Level {
     Info,
     /// Unusual events that were handled.
     Warn,
-    /// Failures that need an operator.
+    /// Failures that need manual intervention.
     Error,
     /// The reason why the process is exiting.
     Fatal,

@@ -192,7 +192,7 @@ pub fn numbered_batch(number: i64) -> WriteBatch {
         let row = (!hash.is_multiple_of(11)).then(|| latest_row(revision, &value));
         batch.latest.push((key, row));
     }
-    // Delete most old records, but leave some in between.
+    // Delete most old records, but keep every fifth.
     let old = number - 50;
     if old > 0 && old % 5 != 0 {
         batch.delete_revisions.push(Revision::new(old, 0));

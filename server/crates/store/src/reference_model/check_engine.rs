@@ -27,7 +27,7 @@ const BATCH_COMMANDS_MAX: u64 = 6;
 /// At the first difference.
 pub fn check_engine(engine: SharedEngine, seed: u64, distribution: KeyDistribution, steps: usize) {
     let mut random = RandomCommands::new(seed, distribution);
-    // The cache is sometimes too small, and sometimes disabled.
+    // Vary the cache size: disabled, small enough to force evictions, or large.
     let options = StoreOptions {
         metadata_cache_bytes: [0, 3000, 32 << 20][random.below(3) as usize],
         deletion_bytes_max: [0, 3000, 32 << 20][(seed % 3) as usize],

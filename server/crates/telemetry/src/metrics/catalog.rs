@@ -1,7 +1,7 @@
 //! The table of all metrics: names, types, labels, help texts and handles.
 //!
 //! Except for `metastore_` metrics, the names, types, labels and buckets are those of etcd 3.7, so that existing
-//! dashboards and alerts work. The help texts are our own: they give the meaning, the unit and what to do about it.
+//! dashboards and alerts work. The help texts are our own: they give the meaning, the unit and how to react.
 
 use prometheus::{
     Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
