@@ -373,15 +373,13 @@ impl State {
     fn compact_oversized_table(&self) -> Result<Option<bool>, rocksdb::Error> {
         let Some(space) = self.space_usage() else { return Ok(None) };
         for family in self.families() {
-            let old_size = self.file_bytes(family)?;
-            if space.needs_compaction(old_size) {
+            let before = self.file_bytes(family)?;
+            if space.needs_compaction(before) {
                 let written = self.written_bytes.load(Ordering::Relaxed);
                 self.update_backpressure()?;
                 self.compact(family, None, None);
                 let added = self.written_bytes.load(Ordering::Relaxed) - written;
-                return Ok(Some(
-                    self.file_bytes(family)?.saturating_sub(added) < old_size / 10 * 9,
-                ));
+                return Ok(Some(self.file_bytes(family)?.saturating_sub(added) < before / 10 * 9));
             }
         }
         self.peak_bytes.store(space.logical, Ordering::Relaxed);

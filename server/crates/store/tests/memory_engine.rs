@@ -151,7 +151,7 @@ fn views_are_isolated_from_writes_and_garbage_collection() {
     applier.commit().expect("the engine works");
     let size = |reader: &Reader| reader.size().expect("the engine works").physical_bytes;
     let full_size = size(&reader);
-    let mut new_records = Vec::new();
+    let mut second_view = Vec::new();
     engine
         .with_view(&mut |first| {
             let before = records_of(first);
@@ -162,14 +162,14 @@ fn views_are_isolated_from_writes_and_garbage_collection() {
             while reader.collect_garbage_step(3).expect("the engine works") {}
             assert_eq!(records_of(first), before, "the older view must keep all its records");
             engine.with_view(&mut |second| {
-                new_records = records_of(second);
+                second_view = records_of(second);
                 Ok(())
             })?;
             assert_eq!(records_of(first), before, "dropping a newer view changes nothing");
             Ok(())
         })
         .expect("the engine works");
-    assert_eq!(new_records.len(), 3, "two live keys and the new one: {new_records:?}");
+    assert_eq!(second_view.len(), 3, "two live keys and the new one: {second_view:?}");
     assert!(
         size(&reader) < full_size,
         "collected records are freed when the last view of them is dropped"

@@ -74,11 +74,10 @@ pub fn check_read_before_publication(engine: SharedEngine) {
             response.kvs.iter().map(|pair| pair.decode().expect("a stored pair").value).collect();
         assert_eq!(values, ["old"], "read at revision {revision}");
     }
-    let including_key =
-        RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() };
-    assert_eq!(reader.range(&including_key).expect("the engine works").kvs.len(), 1);
-    let excluding_key = RangeRequest { key: "l".into(), ..including_key };
-    let response = reader.try_range(&excluding_key).expect("the engine works");
+    let with_k = RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() };
+    assert_eq!(reader.range(&with_k).expect("the engine works").kvs.len(), 1);
+    let without_k = RangeRequest { key: "l".into(), ..with_k };
+    let response = reader.try_range(&without_k).expect("the engine works");
     assert!(response.is_some(), "a deletion outside the range costs nothing");
     applier.publish(changes).expect("the engine works");
 }

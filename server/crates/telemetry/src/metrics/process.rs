@@ -83,20 +83,17 @@ fn stat() -> Option<Vec<u64>> {
 fn collect_stat(families: &mut Families) {
     let Some(stat) = stat() else { return };
     let number = |field: usize| stat.get(field).copied().unwrap_or(0) as f64;
-    let ticks_per_second = clock_ticks_per_second() as f64;
+    let user_hz = clock_ticks_per_second() as f64;
     families.add(
         "process_cpu_seconds_total",
-        (number(field::USER_TICKS) + number(field::SYSTEM_TICKS)) / ticks_per_second,
+        (number(field::USER_TICKS) + number(field::SYSTEM_TICKS)) / user_hz,
     );
     families.add("go_threads", number(field::THREADS));
     families.add("process_virtual_memory_bytes", number(field::VIRTUAL_BYTES));
     families
         .add("process_resident_memory_bytes", number(field::RESIDENT_PAGES) * page_size() as f64);
     if let Some(boot) = boot_time_seconds() {
-        families.add(
-            "process_start_time_seconds",
-            boot + number(field::START_TICKS) / ticks_per_second,
-        );
+        families.add("process_start_time_seconds", boot + number(field::START_TICKS) / user_hz);
     }
 }
 
