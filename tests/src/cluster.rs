@@ -94,12 +94,12 @@ impl Cluster {
     pub async fn start_with_options(options: ClusterOptions, size: usize) -> Self {
         let (builders, relays): (Vec<_>, Vec<_>) =
             (0..size).map(|index| options.member(index)).unzip();
-        let all: Vec<_> = builders
+        let peers: Vec<_> = builders
             .iter()
             .map(|builder| (builder.member_name().to_owned(), builder.peer_url()))
             .collect();
         let members = builders.into_iter();
-        let members = members.map(|builder| builder.initial_cluster(all.clone()).spawn());
+        let members = members.map(|builder| builder.initial_cluster(peers.clone()).spawn());
         let mut cluster = Self {
             members: members.collect(),
             relays: relays.into_iter().flatten().collect(),
@@ -181,7 +181,7 @@ impl Cluster {
         .await
         .into_inner();
         let added = response.member.expect("the response includes the new member");
-        let all = response
+        let peers = response
             .members
             .iter()
             .flat_map(|member| {
@@ -189,7 +189,7 @@ impl Cluster {
                 member.peer_ur_ls.iter().map(move |url| (name.clone(), url.clone()))
             })
             .collect();
-        self.members.push(builder.joining(all).spawn());
+        self.members.push(builder.joining(peers).spawn());
         (index, added.id)
     }
 

@@ -403,10 +403,10 @@ impl History {
                 last = received.revision;
             }
             // Atomic: the next expected change must belong to a later revision.
-            if let Some((rest, _)) = pending.peek()
-                && rest.revision == last
+            if let Some((missing, _)) = pending.peek()
+                && missing.revision == last
             {
-                return Err(format!("not atomic: {rest:?} is missing from its response"));
+                return Err(format!("not atomic: {missing:?} is missing from its response"));
             }
             if response.revision < last {
                 return Err(format!("header revision {} < event's {last}", response.revision));
@@ -506,16 +506,16 @@ mod tests {
 
     #[test]
     fn a_lost_write_is_detected() {
-        let violation =
+        let invalid =
             history(vec![put(0, 1, 1, Some(2)), put(2, 3, 2, Some(3))], vec![change(2, 1)]);
-        assert!(violation.check_operations().unwrap_err().contains("contradicts the events"));
+        assert!(invalid.check_operations().unwrap_err().contains("contradicts the events"));
     }
 
     #[test]
     fn a_phantom_deletion_is_detected() {
         let events = vec![change(2, 1), Change { value: None, ..change(3, 0) }];
-        let violation = history(vec![put(0, 1, 1, Some(2))], events);
-        assert!(violation.check_operations().unwrap_err().contains("no client deleted"));
+        let invalid = history(vec![put(0, 1, 1, Some(2))], events);
+        assert!(invalid.check_operations().unwrap_err().contains("no client deleted"));
     }
 
     fn indeterminate_delete(call: i64) -> RecordedOp {
@@ -535,8 +535,8 @@ mod tests {
         let events = vec![change(2, 1), Change { value: None, ..change(3, 0) }, change(4, 2)];
         let mut operations =
             vec![put(0, 1, 1, Some(2)), put(3, 4, 2, Some(4)), indeterminate_delete(5)];
-        let violation = history(operations.clone(), events.clone());
-        assert!(violation.check_operations().unwrap_err().contains("not linearizable"));
+        let invalid = history(operations.clone(), events.clone());
+        assert!(invalid.check_operations().unwrap_err().contains("not linearizable"));
         operations.push(indeterminate_delete(2));
         history(operations, events).check_operations().expect("valid");
     }
@@ -545,14 +545,14 @@ mod tests {
     fn a_stale_read_is_detected() {
         let operations =
             vec![put(0, 1, 1, Some(2)), put(2, 3, 2, Some(3)), get(4, 5, Some((1, 2)), 2)];
-        let violation = history(operations, vec![change(2, 1), change(3, 2)]);
-        assert!(violation.check_operations().unwrap_err().contains("had completed"));
+        let invalid = history(operations, vec![change(2, 1), change(3, 2)]);
+        assert!(invalid.check_operations().unwrap_err().contains("had completed"));
     }
 
     #[test]
     fn a_duplicated_write_is_detected() {
-        let violation = history(vec![put(0, 1, 1, None)], vec![change(2, 1), change(3, 1)]);
-        assert!(violation.check_operations().unwrap_err().contains("twice"));
+        let invalid = history(vec![put(0, 1, 1, None)], vec![change(2, 1), change(3, 1)]);
+        assert!(invalid.check_operations().unwrap_err().contains("twice"));
     }
 
     #[test]
@@ -564,8 +564,8 @@ mod tests {
             put(2, 3, 2, Some(3)),
             RecordedOp { client: 2, call: 4, end: 5, key: "k".into(), action: swap },
         ];
-        let violation = history(operations, vec![change(2, 1), change(3, 2), change(4, 3)]);
-        assert!(violation.check_operations().unwrap_err().contains("not linearizable"));
+        let invalid = history(operations, vec![change(2, 1), change(3, 2), change(4, 3)]);
+        assert!(invalid.check_operations().unwrap_err().contains("not linearizable"));
     }
 
     fn check_responses(responses: Vec<(i64, Vec<Change>)>) -> Result<(), String> {

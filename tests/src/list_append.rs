@@ -123,12 +123,12 @@ impl Workload {
         let endpoints: Vec<_> = endpoints.into_iter().collect();
         let mut counts = self.shared.acknowledged.subscribe();
         let before = counts.borrow().clone();
-        let reached =
+        let progress =
             counts.wait_for(|now| endpoints.iter().all(|&i| now[i] >= before[i] + PROGRESS_WRITES));
-        let reached = tokio::time::timeout(scaled_timeout(PROGRESS_TIMEOUT), reached);
-        let is_reached = self.at_full_load(reached).await.is_ok();
+        let progress = tokio::time::timeout(scaled_timeout(PROGRESS_TIMEOUT), progress);
+        let has_progressed = self.at_full_load(progress).await.is_ok();
         assert!(
-            is_reached,
+            has_progressed,
             "no progress at the endpoints {endpoints:?}: acknowledged writes went from {before:?} to {:?}",
             *counts.borrow()
         );
@@ -164,7 +164,7 @@ impl Workload {
         self.shared.full_load.send_replace(true);
         let transactions = self.clients.join_all().await.concat();
         let client = Client::new(&self.endpoints[0]);
-        let all = eventually("the final read succeeds", PROGRESS_TIMEOUT, || async {
+        let response = eventually("the final read succeeds", PROGRESS_TIMEOUT, || async {
             let request = pb::RangeRequest {
                 key: "list/".into(),
                 range_end: "list0".into(),
@@ -173,7 +173,7 @@ impl Workload {
             client.kv.clone().range(request).await.map_err(|status| status.to_string())
         })
         .await;
-        let history = History { transactions, lists: parse_lists(all.get_ref()) };
+        let history = History { transactions, lists: parse_lists(response.get_ref()) };
         if let Err((anomaly, details)) = history.check() {
             panic!("SEED={}: {anomaly:?}: {details}", self.seed);
         }

@@ -148,9 +148,9 @@ impl Load {
             async move { client.put(key, value.to_string()).await.map_err(|e| e.to_string()) }
         })
         .await;
-        if let Some(done) = attempts.last_mut() {
-            done.end = self.shared.now();
-            if let Action::Put { revision, .. } = &mut done.action {
+        if let Some(last_attempt) = attempts.last_mut() {
+            last_attempt.end = self.shared.now();
+            if let Action::Put { revision, .. } = &mut last_attempt.action {
                 *revision = Some(last);
             }
         }

@@ -77,7 +77,7 @@ pub struct MemberBuilder {
     sync_delay: Option<Duration>,
     /// The names and peer URLs of all initial members; empty for a single-member cluster.
     initial_cluster: Vec<(String, String)>,
-    existing: bool,
+    is_joining: bool,
     uses_discovery: bool,
     dir: Arc<TempDir>,
     data_dir: PathBuf,
@@ -106,7 +106,7 @@ impl MemberBuilder {
             relay: None,
             sync_delay: None,
             initial_cluster: Vec::new(),
-            existing: false,
+            is_joining: false,
             uses_discovery: false,
             dir,
             data_dir,
@@ -206,7 +206,7 @@ impl MemberBuilder {
     /// starts from a snapshot of that cluster.
     fn bootstraps_standalone(&self) -> bool {
         let is_mirror = self.arguments.iter().any(|flag| flag.starts_with("--mirror-endpoints"));
-        self.initial_cluster.len() <= 1 && !self.existing && !self.uses_discovery && !is_mirror
+        self.initial_cluster.len() <= 1 && !self.is_joining && !self.uses_discovery && !is_mirror
     }
 
     fn executable_path(&self) -> PathBuf {
@@ -228,7 +228,7 @@ impl MemberBuilder {
     /// Joins a running cluster instead of forming one.
     pub fn joining(mut self, members: Vec<(String, String)>) -> Self {
         self.initial_cluster = members;
-        self.existing = true;
+        self.is_joining = true;
         self
     }
 
@@ -263,7 +263,7 @@ impl MemberBuilder {
             format!("--initial-advertise-peer-urls={peer}"),
             format!("--initial-cluster={initial}"),
             "--initial-cluster-token=metastore-tests".into(),
-            format!("--initial-cluster-state={}", if self.existing { "existing" } else { "new" }),
+            format!("--initial-cluster-state={}", if self.is_joining { "existing" } else { "new" }),
         ];
         if self.uses_discovery {
             arguments.retain(|argument| !argument.starts_with("--initial-cluster"));
@@ -293,7 +293,7 @@ impl MemberBuilder {
         let mut member = Member {
             builder: self,
             child: None,
-            starts: 0,
+            start_count: 0,
             is_new: false,
             expected_to_fail: false,
         };
@@ -323,7 +323,7 @@ impl MemberBuilder {
 pub struct Member {
     builder: MemberBuilder,
     child: Option<Child>,
-    starts: usize,
+    start_count: usize,
     /// Whether the most recent process started without a data directory.
     is_new: bool,
     expected_to_fail: bool,
@@ -379,12 +379,12 @@ impl Member {
     }
 
     fn log_path(&self) -> PathBuf {
-        self.builder.dir.path().join(format!("log-{}.txt", self.starts))
+        self.builder.dir.path().join(format!("log-{}.txt", self.start_count))
     }
 
     fn launch(&mut self) {
         assert!(self.child.is_none(), "{} is already running", self.builder.name);
-        self.starts += 1;
+        self.start_count += 1;
         self.is_new = !self.builder.data_dir.exists();
         let log = std::fs::File::create(self.log_path()).expect("the test directory is writable");
         let child = self
@@ -433,7 +433,7 @@ impl Member {
             if self.log().lines().any(|line| texts.iter().all(|text| line.contains(text))) {
                 return;
             }
-            if let Some(status) = self.try_exit() {
+            if let Some(status) = self.try_wait() {
                 panic!("{name} exited ({status}) before it was ready");
             }
             assert!(
@@ -445,7 +445,7 @@ impl Member {
     }
 
     /// Reaps the process and returns its status, if it has exited.
-    pub fn try_exit(&mut self) -> Option<ExitStatus> {
+    pub fn try_wait(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().expect("the child can be waited for")?;
         self.child = None;
         Some(status)
@@ -455,7 +455,7 @@ impl Member {
     pub async fn wait_for_exit(&mut self, reason: &str, timeout: Duration) -> ExitStatus {
         let start = Instant::now();
         loop {
-            if let Some(status) = self.try_exit() {
+            if let Some(status) = self.try_wait() {
                 return status;
             }
             assert!(
@@ -556,7 +556,7 @@ impl Drop for Member {
                 "--- {} {} (start {}), last lines of its log:",
                 self.builder.binary.name(),
                 self.builder.name,
-                self.starts
+                self.start_count
             );
             for line in &lines[from..] {
                 eprintln!("{line}");

@@ -118,11 +118,11 @@ async fn accept(
     mut link: watch::Receiver<Link>,
 ) {
     loop {
-        let connections = link.clone();
+        let connection_link = link.clone();
         tokio::select! {
             _ = link.wait_for(|link| link.refuses_connections) => {}
             Ok((client, _)) = listener.accept() => {
-                tokio::spawn(proxy(client, target, connections));
+                tokio::spawn(proxy(client, target, connection_link));
                 continue;
             }
         }

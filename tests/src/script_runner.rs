@@ -32,7 +32,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Values longer than this are shown by length and checksum.
 const SHOWN_VALUE_BYTES: usize = 40;
 /// Allowed drift of a lease's remaining TTL between two stores.
-const REMAINING_TOLERANCE_SECONDS: i64 = 3;
+const TTL_TOLERANCE_SECONDS: i64 = 3;
 
 /// One store that runs scripts.
 #[derive(Debug)]
@@ -398,7 +398,7 @@ struct WatchStream {
 struct Received {
     responses: Vec<pb::WatchResponse>,
     end: Option<String>,
-    last: Instant,
+    last_activity: Instant,
 }
 
 impl WatchStream {
@@ -407,7 +407,7 @@ impl WatchStream {
         let received = Arc::new(Mutex::new(Received {
             responses: Vec::new(),
             end: None,
-            last: Instant::now(),
+            last_activity: Instant::now(),
         }));
         let log = received.clone();
         let reader = tokio::spawn(async move {
@@ -420,7 +420,7 @@ impl WatchStream {
                             Ok(Some(response)) => {
                                 let mut log = log.lock();
                                 log.responses.push(response);
-                                log.last = Instant::now();
+                                log.last_activity = Instant::now();
                             }
                             Ok(None) => break "ended".to_owned(),
                             Err(status) => break describe_error(&status),
@@ -436,7 +436,7 @@ impl WatchStream {
     fn send(&self, request: RequestUnion) {
         // Sending fails if the server has closed the stream, and the reader task records that closure.
         let _ = self.requests.send(pb::WatchRequest { request_union: Some(request) });
-        self.received.lock().last = Instant::now();
+        self.received.lock().last_activity = Instant::now();
     }
 
     fn count(&self, counter: impl Fn(&[pb::WatchResponse]) -> usize) -> usize {
@@ -444,7 +444,7 @@ impl WatchStream {
     }
 
     fn is_quiet(&self) -> bool {
-        self.received.lock().last.elapsed() > QUIET_PERIOD
+        self.received.lock().last_activity.elapsed() > QUIET_PERIOD
     }
 
     async fn wait(&self, ready: impl Fn(&[pb::WatchResponse]) -> bool, timeout: Duration) -> bool {
@@ -684,8 +684,7 @@ fn describe_txn_response(response: pb::TxnResponse) -> String {
 
 fn describe_time_to_live(response: pb::LeaseTimeToLiveResponse) -> String {
     let age = response.granted_ttl - response.ttl;
-    let remaining = if response.granted_ttl > 0 && (0..=REMAINING_TOLERANCE_SECONDS).contains(&age)
-    {
+    let remaining = if response.granted_ttl > 0 && (0..=TTL_TOLERANCE_SECONDS).contains(&age) {
         "full TTL".into()
     } else {
         response.ttl.to_string()

@@ -153,7 +153,7 @@ impl History {
             let list = self.lists.get(&operation.list()).map_or(&[][..], Vec::as_slice);
             let fail = |anomaly| Err((anomaly, format!("{transaction:?}, final list {list:?}")));
             if let Some(guard) = transaction.guard
-                && list.iter().any(|(written, _)| guard < *written && *written <= snapshot)
+                && list.iter().any(|(write_rev, _)| guard < *write_rev && *write_rev <= snapshot)
             {
                 return fail(Anomaly::LostUpdate);
             }
@@ -163,8 +163,8 @@ impl History {
                     if !list.iter().map(|(_, element)| element).take(read.len()).eq(read) {
                         return fail(Anomaly::IncompatibleOrder);
                     }
-                    let visible = list.iter().filter(|(written, element)| {
-                        *written <= snapshot || own_appends.contains(element)
+                    let visible = list.iter().filter(|(write_rev, element)| {
+                        *write_rev <= snapshot || own_appends.contains(element)
                     });
                     if !visible.map(|(_, element)| element).eq(read) {
                         return fail(Anomaly::Dependency);

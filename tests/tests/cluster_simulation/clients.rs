@@ -63,7 +63,7 @@ pub(crate) struct Shared {
     failures: Arc<Mutex<Vec<String>>>,
     /// A strictly increasing logical clock. A counter is enough, because everything runs on one thread.
     clock: AtomicI64,
-    values: AtomicU64,
+    value_counter: AtomicU64,
 }
 
 impl Shared {
@@ -77,7 +77,7 @@ impl Shared {
             lease_expiries,
             failures,
             clock: AtomicI64::new(1),
-            values: AtomicU64::new(1),
+            value_counter: AtomicU64::new(1),
             ..Self::default()
         }
     }
@@ -108,7 +108,7 @@ impl Shared {
     }
 
     pub(crate) fn next_value(&self) -> (Value, Bytes) {
-        let value = self.values.fetch_add(1, Ordering::Relaxed);
+        let value = self.value_counter.fetch_add(1, Ordering::Relaxed);
         (value, value.to_string().into())
     }
 

@@ -63,9 +63,9 @@ impl Conditions {
     /// Samples the one-way latency of a socket write, in ticks.
     pub(crate) fn latency(&self, random: &mut StdRng, from: u64, to: u64) -> u64 {
         let jitter = random.random_range(0..=JITTER_TICKS_MAX);
-        let is_far = from.abs_diff(to) % 2 == 1;
+        let is_wan = from.abs_diff(to) % 2 == 1;
         let is_lost = self.loss_one_in > 0 && random.random_ratio(1, self.loss_one_in);
-        jitter + self.base_latency * u64::from(is_far) + RETRANSMISSION_TICKS * u64::from(is_lost)
+        jitter + self.base_latency * u64::from(is_wan) + RETRANSMISSION_TICKS * u64::from(is_lost)
     }
 
     /// The latency bound for a client write: round trips to the leader and to a quorum, syncs on both sides, and

@@ -56,9 +56,9 @@ fn files_recursive(directory: &Path) -> Vec<PathBuf> {
 fn flip_bit(directory: &Path, name: &str, salt: usize) {
     for path in files_recursive(directory).into_iter().filter(|path| path.ends_with(name)) {
         // Leave the snapshot's format version intact, or the member would stop and ask for an upgrade.
-        let skipped = if name.ends_with(".snapshot") { 8 } else { 0 };
-        if let Some(mut bytes) = fs::read(&path).ok().filter(|bytes| bytes.len() > skipped) {
-            let offset = skipped + salt % (bytes.len() - skipped);
+        let header_len = if name.ends_with(".snapshot") { 8 } else { 0 };
+        if let Some(mut bytes) = fs::read(&path).ok().filter(|bytes| bytes.len() > header_len) {
+            let offset = header_len + salt % (bytes.len() - header_len);
             bytes[offset] ^= 1 << (salt % 8);
             // The file may have been deleted concurrently.
             let _ = fs::write(path, bytes);
@@ -87,7 +87,7 @@ impl Member {
         self.apply_last_crash();
         let mut segments = self.log_files();
         segments.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
-        let used = |path: &Path| {
+        let read_segment = |path: &Path| {
             let bytes = self.disk.content(path).unwrap();
             (bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1), bytes)
         };
@@ -96,14 +96,14 @@ impl Member {
         match damage {
             Damage::FlippedBitInLog => {
                 let segment = &segments[salt % segments.len()];
-                self.disk.flip_bit(segment, (salt % used(segment).0) as u64, salt as u8);
+                self.disk.flip_bit(segment, (salt % read_segment(segment).0) as u64, salt as u8);
             }
             Damage::ZeroedEndOfLog => {
-                let (used, mut bytes) = used(newest);
+                let (used_bytes, mut bytes) = read_segment(newest);
                 // A recycled segment ends with stale data, so read the synced length from the `end` file.
                 let end = self.disk.content(&self.log_directory().join("end")).unwrap();
                 let synced = u64::from_le_bytes(end[8..16].try_into().unwrap()) as usize;
-                let from = synced.min(used).saturating_sub(1 + salt % (4 * BLOCK_BYTES));
+                let from = synced.min(used_bytes).saturating_sub(1 + salt % (4 * BLOCK_BYTES));
                 bytes[from / BLOCK_BYTES * BLOCK_BYTES..].fill(0);
                 self.disk.write_file(newest, bytes);
             }

@@ -122,7 +122,7 @@ enum Event {
     HealPartition { from: u64, to: u64, reset: bool },
     Crash { member: u64, kind: Crash },
     Start { member: u64 },
-    FastDisk { member: u64 },
+    HealDisk { member: u64 },
     Transfer { to: u64 },
     Reset { one: u64, other: u64 },
 }
@@ -363,18 +363,18 @@ impl Simulation {
                 1,
                 SNAPSHOT_WATCH_DURATION,
             ));
-            let any = self.running().choose(&mut self.random).copied().unwrap_or(member);
+            let any_member = self.running().choose(&mut self.random).copied().unwrap_or(member);
             let event = match self.random.random_range(0..6) {
                 _ if !has_faults => continue,
                 0 => Event::Transfer { to: member },
-                1 => Event::Transfer { to: any },
+                1 => Event::Transfer { to: any_member },
                 2 => Event::Crash { member, kind: Crash::PowerLost },
                 _ => continue,
             };
             self.schedule(1, 400, event);
         }
-        let voters = std::mem::take(&mut *self.invariants.new_votes.lock());
-        for member in voters {
+        let new_votes = std::mem::take(&mut *self.invariants.new_votes.lock());
+        for member in new_votes {
             if has_faults && self.tick >= FAULTS_START && self.random.random_bool(0.05) {
                 self.handle_event(Event::Crash { member, kind: Crash::PowerLost });
             }
@@ -451,7 +451,7 @@ impl Simulation {
                 let tick = self.tick;
                 self.members.get_mut(&member).unwrap().start(tick);
             }
-            Event::FastDisk { member } => {
+            Event::HealDisk { member } => {
                 self.members[&member].set_disk_latency(0);
             }
             Event::Reset { one, other } => {
@@ -514,14 +514,14 @@ impl Simulation {
                 for member in up {
                     self.members[&member].set_disk_latency(100);
                     self.schedule(after, after, Event::Crash { member, kind: Crash::PowerLost });
-                    self.schedule(after, after, Event::FastDisk { member });
+                    self.schedule(after, after, Event::HealDisk { member });
                 }
             }
             _ => {
                 let delay = self.random.random_range(5..=150);
                 self.record(format!("disk of {id} is slow: {delay} ms"));
                 self.members[&id].set_disk_latency(delay);
-                self.schedule(200, 1_500, Event::FastDisk { member: id });
+                self.schedule(200, 1_500, Event::HealDisk { member: id });
             }
         }
     }
@@ -758,7 +758,7 @@ impl Simulation {
 
     /// Waits until a write through each of these members has succeeded.
     fn write_via_each(&mut self, members: &[u64]) -> Result<(), String> {
-        let written = self.invoke_all(members, |member| {
+        let results = self.invoke_all(members, |member| {
             Box::pin(async move {
                 let (request, root) = (pb::LeaseCheckpointRequest::default(), clients::root());
                 while member.keyspace.propose(request.clone(), &root).await.is_err() {
@@ -766,7 +766,7 @@ impl Simulation {
                 }
             })
         });
-        written.map(drop)
+        results.map(drop)
     }
 
     fn highest_term(&mut self) -> Result<u64, String> {
@@ -798,12 +798,12 @@ impl Simulation {
             if let Some(leader) = leaders.max_by_key(|status| status.term) {
                 let members: Vec<u64> =
                     leader.voters.union(&leader.learners).map(|id| id.0).collect();
-                let equal = |id| {
+                let is_caught_up = |id| {
                     states.get(id).is_some_and(|status| {
                         status.last_log == leader.last_log && status.applied == leader.last_log
                     })
                 };
-                if members.iter().all(equal) {
+                if members.iter().all(is_caught_up) {
                     return Ok(members);
                 }
             }

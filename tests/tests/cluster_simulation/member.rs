@@ -146,7 +146,7 @@ pub(crate) struct Member {
     pub(crate) health: Arc<Health>,
     pub(crate) environment: Environment,
     last_crash: Option<Crash>,
-    clock: Option<VirtualTimeRuntime>,
+    executor: Option<VirtualTimeRuntime>,
     /// Holds the engine and the snapshots. The log is on `disk`.
     pub(crate) store: StoreDisk,
     random: StdRng,
@@ -174,7 +174,7 @@ impl Member {
             health: Arc::default(),
             environment,
             last_crash: None,
-            clock: None,
+            executor: None,
             store: StoreDisk::new(directory).unwrap(),
             random: StdRng::seed_from_u64(seed.wrapping_add(id)),
         }
@@ -204,7 +204,7 @@ impl Member {
     }
 
     pub(crate) fn is_up(&self) -> bool {
-        self.clock.is_some()
+        self.executor.is_some()
     }
 
     /// Whether the member has been configured and not removed.
@@ -213,11 +213,11 @@ impl Member {
     }
 
     pub(crate) fn run_until(&self, tick: u64) {
-        if let Some(clock) = &self.clock
+        if let Some(executor) = &self.executor
             && tick >= self.paused_until
         {
             let _member = tracing::error_span!("member", id = self.id).entered();
-            clock.run_until(tick);
+            executor.run_until(tick);
         }
     }
 
@@ -226,7 +226,7 @@ impl Member {
         match kind {
             Crash::Killed => {
                 self.environment.network.stop_listening(self.id);
-                self.clock = None;
+                self.executor = None;
                 self.store.prepare_restart(None).unwrap();
             }
             Crash::PowerLost => {
@@ -234,7 +234,7 @@ impl Member {
                 self.disk.lose_power();
                 let contents = self.store.contents_after_power_failure(&mut self.random);
                 // Drop the runtime after capturing the contents, because closing an engine writes to disk.
-                self.clock = None;
+                self.executor = None;
                 self.store.prepare_restart(Some(&contents.unwrap())).unwrap();
             }
         }
@@ -265,7 +265,7 @@ impl Member {
     pub(crate) fn start(&mut self, tick: u64) {
         self.apply_last_crash();
         self.crash_pending = Arc::default();
-        let clock = VirtualTimeRuntime::new(tick);
+        let executor = VirtualTimeRuntime::new(tick);
         let (sender, receiver) = mpsc::unbounded_channel();
         *self.endpoint.lock() = Some(sender);
         let identity = self.identity.clone().expect("the member is configured");
@@ -290,7 +290,7 @@ impl Member {
             version: self.version.clone(),
             seed: self.random.random(),
         };
-        clock.runtime.spawn(async move {
+        executor.runtime.spawn(async move {
             let (id, crash_pending) = (process.identity.member_id, process.crash_pending.clone());
             let failures = process.environment.failures.clone();
             let version = process.version.clone();
@@ -307,7 +307,7 @@ impl Member {
                 _ => {}
             }
         });
-        self.clock = Some(clock);
+        self.executor = Some(executor);
     }
 }
 

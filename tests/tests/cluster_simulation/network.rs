@@ -122,8 +122,8 @@ impl Network {
         let mut state = self.state.lock();
         state.partitions.remove(&(from, to));
         for pipe in state.pipes.values_mut() {
-            let between = [(from, to), (to, from)].contains(&(pipe.from, pipe.to));
-            if between && reset {
+            let is_affected = [(from, to), (to, from)].contains(&(pipe.from, pipe.to));
+            if is_affected && reset {
                 pipe.abort();
             } else {
                 pipe.wake();

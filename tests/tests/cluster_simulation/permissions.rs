@@ -130,7 +130,7 @@ impl Permissions {
         let endpoint = self.shared.random_endpoint(&mut self.random.lock());
         let call = self.shared.timestamp();
         let is_read = self.random.lock().random_bool(0.5);
-        let (response, if_unknown) = if is_read {
+        let (response, indeterminate_write) = if is_read {
             (read(&endpoint, key, guest).await, None)
         } else {
             let (value, bytes) = self.shared.next_value();
@@ -157,7 +157,7 @@ impl Permissions {
             Some(Err(RequestError::Etcd(EtcdError::AuthOldRevision | EtcdError::UserEmpty))) => {
                 None
             }
-            Some(Err(_)) | None => if_unknown.filter(|_| access != Access::Revoked),
+            Some(Err(_)) | None => indeterminate_write.filter(|_| access != Access::Revoked),
         };
         if let Some(action) = action {
             self.shared.record(GUEST_CLIENT, call, key, action);

@@ -120,7 +120,7 @@ impl Stores {
 
 /// Enables auth with three users: root; alice, who can read `r`..`s`, write `w`..`x` and do both on `b`..`c`; and bob,
 /// who has no permissions.
-const USERS: &str = "
+const AUTH_SETUP: &str = "
     none: user-add root rootpw
     none: user-grant root root
     none: user-add alice alicepw
@@ -139,9 +139,9 @@ const USERS: &str = "
     none: login bob bobpw
 ";
 
-/// Runs [`USERS`] on one server.
+/// Runs [`AUTH_SETUP`] on one server.
 async fn enable_auth(session: &mut Session) {
-    for line in USERS.trim().lines() {
+    for line in AUTH_SETUP.trim().lines() {
         session.run(line.trim()).await;
     }
 }
@@ -321,7 +321,7 @@ async fn user_and_role_management_matches_etcd() {
 #[ignore = "needs external tools"]
 async fn role_changes_take_effect_immediately() {
     let mut stores = Stores::start(&[]).await;
-    stores.run(USERS).await;
+    stores.run(AUTH_SETUP).await;
     stores
         .run(
             "
@@ -502,7 +502,7 @@ async fn jwts_are_interchangeable_with_etcd() {
         let key = write_key(dir.path(), method);
         let flag = format!("--auth-token=jwt,sign-method={method},priv-key={key},ttl=1h");
         let mut stores = Stores::start(&[&flag]).await;
-        stores.run(USERS).await;
+        stores.run(AUTH_SETUP).await;
         // Each store accepts the other's tokens.
         let tokens: Vec<_> = stores.sessions.iter().map(|session| session.tokens.clone()).collect();
         for (session, tokens) in stores.sessions.iter_mut().zip(tokens.iter().rev()) {
@@ -552,10 +552,10 @@ async fn a_member_with_only_the_public_key_verifies_tokens() {
     let verify_flag = format!("--auth-token=jwt,sign-method=EdDSA,pub-key={}", public.display());
     let sign_flag = format!("--auth-token=jwt,sign-method=EdDSA,priv-key={private}");
     let mut signing = Stores::start(&[&sign_flag]).await;
-    signing.run(USERS).await;
+    signing.run(AUTH_SETUP).await;
     let mut verifying = Stores::start(&[&verify_flag]).await;
     // Logins fail without a private key, and must fail in the same way.
-    verifying.run(USERS).await;
+    verifying.run(AUTH_SETUP).await;
     let tokens = signing.sessions[0].tokens.clone();
     for session in &mut verifying.sessions {
         session.tokens.clone_from(&tokens);

@@ -98,7 +98,7 @@ impl Stores {
         if oracle.client().kv.clone().range(all).await.is_err() {
             // The connection closes slightly before the process exits.
             let exited = tokio::time::timeout(Duration::from_secs(5), async {
-                while oracle.try_exit().is_none() {
+                while oracle.try_wait().is_none() {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             });
@@ -113,7 +113,7 @@ impl Stores {
             self.probe_oracle().await;
         }
         for member in &mut self.members {
-            if let Some(status) = member.try_exit() {
+            if let Some(status) = member.try_wait() {
                 if member.builder().server_binary() == Binary::Etcd {
                     eprintln!("etcd itself exited ({status}) in script: {script}");
                     self.oracle_exited = true;

@@ -81,7 +81,7 @@ async fn user_signals_are_ignored() {
                 let value = number.to_string();
                 member.client().put("a", value).await.unwrap();
             }
-            assert!(member.try_exit().is_none(), "{binary:?}");
+            assert!(member.try_wait().is_none(), "{binary:?}");
         }
     })
     .await;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::{Stores, USERS, write_key};
+use super::{AUTH_SETUP, Stores, write_key};
 
 /// Each RPC, and the commands that call it.
 const RPCS: &[(&str, &[&str])] = &[
@@ -342,7 +342,7 @@ async fn add_users(stores: &mut Stores) {
             ",
         )
         .await;
-    stores.run(USERS).await;
+    stores.run(AUTH_SETUP).await;
     stores
         .run(
             "
@@ -398,7 +398,7 @@ async fn jwt_authorization_matches_etcd() {
 #[ignore = "needs external tools"]
 async fn certificate_authorization_matches_etcd() {
     let mut stores = Stores::start_with_certificates(&["root", "alice", "bob", "eve", ""]).await;
-    stores.run(USERS).await;
+    stores.run(AUTH_SETUP).await;
     let users = [
         "cn-root",
         "cn-alice",

@@ -119,13 +119,13 @@ async fn leadership_transfer_matches_etcd() {
                 status.downgrade_info,
             ));
         }
-        let before = on_leader.status().await.unwrap().raft_term;
+        let old_term = on_leader.status().await.unwrap().raft_term;
         responses.push(describe("to the follower", move_leader(&on_leader, ids[1]).await));
         let status = on_follower.status().await.unwrap();
         responses.push(format!(
             "transferred: {}, term increase: {}",
             status.leader == ids[1],
-            status.raft_term - before
+            status.raft_term - old_term
         ));
         responses.push(describe("by the old leader", move_leader(&on_leader, ids[0]).await));
         transcripts.push(responses);

@@ -10,7 +10,7 @@ use metastore_tests::client::decode;
 use tokio::sync::mpsc;
 
 use super::session::Session;
-use super::{Stores, TIMEOUT, USERS, scaled_timeout, write_key};
+use super::{AUTH_SETUP, Stores, TIMEOUT, scaled_timeout, write_key};
 
 struct Stream {
     requests: mpsc::Sender<WatchRequest>,
@@ -127,7 +127,7 @@ const REVOCATION_SCRIPT: &str = "
 #[ignore = "needs external tools"]
 async fn a_watch_survives_revoked_permissions() {
     let mut stores = Stores::start(&[]).await;
-    stores.run(USERS).await;
+    stores.run(AUTH_SETUP).await;
     let transcript = compare(&mut stores, "alice", REVOCATION_SCRIPT).await;
     assert!(transcript[6].contains("[\"r1\"]"), "{transcript:?}");
 }
@@ -139,7 +139,7 @@ async fn a_jwt_watch_survives_revoked_permissions() {
     let key = write_key(dir.path(), "HS512");
     let flag = format!("--auth-token=jwt,sign-method=HS512,priv-key={key},ttl=1h");
     let mut stores = Stores::start(&[&flag]).await;
-    stores.run(USERS).await;
+    stores.run(AUTH_SETUP).await;
     compare(&mut stores, "alice", REVOCATION_SCRIPT).await;
 }
 
@@ -147,7 +147,7 @@ async fn a_jwt_watch_survives_revoked_permissions() {
 #[ignore = "needs external tools"]
 async fn a_watch_survives_enabling_auth() {
     let mut stores = Stores::start(&[]).await;
-    let mut script = USERS.to_owned();
+    let mut script = AUTH_SETUP.to_owned();
     script += "
         next
         root: put r1 v
@@ -162,7 +162,7 @@ async fn a_watch_survives_enabling_auth() {
 #[ignore = "needs external tools"]
 async fn a_certificate_watch_survives_revoked_permissions() {
     let mut stores = Stores::start_with_certificates(&["root", "alice"]).await;
-    stores.run(USERS).await;
+    stores.run(AUTH_SETUP).await;
     compare(&mut stores, "cn-alice", REVOCATION_SCRIPT).await;
 }
 
@@ -170,7 +170,7 @@ async fn a_certificate_watch_survives_revoked_permissions() {
 #[ignore = "needs external tools"]
 async fn a_watch_survives_token_expiry() {
     let mut stores = Stores::start(&["--auth-token-ttl=4"]).await;
-    stores.run(USERS).await;
+    stores.run(AUTH_SETUP).await;
     let mut transcripts = Vec::new();
     for session in &mut stores.sessions {
         session.run("none: login alice alicepw").await;

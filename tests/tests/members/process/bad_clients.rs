@@ -300,7 +300,7 @@ async fn idle_connections_do_not_exhaust_file_descriptors() {
         let waiting = tokio::spawn(async move { late.put("a", "3").await });
         drop(idle);
         waiting.await.unwrap().unwrap();
-        assert_eq!(member.try_exit(), None);
+        assert_eq!(member.try_wait(), None);
     })
     .await;
 }

@@ -146,7 +146,7 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
     let deadline =
         std::time::Instant::now() + metastore_tests::scaled_timeout(Duration::from_secs(20));
     loop {
-        if let Some(status) = member.try_exit() {
+        if let Some(status) = member.try_wait() {
             assert!(!status.success(), "{status}");
             let log = member.log();
             assert!(!log.contains("panicked at"), "the member panicked:\n{log}");
@@ -295,7 +295,7 @@ async fn acknowledged_writes_survive_a_full_disk() {
             }
         };
         eprintln!("full after {acknowledged} writes of {VALUE_BYTES} bytes: {failure}");
-        if let Some(status) = member.try_exit() {
+        if let Some(status) = member.try_wait() {
             let log = member.log();
             assert_exit_error(status, &log, &["no space left"]);
         }
@@ -421,7 +421,7 @@ async fn a_cluster_survives_a_member_restarting_without_its_data() {
         client.put("a", "2").await.unwrap();
         let (pair, _) = client.get("a").await.unwrap();
         assert_eq!(pair.unwrap().value, "2");
-        eprintln!("exit status of the wiped member: {:?}", cluster.members[victim].try_exit());
+        eprintln!("exit status of the wiped member: {:?}", cluster.members[victim].try_wait());
     })
     .await;
 }

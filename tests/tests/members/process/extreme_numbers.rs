@@ -77,7 +77,7 @@ async fn extreme_values_that_etcd_accepts_are_accepted() {
                 let mut member = member.spawn();
                 member.wait_for_ready_log().await;
                 member.client().put("a", "b").await.unwrap();
-                assert_eq!(member.try_exit(), None);
+                assert_eq!(member.try_wait(), None);
                 match binary {
                     // With a hash check every nanosecond, etcd's shutdown can take very long.
                     Binary::Etcd => member.kill(),

@@ -254,7 +254,7 @@ async fn a_cluster_of_another_version_is_not_joined() {
         let path = member.data_dir().join(first_file);
         retry("the version check passes", Duration::from_secs(20), || async { path.metadata() })
             .await;
-        assert!(member.try_exit().is_none(), "{}", member.log());
+        assert!(member.try_wait().is_none(), "{}", member.log());
         member.kill();
     })
     .await;
