@@ -21,7 +21,7 @@ const (
 	// Two workers share each client. If one client hangs, the workers of the other clients keep recording operations.
 	historyWorkers = 6
 	historyClients = 3
-	// historyKeys is the number of keys in use. New keys are chosen every historyEpoch, to keep the linearizability search short.
+	// historyKeys is the number of keys in use at a time. New keys are chosen every historyEpoch, to keep the linearizability search short.
 	historyKeys  = 4
 	historyEpoch = 10 * time.Second
 	// historyInterval is the delay between a worker's operations, for about two hundred operations per second.
@@ -202,7 +202,7 @@ func recordEvents(ctx context.Context, c *check, output *recorder, next *atomic.
 	}
 }
 
-// lastWrite makes a write whose event marks the watch as complete, and returns its revision.
+// lastWrite makes the final write and returns its revision. The watch has seen every event once it reaches that revision.
 func lastWrite(ctx context.Context, c *check, output *recorder, clk clock, valueCounter *atomic.Uint64) int64 {
 	for {
 		// Use a new key for each attempt, so that a lost response does not look like a duplicate write.

@@ -1,7 +1,7 @@
 # Sourced by control-plane.sh after undo.sh. Replays publicly reported incidents, then random ones. Each PV is a
 # directory with a file, which kube-controller-manager deletes if the reclaim policy is Delete. Secrets are encrypted.
 #
-#   INCIDENTS   the public incidents to replay [default: all]
+#   INCIDENTS   the publicly reported incidents to replay [default: all]
 #   ROUNDS      the number of random incidents [default: 12]
 #   SEED        the seed for the random incidents [default: 1]
 # shellcheck shell=bash disable=SC2154,SC2034 # Shares variables with control-plane.sh.

@@ -43,7 +43,7 @@ undo_once() {
 }
 step "an undo runs, and a client writes afterwards" undo_once
 undo_did_not_run() {
-    eventually "the task is a duplicate" is AlreadyStarted field mst git-undo '{.status.conditions[?(@.type=="Ready")].reason}'
+    eventually "the task is reported as already started" is AlreadyStarted field mst git-undo '{.status.conditions[?(@.type=="Ready")].reason}'
     is new value git orders/1
 }
 # Recreates objects in Velero's order, without status, UID or owner references. Retained PVCs stand in for restored ones.

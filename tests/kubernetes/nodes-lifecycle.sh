@@ -258,7 +258,7 @@ YAML
     kubectl uncordon "$node"
     kubectl delete msc pinned --timeout="${timeout_seconds}s"
 }
-step "a single member leaves its local volume before a drain completes" drain_local_volume
+step "a single-member cluster moves off its local volume before a drain completes" drain_local_volume
 
 # --- TLS and authentication
 apply_example secure-cluster.yaml >/dev/null

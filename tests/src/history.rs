@@ -17,7 +17,7 @@ use porcupine_rs::{CheckResult, Model, Operation};
 /// Timeout for the linearizability search. A search that times out fails the check.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// A value, unique among all writes in a history.
+/// A written value. No two writes in a history have the same value.
 pub type Value = u64;
 
 /// Everything that the clients observed.

@@ -105,7 +105,7 @@ impl Workload {
         Self { shared, clients, endpoints, seed }
     }
 
-    /// Runs `work` with no delay between transactions. When it returns, nearly every client has a request in flight.
+    /// Awaits `work` while the clients send transactions without pausing. On return, most have a request in flight.
     pub async fn at_full_load<T>(&self, work: impl Future<Output = T>) -> T {
         self.shared.full_load.send_replace(true);
         let result = work.await;

@@ -39,7 +39,7 @@ type endurance struct {
 	begin   time.Time
 	latency histogram
 	retries *log.Logger
-	// corruptions is the value of each member's corruption counter that injected faults account for.
+	// corruptions holds the expected value of each member's corruption counter, given the faults injected so far.
 	corruptions map[*member]int
 }
 
@@ -73,7 +73,7 @@ func (e *endurance) sleep(d time.Duration) {
 	}
 }
 
-// eventually repeats an attempt until it does not panic. An attempt reports a wrong result with e.fail, which is final.
+// eventually repeats an attempt until it does not panic. To fail the run without a retry, an attempt calls e.fail.
 func (e *endurance) eventually(what string, timeout time.Duration, attempt func(context.Context)) {
 	try := func() (cause any) {
 		ctx, cancel := context.WithTimeout(e.ctx, timeout)
@@ -175,7 +175,7 @@ func (e *endurance) listPages() {
 	})
 }
 
-// compactHistory retains three minutes, so that the history recorder can resume its watch after a fault.
+// compactHistory retains three minutes of revisions, so that the history recorder can resume its watch after a fault.
 func (e *endurance) compactHistory() {
 	revisions := map[int]int64{}
 	e.repeat("compaction intervals", time.Minute, shortTimeout, func(ctx context.Context, i int) {

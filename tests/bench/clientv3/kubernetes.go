@@ -28,7 +28,7 @@ const (
 	// Each node gets a new Pod this often: 500 Pods per second with 100,000 nodes.
 	podInterval = 200 * time.Second
 	podUpdates  = 4
-	// Each node causes a consistent get this often.
+	// The interval between consistent gets, per node.
 	getInterval = 1000 * time.Second
 	// Each API server watches each resource. The first two API servers ask for prev_kv, as before Kubernetes 1.38.
 	apiServers, apiServersWithPrevKV = 5, 2

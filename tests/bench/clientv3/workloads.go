@@ -91,7 +91,7 @@ func (c *cluster) defragment() {
 	}
 }
 
-// measureRead measures a read of a prefix that must return want keys.
+// measureRead measures a prefix read. The parameter want is the expected number of keys.
 func (c *cluster) measureRead(measure string, repeats int, keys string, want int, options ...clientv3.OpOption) {
 	c.measureCPU(measure, repeats, 1, func(int) {
 		expect(measure, len(must(c.Get(c.ctx, keys, append(options, withPrefix)...)).Kvs), want)

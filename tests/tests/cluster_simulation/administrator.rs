@@ -54,7 +54,7 @@ struct Administrator {
     requested: Vec<Change>,
 }
 
-/// Makes random changes until stopped, and then adds members to the cluster, whose faults are healed by then.
+/// Makes random changes until stopped, which is when all faults are healed. Then adds the final members.
 pub(crate) async fn administrator(shared: Arc<Shared>, plan: SimulationPlan, seed: u64) {
     let mut administrator = Administrator {
         shared: shared.clone(),

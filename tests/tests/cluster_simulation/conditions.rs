@@ -76,7 +76,7 @@ impl Conditions {
         2 * round_trip + 4 * (self.sync_ticks + 5) + retransmissions + 20
     }
 
-    /// Like [`Self::write_ticks_max`], after an idle period. The leader may first have to renew its leader lease.
+    /// The latency bound for the first write after an idle period, when the leader may have to renew its leader lease.
     pub(crate) fn first_write_ticks_max(&self) -> u64 {
         self.write_ticks_max() + self.base_latency
     }

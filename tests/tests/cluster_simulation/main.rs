@@ -8,7 +8,7 @@
 //! member's functions directly. Each member has its own runtime, so that it can be killed or paused at any time.
 //!
 //! Logs are purged early, so that new and lagging members need snapshots. Those members are then made leader, so that
-//! they have to forward the snapshot they received.
+//! they have to send the snapshot that they received to other members.
 //!
 //! A seed replays exactly, and a failure prints the command that replays it. Add `RUST_LOG=info` for the members' logs.
 //! `make simulate` explores fresh seeds.

@@ -131,7 +131,7 @@ impl StateMachine for RecordingStateMachine {
         }
         let can_apply = self.version.strip_new_field(&mut entries);
         self.inner.apply(entries, memberships)?;
-        assert!(can_apply, "an older member has skipped a new field");
+        assert!(can_apply, "a member on the older version ignored an unknown command field");
         self.record_leases();
         Ok(())
     }

@@ -139,7 +139,7 @@ impl Namespace {
         }
     }
 
-    /// Leaves a pair unchanged if it is malformed or outside the namespace, which should never happen.
+    /// Strips the prefix from a key-value pair. Skips a pair that is malformed or outside the namespace.
     fn strip_pair(&self, pair: &mut EncodedKeyValue) {
         let Ok(mut fields) = pair.decode() else {
             return;

@@ -52,7 +52,7 @@ const QUEUED_RESPONSES_MAX: usize = 1024;
 const REOPEN_DELAY: Duration = Duration::from_millis(100);
 /// Larger responses are split if the client requested fragments. This is etcd's maximum request size plus overhead.
 const FRAGMENT_BYTES: usize = (3 << 19) + (512 << 10);
-/// The id of a watch that was never created.
+/// The watch id in the response to a rejected create request.
 const NO_WATCH_ID: i64 = -1;
 /// The same error message as etcd's.
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
@@ -678,7 +678,7 @@ impl Receiver {
     }
 }
 
-/// Strips the status code from a cancel reason. Members include it, but etcd's proxy does not.
+/// Strips the status code from a cancel reason. Members send the code, but etcd's proxy omits it.
 fn strip_status_code(reason: &str) -> &str {
     match reason.strip_prefix("rpc error: code = ") {
         Some(rest) => rest.split_once(" desc = ").map_or(reason, |(_, text)| text),
