@@ -66,16 +66,16 @@ man_pages() {
             [ "$subcommand" = help ] || man_pages "$description" "$@" $subcommand </dev/null
         done
 }
-# add BINARY DESCRIPTION
-add() {
+# add_binary BINARY DESCRIPTION
+add_binary() {
     strip --strip-debug -o "$tree/bin/$1" "$BIN_DIR/$1"
     man_pages "$2" "$1"
 }
-add metastore "distributed key-value store with etcd's API"
-add metastorectl "command line client for MetaStore and etcd"
-add metastoreutl "offline tool for snapshots and data directories"
-add metastore-history "undo and point-in-time recovery for MetaStore and etcd"
-add kubectl-metastore "kubectl plugin for MetaStore clusters"
+add_binary metastore "distributed key-value store with etcd's API"
+add_binary metastorectl "command line client for MetaStore and etcd"
+add_binary metastoreutl "offline tool for snapshots and data directories"
+add_binary metastore-history "undo and point-in-time recovery for MetaStore and etcd"
+add_binary kubectl-metastore "kubectl plugin for MetaStore clusters"
 for binary in metastorectl metastoreutl metastore-history; do
     "$tree/bin/$binary" completion bash >"$tree/share/bash-completion/completions/$binary"
     "$tree/bin/$binary" completion zsh >"$tree/share/zsh/site-functions/_$binary"

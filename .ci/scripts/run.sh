@@ -26,9 +26,9 @@ uncompiled_crates() {
 
 # Shows cargo's progress on one line, and passes its other output through.
 show_progress() {
-    local count=$1 compiled=0 line begin='' end=$'\n'
+    local count=$1 compiled=0 line line_start='' line_end=$'\n'
     # On a terminal, each line overwrites the previous one.
-    [ ! -t 2 ] || { begin=$'\r\033[K' end=; }
+    [ ! -t 2 ] || { line_start=$'\r\033[K' line_end=; }
     while IFS= read -r line; do
         case $line in
         *" Compiling "*)
@@ -37,14 +37,14 @@ show_progress() {
             [ "$compiled" -le "$count" ] || count=$compiled
             # Without a terminal, print a line every 10%.
             if [ -t 2 ] || [ $((compiled % (count / 10 + 1))) = 0 ]; then
-                printf '%srun: compiled %d of %d crates%s' "$begin" "$compiled" "$count" "$end" >&2
+                printf '%srun: compiled %d of %d crates%s' "$line_start" "$compiled" "$count" "$line_end" >&2
             fi
             ;;
         *" Downloaded "* | *" Downloading "* | *" Updating "* | *" Locking "* | *" Finished "*) ;;
-        *) printf '%s%s\n' "$begin" "$line" >&2 ;;
+        *) printf '%s%s\n' "$line_start" "$line" >&2 ;;
         esac
     done
-    printf '%s' "$begin" >&2
+    printf '%s' "$line_start" >&2
 }
 
 cargo_directory=$(.ci/scripts/rust.sh)

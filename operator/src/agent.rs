@@ -368,20 +368,20 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
         return Ok("the volume already has data, so nothing is restored".into());
     }
     let config = std::fs::read_to_string(&settings.config_file)?;
-    let read = |key: &str| -> anyhow::Result<String> {
+    let config_value = |key: &str| -> anyhow::Result<String> {
         let line = config
             .lines()
             .find_map(|line| line.strip_prefix(&format!("{key}: ")))
             .ok_or_else(|| anyhow!("{} has no {key}", settings.config_file.display()))?;
         Ok(serde_json::from_str(line)?)
     };
-    if read("initial-cluster-state")? != "new" {
+    if config_value("initial-cluster-state")? != "new" {
         bail!("this member has lost its data and may no longer bootstrap a cluster; replace it");
     }
     let parent = target.parent().unwrap_or(target);
     let file = settings.scratch_directory.join("snapshot.db");
-    let partial = parent.join("restore.partial");
-    let _ = std::fs::remove_dir_all(&partial);
+    let partial_dir = parent.join("restore.partial");
+    let _ = std::fs::remove_dir_all(&partial_dir);
     let mut source = settings.clone();
     if settings.latest_or_empty {
         let store = open_store(&settings.store)?;
@@ -401,9 +401,9 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
     let initial_cluster = format!("{}={}", settings.name, settings.peer_url);
     let bump = settings.bump_revision.max(settings.min_revision - report.revision);
     let bump_text = bump.to_string();
-    let token = read("initial-cluster-token")?;
+    let token = config_value("initial-cluster-token")?;
     let mut arguments = vec!["snapshot", "restore", path_str(&file)?];
-    arguments.extend(["--data-dir", path_str(&partial)?]);
+    arguments.extend(["--data-dir", path_str(&partial_dir)?]);
     arguments.extend(["--name", settings.name.as_str()]);
     arguments.extend(["--initial-cluster", initial_cluster.as_str()]);
     arguments.extend(["--initial-cluster-token", token.as_str()]);
@@ -421,13 +421,13 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
     if bump > 0 {
         arguments.extend(["--bump-revision", &bump_text, "--mark-compacted"]);
     }
-    let restored = run_metastoreutl(&arguments).await;
+    let outcome = run_metastoreutl(&arguments).await;
     for file in [&file, &password_file] {
         let _ = std::fs::remove_file(file);
     }
-    restored.context("failed to restore the artifact")?;
+    outcome.context("failed to restore the artifact")?;
     let _ = std::fs::remove_dir(target);
-    std::fs::rename(&partial, target)?;
+    std::fs::rename(&partial_dir, target)?;
     Ok(format!("restored revision {} of {}", report.revision, report.artifact))
 }
 

@@ -158,10 +158,10 @@ impl Applier<'_> {
 
     async fn create_identity(&self, seed: &str, cluster_id: Option<u64>) -> anyhow::Result<()> {
         let restore = self.observed.restore.as_ref();
-        let restored = restore.map(|restore| restore.source.display_name());
+        let backup_name = restore.map(|restore| restore.source.display_name());
         let identity = Identity {
             // When adopting running members, we cannot know how they were bootstrapped.
-            restored_from: cluster_id.is_none().then(|| restored.unwrap_or_default()),
+            restored_from: cluster_id.is_none().then(|| backup_name.unwrap_or_default()),
             seed: seed.to_owned(),
             token: random_string(PASSWORD_LENGTH),
             cluster_id,
@@ -230,7 +230,7 @@ impl Applier<'_> {
             }
             self.write_password(&name, user, password).await?;
         }
-        for name in &self.observed.orphaned {
+        for name in &self.observed.orphaned_sets {
             let owner_references = Some(vec![self.cluster.owner()]);
             let metadata = ObjectMeta { owner_references, ..Default::default() };
             ignore_not_found(
@@ -288,8 +288,8 @@ impl Applier<'_> {
 
     async fn compact_for_space(&self, revision: i64) -> anyhow::Result<bool> {
         // Put the revision in the call's name, so that an earlier compaction's result is not mistaken for this one's.
-        let compacted = self.compact(&format!("compact at {revision}"), revision).await?;
-        let Some((phase, result)) = compacted.transpose()? else {
+        let outcome = self.compact(&format!("compact at {revision}"), revision).await?;
+        let Some((phase, result)) = outcome.transpose()? else {
             // Record the revision, so that we wait for this compaction instead of starting another whenever a client
             // deletes a key.
             if self.identity()?.planned_compaction.is_none() {
@@ -372,14 +372,14 @@ impl Applier<'_> {
     }
 
     async fn set_finalizer(&self, present: bool) -> anyhow::Result<()> {
-        let mut all: Vec<_> =
+        let mut finalizers: Vec<_> =
             self.object.finalizers().iter().filter(|name| *name != FINALIZER).cloned().collect();
         if present {
-            all.push(FINALIZER.to_owned());
+            finalizers.push(FINALIZER.to_owned());
         }
         // Pass the resource version, so that we don't drop finalizers added concurrently.
         let metadata = ObjectMeta {
-            finalizers: Some(all),
+            finalizers: Some(finalizers),
             resource_version: self.object.resource_version(),
             ..Default::default()
         };

@@ -113,7 +113,7 @@ pub async fn reconcile_task_once(
     let api: Api<MetaStoreTask> = context.api(&namespace);
     let clusters: Api<MetaStoreCluster> = context.api(&namespace);
     let status = task.status.clone().unwrap_or_default();
-    let Some(finished) = &status.finished_at else {
+    let Some(finished_at) = &status.finished_at else {
         let name = &task.spec.cluster_ref.name;
         let cluster = clusters.get_opt(name).await?.map(|object| object.status.unwrap_or_default());
         let maps: Api<ConfigMap> = context.api(&namespace);
@@ -130,7 +130,7 @@ pub async fn reconcile_task_once(
     if task.spec.is_exempt_from_ttl() {
         return Ok(Requeue::await_change());
     }
-    let age = Timestamp::now().duration_since(finished.0).as_secs();
+    let age = Timestamp::now().duration_since(finished_at.0).as_secs();
     let remaining_seconds = task.spec.ttl_seconds_after_finished - age;
     if remaining_seconds > 0 {
         return Ok(Requeue::requeue(Duration::from_secs(

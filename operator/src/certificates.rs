@@ -76,7 +76,7 @@ impl Leaf {
         let is_valid = issued.not_before <= now && issued.not_after >= renewal_horizon;
         let needs_renewal = !is_valid || !self.dns_names.iter().all(has_san);
         match ca {
-            Some(ca) => !ca.has_signed(secret) || (needs_renewal && ca.has_signing_key()),
+            Some(ca) => !ca.is_leaf_current(secret) || (needs_renewal && ca.has_signing_key()),
             None => needs_renewal || secret.annotations().contains_key(CERT_MANAGER_ANNOTATION),
         }
     }
@@ -259,10 +259,10 @@ pub(crate) async fn write(
 ) -> anyhow::Result<()> {
     let leaves = leaves(cluster);
     for name in ca_secret_names(&leaves) {
-        let signed = leaves.iter().filter(|leaf| leaf.ca.as_ref() == Some(name));
-        let signed: Vec<_> = signed.collect();
-        if stale.contains(name) || signed.iter().any(|leaf| stale.contains(&leaf.secret)) {
-            reconcile_ca(client, cluster, name, &signed, stale, now).await?;
+        let ca_leaves = leaves.iter().filter(|leaf| leaf.ca.as_ref() == Some(name));
+        let ca_leaves: Vec<_> = ca_leaves.collect();
+        if stale.contains(name) || ca_leaves.iter().any(|leaf| stale.contains(&leaf.secret)) {
+            reconcile_ca(client, cluster, name, &ca_leaves, stale, now).await?;
         }
     }
     Ok(())
@@ -287,8 +287,8 @@ async fn reconcile_ca(
                 ?step,
                 "rotating the CA"
             );
-            let after = ca.after_step(step, cluster)?;
-            let patch = after.patch(secret.metadata.resource_version.as_deref(), now);
+            let rotated_ca = ca.after_step(step, cluster)?;
+            let patch = rotated_ca.patch(secret.metadata.resource_version.as_deref(), now);
             crate::kubernetes::merge(&api, ca_name, &patch).await?;
         }
         return Ok(());
@@ -300,12 +300,12 @@ async fn reconcile_ca(
             continue;
         }
         let existing = api.get_opt(&leaf.secret).await?;
-        let issued = existing.as_ref().filter(|_| !ca.has_signing_key());
-        let issued = issued.and_then(|existing| {
+        let reusable = existing.as_ref().filter(|_| !ca.has_signing_key());
+        let reusable = reusable.and_then(|existing| {
             Some((secret_string(existing, "tls.crt")?, secret_string(existing, "tls.key")?))
         });
-        let (certificate, key) = match issued {
-            Some(issued) => issued,
+        let (certificate, key) = match reusable {
+            Some(reusable) => reusable,
             None => sign(leaf, &issuer, duration)?,
         };
         let mut secret = secret_object(
@@ -344,10 +344,10 @@ async fn load_or_create_ca(
     let secret = match api.get_opt(name).await? {
         Some(secret) => {
             let existing = CertificateAuthority::read(&secret)?;
-            let Some(after) = existing.rotate_if_untrusted(trust_bundle, cluster)? else {
+            let Some(rotated_ca) = existing.rotate_if_untrusted(trust_bundle, cluster)? else {
                 return Ok((secret, existing));
             };
-            let patch = after.patch(secret.metadata.resource_version.as_deref(), now);
+            let patch = rotated_ca.patch(secret.metadata.resource_version.as_deref(), now);
             crate::kubernetes::merge(api, name, &patch).await?
         }
         None => {
@@ -558,7 +558,7 @@ impl CertificateAuthority {
     }
 
     /// Whether the Secret's certificate was signed by the current CA and its trust bundle is up to date.
-    pub fn has_signed(&self, secret: &Secret) -> bool {
+    pub fn is_leaf_current(&self, secret: &Secret) -> bool {
         let Some(data) = &secret.data else {
             return false;
         };
@@ -566,9 +566,9 @@ impl CertificateAuthority {
         let authority_key_id =
             file("tls.crt").and_then(|certificate| key_ids(certificate)?.authority_key_id);
         let subject_key_id = key_ids(self.current.0.as_bytes()).and_then(|ids| ids.subject_key_id);
-        let is_signer = !self.has_signing_key()
+        let issuer_matches = !self.has_signing_key()
             || (subject_key_id.is_some() && authority_key_id == subject_key_id);
-        is_signer && file("ca.crt") == Some(self.trust_bundle().as_bytes())
+        issuer_matches && file("ca.crt") == Some(self.trust_bundle().as_bytes())
     }
 }
 

@@ -22,25 +22,25 @@ const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub(crate) struct Leadership {
     /// When the last successful renewal was sent. `None` while another replica is the leader.
-    renewed: Arc<Mutex<Option<Instant>>>,
+    renewed_at: Arc<Mutex<Option<Instant>>>,
     is_election_enabled: bool,
 }
 
 impl Leadership {
     /// Leader election is disabled, so this replica always leads.
     pub(crate) fn without_election() -> Self {
-        Self { renewed: Arc::default(), is_election_enabled: false }
+        Self { renewed_at: Arc::default(), is_election_enabled: false }
     }
 
     pub(crate) fn with_election() -> Self {
-        Self { renewed: Arc::default(), is_election_enabled: true }
+        Self { renewed_at: Arc::default(), is_election_enabled: true }
     }
 
     /// Whether this replica is the leader and has renewed the Lease within `RENEW_DEADLINE`. Always true if leader
     /// election is disabled.
     pub(crate) fn is_held(&self) -> bool {
         !self.is_election_enabled
-            || self.renewed.lock().is_some_and(|renewed| renewed.elapsed() < RENEW_DEADLINE)
+            || self.renewed_at.lock().is_some_and(|at| at.elapsed() < RENEW_DEADLINE)
     }
 }
 
@@ -52,12 +52,12 @@ pub(crate) async fn run_leader_election(api: Api<Lease>, identity: String, leade
         let sent_at = Instant::now();
         match try_acquire_or_renew(&api, &identity, &mut observed).await {
             Ok(true) => {
-                if leadership.renewed.lock().replace(sent_at).is_none() {
+                if leadership.renewed_at.lock().replace(sent_at).is_none() {
                     tracing::info!(identity, "this operator is the leader");
                 }
             }
             Ok(false) => {
-                if leadership.renewed.lock().take().is_some() {
+                if leadership.renewed_at.lock().take().is_some() {
                     tracing::warn!("another operator is the leader");
                 }
             }
@@ -112,7 +112,7 @@ async fn try_acquire_or_renew(
     } else {
         let version = lease.metadata.resource_version.clone().unwrap_or_default();
         let since = match observed {
-            Some((known, since)) if *known == version => *since,
+            Some((last_version, since)) if *last_version == version => *since,
             _ => {
                 *observed = Some((version, Instant::now()));
                 Instant::now()

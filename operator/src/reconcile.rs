@@ -62,13 +62,13 @@ pub async fn reconcile_once(
     let api: Api<MetaStoreCluster> = context.api(&namespace);
     // The cache may be stale, so read the object from the API server.
     let latest = api.get_opt(&name).await?;
-    let full_name = (namespace.clone(), name.clone());
+    let key = (namespace.clone(), name.clone());
     let Some(object) = latest else {
-        context.forget(&full_name);
+        context.forget(&key);
         return Ok(Requeue::await_change());
     };
     let uid = uid_of(&object);
-    context.reset_if_recreated(&full_name, &uid);
+    context.reset_if_recreated(&key, &uid);
     let now = Timestamp::now();
     let previous = object.status.clone().unwrap_or_default();
     let assignment = match assignment::sync(context, &namespace, &name, now).await {
@@ -98,10 +98,10 @@ pub async fn reconcile_once(
     let duplicate_operator =
         assignment.as_ref().and_then(|assignment| assignment.duplicate_operator(now));
     observed.observation.duplicate_operator = duplicate_operator.map(ToOwned::to_owned);
-    observed.observation.backed_off = context.backoff.lock().next_pass(&full_name);
+    observed.observation.backed_off = context.backoff.lock().next_pass(&key);
     let may_roll = {
         let mut rollouts = context.rollouts.lock();
-        rollouts.may_roll(&full_name, &effective.spec, &observed.observation, now)
+        rollouts.may_roll(&key, &effective.spec, &observed.observation, now)
     };
     observed.observation.must_defer_rollout = !may_roll;
     let cluster = to_cluster(context, &effective, &name, &namespace, &uid);
@@ -120,7 +120,7 @@ pub async fn reconcile_once(
     }
     let is_admitted = {
         let mut rollouts = context.rollouts.lock();
-        rollouts.admit(&full_name, &observed.observation, &decision.action)
+        rollouts.admit(&key, &observed.observation, &decision.action)
     };
     if !is_admitted {
         // Another cluster has just started a rolling update, so `--max-concurrent-rollouts` is reached. The next
@@ -131,12 +131,12 @@ pub async fn reconcile_once(
     let outcome = applier.apply(&decision.action).await;
     let action = &decision.action;
     match &outcome {
-        Ok(true) => context.backoff.lock().record_success(&full_name, action),
+        Ok(true) => context.backoff.lock().record_success(&key, action),
         Err(error) if is_permanent_failure(action, error) => {
-            context.backoff.lock().record_failure(&full_name, action, true);
+            context.backoff.lock().record_failure(&key, action, true);
         }
         Err(_) if action.backs_off_on_failure() => {
-            context.backoff.lock().record_failure(&full_name, action, false);
+            context.backoff.lock().record_failure(&key, action, false);
         }
         Ok(false) | Err(_) => {}
     }
@@ -155,12 +155,12 @@ pub async fn reconcile_once(
     context.telemetry.record_cluster(&namespace, &name, &status, is_scraped);
     // Write the status after the action. The status may differ on every reconciliation, so if it were written first, an
     // operator that crashes after each write would never reach the action.
-    let is_due = match StatusChange::between(&previous, &status) {
+    let should_write_status = match StatusChange::between(&previous, &status) {
         StatusChange::Nothing => false,
         StatusChange::CountersOnly => should_write_counters(&object.metadata, now),
         StatusChange::Significant => true,
     };
-    if !is_deleting && is_due {
+    if !is_deleting && should_write_status {
         write_status(&api, &name, &status).await?;
         // Publish after the status update, so that a failed write does not duplicate the Events.
         for StorageEvent { reason, note } in storage_events(&observed.observation, &status) {

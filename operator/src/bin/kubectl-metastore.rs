@@ -689,11 +689,11 @@ impl Plugin {
         let source = self.clusters().get_opt(original).await?;
         // Prefer the last good spec, since members may be unable to start with the latest one.
         let identity = self.api::<ConfigMap>().get_opt(&names::identity(original)).await?;
-        let good = identity.and_then(|identity| identity.data?.remove("goodSpec"));
-        let good = good.and_then(|text| serde_json::from_str(&text).ok());
+        let good_spec = identity.and_then(|identity| identity.data?.remove("goodSpec"));
+        let good_spec = good_spec.and_then(|text| serde_json::from_str(&text).ok());
         // Deserializing applies the CRD's defaults, unlike `Default`.
         let defaults: ClusterSpec = serde_json::from_str("{}")?;
-        let spec = good.or(source.map(|source| source.spec)).unwrap_or(defaults);
+        let spec = good_spec.or(source.map(|source| source.spec)).unwrap_or(defaults);
         // Only warn, because the user may have issued the certificates for both clusters.
         if to != original.as_str()
             && spec.tls.issuer.as_ref().is_some_and(|issuer| issuer.secrets.is_some())
@@ -728,7 +728,7 @@ impl Plugin {
     /// Waits until all members are ready with this generation of the spec, printing each step.
     async fn wait_for_rollout(&self, desired: &MetaStoreCluster) -> anyhow::Result<()> {
         let name = desired.name_any();
-        let mut last = String::new();
+        let mut last_step = String::new();
         loop {
             let status = self.cluster(&name).await?.status.unwrap_or_default();
             let is_observed = status.observed_generation >= desired.metadata.generation;
@@ -746,9 +746,9 @@ impl Plugin {
                 return Ok(());
             }
             let step = status.operation.map(|operation| operation.step);
-            if let Some(step) = step.filter(|step| *step != last) {
+            if let Some(step) = step.filter(|step| *step != last_step) {
                 println!("{step}");
-                last = step;
+                last_step = step;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -796,7 +796,7 @@ impl Plugin {
             ..task(&name)
         };
         let task = self.create_task("restore", spec).await?;
-        let mut last = String::new();
+        let mut last_step = String::new();
         loop {
             let status = self.api::<MetaStoreTask>().get(&task).await?.status.unwrap_or_default();
             if status.finished_at.is_some() {
@@ -809,9 +809,9 @@ impl Plugin {
             }
             let cluster = self.cluster(&name).await?.status.unwrap_or_default();
             let step = cluster.operation.map(|operation| operation.step);
-            if let Some(step) = step.filter(|step| *step != last) {
+            if let Some(step) = step.filter(|step| *step != last_step) {
                 println!("{step}");
-                last = step;
+                last_step = step;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -835,15 +835,15 @@ impl Plugin {
 
     /// Waits for a task to finish, printing its progress.
     async fn wait_for_task(&self, name: &str) -> anyhow::Result<TaskStatus> {
-        let mut last = None;
+        let mut last_result = None;
         loop {
             let status = self.api::<MetaStoreTask>().get(name).await?.status.unwrap_or_default();
             if status.finished_at.is_some() {
                 return Ok(status);
             }
-            if status.result != last {
-                last = status.result;
-                println!("{}", last.as_deref().unwrap_or("started"));
+            if status.result != last_result {
+                last_result = status.result;
+                println!("{}", last_result.as_deref().unwrap_or("started"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

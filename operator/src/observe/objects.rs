@@ -50,10 +50,10 @@ pub(crate) async fn stale_objects(
     let (mut missing, mut foreign) = (Vec::new(), Vec::new());
     let desired = desired_objects(context, cluster, observed);
     let obsolete = obsolete_objects(context, cluster, observed);
-    let find = |object| kubernetes::object_state(&context.client, object);
+    let state_of = |object| kubernetes::object_state(&context.client, object);
     let (desired_states, obsolete_states) = tokio::try_join!(
-        try_join_all(desired.iter().map(find)),
-        try_join_all(obsolete.iter().map(find)),
+        try_join_all(desired.iter().map(state_of)),
+        try_join_all(obsolete.iter().map(state_of)),
     )?;
     for (object, state) in desired.iter().zip(desired_states) {
         missing.extend((state == ObjectState::Missing).then(|| kubernetes::display_name(object)));

@@ -51,14 +51,14 @@ pub(crate) fn missing_passwords(
     if !cluster.spec.auth.enabled {
         return Vec::new();
     }
-    let mut desired = Vec::new();
+    let mut missing = Vec::new();
     if passwords.operator.is_none() {
         let name = names::operator_secret(cluster.name);
-        desired.push((name, names::OPERATOR_USER, None));
+        missing.push((name, names::OPERATOR_USER, None));
     }
     let is_safe = passwords.applied_root.is_some() || observed.can_set_root_password();
     if cluster.spec.auth.root_secret_ref.is_none() && passwords.desired_root.is_none() && is_safe {
-        desired.push((cluster.root_secret(), "root", passwords.applied_root.clone()));
+        missing.push((cluster.root_secret(), "root", passwords.applied_root.clone()));
     }
-    desired
+    missing
 }

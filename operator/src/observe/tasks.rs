@@ -94,11 +94,11 @@ pub(crate) async fn observe_restore(
         request.source.as_ref(),
     );
     let backups: Api<MetaStoreBackup> = context.api(cluster.namespace);
-    let safety = backups.get_opt(&safety_backup_name(cluster.name, &task.uid)).await?;
+    let backup = backups.get_opt(&safety_backup_name(cluster.name, &task.uid)).await?;
     let job = test_restore_job_name(cluster.name, &task.uid);
     let client = &context.client;
-    let mut recorded = task.status.conditions.iter();
-    let test_restore = if recorded.any(|condition| condition.type_ == conditions::VERIFIED) {
+    let mut task_conditions = task.status.conditions.iter();
+    let test_restore = if task_conditions.any(|condition| condition.type_ == conditions::VERIFIED) {
         JobState::Succeeded(JobReport::Verify(Default::default()))
     } else {
         job_state(client, cluster.namespace, &job, &task.uid, JobPurpose::Verify).await?
@@ -109,6 +109,6 @@ pub(crate) async fn observe_restore(
         source: source.await?,
         test_restore,
         claim_rejection: dry_run_error(client, &claim).await,
-        safety_backup: safety.map(|backup| backup.status.unwrap_or_default().phase),
+        safety_backup: backup.map(|backup| backup.status.unwrap_or_default().phase),
     }))
 }

@@ -140,21 +140,21 @@ fn ca_rotates_in_three_steps_with_delays() {
         };
         assert_eq!(first.next_step(cluster, later(0)), Some(RotationStep::TrustNew));
         let old_leaf = leaf_secret(&first);
-        assert!(first.has_signed(&old_leaf));
+        assert!(first.is_leaf_current(&old_leaf));
 
         let trusting_both = step(&first, RotationStep::TrustNew, 0);
         assert_eq!(trusting_both.next_step(cluster, later(0)), None);
         assert_eq!(trusting_both.next_step(cluster, later(2)), Some(RotationStep::SignWithNew));
         // The signer is unchanged but the trust bundle has grown, so the Secret must be rewritten.
         assert_eq!(trusting_both.current, first.current);
-        assert!(!trusting_both.has_signed(&old_leaf));
+        assert!(!trusting_both.is_leaf_current(&old_leaf));
         assert_eq!(trusting_both.trust_bundle().matches("BEGIN CERTIFICATE").count(), 2);
 
         let switched = step(&trusting_both, RotationStep::SignWithNew, 2);
         assert_eq!(switched.next_step(cluster, later(2)), None);
         assert_eq!(switched.next_step(cluster, later(4)), Some(RotationStep::DistrustOld));
         assert_ne!(switched.current, first.current);
-        assert!(!switched.has_signed(&leaf_secret(&trusting_both)), "signed by the old CA");
+        assert!(!switched.is_leaf_current(&leaf_secret(&trusting_both)), "signed by the old CA");
         let trust_bundle = trusting_both.trust_bundle();
         assert!(trust_bundle.contains(&switched.current.0), "the new CA was already trusted");
         assert!(switched.trust_bundle().contains(&first.current.0));

@@ -185,7 +185,7 @@ The kinds of `metastore.io/v1alpha1`, field by field. `kubectl explain metastore
         page.push_str(&format!("\n## {kind}\n\n"));
         page.push_str(&format!(
             "{} Short name: `{}`.\n",
-            text(root, "description"),
+            str_at(root, "description"),
             short.join("`, `")
         ));
         for part in ["spec", "status"] {
@@ -207,7 +207,7 @@ The kinds of `metastore.io/v1alpha1`, field by field. `kubectl explain metastore
     page
 }
 
-fn text<'a>(schema: &'a Value, key: &str) -> &'a str {
+fn str_at<'a>(schema: &'a Value, key: &str) -> &'a str {
     schema[key].as_str().unwrap_or_default()
 }
 
@@ -223,13 +223,13 @@ fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
             Value::Null | Value::Object(_) => String::new(),
             value => format!("`{value}`"),
         };
-        let description = text(field, "description").replace('\n', " ").replace('|', "\\|");
+        let description = str_at(field, "description").replace('\n', " ").replace('|', "\\|");
         page.push_str(&format!("| `{path}` | {kind} | {default} | {description} |\n"));
         // Built-in types are documented by Kubernetes.
         let is_builtin =
             ["resources", "affinity", "tolerations", "conditions"].contains(&name.as_str());
         if let Some(inner) = inner.filter(|_| !is_builtin) {
-            let separator = if text(field, "type") == "array" { "[]." } else { "." };
+            let separator = if str_at(field, "type") == "array" { "[]." } else { "." };
             write_fields(page, inner, &format!("{path}{separator}"));
         }
     }
@@ -242,7 +242,7 @@ fn type_of(field: &Value) -> (String, Option<&Value>) {
             values.iter().filter_map(Value::as_str).map(|name| format!("`{name}`")).collect();
         return (names.join(", "), None);
     }
-    match text(field, "type") {
+    match str_at(field, "type") {
         "array" => {
             let (kind, inner) = type_of(&field["items"]);
             (format!("list of {kind}"), inner)
@@ -251,9 +251,11 @@ fn type_of(field: &Value) -> (String, Option<&Value>) {
             ("map of strings".to_owned(), None)
         }
         "object" => ("object".to_owned(), Some(field)),
-        "string" if text(field, "pattern").contains("(ms|s|m|h)") => ("duration".to_owned(), None),
-        "string" if text(field, "pattern").contains("Ki|Mi") => ("quantity".to_owned(), None),
-        "string" if text(field, "format") == "date-time" => ("time".to_owned(), None),
+        "string" if str_at(field, "pattern").contains("(ms|s|m|h)") => {
+            ("duration".to_owned(), None)
+        }
+        "string" if str_at(field, "pattern").contains("Ki|Mi") => ("quantity".to_owned(), None),
+        "string" if str_at(field, "format") == "date-time" => ("time".to_owned(), None),
         other => (other.to_owned(), None),
     }
 }
@@ -263,7 +265,7 @@ fn collect_rules(schema: &Value, field_path: &str) -> Vec<(String, String)> {
         .as_array()
         .into_iter()
         .flatten()
-        .map(|rule| (field_path.to_owned(), text(rule, "message").to_owned()))
+        .map(|rule| (field_path.to_owned(), str_at(rule, "message").to_owned()))
         .collect();
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
         rules.extend(collect_rules(field, &format!("{field_path}.{name}")));

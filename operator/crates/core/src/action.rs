@@ -284,7 +284,7 @@ pub enum IdentityChange {
     /// Set or clear the name of the member that is about to be added.
     SetPendingMember(Option<String>),
     /// Set or clear the healthy member that is about to be replaced.
-    SetReplacedMember(Option<String>),
+    SetMemberToReplace(Option<String>),
     /// Replace this member because its node is cordoned.
     Relocate(String),
     /// Give up moving a member to another node, because its replacement is stuck.

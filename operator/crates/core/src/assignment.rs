@@ -29,7 +29,7 @@ pub struct Candidate {
     /// Installation name.
     pub name: String,
     /// Whether the holder has rejected the request.
-    pub is_refused: bool,
+    pub is_rejected: bool,
     /// When the request was made or rejected.
     pub since: Timestamp,
 }
@@ -43,23 +43,23 @@ impl Assignment {
         let mut next = current.clone();
         let candidate = next.candidate.as_mut();
         if current.holder == installation {
-            if let Some(candidate) = candidate.filter(|candidate| !candidate.is_refused) {
-                candidate.is_refused = true;
+            if let Some(candidate) = candidate.filter(|candidate| !candidate.is_rejected) {
+                candidate.is_rejected = true;
                 candidate.since = now;
             }
             return next;
         }
         if let Some(candidate) = candidate {
-            let timeout = if candidate.is_refused { REQUEST_INTERVAL } else { RESPONSE_TIMEOUT };
+            let timeout = if candidate.is_rejected { REQUEST_INTERVAL } else { RESPONSE_TIMEOUT };
             if now.duration_since(candidate.since) < timeout {
                 return next;
             }
-            if candidate.name == installation && !candidate.is_refused {
+            if candidate.name == installation && !candidate.is_rejected {
                 return acquired;
             }
         }
         next.candidate =
-            Some(Candidate { name: installation.to_owned(), is_refused: false, since: now });
+            Some(Candidate { name: installation.to_owned(), is_rejected: false, since: now });
         next
     }
 

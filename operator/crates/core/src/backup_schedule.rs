@@ -96,9 +96,9 @@ pub fn decide_schedule(
     } else {
         report(Readiness::ready(reasons::AS_EXPECTED, "the schedule is active"), &mut status);
     }
-    let finished =
+    let is_finished =
         |backup: &&ScheduledBackup| matches!(backup.phase, JobPhase::Succeeded | JobPhase::Failed);
-    let finished = observed.backups.iter().filter(finished);
+    let finished = observed.backups.iter().filter(is_finished);
     let finished: Vec<_> = finished.map(|backup| backup.record.clone()).collect();
     let time_zone = TimeZone::get(&spec.time_zone).unwrap_or(TimeZone::UTC);
     let next = status.next_schedule_time.as_ref();

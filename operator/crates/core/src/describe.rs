@@ -75,10 +75,12 @@ impl Display for IdentityChange {
             Self::RecordClusterId(id) => write!(f, "record the cluster id {id:x}"),
             Self::SetPendingMember(Some(name)) => write!(f, "start adding member {name}"),
             Self::SetPendingMember(None) => f.write_str("record that no member is being added"),
-            Self::SetReplacedMember(Some(name)) | Self::ReplacementStarted(name) => {
+            Self::SetMemberToReplace(Some(name)) | Self::ReplacementStarted(name) => {
                 write!(f, "start replacing {name}")
             }
-            Self::SetReplacedMember(None) => f.write_str("record that no member is being replaced"),
+            Self::SetMemberToReplace(None) => {
+                f.write_str("record that no member is being replaced")
+            }
             Self::SetSurvivor(Some(name)) => write!(f, "start recovering the cluster from {name}"),
             Self::SetSurvivor(None) => f.write_str("record that the recovery is complete"),
             Self::PlanCompaction(Some(revision)) => {

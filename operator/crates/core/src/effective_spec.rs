@@ -42,8 +42,8 @@ impl EffectiveSpec {
         };
         let good = identity.and_then(good_spec);
         let good_mode = good.as_ref().map(|good| good.tls.peer.mode);
-        let required_tls = spec_context.claims.iter().any(|claim| claim.requires_peer_tls);
-        let good_mode = good_mode.or((has_members && required_tls).then_some(TlsMode::Required));
+        let had_peer_tls = spec_context.claims.iter().any(|claim| claim.requires_peer_tls);
+        let good_mode = good_mode.or((has_members && had_peer_tls).then_some(TlsMode::Required));
         let good_quota = good.as_ref().and_then(|good| good.config.quota.clone());
         spec.tls.peer.mode = next_tls_mode(good_mode, has_members, spec.tls.peer.mode);
         if spec.version.is_none() {
@@ -64,9 +64,9 @@ impl EffectiveSpec {
             None => requested.min(),
         };
         // During an in-place restore, the backup's data may need volumes as large as those of the old members.
-        let restored = identity.and_then(|identity| identity.restore.as_ref());
-        let restored = restored.map(|record| record.storage_bytes);
-        let min_bytes = claim_bytes.max(restored).unwrap_or(0);
+        let restore = identity.and_then(|identity| identity.restore.as_ref());
+        let restore_bytes = restore.map(|record| record.storage_bytes);
+        let min_bytes = claim_bytes.max(restore_bytes).unwrap_or(0);
         if spec.storage.size.units().is_none_or(|size| size < min_bytes) {
             spec.storage.size = QuantityText::from_bytes(min_bytes);
         }
@@ -115,8 +115,8 @@ impl EffectiveSpec {
         })?;
         // The only permitted change to `bootstrap` is removing `restore`. Any other difference means that the last
         // known good spec belongs to an earlier MetaStoreCluster of the same name.
-        let was_removed = good.bootstrap.restore.is_some() && self.spec.bootstrap.empty.is_some();
-        if good.bootstrap != self.spec.bootstrap && !was_removed {
+        let drops_restore = good.bootstrap.restore.is_some() && self.spec.bootstrap.empty.is_some();
+        if good.bootstrap != self.spec.bootstrap && !drops_restore {
             return None;
         }
         // These fields do not affect the member template, so they always apply immediately.

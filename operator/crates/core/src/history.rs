@@ -50,22 +50,22 @@ pub(crate) fn is_test_restore_due(context: &Context<'_>) -> bool {
 pub(crate) fn status(context: &Context<'_>) -> Option<HistoryStatus> {
     context.spec.history.as_ref()?;
     // Kubernetes timestamps have a resolution of one second.
-    let time = |time: Timestamp| Timestamp::from_second(time.as_second()).ok().map(Time);
+    let truncate = |time: Timestamp| Timestamp::from_second(time.as_second()).ok().map(Time);
     let mut status = context.observed.previous_status.history.clone().unwrap_or_default();
     let unknown_since = status.unknown_since.take();
     if let Some(report) = freshest_report(context) {
-        status.from = report.from.and_then(time);
-        status.until = report.until.and_then(time);
+        status.from = report.from.and_then(truncate);
+        status.until = report.until.and_then(truncate);
         status.revision = Some(report.revision);
         status.gaps = report.gaps;
-        status.last_gap = report.last_gap.and_then(time);
+        status.last_gap = report.last_gap.and_then(truncate);
     } else if should_be_archiving(context) {
-        status.unknown_since = unknown_since.or(time(context.now));
+        status.unknown_since = unknown_since.or(truncate(context.now));
     }
     match &context.observed.history.test_restore {
         _ if !is_test_restore_due(context) => {}
         JobState::Succeeded(_) => {
-            status.last_verified = time(context.now);
+            status.last_verified = truncate(context.now);
             status.verification_error = None;
         }
         JobState::Failed(message) => status.verification_error = Some(message.clone()),

@@ -26,7 +26,7 @@ pub fn change_identity(
             identity.good_spec = Some(observed.serialized_spec.clone());
         }
         IdentityChange::SetPendingMember(name) => identity.pending_member = name.clone(),
-        IdentityChange::SetReplacedMember(name) => {
+        IdentityChange::SetMemberToReplace(name) => {
             identity.member_to_replace = name.clone();
             identity.is_relocating = false;
         }

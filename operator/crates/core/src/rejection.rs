@@ -70,8 +70,8 @@ fn bootstrap_backup_error(spec: &ClusterSpec, observed: &Observation) -> Option<
             (!is_bootstrapped).then(|| error.to_string())
         }
         Ok(desired) => {
-            let restored = identity?.restored_from.as_ref()?;
-            (restored != desired).then(|| {
+            let restored_from = identity?.restored_from.as_ref()?;
+            (restored_from != desired).then(|| {
                 format!(
                     "data from an earlier cluster with this name still exists. To use it, remove bootstrap.restore. To restore \
                      {desired} instead, delete the ConfigMap {} and the volumes",

@@ -153,8 +153,8 @@ fn member_state(
     }
     let message = down_reason(context, member);
     let is_new = member.phase != MemberPhase::Running || listed.is_some_and(|m| m.is_learner);
-    let failing = damage(observed, member).map_or(MemberState::Unhealthy, |damage| damage.state);
-    (if is_new { MemberState::Starting } else { failing }, message)
+    let state = damage(observed, member).map_or(MemberState::Unhealthy, |damage| damage.state);
+    (if is_new { MemberState::Starting } else { state }, message)
 }
 
 fn oldest_version(observed: &Observation) -> Option<String> {
@@ -507,10 +507,10 @@ fn worst_damage(status: &ClusterStatus) -> Option<&'static str> {
 }
 
 fn all_members_ready(context: &Context<'_>, status: &ClusterStatus) -> ConditionDraft {
-    let is_true = status.ready_replicas == context.spec.replicas
+    let all_ready = status.ready_replicas == context.spec.replicas
         && status.voters == context.spec.replicas
         && status.replicas == context.spec.replicas;
-    if is_true {
+    if all_ready {
         as_expected("every member is serving")
     } else {
         false_condition(reasons::MEMBERS_NOT_READY, format!("{} members are ready", status.ready))

@@ -16,11 +16,11 @@ use crate::rules::tasks::task_wait_reason;
 /// reapplied from Git is recognized by its name, which is recorded in the identity ConfigMap.
 pub fn is_duplicate_task(task: &MetaStoreTask, identity: Option<&Identity>) -> bool {
     let metadata = &task.metadata;
-    let annotated =
+    let annotated_uid =
         metadata.annotations.as_ref().and_then(|all| all.get(names::STARTED_ANNOTATION));
     let recorded = identity.and_then(|identity| recorded_uid(task, identity));
     let uid = metadata.uid.as_deref().unwrap_or_default();
-    annotated.into_iter().chain(recorded).any(|started| started != uid)
+    annotated_uid.into_iter().chain(recorded).any(|original_uid| original_uid != uid)
 }
 
 fn recorded_uid<'a>(task: &MetaStoreTask, identity: &'a Identity) -> Option<&'a String> {

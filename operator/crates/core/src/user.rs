@@ -164,9 +164,9 @@ fn change_permissions(
         // A grant only overwrites the first permission with the same key. To change a later permission with that key,
         // revoke it and then grant it again.
         let first = current.iter().find(|((key, _), _)| *key == range.0);
-        let is_replaced =
+        let grant_overwrites =
             same_range.len() == 1 && first.is_some_and(|(granted, _)| granted == *range);
-        if !same_range.is_empty() && !is_replaced {
+        if !same_range.is_empty() && !grant_overwrites {
             changes.push(UserChange::Revoke((*range).clone()));
         }
         changes.push(UserChange::Grant((*range).clone(), *access));

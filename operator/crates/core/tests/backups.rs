@@ -176,21 +176,21 @@ fn backup_is_verified_only_if_its_data_was_compared() {
 #[test]
 fn backup_reports_why_its_job_is_pending() {
     let mut observed = observed();
-    let mut next = |job: JobState| {
+    let mut reconcile = |job: JobState| {
         observed.job = job;
         let status = decide_backup(&spec(), &observed, now()).status;
         observed.status = status.clone();
         let condition = status.conditions[0].clone();
         (status.phase, condition.reason, condition.message)
     };
-    next(JobState::Missing);
+    reconcile(JobState::Missing);
     let why = "CreateContainerConfigError: secret \"bucket\" not found";
-    let (phase, reason, message) = next(JobState::Waiting(why.into()));
+    let (phase, reason, message) = reconcile(JobState::Waiting(why.into()));
     assert_eq!((phase, reason.as_str(), message.as_str()), (JobPhase::Running, "JobPending", why));
-    let (_, reason, _) = next(JobState::Running);
+    let (_, reason, _) = reconcile(JobState::Running);
     assert_eq!(reason, "Unknown", "the Job is no longer pending");
-    next(JobState::Waiting(why.into()));
-    let (phase, _, message) = next(JobState::Failed("it took too long".into()));
+    reconcile(JobState::Waiting(why.into()));
+    let (phase, _, message) = reconcile(JobState::Failed("it took too long".into()));
     assert_eq!(phase, JobPhase::Failed);
     assert!(message.contains("too long") && message.contains(why), "{message}");
 }
@@ -220,9 +220,9 @@ fn artifact_suffix_reflects_compression_and_encryption() {
 /// A `MetaStoreBackup` is deleted and reapplied. The original's artifact may be the only good backup.
 #[test]
 fn recreated_backup_does_not_overwrite_the_stored_artifact() {
-    let again =
+    let recreated =
         BackupObservation { uid: "4567cdef-0000-4000-8000-000000000000".into(), ..observed() };
-    let artifacts = [observed(), again].map(|observed| new_artifact(&spec(), &observed));
+    let artifacts = [observed(), recreated].map(|observed| new_artifact(&spec(), &observed));
     assert_ne!(artifacts[0], artifacts[1]);
 }
 
@@ -269,7 +269,7 @@ fn schedule() -> ScheduleSpec {
     serde_json::from_value(spec).unwrap()
 }
 
-fn scheduled(name: &str, phase: JobPhase, run_now: Option<&str>) -> ScheduledBackup {
+fn scheduled_backup(name: &str, phase: JobPhase, run_now: Option<&str>) -> ScheduledBackup {
     ScheduledBackup {
         record: RetentionCandidate {
             name: name.into(),
@@ -290,7 +290,7 @@ fn run_now_waits_for_the_running_backup_and_runs_once() {
         name: "nightly".into(),
         created_at: Some(now()),
         run_now: Some("run-1".into()),
-        backups: vec![scheduled("nightly-1", JobPhase::Running, None)],
+        backups: vec![scheduled_backup("nightly-1", JobPhase::Running, None)],
         ..ScheduleObservation::default()
     };
     let waiting = decide_schedule(&schedule(), &observed, now());
@@ -305,7 +305,7 @@ fn run_now_waits_for_the_running_backup_and_runs_once() {
     let (name, trigger) = triggered.new_backup.unwrap();
     assert_eq!(trigger.as_deref(), Some("run-1"));
     // The backup was created, but the status update was lost.
-    observed.backups.push(scheduled(&name, JobPhase::Pending, Some("run-1")));
+    observed.backups.push(scheduled_backup(&name, JobPhase::Pending, Some("run-1")));
     let again = decide_schedule(&schedule(), &observed, later);
     assert_eq!(again.new_backup, None);
     assert_eq!(again.status.last_run_now.as_deref(), Some("run-1"));
@@ -317,14 +317,14 @@ fn schedule_resumes_after_the_clock_moves_back() {
         ScheduleObservation { name: "nightly".into(), ..ScheduleObservation::default() };
     let ahead: Timestamp = "2027-06-01T03:00:00Z".parse().unwrap();
     observed.status.last_schedule_time = Some(Time(ahead));
-    let mut at = |time: &str| {
+    let mut run_at = |time: &str| {
         let decision = decide_schedule(&schedule(), &observed, time.parse().unwrap());
         observed.status = decision.status;
         decision.new_backup.map(|(name, _)| name)
     };
-    assert_eq!(at("2026-12-20T02:00:00Z"), None);
-    assert_eq!(at("2026-12-20T02:59:00Z"), None);
-    let name = at("2026-12-20T03:00:01Z");
+    assert_eq!(run_at("2026-12-20T02:00:00Z"), None);
+    assert_eq!(run_at("2026-12-20T02:59:00Z"), None);
+    let name = run_at("2026-12-20T03:00:01Z");
     assert_eq!(name.as_deref(), Some("nightly-20261220030000"));
 }
 
@@ -336,11 +336,12 @@ fn scheduled_backup_is_created_once_even_after_a_crash() {
         created_at: Some(created_at),
         ..ScheduleObservation::default()
     };
-    let at = |time: &str| decide_schedule(&schedule(), &observed, time.parse().unwrap());
-    let before = at("2026-12-20T02:59:00Z");
+    let run_at = |time: &str| decide_schedule(&schedule(), &observed, time.parse().unwrap());
+    let before = run_at("2026-12-20T02:59:00Z");
     assert_eq!(before.new_backup, None);
     assert!(before.requeue_after.unwrap() <= Duration::from_secs(61));
-    let names = ["2026-12-20T03:00:01Z", "2026-12-20T03:04:00Z"].map(|time| at(time).new_backup);
+    let names =
+        ["2026-12-20T03:00:01Z", "2026-12-20T03:04:00Z"].map(|time| run_at(time).new_backup);
     assert_eq!(names[0].as_ref().unwrap().0, "nightly-20261220030000");
     assert_eq!(names[0], names[1]);
 }

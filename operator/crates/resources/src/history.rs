@@ -165,13 +165,13 @@ fn deployment(
         value: None,
     };
     let lost_node_taints = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
-    let other_node = PodAffinityTerm {
+    let same_node = PodAffinityTerm {
         label_selector: Some(selector.clone()),
         topology_key: "kubernetes.io/hostname".into(),
         ..Default::default()
     };
     let pod_anti_affinity = Some(PodAntiAffinity {
-        required_during_scheduling_ignored_during_execution: Some(vec![other_node]),
+        required_during_scheduling_ignored_during_execution: Some(vec![same_node]),
         ..Default::default()
     });
     let pod = PodSpec {

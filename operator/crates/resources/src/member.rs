@@ -299,8 +299,8 @@ fn add_anti_affinity(cluster: &Cluster<'_>, affinity: &mut Affinity) {
 /// backups. It needs the scratch volume because the member's volume may be too small for both the downloaded snapshot
 /// and the restored data.
 fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: &mut PodSpec) {
-    let jobs = cluster.job_pods();
-    let mut access = PodAccess::for_source(&jobs, &restore.source);
+    let job_pods = cluster.job_pods();
+    let mut access = PodAccess::for_source(&job_pods, &restore.source);
     for (key, value) in [
         ("dataDirectory", json!(DATA_DIR)),
         ("name", json!(member)),
@@ -332,7 +332,7 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         security_context: Some(container_security()),
         volume_mounts: Some(mounts),
         // A ResourceQuota rejects a Pod if any of its containers has no requests or limits.
-        resources: jobs.resources,
+        resources: job_pods.resources,
         ..Default::default()
     };
     // The user's init containers run first, since they may prepare the volume.

@@ -372,8 +372,8 @@ fn pod_annotations_can_disable_sidecar_injection() {
 fn certificates_include_alt_names_and_ip_addresses() {
     let mut spec = secure_spec();
     spec.tls.client.alt_names = vec!["store.example.org".into(), "192.0.2.7".into()];
-    let all = Capabilities { cert_manager: true, prometheus: false };
-    let objects = shared_objects(&test_cluster(&spec), Some(2), true, all);
+    let capabilities = Capabilities { cert_manager: true, prometheus: false };
+    let objects = shared_objects(&test_cluster(&spec), Some(2), true, capabilities);
     let server = objects.iter().find(|object| object["metadata"]["name"] == "prod-server-tls");
     let spec = &server.unwrap()["spec"];
     assert_eq!(spec["ipAddresses"], json!(["192.0.2.7"]));
@@ -385,8 +385,8 @@ fn certificates_omit_a_renewal_period_that_cert_manager_rejects() {
     for (duration, expected) in [("721h", json!("720h")), ("720h", json!(null))] {
         let mut spec = secure_spec();
         spec.tls.duration = duration.into();
-        let all = Capabilities { cert_manager: true, prometheus: false };
-        let objects = shared_objects(&test_cluster(&spec), Some(2), true, all);
+        let capabilities = Capabilities { cert_manager: true, prometheus: false };
+        let objects = shared_objects(&test_cluster(&spec), Some(2), true, capabilities);
         let certificate = objects.iter().find(|object| object["kind"] == "Certificate");
         assert_eq!(certificate.unwrap()["spec"]["renewBefore"], expected);
     }

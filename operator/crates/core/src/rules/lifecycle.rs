@@ -14,19 +14,19 @@ use crate::step::{Context, Scope, Step, UNREACHABLE_MESSAGE};
 /// because a finalizer can block namespace deletion.
 pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let deletes = context.spec.deletion.policy == RetainPolicy::Delete;
-    let finalizer = |present| Action::SetFinalizer { present };
+    let deletes_data = context.spec.deletion.policy == RetainPolicy::Delete;
+    let set_finalizer = |present| Action::SetFinalizer { present };
     Some(match (observed.is_deleting, observed.has_finalizer) {
-        (true, true) if deletes => {
+        (true, true) if deletes_data => {
             Step::act(Action::DeleteData, "the policy is to delete the data")
         }
-        (true, true) => Step::act(finalizer(false), "the policy is to keep the data"),
+        (true, true) => Step::act(set_finalizer(false), "the policy is to keep the data"),
         (true, false) => Step::idle(
             Scope::Cluster,
             "the cluster is being deleted; Kubernetes garbage-collects its child objects",
         ),
-        (false, present) if present != deletes => {
-            Step::act(finalizer(deletes), "the finalizer must match the deletion policy")
+        (false, present) if present != deletes_data => {
+            Step::act(set_finalizer(deletes_data), "the finalizer must match the deletion policy")
         }
         (false, _) => return None,
     })

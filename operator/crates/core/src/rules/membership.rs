@@ -255,7 +255,7 @@ pub(crate) fn replace_for_deleted_claim(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let leaving = observed.members.iter().filter(|m| is_claim_terminating(m));
     let name = &prefer_follower(observed, leaving.filter(|_| is_membership_stable(context)))?.name;
-    let change = IdentityChange::SetReplacedMember(Some(name.clone()));
+    let change = IdentityChange::SetMemberToReplace(Some(name.clone()));
     let why =
         format!("the volume of {name} will be deleted with its Pod: adding a new member first");
     Some(Step::replace_member(name, change, why))
@@ -308,7 +308,7 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     });
     let is_needed = shares_domain_with_quorum
         || (is_volume_stranded(observed, member) && has_spare_node(context));
-    let cancel = Action::UpdateIdentity(IdentityChange::SetReplacedMember(None));
+    let cancel = Action::UpdateIdentity(IdentityChange::SetMemberToReplace(None));
     (!is_needed || !may_relocate(context)).then(|| {
         Step::act(cancel, format!("{name} no longer needs to move, or no node is available"))
     })
@@ -368,7 +368,7 @@ pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
         return None;
     }
     let change = if is_being_replaced(context, name) {
-        IdentityChange::SetReplacedMember(Some(name.clone()))
+        IdentityChange::SetMemberToReplace(Some(name.clone()))
     } else if is_under_replacement_limit(context) {
         IdentityChange::ReplacementStarted(name.clone())
     } else {
@@ -390,9 +390,9 @@ pub(crate) fn replace_for_storage_class(context: &Context<'_>) -> Option<Step> {
         let class = claim.and_then(|claim| claim.storage_class.as_ref());
         class.is_some_and(|class| class != desired)
     };
-    let others = observed.members.iter().filter(has_other_class);
-    let name = &prefer_follower(observed, others.filter(|_| may_start))?.name;
-    let change = IdentityChange::SetReplacedMember(Some(name.clone()));
+    let candidates = observed.members.iter().filter(has_other_class);
+    let name = &prefer_follower(observed, candidates.filter(|_| may_start))?.name;
+    let change = IdentityChange::SetMemberToReplace(Some(name.clone()));
     let why =
         format!("the volume of {name} has a different storage class: adding a new member first");
     Some(Step::replace_member(name, change, why))
@@ -403,7 +403,7 @@ pub(crate) fn finish_replacement(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let name = context.identity.member_to_replace.as_ref()?;
     let has_left = observed.member_list.is_some() && list_entry_by_name(observed, name).is_none();
-    let change = IdentityChange::SetReplacedMember(None);
+    let change = IdentityChange::SetMemberToReplace(None);
     has_left.then(|| Step::update_identity(change, format!("{name} was replaced")))
 }
 

@@ -154,14 +154,14 @@ fn expand_full_store(context: &Context<'_>) -> Option<Step> {
             && claim.is_some_and(|claim| claim.requested_bytes.min(claim.capacity_bytes) >= size)
     };
     let step_bytes = size / 100 * u64::from(policy.step_percent);
-    let next = (size + step_bytes.max(1)).next_multiple_of(GROWTH_UNIT_BYTES);
-    let next = next.min(policy.max_size.units()?);
-    if next <= size || !voting_members(observed).all(is_expanded) {
+    let new_size = (size + step_bytes.max(1)).next_multiple_of(GROWTH_UNIT_BYTES);
+    let new_size = new_size.min(policy.max_size.units()?);
+    if new_size <= size || !voting_members(observed).all(is_expanded) {
         return None;
     }
     let name = &voting_members(observed).next()?.name;
     let why = "the store is full, and reclaiming space did not help: expanding its volumes";
-    Some(expand_volume(name, next, why))
+    Some(expand_volume(name, new_size, why))
 }
 
 /// Expands a volume that is smaller than desired.

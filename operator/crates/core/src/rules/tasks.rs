@@ -222,7 +222,7 @@ fn defragment(context: &Context<'_>, task: &TaskObservation) -> Step {
 fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Option<Step> {
     let observed = context.observed;
     let from = observed.leader_id()?;
-    let (next, failure) = if to.is_empty() {
+    let (transferee, failure) = if to.is_empty() {
         // `completed_members` holds the member that was leader when the task started.
         if let (Some(previous), Some(leader)) =
             (task.status.completed_members.first(), observed.leader_name())
@@ -236,9 +236,9 @@ fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Optio
         let id = observed.member(to).and_then(|member| member.recorded_id);
         (id, format!("there is no member {to}"))
     };
-    Some(match next {
+    Some(match transferee {
         None => finish(task, JobPhase::Failed, failure),
-        Some(next) if next == from => {
+        Some(transferee) if transferee == from => {
             finish(task, JobPhase::Succeeded, format!("{to} is the leader"))
         }
         Some(to) => step(task, TaskStep::MoveLeader { from, to }, "transferring leadership"),
@@ -254,7 +254,7 @@ fn replace_member(context: &Context<'_>, task: &TaskObservation, member: &str) -
     if context.identity.member_to_replace.as_deref() == Some(member) {
         return None;
     }
-    let change = IdentityChange::SetReplacedMember(Some(member.to_owned()));
+    let change = IdentityChange::SetMemberToReplace(Some(member.to_owned()));
     let why = format!("task {}: adding a new member first", task.name);
     Some(Step::replace_member(member, change, why))
 }

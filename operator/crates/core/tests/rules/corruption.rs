@@ -57,7 +57,7 @@ impl Reconciler {
 
     /// Simulates a member whose client port is closed and whose storage state is relayed by its peers.
     fn set_relayed_state(&mut self, id: usize, storage: StorageState) {
-        fail(&mut self.observed, id);
+        fail_member(&mut self.observed, id);
         self.observed.members[id - 1].storage = storage;
     }
 
@@ -145,7 +145,7 @@ fn members_with_failing_disks_do_not_block_each_others_replacement() {
 fn no_member_is_removed_while_another_one_repairs_itself() {
     let mut reconciler = Reconciler::new(5);
     reconciler.start_repair(4);
-    fail(&mut reconciler.observed, 5);
+    fail_member(&mut reconciler.observed, 5);
     reconciler.observed.members[4].claim = None;
     reconciler.assert_waits_after(0);
     reconciler.assert_waits_after(600);
@@ -207,13 +207,13 @@ fn corrupt_member_can_be_the_survivor_only_if_no_intact_member_responds() {
     };
     let mut reconciler = Reconciler::new(3);
     reconciler.observed.member_list = None;
-    fail(&mut reconciler.observed, 3);
+    fail_member(&mut reconciler.observed, 3);
     reconciler.corrupt(1, AWAITING_REPAIR);
     response_mut(&mut reconciler.observed.members[0]).raft_index = 10;
     let step = step_for(&mut reconciler, "m1");
     assert!(matches!(step, TaskStep::Finish { phase: JobPhase::Rejected, .. }), "{step:?}");
     assert_eq!(step_for(&mut reconciler, "m2"), TaskStep::Begin);
-    fail(&mut reconciler.observed, 2);
+    fail_member(&mut reconciler.observed, 2);
     assert_eq!(step_for(&mut reconciler, "m1"), TaskStep::Begin);
 }
 

@@ -139,7 +139,7 @@ fn undo() -> TaskObservation {
     task(TaskSpec { undo: Some(undo), ..TaskSpec::default() })
 }
 
-fn step_of(spec: &ClusterSpec, observed: &Observation) -> Option<TaskStep> {
+fn undo_step(spec: &ClusterSpec, observed: &Observation) -> Option<TaskStep> {
     match next_action(spec, observed) {
         Action::Task { name, step } if name == "t" => Some(step),
         _ => None,
@@ -152,12 +152,12 @@ fn undo_needs_only_a_quorum() {
     let defrag = task(TaskSpec { defrag: Some(DefragTask {}), ..TaskSpec::default() });
     observed.tasks = vec![TaskObservation { name: "older".into(), ..defrag }, undo()];
     observed.desired_template_hash = "newer".into();
-    fail(&mut observed, 3);
-    assert_eq!(step_of(&spec, &observed), Some(TaskStep::StartUndo));
+    fail_member(&mut observed, 3);
+    assert_eq!(undo_step(&spec, &observed), Some(TaskStep::StartUndo));
     assert_eq!(task_wait_reason(&undo().spec, &decide(&spec, &observed, now()).status), None);
-    fail(&mut observed, 2);
+    fail_member(&mut observed, 2);
     observed.member_list = None;
-    assert_eq!(step_of(&spec, &observed), None);
+    assert_eq!(undo_step(&spec, &observed), None);
     assert!(task_wait_reason(&undo().spec, &decide(&spec, &observed, now()).status).is_some());
 }
 
@@ -165,7 +165,7 @@ fn undo_needs_only_a_quorum() {
 fn undo_fails_after_pending_for_an_hour() {
     let (spec, mut observed) = healthy(3);
     observed.tasks = vec![TaskObservation { created_at: Some(ago(3601)), ..undo() }];
-    let step = step_of(&spec, &observed);
+    let step = undo_step(&spec, &observed);
     assert!(matches!(step, Some(TaskStep::Finish { phase: JobPhase::Failed, .. })), "{step:?}");
 }
 
@@ -175,7 +175,7 @@ fn undo_runs_one_job_and_reports_its_result() {
         let (spec, mut observed) = healthy(3);
         let status = TaskStatus { phase, ..TaskStatus::default() };
         observed.tasks = vec![TaskObservation { job, status, ..undo() }];
-        step_of(&spec, &observed)
+        undo_step(&spec, &observed)
     };
     let outcome = |job| match step(JobPhase::Running, job) {
         Some(TaskStep::Finish { phase, result } | TaskStep::FinishUndo { phase, result, .. }) => {

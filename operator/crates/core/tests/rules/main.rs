@@ -105,7 +105,7 @@ fn response_mut(member: &mut MemberObservation) -> &mut ProbeResponse {
     response
 }
 
-fn fail(observed: &mut Observation, id: usize) {
+fn fail_member(observed: &mut Observation, id: usize) {
     let member = &mut observed.members[id - 1];
     member.probe = Probe::Failed("no response".into());
     member.pod.as_mut().unwrap().is_ready = false;
@@ -113,8 +113,8 @@ fn fail(observed: &mut Observation, id: usize) {
 
 /// Fails m2 and m3 of a three-member cluster.
 fn lose_quorum(observed: &mut Observation) {
-    fail(observed, 2);
-    fail(observed, 3);
+    fail_member(observed, 2);
+    fail_member(observed, 3);
     observed.member_list = None;
 }
 
@@ -407,17 +407,17 @@ fn rejected_action_does_not_block_other_actions() {
     let (spec, mut observed) = healthy(3);
     observed.desired_storage_bytes = 20 << 30;
     observed.stale_objects = vec!["PodMonitor/c".into()];
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     observed.members[2].claim = None;
-    let mut desired = Vec::new();
+    let mut actions = Vec::new();
     for _ in 0..3 {
         let decision = decide(&spec, &observed, now());
-        assert_eq!(decision.in_backoff, !desired.is_empty());
+        assert_eq!(decision.in_backoff, !actions.is_empty());
         observed.backed_off.push(decision.action.clone());
-        desired.push(decision.action);
+        actions.push(decision.action);
     }
     assert_eq!(
-        desired,
+        actions,
         [
             Action::ApplySharedObjects,
             Action::ExpandVolume { name: "m1".into(), bytes: 20 << 30 },
@@ -430,7 +430,7 @@ fn rejected_action_does_not_block_other_actions() {
 fn full_volumes_grow_without_a_quorum() {
     let (spec, mut observed) = healthy(3);
     for id in 1..=3 {
-        fail(&mut observed, id);
+        fail_member(&mut observed, id);
     }
     observed.member_list = None;
     observed.desired_storage_bytes = 20 << 30;
@@ -519,7 +519,7 @@ fn members_are_left_alone_while_the_operator_is_partitioned() {
     let decision = assert_waits(&spec, &observed);
     assert_condition(&decision, "Available", "Unknown", "Unreachable");
     // Nor does the operator restart a member that has an old template and appears to be down.
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     let member = &mut observed.members[2];
     set_template_hash(member, "old");
     assert_waits(&spec, &observed);
@@ -550,7 +550,7 @@ fn cluster_does_not_bootstrap_over_existing_volumes() {
     assert_hint(&observed);
     // One PVC has been relabeled, and only its member is running.
     observed.members = vec![member(1)];
-    fail(&mut observed, 1);
+    fail_member(&mut observed, 1);
     assert_hint(&observed);
     observed.members = vec![member(1)];
     let adopt = Action::AdoptIdentity { cluster_id: 7 };
@@ -573,7 +573,7 @@ fn members_are_started_to_recover_a_lost_identity() {
         observed.orphan_claims.remove(0);
         observed.members.push(members.remove(0));
         let id = observed.members.len();
-        fail(&mut observed, id);
+        fail_member(&mut observed, id);
     }
     observed.members[1] = member(2);
     assert_eq!(next_action(&spec, &observed), Action::AdoptIdentity { cluster_id: 7 });
@@ -669,7 +669,7 @@ fn recovery_task(cluster_id: &str, survivor: &str) -> TaskObservation {
 #[test]
 fn unneeded_quorum_recovery_is_rejected_while_an_older_task_waits() {
     let (spec, mut observed) = healthy(3);
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     let recover = recovery_task("7", "m1");
     let compact =
         task(TaskSpec { compact: Some(CompactTask { revision: 5 }), ..TaskSpec::default() });
@@ -721,7 +721,7 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
         observed.members[id - 1].probe = Probe::Skipped;
     }
     // Without a quorum, the survivor's Pod is not ready either.
-    fail(&mut observed, 1);
+    fail_member(&mut observed, 1);
     assert_eq!(next_action(&spec, &observed), Action::ForceNewCluster { name: "m1".into() });
     // The survivor's disk fails too. The others still have their volumes, so the user can pick another survivor.
     let other = recovery_task("7", "m2");
@@ -743,7 +743,7 @@ fn full_store_is_compacted_and_disarmed_while_a_member_is_down() {
     let (spec, mut observed) = healthy(3);
     let alarm = Alarm { member_id: 2, kind: AlarmKind::Nospace };
     observed.alarms = vec![alarm];
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     let compaction = Action::CompactForSpace { revision: 100 };
     assert_eq!(next_action(&spec, &observed), compaction);
     set_recently_compacted(&mut observed);
@@ -776,8 +776,8 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
     observed.desired_storage_bytes = 11776 << 20;
     observed.quota_bytes = (11776 << 20) / 10 * 9;
     observed.desired_template_hash = "larger quota".into();
-    let set_claim_size = |observed: &mut Observation, at: usize, requested: u64, capacity: u64| {
-        let claim = observed.members[at].claim.as_mut().unwrap();
+    let set_claim_size = |observed: &mut Observation, i: usize, requested: u64, capacity: u64| {
+        let claim = observed.members[i].claim.as_mut().unwrap();
         claim.requested_bytes = requested << 20;
         claim.capacity_bytes = capacity << 20;
     };
@@ -804,8 +804,8 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
 
     // The volumes have reached their maximum size.
     observed.desired_storage_bytes = 12 << 30;
-    for at in 0..3 {
-        set_claim_size(&mut observed, at, 12 << 10, 12 << 10);
+    for index in 0..3 {
+        set_claim_size(&mut observed, index, 12 << 10, 12 << 10);
     }
     let decision = assert_waits(&spec, &observed);
     assert_condition(&decision, "Degraded", "True", "NoSpace");
@@ -838,8 +838,8 @@ fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
     assert!(matches!(action, Action::Task { .. }), "{action:?}");
     // Clients have deleted keys since the last compaction.
     observed.identity.as_mut().unwrap().compacted_revision = 99;
-    let again = Action::CompactForSpace { revision: 100 };
-    assert_eq!(next_action(&spec, &observed), again);
+    let compaction = Action::CompactForSpace { revision: 100 };
+    assert_eq!(next_action(&spec, &observed), compaction);
 }
 
 #[test]
@@ -876,7 +876,7 @@ fn alarm_for_an_unknown_member_is_not_disarmed() {
 #[test]
 fn replacements_are_rate_limited_per_hour() {
     let (spec, mut observed) = healthy(3);
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 1000);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     let decision = assert_waits(&spec, &observed);
@@ -893,7 +893,7 @@ fn with_new_template(waiting_reason: &str, seconds: u64) -> (ClusterSpec, Observ
     for member in &mut observed.members[1..] {
         set_template_hash(member, "old");
     }
-    fail(&mut observed, 1);
+    fail_member(&mut observed, 1);
     let pod = observed.members[0].pod.as_mut().unwrap();
     pod.node = Some("node-1".into());
     pod.waiting_reason = Some(waiting_reason.into());
@@ -951,12 +951,12 @@ fn status_reports_a_rollout_deferred_for_other_clusters() {
 #[test]
 fn unschedulable_pod_has_a_longer_rollback_timeout() {
     let reason = "0/3 nodes are available: 3 Insufficient memory.";
-    for (seconds, is_abandoned) in [(180, false), (599, false), (601, true)] {
+    for (seconds, rolls_back) in [(180, false), (599, false), (601, true)] {
         let (spec, mut observed) = with_new_template(reason, seconds);
         observed.members[0].pod.as_mut().unwrap().node = None;
         let decision = decide(&spec, &observed, now());
-        assert_eq!(bad_template_of(&decision).is_some(), is_abandoned, "{decision:?}");
-        assert!(is_abandoned || is_wait(&decision), "{decision:?}");
+        assert_eq!(bad_template_of(&decision).is_some(), rolls_back, "{decision:?}");
+        assert!(rolls_back || is_wait(&decision), "{decision:?}");
         let message = decision.status.members[0].message.as_deref();
         assert_eq!(message, Some(reason));
     }
@@ -966,7 +966,7 @@ fn unschedulable_pod_has_a_longer_rollback_timeout() {
 #[test]
 fn member_is_not_replaced_when_its_pod_cannot_start() {
     let (spec, mut observed) = healthy(3);
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 3600);
     for reason in ["ErrImagePull", "RegistryUnavailable", "SignatureValidationFailed"] {
         let pod = observed.members[2].pod.as_mut().unwrap();
@@ -993,7 +993,7 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
 #[test]
 fn briefly_unavailable_member_is_not_replaced() {
     let (spec, mut observed) = healthy(3);
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 60);
     let decision = assert_waits(&spec, &observed);
     assert_condition(&decision, "Degraded", "True", "MemberDown");
@@ -1004,7 +1004,7 @@ fn briefly_unavailable_member_is_not_replaced() {
 #[test]
 fn member_is_not_replaced_while_replacement_is_disabled_or_paused() {
     let (mut spec, mut observed) = healthy(3);
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 86_400);
     assert_eq!(next_change(&spec, &observed), IdentityChange::ReplacementStarted("m3".into()));
     spec.recovery.member_replacement.enabled = false;
@@ -1040,7 +1040,8 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
     assert_eq!(decision.status.ready, "3/3", "a slow member is still ready");
     let identity = observed.identity.as_mut().unwrap();
     identity.replacements = vec![("m3".into(), now())];
-    assert_eq!(next_change(&spec, &observed), IdentityChange::SetReplacedMember(Some("m3".into())));
+    let replace_m3 = IdentityChange::SetMemberToReplace(Some("m3".into()));
+    assert_eq!(next_change(&spec, &observed), replace_m3);
     observed.identity.as_mut().unwrap().member_to_replace = Some("m3".into());
     let add_member = IdentityChange::SetPendingMember(Some("c-fresh".into()));
     assert_eq!(next_change(&spec, &observed), add_member);
@@ -1060,7 +1061,7 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
 fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
     let replacing = |name: Option<&str>| {
         let name = name.map(ToOwned::to_owned);
-        Action::UpdateIdentity(IdentityChange::SetReplacedMember(name))
+        Action::UpdateIdentity(IdentityChange::SetMemberToReplace(name))
     };
     let (mut spec, mut observed) = healthy(3);
     observed.members[0].claim.as_mut().unwrap().is_deleting = true;
@@ -1134,7 +1135,7 @@ fn slow_member_is_kept_unless_it_is_clearly_at_fault() {
     assert_kept(&spec, &observed, "another member is slow too");
 
     let (spec, mut observed) = with_slow_member(2000);
-    fail(&mut observed, 1);
+    fail_member(&mut observed, 1);
     assert_kept(&spec, &observed, "another member is down");
 
     let (spec, mut observed) = with_slow_member(2000);
@@ -1174,7 +1175,7 @@ fn move_leader_task_without_a_target_transfers_once() {
 #[test]
 fn clock_moving_back_does_not_trigger_a_replacement() {
     let (spec, mut observed) = healthy(3);
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 0);
     observed.previous_status.members[0].since = Some(Time(now() + Duration::from_secs(100_000)));
     assert_waits(&spec, &observed);
@@ -1194,18 +1195,18 @@ fn scale_in_does_not_remove_the_leader() {
 fn stale_peer_url_is_updated_only_while_all_members_are_healthy() {
     let (mut spec, mut observed) = healthy(3);
     spec.cluster_domain = "cluster.local".into();
-    for (at, name) in ["m1", "m2", "m3"].into_iter().enumerate() {
+    for (index, name) in ["m1", "m2", "m3"].into_iter().enumerate() {
         let peer_url = format!("https://{name}-0.c-peer.n.svc.cluster.local:2380");
         let update = Action::UpdatePeerUrl {
-            id: at as u64 + 1,
+            id: index as u64 + 1,
             name: name.into(),
             peer_url: peer_url.clone(),
         };
         assert_eq!(next_action(&spec, &observed), update);
         let mut degraded = observed.clone();
-        fail(&mut degraded, 3);
+        fail_member(&mut degraded, 3);
         assert_waits(&spec, &degraded);
-        observed.member_list.as_mut().unwrap()[at].peer_urls = vec![peer_url];
+        observed.member_list.as_mut().unwrap()[index].peer_urls = vec![peer_url];
     }
     assert_waits(&spec, &observed);
 }
@@ -1225,8 +1226,8 @@ fn external_changes_to_a_member_are_reverted() {
         let (spec, mut observed) = healthy(3);
         observed.members[1].is_fenced = is_fenced;
         observed.members[1].desired_replicas = actual;
-        let scaled = Action::Scale { name: "m2".into(), replicas: desired };
-        assert_eq!(next_action(&spec, &observed), scaled);
+        let scale = Action::Scale { name: "m2".into(), replicas: desired };
+        assert_eq!(next_action(&spec, &observed), scale);
     }
 }
 
@@ -1269,7 +1270,7 @@ fn restarts_are_sequential_and_respect_the_maintenance_window() {
     spec.maintenance.window = Some(one_hour_window("0 2 * * *")); // `now()` is 08:00.
     assert_waits(&spec, &observed);
     // A member that is not serving may restart outside the window, so that a bad template can be rolled back.
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     assert_eq!(next_action(&spec, &observed), Action::Roll { name: "m3".into() });
 }
 
@@ -1329,7 +1330,7 @@ fn tasks_run_step_by_step() {
     observed.tasks = vec![running(task(TaskSpec { move_leader, ..TaskSpec::default() }))];
     assert_eq!(next_task_step(&spec, &observed), TaskStep::MoveLeader { from: 1, to: 3 });
     // Tasks wait while a member is down.
-    fail(&mut observed, 2);
+    fail_member(&mut observed, 2);
     assert_waits(&spec, &observed);
 }
 
@@ -1379,7 +1380,7 @@ fn cutover_is_idempotent_and_prevents_reverting_the_service() {
 fn task_replaces_an_unhealthy_member() {
     let (mut spec, mut observed) = healthy(3);
     spec.recovery.member_replacement.enabled = false;
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 30);
     observed.tasks = vec![replacement_task("m3")];
     assert!(is_wait(&decide(&spec, &observed, now())), "the member may just be restarting");
@@ -1390,7 +1391,7 @@ fn task_replaces_an_unhealthy_member() {
     let remove = Action::RemoveMember { id: 3, name: "m3".into() };
     assert_eq!(next_action(&spec, &observed), remove);
     // The task waits if the removal would lose the quorum.
-    fail(&mut observed, 2);
+    fail_member(&mut observed, 2);
     assert_waits(&spec, &observed);
 
     observed.tasks = vec![replacement_task("m4")];
@@ -1409,7 +1410,7 @@ fn task_reports_why_it_is_waiting() {
         task_wait_reason(&defragment, &decide(&spec, observed, now()).status)
     };
     assert_eq!(why(&observed), None);
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     let why = why(&observed).unwrap();
     assert!(why.contains("m3: no response"), "{why}");
 }
@@ -1450,7 +1451,7 @@ fn member_leaves_join_mode_once_it_has_started() {
     assert_eq!(next_action(&spec, &observed), require_data);
     // The member is unresponsive, but the member list has its name.
     let (spec, mut observed) = joining();
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     assert_eq!(next_action(&spec, &observed), require_data);
     // The member has never started.
     observed.member_list.as_mut().unwrap()[2].name = String::new();
@@ -1498,7 +1499,7 @@ fn new_member_on_a_lost_node_is_removed() {
         let message = status.message.as_deref().unwrap_or_default();
         assert!(message.contains("is unresponsive"), "{message}");
         // The new member is also removed while a voter is down.
-        fail(&mut observed, 3);
+        fail_member(&mut observed, 3);
         assert_eq!(next_action(&spec, &observed), removal);
     }
 }
@@ -1526,9 +1527,9 @@ fn uncreatable_member_is_removed_when_it_blocks_other_changes() {
     observed.backed_off = vec![creation];
     assert_waits(&spec, &observed);
     let removal = Action::RemoveMember { id: 4, name: "m4".into() };
-    let mut without_voter = observed.clone();
-    fail(&mut without_voter, 3);
-    assert_eq!(next_action(&spec, &without_voter), removal);
+    let mut voter_down = observed.clone();
+    fail_member(&mut voter_down, 3);
+    assert_eq!(next_action(&spec, &voter_down), removal);
     spec.replicas = 3;
     assert_eq!(next_action(&spec, &observed), removal);
 }
@@ -1619,7 +1620,7 @@ fn learner_is_promoted_at_90_percent_of_the_log() {
 #[test]
 fn rate_limited_replacement_does_not_block_volume_expansion() {
     let (spec, mut observed) = healthy(3);
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 1000);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     assert_waits(&spec, &observed);
@@ -1631,12 +1632,12 @@ fn rate_limited_replacement_does_not_block_volume_expansion() {
 /// The generation restarts at 1 when an object is deleted and recreated.
 #[test]
 fn bad_template_is_identified_by_generation_and_hash() {
-    let text = |spec: &ClusterSpec| serde_json::to_string(spec).unwrap();
+    let to_json = |spec: &ClusterSpec| serde_json::to_string(spec).unwrap();
     let good = ClusterSpec::default();
     let desired = ClusterSpec { replicas: 5, hibernated: true, ..ClusterSpec::default() };
     let spec_context = SpecContext {
         identity: Some(Identity {
-            good_spec: Some(text(&good)),
+            good_spec: Some(to_json(&good)),
             good_template: Some("old".into()),
             bad_template: Some(BadTemplate {
                 generation: 2,
@@ -1654,7 +1655,7 @@ fn bad_template_is_identified_by_generation_and_hash() {
         let observed = Observation {
             generation,
             desired_template_hash: hash.into(),
-            serialized_spec: text(spec),
+            serialized_spec: to_json(spec),
             ..Observation::default()
         };
         effective.roll_back(&observed, &spec_context, at)
@@ -1806,7 +1807,7 @@ fn full_learner_does_not_block_writes() {
 #[test]
 fn unresponsive_learner_does_not_block_auto_grow() {
     let (mut spec, mut observed) = with_learner(3);
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     spec.storage.auto_grow = Some(AutoGrow { max_size: "12Gi".into(), step_percent: 15 });
     observed.alarms = vec![Alarm { member_id: 1, kind: AlarmKind::Nospace }];
     set_recently_compacted(&mut observed);
@@ -1824,7 +1825,7 @@ fn corrupt_learner_is_fenced_and_removed_in_a_single_voter_cluster() {
     observed.members[1].is_fenced = true;
     observed.members[1].desired_replicas = 0;
     assert!(is_wait(&decide(&spec, &observed, now())), "a fenced learner is not promoted");
-    fail(&mut observed, 2);
+    fail_member(&mut observed, 2);
     observed.members[1].pod = None;
     assert_eq!(next_action(&spec, &observed), Action::Disarm(alarm));
     observed.alarms.clear();

@@ -72,7 +72,7 @@ fn drained_member_is_exempt_from_the_hourly_replacement_limit() {
     let (spec, mut observed) = cluster_on_nodes(&["a"; 4], [0, 1, 2]);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     pin_m2_volume(&mut observed, &["n1"]);
-    fail(&mut observed, 2);
+    fail_member(&mut observed, 2);
     observed.members[1].pod.as_mut().unwrap().node = None;
     set_unhealthy_for(&mut observed, "m2", 301);
     let is_removed = |observed: &Observation, now| {
@@ -99,7 +99,7 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
         (&["a", "a"], [0, 0, 1], "QuorumOnOneNode", None),
         (&[], [0, 0, 1], "QuorumOnOneNode", None),
     ];
-    for (zones, nodes, reason, moved) in cases {
+    for (zones, nodes, reason, member_to_move) in cases {
         let (spec, mut observed) = cluster_on_nodes(zones, nodes);
         let first = decide(&spec, &observed, ago(600));
         assert_eq!(condition_of(&first, "MembersSpread").1, reason, "{zones:?} {nodes:?}");
@@ -109,7 +109,7 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
             Action::UpdateIdentity(IdentityChange::Rebalance(name)) => name,
             _ => None,
         };
-        assert_eq!(actual.as_deref(), moved, "{zones:?} {nodes:?}");
+        assert_eq!(actual.as_deref(), member_to_move, "{zones:?} {nodes:?}");
     }
 }
 
@@ -148,7 +148,7 @@ fn apply_next_change(spec: &ClusterSpec, observed: &mut Observation) -> Identity
 /// Adds the learner m4, whose Pod cannot be scheduled.
 fn add_pending_learner(observed: &mut Observation) {
     observed.members.push(member(4));
-    fail(observed, 4);
+    fail_member(observed, 4);
     observed.member_list.as_mut().unwrap().push(ListedMember { is_learner: true, ..listed(4) });
 }
 
@@ -185,5 +185,5 @@ fn rebalance_is_cancelled_when_the_target_node_is_deleted() {
     add_pending_learner(&mut observed);
     assert_waits(&spec, &observed);
     observed.nodes.pop();
-    assert_eq!(apply_next_change(&spec, &mut observed), IdentityChange::SetReplacedMember(None));
+    assert_eq!(apply_next_change(&spec, &mut observed), IdentityChange::SetMemberToReplace(None));
 }

@@ -31,7 +31,7 @@ fn kstatus_reflects_the_cluster_state() {
         (|_, observed| *observed = Observation::default(), "Reconciling Bootstrapping"),
         (|spec, _| spec.replicas = 5, "Reconciling ScalingOut"),
         (|_, observed| change_template(observed), "Reconciling RollingUpdate"),
-        (|_, observed| fail(observed, 3), "Reconciling MembersNotReady"),
+        (|_, observed| fail_member(observed, 3), "Reconciling MembersNotReady"),
         (|_, observed| observed.stale_objects = vec!["Service/c".into()], "Reconciling Updating"),
         (
             |_, observed| observed.missing_objects = vec!["Service/c".into()],
@@ -152,7 +152,7 @@ fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
     (identity.cluster_id, identity.restored_from) = (None, Some("n/c/7/b.db".into()));
     observed.members[0].phase = MemberPhase::Bootstrapping;
     assert_eq!(condition_of(&decide(&spec, &observed, now()), "Accepted").0, "True");
-    fail(&mut observed, 1);
+    fail_member(&mut observed, 1);
     observed.member_list = None;
     observed.desired_template_hash = "new".into();
     let decision = assert_waits(&spec, &observed);

@@ -94,7 +94,7 @@ fn early_compaction_keeps_the_most_recent_revisions() {
 fn failed_compaction_backs_off_across_revisions_without_blocking_replacement() {
     let (spec, mut observed) = healthy(3);
     observed.alarms = vec![ALARM];
-    fail(&mut observed, 3);
+    fail_member(&mut observed, 3);
     observed.members[2].claim = None;
     let (mut backoff, name) = (Backoff::default(), ("n".to_owned(), "c".to_owned()));
     for revision in [98, 99] {

@@ -55,10 +55,10 @@ impl Fault {
             Self::VolumeWiped(name) => return world.lose_volume(name, true),
             Self::StatefulSetDeleted(name) => world.delete_set(name),
             Self::NodeLost(name) => {
-                return world.sets[name].lost_at.is_none() && world.lose_node(name);
+                return world.sets[name].node_lost_at.is_none() && world.lose_node(name);
             }
             Self::NodeRecovered(name) => {
-                let is_lost = world.sets[name].lost_at.is_some();
+                let is_lost = world.sets[name].node_lost_at.is_some();
                 world.recover_node(name);
                 return is_lost;
             }

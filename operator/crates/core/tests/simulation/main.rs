@@ -142,11 +142,11 @@ fn only_stalled_repairs_are_interrupted() {
 fn members_leave_cordoned_nodes_despite_faults() {
     for_each_seed(RUNS / 4, &[1, 3, 5], |world, random| {
         world.converge();
-        world.stranded = world.sets.keys().cloned().collect();
+        world.cordoned = world.sets.keys().cloned().collect();
         run_with_faults(world, random, 0.1);
         world.fix_template();
         world.converge();
-        assert!(!world.stranded.iter().any(|name| world.sets.contains_key(name)));
+        assert!(!world.cordoned.iter().any(|name| world.sets.contains_key(name)));
     });
 }
 
@@ -230,14 +230,14 @@ fn learner_on_a_lost_node_is_replaced_after_the_unhealthy_timeout() {
         step_until(&mut world, "three voters", 60, |world| world.voters().len() == 3);
         let before: Vec<_> = world.sets.keys().cloned().collect();
         world.spec.replicas = 5;
-        let lost = |world: &World| {
+        let new_member = |world: &World| {
             let has_data =
                 |name: &str| world.volumes.get(name).is_some_and(|v| v.member_id.is_some());
             let mut names = world.sets.keys();
             names.find(|name| !before.contains(name) && has_data(name) == has_started).cloned()
         };
-        step_until(&mut world, "a new member", 30, |world| lost(world).is_some());
-        let lost = lost(&world).unwrap();
+        step_until(&mut world, "a new member", 30, |world| new_member(world).is_some());
+        let lost = new_member(&world).unwrap();
         assert!(world.lose_node(&lost), "failed to inject the node loss");
         step_until(&mut world, "five voters", 60, |world| {
             world.voters().len() == 5 && world.sets.len() == 5

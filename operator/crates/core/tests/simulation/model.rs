@@ -42,7 +42,7 @@ pub struct StatefulSet {
     pub down_steps: u32,
     pod_created_at: Timestamp,
     /// When the node was lost. The Pod is not running, and its status is stale.
-    pub lost_at: Option<Timestamp>,
+    pub node_lost_at: Option<Timestamp>,
 }
 
 /// A PVC.
@@ -87,7 +87,7 @@ pub struct World {
     pub crash_after: Option<u32>,
     operator_crashes: u32,
     /// Members whose local volumes are on cordoned nodes.
-    pub stranded: Vec<String>,
+    pub cordoned: Vec<String>,
     pub trace: Vec<Rc<str>>,
 }
 
@@ -189,8 +189,8 @@ impl World {
 
     /// Whether the member is a running voter in a repair that will finish.
     fn is_repairing(&self, name: &str) -> bool {
-        let is_listed = self.running_id(name).is_some_and(|id| self.voters().contains(&id));
-        is_listed && (1..=LONG_REPAIR_STEPS).contains(&self.volumes[name].repair_steps)
+        let is_voter = self.running_id(name).is_some_and(|id| self.voters().contains(&id));
+        is_voter && (1..=LONG_REPAIR_STEPS).contains(&self.volumes[name].repair_steps)
     }
 
     /// Corrupts a voter's storage, unless that could lose the quorum permanently.
@@ -213,7 +213,7 @@ impl World {
     fn is_running(&self, set: &StatefulSet) -> bool {
         set.replicas == 1
             && set.down_steps == 0
-            && set.lost_at.is_none()
+            && set.node_lost_at.is_none()
             && !self.has_bad_image(set)
     }
 
@@ -251,22 +251,22 @@ impl World {
     /// Advances Kubernetes and the members by one tick.
     fn tick(&mut self) {
         self.now = self.now.checked_add(Duration::from_secs(10)).unwrap();
-        let running = self.sets.keys().filter(|name| {
+        let repairing = self.sets.keys().filter(|name| {
             self.volumes.get(*name).is_some_and(|v| v.repair_steps > 0)
                 && self.running_id(name).is_some()
         });
-        for name in running.filter(|_| self.has_quorum()).cloned().collect::<Vec<_>>() {
+        for name in repairing.filter(|_| self.has_quorum()).cloned().collect::<Vec<_>>() {
             let volume = self.volumes.get_mut(&name).unwrap();
             volume.repair_steps = volume.repair_steps.saturating_sub(1);
         }
-        let mut forced = Vec::new();
+        let mut forcing_new_cluster = Vec::new();
         for (name, set) in &mut self.sets {
-            if set.down_steps > 0 && set.lost_at.is_none() {
+            if set.down_steps > 0 && set.node_lost_at.is_none() {
                 set.down_steps -= 1;
                 if set.down_steps == 0 {
                     set.pod_hash = set.hash.clone();
                     if set.force_new_cluster && set.replicas == 1 {
-                        forced.push(name.clone());
+                        forcing_new_cluster.push(name.clone());
                     }
                 }
             }
@@ -283,7 +283,7 @@ impl World {
                 self.start_empty(&name, &start);
             }
         }
-        for name in &forced {
+        for name in &forcing_new_cluster {
             let Some(id) = self.serving_id(name) else {
                 continue;
             };
@@ -319,12 +319,12 @@ impl World {
                 self.add_member(name, peer_url, false)
             }
             StartMode::Join(initial_cluster) => {
-                let mut known: Vec<_> = self.list.iter().map(|m| m.peer_urls[0].clone()).collect();
+                let mut urls: Vec<_> = self.list.iter().map(|m| m.peer_urls[0].clone()).collect();
                 let mut initial_cluster: Vec<_> =
                     initial_cluster.iter().map(|(_, url)| url.clone()).collect();
-                known.sort();
+                urls.sort();
                 initial_cluster.sort();
-                if known != initial_cluster || !self.has_quorum() {
+                if urls != initial_cluster || !self.has_quorum() {
                     return;
                 }
                 let mut list = self.list.iter_mut();
@@ -370,11 +370,11 @@ impl World {
             phase: set.phase,
             recorded_id: set.id,
             join_list: set.join.clone(),
-            pod: (set.replicas == 1 || set.lost_at.is_some()).then(|| PodObservation {
+            pod: (set.replicas == 1 || set.node_lost_at.is_some()).then(|| PodObservation {
                 is_ready: is_listed && is_up && has_quorum,
-                is_terminating: set.lost_at.is_some(),
+                is_terminating: set.node_lost_at.is_some(),
                 template_hash: set.pod_hash.clone(),
-                node_unresponsive_since: set.lost_at,
+                node_unresponsive_since: set.node_lost_at,
                 started_at: Some(set.pod_created_at),
                 node: Some(format!("node-of-{name}")),
                 ..PodObservation::default()
@@ -383,7 +383,7 @@ impl World {
                 requested_bytes: 10 << 30,
                 capacity_bytes: 10 << 30,
                 // An empty selector matches no node.
-                node_affinity: self.stranded.iter().any(|m| m == name).then(Default::default),
+                node_affinity: self.cordoned.iter().any(|m| m == name).then(Default::default),
                 ..ClaimObservation::default()
             }),
             probe,
@@ -596,7 +596,7 @@ impl World {
                 start: start.clone(),
                 force_new_cluster: false,
                 down_steps: 2,
-                lost_at: None,
+                node_lost_at: None,
                 pod_created_at: self.now,
             },
         );
@@ -610,14 +610,14 @@ impl World {
         let id = self.serving_id(name).filter(|_| self.has_quorum());
         if let Some(id) = id.filter(|id| self.voters().contains(id)) {
             let voters = self.voters();
-            let others = voters.iter().filter(|v| **v != id && self.is_up(**v)).count();
-            let settled =
+            let others_up = voters.iter().filter(|v| **v != id && self.is_up(**v)).count();
+            let other_pods_current =
                 self.sets.iter().all(|(other, set)| other == name || set.hash == set.pod_hash);
             assert!(
-                voters.len() == 1 || others >= quorum(voters.len()),
+                voters.len() == 1 || others_up >= quorum(voters.len()),
                 "a restart broke the quorum"
             );
-            assert!(settled, "two members restart at once");
+            assert!(other_pods_current, "two members restart at once");
         }
         let set = self.sets.get_mut(name).unwrap();
         set.hash = observed.desired_template_hash.clone();
@@ -651,11 +651,11 @@ impl World {
 
     /// Asserts that the volume does not belong to a current member. Quorum recovery and in-place restores may retire a
     /// current member's volume (mark it as unused), but never delete it.
-    fn assert_not_a_member(&self, name: &str, deletes: bool) {
+    fn assert_not_a_member(&self, name: &str, deletes_claim: bool) {
         let identity = self.identity.as_ref().unwrap();
         let survivor = identity.survivor.clone();
         let is_restoring = identity.restore.as_ref().is_some_and(|r| r.is_retiring_members);
-        if (is_restoring || survivor.is_some_and(|survivor| survivor != name)) && !deletes {
+        if (is_restoring || survivor.is_some_and(|survivor| survivor != name)) && !deletes_claim {
             return;
         }
         let Some(id) = self.stored_id(name) else {
@@ -667,8 +667,8 @@ impl World {
         );
     }
 
-    fn retire(&mut self, name: &str, deletes: bool) {
-        if deletes {
+    fn retire(&mut self, name: &str, deletes_claim: bool) {
+        if deletes_claim {
             self.volumes.remove(name);
         } else if let Some(volume) = self.volumes.get_mut(name) {
             volume.retired = true;
@@ -717,7 +717,7 @@ impl World {
         let has_data = self.stored_id(name).is_some();
         let is_lost = self.is_bootstrapped() && (!has_data || self.has_quorum_without(name));
         if is_lost {
-            self.sets.get_mut(name).unwrap().lost_at = Some(self.now);
+            self.sets.get_mut(name).unwrap().node_lost_at = Some(self.now);
             self.log(&format!("node of {name} lost"));
         }
         is_lost
@@ -725,7 +725,7 @@ impl World {
 
     pub fn recover_node(&mut self, name: &str) {
         let set = self.sets.get_mut(name).unwrap();
-        if set.lost_at.take().is_some() {
+        if set.node_lost_at.take().is_some() {
             set.down_steps = 2;
             self.log(&format!("node of {name} is back"));
         }
@@ -742,7 +742,7 @@ impl World {
             .filter(|v| **v != id)
             .filter(|v| {
                 self.volumes.iter().any(|(name, volume)| {
-                    let is_lost = self.sets.get(name).is_some_and(|set| set.lost_at.is_some());
+                    let is_lost = self.sets.get(name).is_some_and(|set| set.node_lost_at.is_some());
                     volume.member_id == Some(**v) && !is_lost && volume.repair_steps == 0
                 })
             })
@@ -774,10 +774,10 @@ impl World {
 
     /// Whether the next action makes enough calls for `crash_after = Some(calls)` to crash the operator.
     pub fn can_crash_after(&self, calls: u32) -> bool {
-        let mut other = self.clone();
-        other.crash_after = Some(calls);
-        other.step();
-        other.operator_crashes > self.operator_crashes
+        let mut copy = self.clone();
+        copy.crash_after = Some(calls);
+        copy.step();
+        copy.operator_crashes > self.operator_crashes
     }
 
     /// Steps without faults, and asserts that the desired state is reached and stable.
@@ -820,7 +820,7 @@ impl World {
         };
         // Before recovering the quorum, the user deletes the lost nodes and thus their Pods.
         for set in self.sets.values_mut() {
-            set.lost_at = None;
+            set.node_lost_at = None;
         }
         for other in names {
             self.volumes.remove(&other);
@@ -835,15 +835,15 @@ impl World {
     }
 
     /// Requests an in-place restore, optionally after losing all volumes. Returns false if there is no cluster yet.
-    pub fn restore_in_place(&mut self, is_all_lost: bool) -> bool {
+    pub fn restore_in_place(&mut self, lose_all_volumes: bool) -> bool {
         if !self.is_bootstrapped() {
             return false;
         }
         // The user has deleted the lost nodes and thus their Pods.
         for set in self.sets.values_mut() {
-            set.lost_at = None;
+            set.node_lost_at = None;
         }
-        if is_all_lost {
+        if lose_all_volumes {
             self.volumes.clear();
         }
         self.restores += 1;
