@@ -48,8 +48,8 @@ impl Applier<'_> {
         let api = self.api::<MetaStoreTask>();
         let task = api.get(name).await?;
         // Mark the task as started before its first step takes effect.
-        if !task.annotations().contains_key(names::STARTED_ANNOTATION) {
-            let annotations = string_map([(names::STARTED_ANNOTATION, &uid_of(&task))]);
+        if !task.annotations().contains_key(names::ORIGINAL_UID_ANNOTATION) {
+            let annotations = string_map([(names::ORIGINAL_UID_ANNOTATION, &uid_of(&task))]);
             merge_annotations(&api, name, annotations).await?;
         }
         if let Some(record) = task_start_record(&task, step, self.identity()?) {

@@ -62,7 +62,7 @@ fn identity_round_trips_through_its_config_map() {
 
 #[test]
 fn a_malformed_identity_is_an_error() {
-    for key in ["clusterID", "startedTasks", "restore", "replacements", "reclaimStarted"] {
+    for key in ["clusterID", "startedTasks", "restore", "replacements", "reclaimStartedAt"] {
         let map =
             ConfigMap { data: Some([(key.into(), "[".into())].into()), ..ConfigMap::default() };
         let error = read_identity(&map).unwrap_err().to_string();

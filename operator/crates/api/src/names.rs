@@ -34,7 +34,7 @@ pub const RUN_NOW_ANNOTATION: &str = "metastore.io/run-now";
 pub const EXPIRED_ANNOTATION: &str = "metastore.io/expired";
 /// Annotation on a task: the UID of the object when it started. Restoring a namespace preserves annotations, but
 /// neither the status nor the UID, so a different UID reveals a restored copy of a task that has already started.
-pub const STARTED_ANNOTATION: &str = "metastore.io/started-as";
+pub const ORIGINAL_UID_ANNOTATION: &str = "metastore.io/original-uid";
 /// Annotation on a stored or failed backup: a copy of its status, because restoring a namespace does not restore
 /// statuses.
 pub const OUTCOME_ANNOTATION: &str = "metastore.io/outcome";
@@ -44,7 +44,7 @@ pub const TEMPLATE_HASH_ANNOTATION: &str = "metastore.io/template-hash";
 pub const RESTORING_HASH_PREFIX: &str = "restoring-";
 /// Annotation on a member's StatefulSet: its member id, hexadecimal, once known.
 pub const MEMBER_ID_ANNOTATION: &str = "metastore.io/member-id";
-/// Annotation on a member's StatefulSet: `forming`, `joining`, `running` or `recovering`.
+/// Annotation on a member's StatefulSet: `bootstrapping`, `joining`, `running` or `recovering`.
 pub const PHASE_ANNOTATION: &str = "metastore.io/phase";
 /// Annotation on a member's StatefulSet: `"true"` keeps it at zero replicas until it is replaced.
 pub const FENCED_ANNOTATION: &str = "metastore.io/fenced";

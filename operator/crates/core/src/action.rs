@@ -8,7 +8,7 @@ use crate::records::{Alarm, BadTemplate, RestoreRecord};
 
 /// Template hash of a member started with `--force-new-cluster`. No real template has this hash, so the member is
 /// restarted once more, without the flag.
-pub const FORCE_NEW_CLUSTER_HASH: &str = "recovering";
+pub const FORCE_NEW_CLUSTER_HASH: &str = "force-new-cluster";
 
 /// Prefix of the template hash of a member that resets the root password on startup. The Secret's version follows it.
 /// No desired template has such a hash, so the member is restarted once more, without the reset.

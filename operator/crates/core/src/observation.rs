@@ -341,7 +341,7 @@ impl MemberPhase {
     /// Returns the annotation value.
     pub fn as_str(self) -> &'static str {
         match self {
-            Self::Bootstrapping => "forming",
+            Self::Bootstrapping => "bootstrapping",
             Self::Joining => "joining",
             Self::Running => "running",
             Self::Recovering => "recovering",
@@ -351,7 +351,7 @@ impl MemberPhase {
     /// Parses the annotation. Unknown values map to `Running`, the most restrictive phase.
     pub fn parse(text: &str) -> Self {
         match text {
-            "forming" => Self::Bootstrapping,
+            "bootstrapping" => Self::Bootstrapping,
             "joining" => Self::Joining,
             "recovering" => Self::Recovering,
             _ => Self::Running,

@@ -53,7 +53,6 @@ pub struct RestoreRecord {
     /// Lower bound for the revision after the restore: higher than any that clients have seen.
     pub min_revision: i64,
     /// Whether the old members are still being stopped and deleted. Their volumes are kept.
-    #[serde(rename = "isClearing")]
     pub is_retiring_members: bool,
 }
 

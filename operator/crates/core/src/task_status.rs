@@ -17,7 +17,7 @@ use crate::rules::tasks::task_wait_reason;
 pub fn is_duplicate_task(task: &MetaStoreTask, identity: Option<&Identity>) -> bool {
     let metadata = &task.metadata;
     let annotated_uid =
-        metadata.annotations.as_ref().and_then(|all| all.get(names::STARTED_ANNOTATION));
+        metadata.annotations.as_ref().and_then(|all| all.get(names::ORIGINAL_UID_ANNOTATION));
     let recorded = identity.and_then(|identity| recorded_uid(task, identity));
     let uid = metadata.uid.as_deref().unwrap_or_default();
     annotated_uid.into_iter().chain(recorded).any(|original_uid| original_uid != uid)

@@ -154,7 +154,7 @@ fn member_with_all_options() {
         is_latest_or_empty: false,
     };
     let cluster = &test_cluster(&spec);
-    let set = stateful_set(cluster, "prod-abcde", "forming", 1, Some(&restore)).unwrap();
+    let set = stateful_set(cluster, "prod-abcde", "bootstrapping", 1, Some(&restore)).unwrap();
     let text =
         format!("{}\n{}", pretty(&set), config_file(cluster, "prod-abcde", &MemberStart::Run));
     insta::assert_snapshot!(text);
@@ -243,7 +243,8 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
     let overlay = json!({"podOverlay": {"spec": {"initContainers": [{"name": "own"}]}}});
     let with_overlay = spec(overlay);
     let set = to_json(
-        stateful_set(&test_cluster(&with_overlay), "a", "forming", 1, Some(&restore)).unwrap(),
+        stateful_set(&test_cluster(&with_overlay), "a", "bootstrapping", 1, Some(&restore))
+            .unwrap(),
     );
     let containers = &set["spec"]["template"]["spec"]["initContainers"];
     assert_eq!([&containers[0]["name"], &containers[1]["name"]], ["own", "restore"]);
@@ -253,7 +254,7 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
         let owner =
             JobOwner { kind: "MetaStoreTask", name: "back", uid: "2222", namespace: "data" };
         let builder = JobBuilder { owner, pods: &cluster.job_pods(), platform: cluster.platform };
-        let set = to_json(stateful_set(cluster, "a", "forming", 1, Some(&restore)).unwrap());
+        let set = to_json(stateful_set(cluster, "a", "bootstrapping", 1, Some(&restore)).unwrap());
         let [member, backup, test_restore] = [
             set,
             to_json(builder.backup("b", &restore.source, cluster, "a")),

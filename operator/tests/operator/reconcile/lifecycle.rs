@@ -68,7 +68,7 @@ const LIFECYCLE: &[Scenario] = &[
             world.state.revision += 1000;
         },
         is_done: |world| {
-            let started = &world.object("configmaps/c-identity")["data"]["reclaimStarted"];
+            let started = &world.object("configmaps/c-identity")["data"]["reclaimStartedAt"];
             world.state.alarms.is_empty()
                 && world.state.compact_revision == world.state.revision
                 && started.is_null()
