@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # A watch that survives a compaction, with metastorectl, against a member on port 2379 (`make run`). If the watch's last
-# revision has been compacted, the client lists the current keys and watches from there, so it is up to date again.
+# revision has been compacted, the client lists the current keys and watches from there, which brings it up to date.
 set -euo pipefail
 
 export ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS:-http://127.0.0.1:2379}

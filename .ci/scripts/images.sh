@@ -4,7 +4,7 @@
 #
 #   .ci/scripts/images.sh                    builds unoptimised binaries, and writes target/images.tar
 #   PROFILE=release .ci/scripts/images.sh    builds optimised ones
-#   BIN_DIR=DIR .ci/scripts/images.sh FILE  takes the binaries from DIR, and writes FILE
+#   BIN_DIR=DIR .ci/scripts/images.sh FILE   takes the binaries from DIR, and writes FILE
 set -euo pipefail
 
 # The UID that the operator and its Pods run as.

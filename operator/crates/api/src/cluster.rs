@@ -446,7 +446,7 @@ pub struct StorageSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
-    /// Expands the volumes automatically when the store is full. Off by default. Mutable.
+    /// Expands the volumes automatically when the database reaches its quota. Off by default. Mutable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auto_grow: Option<AutoGrow>,
     /// Retention policy for the volumes of former members.
@@ -1014,7 +1014,7 @@ pub enum ServiceType {
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PdbSpec {
-    /// Whether to create a PodDisruptionBudget, which protects the quorum during drains. A single member gets one
+    /// Whether to create a PodDisruptionBudget, which protects the quorum during drains. A one-member cluster gets one
     /// only if its volume is local to a node.
     pub enabled: bool,
 }

@@ -30,11 +30,11 @@ pub const VERIFIED: &str = "Verified";
 pub const DELETED: &str = "Deleted";
 /// No node or zone holds a quorum.
 pub const MEMBERS_SPREAD: &str = "MembersSpread";
-/// All kinds: the object matches its spec.
+/// On every custom resource: the object matches its spec.
 pub const READY: &str = "Ready";
-/// All kinds: not ready yet, but expected to converge without a spec change.
+/// On every custom resource: not ready yet, but expected to converge without a spec change.
 pub const RECONCILING: &str = "Reconciling";
-/// All kinds: failed, and needs manual intervention.
+/// On every custom resource: failed, and needs manual intervention.
 pub const STALLED: &str = "Stalled";
 
 /// All conditions of a cluster, in display order. They are always present.

@@ -35,7 +35,7 @@ pub const EXPIRED_ANNOTATION: &str = "metastore.io/expired";
 /// Annotation on a task: the UID of the object when it started. Restoring a namespace preserves annotations, but
 /// neither the status nor the UID, so a different UID reveals a restored copy of a task that has already started.
 pub const ORIGINAL_UID_ANNOTATION: &str = "metastore.io/original-uid";
-/// Annotation on a stored or failed backup: a copy of its status, because restoring a namespace does not restore
+/// Annotation on an uploaded or failed backup: a copy of its status, because restoring a namespace does not restore
 /// statuses.
 pub const OUTCOME_ANNOTATION: &str = "metastore.io/outcome";
 /// Annotation on a member's StatefulSet: hash of the template it was rendered from.

@@ -283,7 +283,7 @@ pub enum IdentityChange {
     RecordClusterId(u64),
     /// Set or clear the name of the member that is about to be added.
     SetPendingMember(Option<String>),
-    /// Set or clear the healthy member that is about to be replaced.
+    /// Set or clear the name of a healthy member that is about to be replaced.
     SetMemberToReplace(Option<String>),
     /// Replace this member because its node is cordoned.
     Relocate(String),

@@ -78,9 +78,7 @@ impl Display for IdentityChange {
             Self::SetMemberToReplace(Some(name)) | Self::ReplacementStarted(name) => {
                 write!(f, "start replacing {name}")
             }
-            Self::SetMemberToReplace(None) => {
-                f.write_str("record that no member is being replaced")
-            }
+            Self::SetMemberToReplace(None) => f.write_str("record that the replacement has ended"),
             Self::SetSurvivor(Some(name)) => write!(f, "start recovering the cluster from {name}"),
             Self::SetSurvivor(None) => f.write_str("record that the recovery is complete"),
             Self::PlanCompaction(Some(revision)) => {
@@ -95,7 +93,7 @@ impl Display for IdentityChange {
             Self::RelocationAbandoned => f.write_str("give up moving a member to another node"),
             Self::TaskFailed(name) => write!(f, "record the failure of the task {name}"),
             Self::TaskStarted { name, .. } => write!(f, "record the start of the task {name}"),
-            Self::Rebalance(Some(name)) => write!(f, "replace {name} with a member elsewhere"),
+            Self::Rebalance(Some(name)) => write!(f, "move {name} to another node or zone"),
             Self::Rebalance(None) => f.write_str("record that the members are spread"),
             Self::ReclaimFinished => f.write_str("record that space has been reclaimed"),
             Self::RecordGoodSpec => f.write_str("record this spec as the one to roll back to"),

@@ -184,7 +184,7 @@ pub(crate) fn is_down_and_outdated(context: &Context<'_>, member: &MemberObserva
         && (member.pod.as_ref()).is_none_or(|pod| !pod.is_ready && is_pod_current(member))
 }
 
-/// Whether the member is running a new template with which no member has served yet. A failure may then be caused by
+/// Whether the member is running a new template that has not yet worked on any member. A failure may then be caused by
 /// the template rather than the member, and `roll_back_bad_template` will handle it.
 pub(crate) fn is_canary(context: &Context<'_>, member: &MemberObservation) -> bool {
     let observed = context.observed;

@@ -346,7 +346,7 @@ fn members_spread(context: &Context<'_>) -> ConditionDraft {
         Some(FailureDomain { key, value, .. }) => {
             false_condition(reasons::QUORUM_IN_ONE_ZONE, format!("a quorum runs in {key}={value}"))
         }
-        None => as_expected("no quorum shares a node, or a zone if there are several"),
+        None => as_expected("no single node or zone (if there are several) holds a quorum"),
     }
 }
 

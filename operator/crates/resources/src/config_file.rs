@@ -66,7 +66,7 @@ pub(crate) fn member_config(cluster: &Cluster<'_>, member: &str) -> BTreeMap<Str
 fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Value> {
     let spec = cluster.spec;
     let config = &spec.config;
-    // The server binds 0.0.0.0 dual-stack.
+    // On 0.0.0.0, the server listens on both IPv4 and IPv6.
     let listen = |scheme: &str, port: u16| format!("{scheme}://0.0.0.0:{port}");
     let client_schemes = spec.tls.client.mode.schemes().iter();
     let client_listen: Vec<_> =

@@ -73,7 +73,7 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
     let reset_hash = format!("{PASSWORD_HASH_PREFIX}{}", observed.root_secret_version);
     let mut members = observed.members.iter();
     let restarted = members.find(|member| member.template_hash == reset_hash);
-    // While the only member is restarting, logins fail without being rejected, so assume that the operator is still
+    // While the only member is restarting, logins only get connection errors, so assume that the operator is still
     // locked out.
     let is_starting = |member: &MemberObservation| {
         let started_at = member.pod.as_ref().and_then(|pod| pod.started_at);

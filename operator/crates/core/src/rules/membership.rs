@@ -407,7 +407,7 @@ pub(crate) fn finish_replacement(context: &Context<'_>) -> Option<Step> {
     has_left.then(|| Step::update_identity(change, format!("{name} was replaced")))
 }
 
-/// Corrects a stale peer URL, as left behind when the MetaStoreCluster is recreated over the same volumes with a
+/// Corrects a stale peer URL, which occurs when the MetaStoreCluster is recreated over the same volumes with a
 /// different `clusterDomain`. Restarting members connect to the URLs in the member list.
 pub(crate) fn update_peer_url(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;

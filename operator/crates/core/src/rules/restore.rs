@@ -49,7 +49,7 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
     Some(step.cluster_operation(reasons::RESTORING))
 }
 
-/// Whether a member is serving from a Pod that no longer restores the backup.
+/// Whether a member is serving from a Pod without the restore init container.
 fn has_restarted(observed: &Observation) -> bool {
     let is_healthy =
         |member| list_entry_of(observed, member).is_some_and(|listed| is_healthy(observed, listed));

@@ -50,7 +50,7 @@ pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
     Some(step.member_operation(reasons::BOOTSTRAPPING, &identity.seed))
 }
 
-/// Starts members that only have a volume left, until one reports its cluster id. This cannot bootstrap a second
+/// Starts members that have a PVC but no StatefulSet, until one reports its cluster id. This cannot bootstrap a second
 /// cluster, because each member may only start with its existing data.
 fn start_orphaned_member(observed: &Observation) -> Option<Step> {
     let name = observed.orphan_claims.first()?;

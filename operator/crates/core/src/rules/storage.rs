@@ -119,7 +119,7 @@ pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
     if quota_used_percent(observed) < peak_usage_percent * DISARM_BELOW_PERCENT / 100 {
         return act(Action::Disarm(*alarm), "the store is below its quota again");
     }
-    // Only deletions advance the revision of a full store.
+    // A full store accepts only deletions, so a newer revision means that keys were deleted.
     if revision > identity.compacted_revision
         && context.has_elapsed(compacted_at, RECOMPACT_INTERVAL)
     {

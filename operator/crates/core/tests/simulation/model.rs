@@ -187,7 +187,7 @@ impl World {
         self.running_id(name).filter(|_| self.volumes[name].repair_steps == 0)
     }
 
-    /// Whether the member is a running voter in a repair that will finish.
+    /// Whether the member is a running voter whose storage repair is in progress and will finish.
     fn is_repairing(&self, name: &str) -> bool {
         let is_voter = self.running_id(name).is_some_and(|id| self.voters().contains(&id));
         is_voter && (1..=LONG_REPAIR_STEPS).contains(&self.volumes[name].repair_steps)
