@@ -205,7 +205,7 @@ pub struct CounterValues {
 /// Counters for one peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerCounterValues {
-    /// Entries sent. A value over 10% above `entries_appended` indicates retransmission after broken streams.
+    /// Entries sent. If this exceeds `entries_appended` by more than 10%, broken streams are causing retransmissions.
     pub entries_sent: u64,
     /// Bytes sent, in frames of all kinds.
     pub bytes_sent: u64,

@@ -14,7 +14,7 @@ pub trait EntryLog: Send + Sync + 'static {
     fn append(&self, entries: Vec<LogEntry>, done: Completion);
     /// Saves a vote.
     fn save_vote(&self, vote: bytes::Bytes, done: Completion);
-    /// Records the commit position. It need not be synced.
+    /// Records the commit position. It is only a hint, so it need not be synced.
     fn save_committed(&self, committed: LogPosition);
     /// Drops the entries after `last_kept`.
     fn truncate_after(&self, last_kept: Option<LogPosition>, done: Completion);

@@ -23,13 +23,13 @@ use crate::raft_types::{Command, CommittedLeaderId, TypeConfig};
 pub(crate) const QUEUED_PROPOSALS_MAX: usize = 1 << 16;
 /// Proposals wait only while at least this many entries are in flight, so light loads see no added latency.
 const IN_FLIGHT_ENTRIES_MIN: u64 = 4;
-/// The longest time between two batches. A slow disk or a slow command adds no more delay than this.
+/// A batch waits at most this long after the previous one was submitted, even if the disk or a command is slow.
 const INTERVAL_MAX: Duration = Duration::from_millis(8);
 
 pub(crate) struct Proposal {
     pub(crate) command: Command,
     /// The proposal is rejected unless this member is the leader of this term. Local proposals have a term too, because
-    /// openraft batches only proposals with the same condition.
+    /// openraft batches only proposals that require the same term.
     pub(crate) term: Term,
     pub(crate) responder: completion::Sender<ClientWriteResult<TypeConfig>>,
 }

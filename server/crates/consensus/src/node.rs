@@ -524,7 +524,7 @@ impl PeriodicWork {
         self.leadership.membership().nodes().count() > 1
     }
 
-    /// A single member has no peers to stay responsive for, so the Raft thread syncs and applies inline. A write then
+    /// A single member has no heartbeats to send, so the Raft thread syncs and applies inline. A write then
     /// takes two context switches instead of five.
     fn set_single_member_mode(&self, single_member: bool) {
         if self.single_member.swap(single_member, Ordering::Relaxed) != single_member {

@@ -36,7 +36,7 @@ pub struct ConsensusOptions {
     /// Applied entries between snapshots; default 10 000.
     pub snapshot_entries: u64,
     /// Minimum command bytes applied between snapshots; default 0. A snapshot flushes the memtables, so
-    /// small commands should not trigger snapshots often. A nonzero minimum is raised to a snapshot's write size.
+    /// small commands should not trigger snapshots often. Unless 0, it is raised to the bytes that a snapshot writes.
     pub snapshot_log_bytes: u64,
     /// Entries retained in the log before the last snapshot; default 5 000.
     pub snapshot_catchup_entries: u64,

@@ -141,7 +141,7 @@ impl RecoveryGate {
         peer::append_response::Result::Recovering(self.nonce)
     }
 
-    /// Starts a recovery if the `missing` index is at or below the last index that this member has `acknowledged`.
+    /// Starts a recovery if this member has lost an entry that it acknowledged, that is, if `missing <= acknowledged`.
     pub(crate) async fn check_conflict(&self, missing: u64, acknowledged: Option<u64>) {
         let is_recorded = match self.health.recovery() {
             None => false,

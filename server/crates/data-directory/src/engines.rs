@@ -227,7 +227,7 @@ impl EngineDirectory {
         self.root.join(format!("snapshot/unfinished-{number}"))
     }
 
-    /// Rejects a snapshot or store of the other engine, which would otherwise look as if files were missing.
+    /// Rejects data written with a different `--engine`. Without this check, the error would be about missing files.
     fn check_engine_kind(&self, directory: &Path) -> Result<(), EngineError> {
         let (other, file) = match self.kind {
             EngineKind::RocksDb => ("memory", "memory-engine.snapshot"),

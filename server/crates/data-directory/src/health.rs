@@ -28,7 +28,7 @@ pub(crate) const FAILING_DISK_ADVICE: &str = "this member was repaired 3 times w
 pub(crate) const UNREPAIRABLE_ADVICE: &str = "no other member can repair it, and nothing was deleted: restore a snapshot, or \
     salvage the data as docs/self-healing.md describes";
 
-/// The corrupt part, in order of severity. The repair for each kind also fixes the kinds listed before it.
+/// What is corrupt, least severe first. The repair for each kind also fixes the kinds listed before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CorruptionKind {

@@ -91,7 +91,7 @@ enum Event {
     Aborted,
 }
 
-/// Pools the connection for this member's next term as leader, when a DNS or firewall failure may prevent dialing.
+/// Pools the connection for this member's next term as leader, in case DNS or a firewall prevents dialing then.
 impl Drop for AppendClient {
     fn drop(&mut self) {
         let timeout = self.link.progress_timeout();

@@ -82,7 +82,7 @@ impl LeaderLossDetector {
         self.lost.lock().as_ref() == Some(request) && !self.is_connected(request.leader)
     }
 
-    /// Campaigns to replace the leader `lost`, until the term changes, the leader reconnects, or the attempts run out.
+    /// Campaigns to replace the dead leader, until the term changes, the leader reconnects, or the attempts run out.
     async fn campaign(&self, lost: u64, term: u64) {
         let membership = self.leadership.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().filter(|id| *id != lost).collect();

@@ -172,7 +172,7 @@ impl Client {
                 },
                 _ = interval.tick(), if !pending.lock().is_empty() => Event::Tick,
                 _ = &mut responses => break,
-                // A call that had to connect first may time out on a healthy connection, so keep a young connection.
+                // Do not reset a new connection: the call may have timed out only because it had to dial first.
                 () = self.reset.notified(), if opened.elapsed() > self.dialer.timeouts.connect => break,
             };
         }

@@ -222,8 +222,8 @@ impl SnapshotService {
                 tracing::error!(
                     sender = format_args!("{sender:x}"),
                     %error,
-                    "rejected a corrupt snapshot; the sender is scrubbing its store; if that is intact, replace the disk of \
-                     this member"
+                    "rejected a corrupt snapshot; the sender is now scrubbing its store; if the scrub finds no \
+                     corruption, replace this member's disk"
                 );
                 peer::snapshot_response::Result::Corrupt(error.to_string())
             }

@@ -436,7 +436,7 @@ async fn a_crashed_leader_is_replaced_immediately() {
     }
 }
 
-/// The leader's connections close one at a time, as with stalled follower disks, and its address has no listener.
+/// The leader refuses new connections, and its existing ones close one at a time, as when followers' disks stall.
 #[tokio::test(start_paused = true)]
 async fn a_leader_with_an_open_connection_is_not_replaced() {
     let seed = metastore_mutations::seed();
