@@ -116,7 +116,7 @@ impl Consensus {
             .enable_all()
             .thread_name("raft-blocking")
             .build()?;
-        let (started, start) = std::sync::mpsc::sync_channel(1);
+        let (node_tx, node_rx) = std::sync::mpsc::sync_channel(1);
         let (stop, stopped) = oneshot::channel::<()>();
         let thread = std::thread::Builder::new().name("raft".into()).spawn(move || {
             runtime.block_on(async move {
@@ -127,7 +127,7 @@ impl Consensus {
                 };
                 let failed = node.is_err();
                 // Cannot fail: the caller is blocked on the receiver.
-                let _ = started.send(node);
+                let _ = node_tx.send(node);
                 if !failed {
                     // Resolves on shutdown, or when the last handle is dropped.
                     let _ = stopped.await;
@@ -136,8 +136,9 @@ impl Consensus {
             // Do not wait for blocking jobs, such as a snapshot build.
             runtime.shutdown_background();
         })?;
-        let mut node =
-            start.recv().map_err(|_| StartError::Storage("the raft thread panicked".into()))??;
+        let mut node = node_rx
+            .recv()
+            .map_err(|_| StartError::Storage("the raft thread panicked".into()))??;
         let mut threads = vec![thread];
         threads.extend(node.apply_thread.take());
         Ok(Self::from_node(options, node, Some(stop), threads))
@@ -359,11 +360,11 @@ impl Consensus {
         let after = change.apply(&before)?;
         let payload =
             if command.is_empty() { Payload::blank() } else { Payload::normal(Command(command)) };
-        let unchanged =
+        let precondition =
             Precondition::LastMembershipLogId { last_membership_log_id: *before.log_id() };
         inner.has_changed_membership.store(true, Ordering::SeqCst);
-        let changed = inner.raft.append_membership(after, payload, [unchanged]);
-        match tokio::time::timeout(inner.options.effective_change_timeout(), changed).await {
+        let append = inner.raft.append_membership(after, payload, [precondition]);
+        match tokio::time::timeout(inner.options.effective_change_timeout(), append).await {
             Ok(result) => self.change_result(result),
             Err(_) => Err(ChangeError::TimedOut),
         }

@@ -51,7 +51,7 @@ pub(crate) struct SnapshotTransferCounters {
     failed: AtomicU64,
     /// One bucket per [`SnapshotTransferStats::BOUNDS_SECONDS`], plus an overflow bucket.
     buckets: [AtomicU64; SnapshotTransferStats::BOUNDS_SECONDS.len() + 1],
-    micros: AtomicU64,
+    total_micros: AtomicU64,
 }
 
 /// A transfer in flight. It counts as failed if dropped before [`SnapshotTransferGuard::succeed`].
@@ -73,7 +73,7 @@ impl SnapshotTransferCounters {
             in_flight: load(&self.in_flight),
             failed: load(&self.failed),
             buckets: self.buckets.each_ref().map(load),
-            total: Duration::from_micros(load(&self.micros)),
+            total: Duration::from_micros(load(&self.total_micros)),
         }
     }
 }
@@ -87,7 +87,7 @@ impl SnapshotTransferGuard<'_> {
             .unwrap_or(SnapshotTransferStats::BOUNDS_SECONDS.len());
         self.transfers.buckets[bucket].fetch_add(1, Ordering::Relaxed);
         let micros = elapsed.as_micros().min(u128::from(u64::MAX)) as u64;
-        self.transfers.micros.fetch_add(micros, Ordering::Relaxed);
+        self.transfers.total_micros.fetch_add(micros, Ordering::Relaxed);
         self.succeeded = true;
     }
 }
@@ -138,8 +138,8 @@ impl Counters {
 
     pub(crate) fn is_sending_snapshot(&self) -> bool {
         let peers = self.peers.lock();
-        let mut sent = peers.values().map(|peer| &peer.snapshots_sent);
-        sent.any(|sent| sent.in_flight.load(Ordering::Relaxed) > 0)
+        let mut transfers = peers.values().map(|peer| &peer.snapshots_sent);
+        transfers.any(|transfers| transfers.in_flight.load(Ordering::Relaxed) > 0)
     }
 
     pub(crate) fn read(&self) -> CounterValues {

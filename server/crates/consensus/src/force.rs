@@ -121,9 +121,9 @@ pub fn fast_forward_log(
 }
 
 /// Submits a write to the log and blocks until it is durable.
-fn write_sync(request: impl FnOnce(Completion)) -> io::Result<()> {
+fn write_sync(submit: impl FnOnce(Completion)) -> io::Result<()> {
     let (sender, receiver) = mpsc::sync_channel(1);
-    request(Box::new(move |result| {
+    submit(Box::new(move |result| {
         // Cannot fail: we block on the receiver below.
         let _ = sender.send(result);
     }));

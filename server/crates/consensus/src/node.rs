@@ -170,8 +170,8 @@ async fn run_election_timer(
             if role.is_leader || contact.since_leader_contact().is_some() {
                 base = millis(lease_duration(election_timeout));
             }
-            let failed = role.term.saturating_sub(term_with_leader + 1).min(FAILED_ELECTIONS_MAX);
-            let timeout = Duration::from_millis(base + jitter + failed * (election / 2 + jitter));
+            let failures = role.term.saturating_sub(term_with_leader + 1).min(FAILED_ELECTIONS_MAX);
+            let timeout = Duration::from_millis(base + jitter + failures * (election / 2 + jitter));
             let contact_ages =
                 contact.since_leader_contact().into_iter().chain(contact.since_vote());
             let idle = contact_ages.fold(active_at.elapsed(), Duration::min);
@@ -317,7 +317,7 @@ impl Node {
                 dialer: dialer.clone(),
                 probe_timeout: options.election_timeout,
                 connections: parking_lot::Mutex::default(),
-                lost: parking_lot::Mutex::default(),
+                last_loss: parking_lot::Mutex::default(),
                 peers: peers.clone(),
                 recovery: recovery.clone(),
             },
@@ -338,7 +338,7 @@ impl Node {
                 state_machine: state_machine.clone(),
                 recovery: recovery.clone(),
                 counters: counters.clone(),
-                receiving: Mutex::new(()),
+                receive_lock: Mutex::new(()),
                 next_transfer: Notify::new(),
             },
         });
@@ -356,7 +356,7 @@ impl Node {
                 recovery.clone(),
             ),
         );
-        let (sender, status) = watch::channel(leadership.status());
+        let (status_sender, status) = watch::channel(leadership.status());
         fatal.spawn(
             "the heartbeat timer",
             PeriodicWork {
@@ -374,7 +374,7 @@ impl Node {
                 log: log.clone(),
                 snapshot_at_bytes: AtomicU64::new(0),
                 state_machine,
-                sender,
+                status_sender,
                 last_leader: None,
                 last_ping: Instant::now(),
                 quorum_acked_at: (None, None),
@@ -449,7 +449,7 @@ struct PeriodicWork {
     /// [`AppliedWatermark::payload_bytes`] when the last snapshot was triggered.
     snapshot_at_bytes: AtomicU64,
     state_machine: Arc<dyn StateMachine>,
-    sender: watch::Sender<ConsensusStatus>,
+    status_sender: watch::Sender<ConsensusStatus>,
     last_leader: Option<MemberId>,
     last_ping: Instant,
     /// See [`Leadership::quorum_acked_at`].
@@ -481,7 +481,7 @@ impl PeriodicWork {
             self.log.write_commit_hints();
             let status = self.leadership.status();
             self.record_leader_change(&status);
-            self.sender.send_if_modified(|published| {
+            self.status_sender.send_if_modified(|published| {
                 let changed = *published != status;
                 if changed {
                     *published = status;
@@ -586,10 +586,10 @@ impl PeriodicWork {
             self.quorum_acked_at = acked_at;
             self.unacked_heartbeats = 0;
         }
-        let heartbeats =
+        let unacked_max =
             millis(self.options.election_timeout) / millis(self.options.heartbeat_interval);
-        self.unacked_heartbeats = (self.unacked_heartbeats + 1) % (4 * heartbeats);
-        self.unacked_heartbeats <= heartbeats
+        self.unacked_heartbeats = (self.unacked_heartbeats + 1) % (4 * unacked_max);
+        self.unacked_heartbeats <= unacked_max
     }
 
     fn record_leader_change(&mut self, status: &ConsensusStatus) {

@@ -67,7 +67,7 @@ pub(crate) async fn run(context: Arc<RoundContext>, mut receiver: mpsc::Receiver
             continue;
         }
         let context = context.clone();
-        let mut running = Box::pin(async move {
+        let mut round_task = Box::pin(async move {
             let outcome = round(&context).await;
             context.count_failure(outcome);
             let _batch = Batch::begin();
@@ -75,8 +75,8 @@ pub(crate) async fn run(context: Arc<RoundContext>, mut receiver: mpsc::Receiver
                 waiter.send(outcome);
             }
         });
-        if tokio::time::timeout(ROUND_OVERLAP_AFTER, &mut running).await.is_err() {
-            tokio::spawn(running);
+        if tokio::time::timeout(ROUND_OVERLAP_AFTER, &mut round_task).await.is_err() {
+            tokio::spawn(round_task);
         }
     }
 }

@@ -140,10 +140,10 @@ impl EngineDirectory {
 
     /// The live generation, or `None` if `CURRENT` has never been written.
     fn generation(&self) -> Result<Option<u64>, EngineError> {
-        let legacy = |bytes: &[u8]| {
+        let parse_legacy = |bytes: &[u8]| {
             serde_json::from_slice(bytes).ok().map(|generation| CurrentGeneration { generation })
         };
-        match metadata_file::read(&self.store().join("CURRENT"), legacy) {
+        match metadata_file::read(&self.store().join("CURRENT"), parse_legacy) {
             Ok(current) => Ok(current.map(|current| current.generation)),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 Err(EngineError::Corrupt(error.to_string()))

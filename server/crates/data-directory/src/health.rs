@@ -288,8 +288,8 @@ impl Health {
     pub fn postpone_store_repair(&self) -> Option<Vec<String>> {
         let record = self.record();
         let corruption = record.corruption.as_ref()?;
-        let is_possible = !record.peer_urls.is_empty() && !record.is_rate_limited();
-        if !corruption.is_repair_scheduled || corruption.part == CorruptionKind::Log || !is_possible
+        let can_repair = !record.peer_urls.is_empty() && !record.is_rate_limited();
+        if !corruption.is_repair_scheduled || corruption.part == CorruptionKind::Log || !can_repair
         {
             return None;
         }

@@ -187,8 +187,8 @@ impl AppendClient {
             // one restarts the progress timeout.
             let mut last_response_at = Instant::now();
             // Send time and payload size of each request in flight.
-            let mut sent: VecDeque<(Instant, usize)> = VecDeque::new();
-            let mut sent_bytes = 0;
+            let mut in_flight: VecDeque<(Instant, usize)> = VecDeque::new();
+            let mut in_flight_bytes = 0;
             let mut next = Some(first);
             let mut input_open = true;
             let failure = loop {
@@ -198,8 +198,8 @@ impl AppendClient {
                         .fetch_add(request.entries.len() as u64, Ordering::Relaxed);
                     let now = Instant::now();
                     let bytes = request.entries.iter().map(|entry| entry.payload.encoded().len()).sum();
-                    sent.push_back((now, bytes));
-                    sent_bytes += bytes;
+                    in_flight.push_back((now, bytes));
+                    in_flight_bytes += bytes;
                     connection.waiting_since.get_or_insert(now);
                     connection.reusable = false;
                     writer.put(&request_to_message(request, session, link.matched_index(term)));
@@ -213,13 +213,13 @@ impl AppendClient {
                     connection.reusable = true;
                 }
                 // Flow control: followers respond after syncing, so this bounds what a slow follower must buffer.
-                let has_capacity = sent.len() < REQUESTS_IN_FLIGHT_MAX && sent_bytes < bytes_max;
-                let oldest = sent.front().map(|(at, _)| *at);
-                let waiting = oldest.is_some();
+                let has_capacity = in_flight.len() < REQUESTS_IN_FLIGHT_MAX && in_flight_bytes < bytes_max;
+                let oldest_sent_at = in_flight.front().map(|(at, _)| *at);
+                let waiting = oldest_sent_at.is_some();
                 if !waiting && !input_open {
                     return;
                 }
-                let silent_since = oldest.map_or(last_response_at, |oldest| oldest.max(last_response_at));
+                let silent_since = oldest_sent_at.map_or(last_response_at, |at| at.max(last_response_at));
                 let event = tokio::select! {
                     biased;
                     response = reader.next::<peer::AppendResponse>(), if waiting => {
@@ -228,7 +228,7 @@ impl AppendClient {
                     request = input.next(), if input_open && has_capacity => {
                         Event::Request(request)
                     }
-                    () = link.abort_replication.notified(), if sent_bytes > 0 => Event::Aborted,
+                    () = link.abort_replication.notified(), if in_flight_bytes > 0 => Event::Aborted,
                     () = tokio::time::sleep_until(silent_since + timeout), if waiting => {
                         Event::Deadline
                     }
@@ -256,8 +256,8 @@ impl AppendClient {
                     }
                     Event::Aborted => break FOLLOWER_TOO_FAR_BEHIND.to_owned(),
                 };
-                if let Some((at, bytes)) = sent.pop_front() {
-                    sent_bytes -= bytes;
+                if let Some((at, bytes)) = in_flight.pop_front() {
+                    in_flight_bytes -= bytes;
                     link.counters.observe_round_trip(at.elapsed());
                 }
                 match link.handle_response(term, response) {
@@ -307,7 +307,7 @@ impl PeerLink {
                 Ok(Err(StreamAppendError::HigherVote(vote_from_message(vote))))
             }
             Some(Outcome::Recovering(nonce)) => {
-                *self.recovering.lock() = Some(nonce);
+                *self.recovery_nonce.lock() = Some(nonce);
                 Err(ResponseError::Recovering)
             }
             Some(Outcome::Failed(reason)) => Err(ResponseError::Failed(reason)),
@@ -394,12 +394,12 @@ pub(crate) async fn serve_appends(
     let Connection { mut reader, writer } = connection;
     // Backpressure: stop reading from a leader that does not read its responses.
     let (responses, receiver) = mpsc::channel(REQUESTS_IN_FLIGHT_MAX);
-    let mut writing = tokio::spawn(write_responses(writer, receiver));
+    let mut writer_task = tokio::spawn(write_responses(writer, receiver));
     let mut session: Option<(u64, mpsc::Sender<Request>)> = None;
     loop {
         let message = tokio::select! {
             message = reader.next_with_keepalive::<peer::AppendRequest>(|| send_keepalive(&responses)) => message,
-            _ = &mut writing => return,
+            _ = &mut writer_task => return,
         };
         let message = match message {
             Ok(Some(message)) => message,

@@ -149,19 +149,19 @@ impl Dialer {
         member: u64,
         channel: peer::Channel,
     ) -> Result<Connection, DialError> {
-        let new = async { Ok(self.try_addresses(member, channel).await?.1) }.boxed();
+        let dial_new = async { Ok(self.try_addresses(member, channel).await?.1) }.boxed();
         let standby = self.with_standby(member, Vec::pop);
         let Some((address, connection)) =
             standby.filter(|_| !self.resolver.is_removed(MemberId(member)))
         else {
-            return new.await;
+            return dial_new.await;
         };
         let timeout = self.progress_timeout(member);
-        let mut activated = self.handshake(member, channel, &address, connection, timeout).boxed();
-        match tokio::time::timeout(STANDBY_HEAD_START, &mut activated).await {
-            Ok(Err(DialError::Unreachable(_))) => new.await,
+        let mut activate = self.handshake(member, channel, &address, connection, timeout).boxed();
+        match tokio::time::timeout(STANDBY_HEAD_START, &mut activate).await {
+            Ok(Err(DialError::Unreachable(_))) => dial_new.await,
             Ok(result) => result,
-            Err(_) => Ok(select_ok([activated, new]).await?.0),
+            Err(_) => Ok(select_ok([activate, dial_new]).await?.0),
         }
     }
 

@@ -44,7 +44,7 @@ pub(crate) struct LeaderLossDetector {
     /// Open append and heartbeat connections, by sender. A crash closes them all at once.
     pub(crate) connections: Mutex<BTreeMap<u64, usize>>,
     /// The last leader that this member found dead.
-    pub(crate) lost: Mutex<Option<peer::LeaderLossRequest>>,
+    pub(crate) last_loss: Mutex<Option<peer::LeaderLossRequest>>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) recovery: Arc<RecoveryGate>,
 }
@@ -73,27 +73,27 @@ impl LeaderLossDetector {
             term = role.term,
             "the leader's process has exited; electing a new leader"
         );
-        *self.lost.lock() = Some(peer::LeaderLossRequest { leader: sender, term: role.term });
+        *self.last_loss.lock() = Some(peer::LeaderLossRequest { leader: sender, term: role.term });
         self.campaign(sender, role.term).await;
     }
 
     /// Whether this member has also detected the exit of the leader named in `request`.
     pub(crate) fn confirms_leader_loss(&self, request: &peer::LeaderLossRequest) -> bool {
-        self.lost.lock().as_ref() == Some(request) && !self.is_connected(request.leader)
+        self.last_loss.lock().as_ref() == Some(request) && !self.is_connected(request.leader)
     }
 
     /// Campaigns to replace the dead leader, until the term changes, the leader reconnects, or the attempts run out.
-    async fn campaign(&self, lost: u64, term: u64) {
+    async fn campaign(&self, leader: u64, term: u64) {
         let membership = self.leadership.membership();
-        let voters: BTreeSet<u64> = membership.voter_ids().filter(|id| *id != lost).collect();
+        let voters: BTreeSet<u64> = membership.voter_ids().filter(|id| *id != leader).collect();
         let Some(rank) = voters.iter().position(|id| *id == self.member) else {
             return;
         };
-        let is_resolved = || self.leadership.role().term != term || self.is_connected(lost);
+        let is_resolved = || self.leadership.role().term != term || self.is_connected(leader);
         for _ in 0..CAMPAIGN_ATTEMPTS_MAX {
             tokio::time::sleep(CAMPAIGN_STAGGER).await;
             let started = Instant::now();
-            let is_confirmed = self.quorum_confirms_leader_loss(&voters, lost, term).await;
+            let is_confirmed = self.quorum_confirms_leader_loss(&voters, leader, term).await;
             // Allow twice this member's polling time, because the member whose turn is earlier may have to reconnect.
             let turn = CAMPAIGN_STAGGER + 2 * started.elapsed();
             tokio::time::sleep(turn * rank as u32).await;
@@ -102,7 +102,7 @@ impl LeaderLossDetector {
             }
             if is_confirmed && self.recovery.can_campaign() {
                 // Campaign as in a leadership transfer, so that voters do not wait for the leader lease to expire.
-                let vote = RaftVote::new_committed(term, lost);
+                let vote = RaftVote::new_committed(term, leader);
                 let transfer = TransferLeaderRequest::new(vote, self.member, None);
                 // Fails only when openraft has stopped.
                 let _ = self.raft.handle_transfer_leader(transfer).await;

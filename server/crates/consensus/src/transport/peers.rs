@@ -39,7 +39,7 @@ pub(crate) struct PeerLink {
     /// Aborts the current append session, so that openraft can purge the entries that the session pins.
     pub(crate) abort_replication: Notify,
     /// The peer's nonce, if it is waiting for a recovery confirmation.
-    pub(crate) recovering: Mutex<Option<u64>>,
+    pub(crate) recovery_nonce: Mutex<Option<u64>>,
     /// Consecutive snapshots that the peer has rejected as corrupt.
     pub(crate) rejected_snapshots: AtomicU32,
 }
@@ -120,7 +120,7 @@ impl Peers {
             idle_appends: Mutex::default(),
             matched: Mutex::default(),
             abort_replication: Notify::new(),
-            recovering: Mutex::default(),
+            recovery_nonce: Mutex::default(),
             rejected_snapshots: AtomicU32::new(0),
         });
         links.insert(member, link.clone());
@@ -146,7 +146,7 @@ impl Peers {
         let links = self.links.lock();
         links
             .values()
-            .filter_map(|link| Some((link.member, link.recovering.lock().take()?)))
+            .filter_map(|link| Some((link.member, link.recovery_nonce.lock().take()?)))
             .collect()
     }
 

@@ -69,12 +69,12 @@ impl RpcClient {
     ) -> Result<Bytes, PeerError> {
         let (response, receiver) = oneshot::channel();
         let call = Call { method, body, response };
-        let completed = async {
+        let exchange = async {
             let sent = self.calls.send(call).await;
             sent.map_err(|_| PeerError::Stopped)?;
             receiver.await.unwrap_or(Err(PeerError::ConnectionLost))
         };
-        tokio::time::timeout(timeout, completed).await.unwrap_or(Err(PeerError::TimedOut))
+        tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(PeerError::TimedOut))
     }
 
     /// Closes a connection that seems dead, unless the connection is younger than the connect timeout.
@@ -101,10 +101,10 @@ impl Client {
             match self.dialer.dial(self.member, self.channel).await {
                 Ok(connection) => self.use_connection(connection, first, &mut calls).await,
                 Err(error) => {
-                    let mut failed = Some(first);
-                    while let Some(call) = failed {
+                    let mut next_call = Some(first);
+                    while let Some(call) = next_call {
                         let _ = call.response.send(Err(error.to_peer_error(self.member)));
-                        failed = calls.try_recv().ok();
+                        next_call = calls.try_recv().ok();
                     }
                 }
             }
@@ -128,7 +128,7 @@ impl Client {
         let period = self.dialer.progress_timeout(self.member);
         let mut interval = tokio::time::interval_at(Instant::now() + period, period);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let opened = Instant::now();
+        let opened_at = Instant::now();
         let mut next_id = PING_ID;
         let mut next = Event::Call(first);
         loop {
@@ -173,7 +173,7 @@ impl Client {
                 _ = interval.tick(), if !pending.lock().is_empty() => Event::Tick,
                 _ = &mut responses => break,
                 // Do not reset a new connection: the call may have timed out only because it had to dial first.
-                () = self.reset.notified(), if opened.elapsed() > self.dialer.timeouts.connect => break,
+                () = self.reset.notified(), if opened_at.elapsed() > self.dialer.timeouts.connect => break,
             };
         }
         responses.abort();
@@ -250,7 +250,7 @@ async fn read_responses(
         reader.next_with_keepalive::<peer::CallResponse>(record_received).await
     {
         record_received();
-        let Some(waiting) = pending.lock().remove(&response.id) else {
+        let Some(caller) = pending.lock().remove(&response.id) else {
             continue;
         };
         use peer::call_response::Result as Outcome;
@@ -264,7 +264,7 @@ async fn read_responses(
             }
         };
         // The caller may have cancelled.
-        let _ = waiting.send(result);
+        let _ = caller.send(result);
     }
 }
 
@@ -277,7 +277,7 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
     let Connection { mut reader, writer } = connection;
     // Each response holds at least `CALL_BYTES_MIN` permits, which bounds the number of queued responses.
     let (responses, receiver) = mpsc::channel((IN_FLIGHT_BYTES_MAX / CALL_BYTES_MIN) as usize);
-    let mut writing = tokio::spawn(write_responses(writer, receiver));
+    let mut writer_task = tokio::spawn(write_responses(writer, receiver));
     let permits = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX as usize));
     let send_keepalive = || {
         // If the queue is full, the pending responses serve as keepalives.
@@ -286,7 +286,7 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
     loop {
         let request = tokio::select! {
             request = reader.next_with_keepalive::<peer::CallRequest>(send_keepalive) => request,
-            _ = &mut writing => return,
+            _ = &mut writer_task => return,
         };
         let request = match request {
             Ok(Some(request)) => request,
@@ -298,13 +298,13 @@ pub(crate) async fn serve_calls(connection: Connection, handler: CallHandler) {
         };
         let bytes = u32::try_from(request.body.len()).unwrap_or(u32::MAX);
         let bytes = bytes.clamp(CALL_BYTES_MIN, IN_FLIGHT_BYTES_MAX);
-        let acquired = permits.clone().acquire_many_owned(bytes);
+        let acquire = permits.clone().acquire_many_owned(bytes);
         let permit = tokio::select! {
             biased;
-            permit = with_keepalive(acquired, send_keepalive) => {
+            permit = with_keepalive(acquire, send_keepalive) => {
                 permit.expect("the semaphore is never closed")
             }
-            _ = &mut writing => return,
+            _ = &mut writer_task => return,
         };
         let responses = responses.clone();
         let work = if request.method == PING {

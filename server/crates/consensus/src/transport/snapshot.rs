@@ -64,7 +64,7 @@ pub(crate) async fn send(
     if let Some(exponent) = link.rejected_snapshots.load(Ordering::Relaxed).checked_sub(1) {
         tokio::time::sleep(REJECTION_BACKOFF * (1 << exponent.min(REJECTION_DOUBLINGS_MAX))).await;
     }
-    let sending = link.counters.snapshots_sent.start();
+    let metrics_guard = link.counters.snapshots_sent.start();
     let connection =
         link.dialer.dial(link.member, peer::Channel::Snapshot).await.map_err(unreachable)?;
     let receiver_vote = transfer(link, connection, vote, snapshot)
@@ -77,7 +77,7 @@ pub(crate) async fn send(
             );
         })
         .map_err(unreachable)?;
-    sending.succeed();
+    metrics_guard.succeed();
     tracing::info!("remote-peer-id" = format_args!("{:x}", link.member), "sent database snapshot");
     link.rejected_snapshots.store(0, Ordering::Relaxed);
     link.dialer.counters.snapshots_sent.fetch_add(1, Ordering::Relaxed);
@@ -93,9 +93,9 @@ async fn transfer(
     let Connection { mut reader, mut writer } = connection;
     // Holding `snapshot` pins its files until this function returns.
     let directory = snapshot.snapshot.directory.clone();
-    let listed = directory.clone();
+    let path = directory.clone();
     let request_scrub = |_: &io::Error| link.dialer.health.request_scrub();
-    let files = run_blocking(move || list_files(&listed)).await.inspect_err(request_scrub)?;
+    let files = run_blocking(move || list_files(&path)).await.inspect_err(request_scrub)?;
     writer.put(&frame(peer::snapshot_frame::Frame::Start(peer::SnapshotStart {
         vote: Some(vote_to_message(&vote)),
         position: snapshot.meta.last_log_id.map(log_id_to_message),
@@ -116,7 +116,7 @@ async fn transfer(
         let mut checksum = 0;
         while remaining > 0 {
             let length = remaining.min(CHUNK_BYTES as u64) as usize;
-            let (returned, data) = run_blocking(move || {
+            let (same_file, data) = run_blocking(move || {
                 let mut data = vec![0; length];
                 file.read_exact(&mut data)?;
                 Ok((file, data))
@@ -124,7 +124,7 @@ async fn transfer(
             .await
             .inspect_err(request_scrub)
             .map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
-            file = returned;
+            file = same_file;
             checksum = crc32c::crc32c_append(checksum, &data);
             remaining -= length as u64;
             writer.put(&frame(peer::snapshot_frame::Frame::Chunk(peer::SnapshotChunk {
@@ -182,7 +182,7 @@ pub(crate) struct SnapshotService {
     pub(crate) recovery: Arc<RecoveryGate>,
     pub(crate) counters: Arc<Counters>,
     /// Held while a snapshot is received.
-    pub(crate) receiving: Mutex<()>,
+    pub(crate) receive_lock: Mutex<()>,
     /// Cancels the transfer in progress when a new one arrives, which implies that the old sender has failed.
     pub(crate) next_transfer: Notify,
 }
@@ -204,10 +204,10 @@ impl SnapshotService {
     /// Receives one snapshot and installs it.
     pub(crate) async fn serve(&self, sender: u64, mut connection: Connection) {
         let counters = self.counters.peer(sender);
-        let receiving = counters.snapshots_received.start();
+        let metrics_guard = counters.snapshots_received.start();
         self.next_transfer.notify_waiters();
         // An installation in progress is not cancelled.
-        let guard = tokio::time::timeout(KEEPALIVE_INTERVAL, self.receiving.lock()).await;
+        let guard = tokio::time::timeout(KEEPALIVE_INTERVAL, self.receive_lock.lock()).await;
         let Ok(_guard) = guard else {
             let busy = peer::snapshot_response::Result::Failed("receiving another snapshot".into());
             let _ = respond(&mut connection, busy).await;
@@ -215,7 +215,7 @@ impl SnapshotService {
         };
         let result = match self.receive(&mut connection).await {
             Ok(Ok(vote)) => {
-                receiving.succeed();
+                metrics_guard.succeed();
                 peer::snapshot_response::Result::Vote(vote_to_message(&vote))
             }
             Ok(Err(error)) => {

@@ -144,7 +144,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     let leader = cluster.leader().await;
     disks[leader as usize - 1].set_blocked(true);
     // The followers form a quorum, so writes continue until the leader's disk queue is full.
-    let waiting = propose_concurrently(&cluster, leader);
+    let pending_proposals = propose_concurrently(&cluster, leader);
     let next = eventually("a new leader is elected", || {
         let next = cluster.consensus(leader % 3 + 1).leader()?.0;
         (next != leader).then_some(next)
@@ -155,7 +155,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
         result.unwrap().unwrap();
     }
     disks[leader as usize - 1].set_blocked(false);
-    for proposal in waiting {
+    for proposal in pending_proposals {
         let result = with_timeout("the former leader responds", proposal).await;
         let is_running = !matches!(result.unwrap(), Err(ProposeError::Stopped));
         assert!(is_running, "the member has stopped");

@@ -43,8 +43,8 @@ const SLOW_DELAY: Duration = Duration::from_secs(3);
 
 /// Polls `probe` until it returns a value. Panics with `reason` on timeout.
 pub async fn eventually<T>(reason: &str, probe: impl FnMut() -> Option<T>) -> T {
-    let probed = eventually_or_none(probe).await;
-    probed.unwrap_or_else(|| panic!("timed out waiting for: {reason}"))
+    let value = eventually_or_none(probe).await;
+    value.unwrap_or_else(|| panic!("timed out waiting for: {reason}"))
 }
 
 /// Polls until `condition` holds. Panics with `reason` on timeout.
@@ -55,9 +55,9 @@ pub async fn wait_until(reason: &str, mut condition: impl FnMut() -> bool) {
 async fn eventually_or_none<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let probed = probe();
-        if probed.is_some() || Instant::now() >= deadline {
-            return probed;
+        let value = probe();
+        if value.is_some() || Instant::now() >= deadline {
+            return value;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -298,11 +298,11 @@ impl Cluster {
     /// Waits until all members have applied the same commands.
     pub async fn converge(&self) {
         eventually("the members have applied the same commands", || {
-            let mut all = self.members.values().map(|member| member.state_machine.commands());
-            let first = all.next()?;
+            let mut histories = self.members.values().map(|member| member.state_machine.commands());
+            let first = histories.next()?;
             let applied: BTreeSet<u64> =
                 self.members.values().map(|member| member.consensus.applied_index().0).collect();
-            (applied.len() == 1 && all.all(|other| other == first)).then_some(())
+            (applied.len() == 1 && histories.all(|other| other == first)).then_some(())
         })
         .await;
     }

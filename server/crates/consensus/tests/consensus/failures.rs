@@ -163,10 +163,10 @@ async fn a_dead_connection_is_detected_and_replaced() {
     assert_eq!(call().await.unwrap(), "hello");
     cluster.network.isolate(2);
     let started = Instant::now();
-    let lost = call().await;
+    let result = call().await;
     assert!(
-        matches!(lost, Err(PeerError::ConnectionLost | PeerError::Unreachable { .. })),
-        "{lost:?}"
+        matches!(result, Err(PeerError::ConnectionLost | PeerError::Unreachable { .. })),
+        "{result:?}"
     );
     assert!(started.elapsed() < TIMEOUT / 3, "{:?}", started.elapsed());
     cluster.network.heal();
@@ -349,8 +349,8 @@ async fn disk_reads_of_old_entries_do_not_block_the_leader() {
     let learner = MembershipChange::AddLearner(MemberId(2));
     cluster.change(1, learner).await.unwrap();
     cluster.start(2);
-    let reads = || (Arc::strong_count(&log.read_lock) > references).then_some(());
-    eventually("the leader reads old entries from disk", reads).await;
+    let is_reading = || (Arc::strong_count(&log.read_lock) > references).then_some(());
+    eventually("the leader reads old entries from disk", is_reading).await;
     cluster.propose("meanwhile").await;
     drop(slow_disk);
     cluster.converge().await;

@@ -154,18 +154,18 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
     let (consensus, state_machine) =
         (cluster.consensus(leader), &cluster.member(leader).state_machine);
     state_machine.is_blocked.store(true, Ordering::Relaxed);
-    let writing = consensus.clone();
-    let writing = tokio::spawn(async move { writing.propose("acknowledged".into()).await });
+    let handle = consensus.clone();
+    let write_task = tokio::spawn(async move { handle.propose("acknowledged".into()).await });
     let acknowledged = eventually("the other voter has applied the write", || {
         let member = cluster.member(removed);
         let applied = member.consensus.status().applied?;
         (member.state_machine.commands().len() == 2).then_some(applied)
     })
     .await;
-    let changing = consensus.clone();
+    let handle = consensus.clone();
     let change = Remove(MemberId(removed));
-    let changing =
-        tokio::spawn(async move { changing.change_membership(change, Bytes::new()).await });
+    let change_task =
+        tokio::spawn(async move { handle.change_membership(change, Bytes::new()).await });
     wait_until("the leader is the only voter", || {
         consensus.voters().eq(&[MemberId(leader)].into())
     })
@@ -173,8 +173,8 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
     let read = with_timeout("a read", consensus.read_index()).await.unwrap();
     assert!(read.index >= Some(acknowledged), "{read:?}");
     state_machine.is_blocked.store(false, Ordering::Relaxed);
-    writing.await.unwrap().unwrap();
-    changing.await.unwrap().unwrap();
+    write_task.await.unwrap().unwrap();
+    change_task.await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -189,8 +189,8 @@ async fn a_sole_voter_serves_no_read_older_than_its_learner() {
     cluster.propose("second").await;
     let (consensus, state_machine) = (cluster.consensus(1), &cluster.member(1).state_machine);
     state_machine.is_blocked.store(true, Ordering::Relaxed);
-    let writing = consensus.clone();
-    let writing = tokio::spawn(async move { writing.propose("visible".into()).await });
+    let handle = consensus.clone();
+    let write_task = tokio::spawn(async move { handle.propose("visible".into()).await });
     let visible = eventually("the learner has applied the write", || {
         let learner = cluster.member(2);
         let applied = learner.consensus.status().applied;
@@ -200,5 +200,5 @@ async fn a_sole_voter_serves_no_read_older_than_its_learner() {
     let read = with_timeout("a read", consensus.read_index()).await.unwrap();
     state_machine.is_blocked.store(false, Ordering::Relaxed);
     assert!(read.index >= Some(visible), "{read:?}");
-    writing.await.unwrap().unwrap();
+    write_task.await.unwrap().unwrap();
 }

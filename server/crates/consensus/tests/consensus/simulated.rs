@@ -146,20 +146,20 @@ impl Connector for PipeConnector {
             tokio::time::sleep(2 * pipes.latency).await;
             let listener = pipes.listeners.lock().get(&port).cloned();
             let listener = listener.ok_or_else(refused)?;
-            let (near, near_end) = duplex(64 * 1024);
-            let (far, far_end) = duplex(64 * 1024);
-            listener.send(far).map_err(|_| refused())?;
+            let (client, client_relay) = duplex(64 * 1024);
+            let (server, server_relay) = duplex(64 * 1024);
+            listener.send(server).map_err(|_| refused())?;
             let network = pipes.clone();
-            let copying = tokio::spawn(async move {
-                let (near_reads, near_writes) = split(near_end);
-                let (far_reads, far_writes) = split(far_end);
+            let relay_task = tokio::spawn(async move {
+                let (from_client, to_client) = split(client_relay);
+                let (from_server, to_server) = split(server_relay);
                 tokio::join!(
-                    forward(network.clone(), (member, port.into()), near_reads, far_writes),
-                    forward(network, (port.into(), member), far_reads, near_writes)
+                    forward(network.clone(), (member, port.into()), from_client, to_server),
+                    forward(network, (port.into(), member), from_server, to_client)
                 );
             });
-            pipes.connections.lock().push((port, copying.abort_handle()));
-            Ok(Box::new(near) as BoxedStream)
+            pipes.connections.lock().push((port, relay_task.abort_handle()));
+            Ok(Box::new(client) as BoxedStream)
         })
     }
 }
@@ -546,11 +546,11 @@ async fn a_large_write_on_a_slow_link_is_limited_only_by_bandwidth() {
         let term = consensus.status().term;
         let started = Instant::now();
         consensus.propose(vec![7; BYTES].into()).await.unwrap();
-        let needed = Duration::from_secs_f64(BYTES as f64 / bytes_per_second as f64);
+        let transfer_time = Duration::from_secs_f64(BYTES as f64 / bytes_per_second as f64);
         let elapsed = started.elapsed();
         assert!(
-            elapsed < needed * 6 / 5,
-            "{elapsed:?} instead of {needed:?}; random_seed = {seed}"
+            elapsed < transfer_time * 6 / 5,
+            "{elapsed:?} instead of {transfer_time:?}; random_seed = {seed}"
         );
         assert_eq!(consensus.status().term, term, "random_seed = {seed}");
     }
@@ -602,7 +602,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     let lagging = &cluster.members[&lagging_id];
     let state_machine = &cluster.state_machines[&lagging_id];
     *cluster.pipes.inbound_blocked.lock() = Some(lagging_id);
-    let writing = write_continuously(consensus);
+    let writer_task = write_continuously(consensus);
     let applied = lagging.applied_index().0;
     eventually("the follower's next entry is purged", || {
         consensus.log_state().purged.filter(|purged| purged.index > applied)
@@ -611,12 +611,12 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     cluster.pipes.limit_bandwidth(lagging_id, 200_000);
     *cluster.pipes.inbound_blocked.lock() = None;
     wait_until("the follower catches up", || {
-        let installed = state_machine.installed.load(Ordering::Relaxed) > 0;
+        let installed = state_machine.installs.load(Ordering::Relaxed) > 0;
         installed && lagging.applied_index().0 + 20 > consensus.applied_index().0
     })
     .await;
     tokio::time::sleep(Duration::from_secs(10)).await;
-    writing.abort();
+    writer_task.abort();
     let sent = consensus.counters().snapshots_sent;
     assert!(sent <= 2, "{sent} snapshots; random_seed = {seed}");
 }
@@ -630,15 +630,15 @@ async fn a_snapshot_needs_no_new_connection() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.pipes.established_only.store(true, Ordering::Relaxed);
     *cluster.pipes.one_way_partition.lock() = Some((leader, lagging_id));
-    let writing = write_continuously(&cluster.members[&leader]);
+    let writer_task = write_continuously(&cluster.members[&leader]);
     eventually("the follower's next entry is purged", || {
         let purged = cluster.members[&next].log_state().purged;
         purged.filter(|purged| purged.index > lagging.applied_index().0)
     })
     .await;
-    writing.abort();
+    writer_task.abort();
     cluster.members[&leader].transfer_leader(MemberId(next), Duration::from_secs(2)).await.unwrap();
-    wait_until("a snapshot", || state_machine.installed.load(Ordering::Relaxed) > 0).await;
+    wait_until("a snapshot", || state_machine.installs.load(Ordering::Relaxed) > 0).await;
 }
 
 /// The sender hangs mid-transfer, and the next leader needs the receiver for its quorum.
@@ -649,13 +649,13 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let consensus = &cluster.members[&leader];
     let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     *cluster.pipes.inbound_blocked.lock() = Some(lagging_id);
-    let writing = write_continuously(consensus);
+    let writer_task = write_continuously(consensus);
     let applied = cluster.members[&lagging_id].applied_index().0;
     eventually("the follower's next entry is purged", || {
         consensus.log_state().purged.filter(|purged| purged.index > applied)
     })
     .await;
-    writing.abort();
+    writer_task.abort();
     cluster.pipes.limit_bandwidth(lagging_id, 1_000);
     *cluster.pipes.inbound_blocked.lock() = None;
     eventually("the member receives a snapshot", || {
@@ -667,12 +667,12 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     *cluster.pipes.paused.lock() = Some((leader, Instant::now() + Duration::from_secs(3600)));
     cluster.pipes.bandwidths.lock().clear();
-    let lost = Instant::now();
+    let paused_at = Instant::now();
     let consensus = &cluster.members[&next];
     while consensus.propose("after".into()).await.is_err() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let write_stall = lost.elapsed();
+    let write_stall = paused_at.elapsed();
     assert!(write_stall < Duration::from_secs(10), "{write_stall:?}; random_seed = {seed}");
 }
 
@@ -710,11 +710,11 @@ async fn writes_resume_immediately_after_a_failed_transfer() {
     let timeout = Duration::from_millis(300);
     let transferred = consensus.transfer_leader(MemberId(target), timeout).await;
     transferred.unwrap_err();
-    let failed = Instant::now();
+    let failed_at = Instant::now();
     while consensus.propose("after".into()).await.is_err() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let write_stall = failed.elapsed();
+    let write_stall = failed_at.elapsed();
     assert!(write_stall < Duration::from_millis(100), "{write_stall:?}; random_seed = {seed}");
 }
 

@@ -92,7 +92,7 @@ async fn a_follower_behind_the_purged_log_gets_a_snapshot() {
     propose_until_purged(&cluster).await;
     cluster.start(follower);
     cluster.converge().await;
-    assert!(cluster.member(follower).state_machine.installed.load(Ordering::Relaxed) >= 1);
+    assert!(cluster.member(follower).state_machine.installs.load(Ordering::Relaxed) >= 1);
     assert!(cluster.consensus(follower).counters().snapshots_received >= 1);
     // Log replication resumes after the snapshot, and after a restart.
     cluster.propose_many(10).await;
@@ -111,7 +111,7 @@ async fn a_new_learner_begins_with_a_snapshot() {
     cluster.change(1, AddLearner(MemberId(2))).await.unwrap();
     cluster.propose("more").await;
     cluster.converge().await;
-    assert!(cluster.member(2).state_machine.installed.load(Ordering::Relaxed) >= 1);
+    assert!(cluster.member(2).state_machine.installs.load(Ordering::Relaxed) >= 1);
     wait_until("the learner reports its role", || cluster.consensus(2).status().is_learner).await;
 }
 
@@ -121,8 +121,8 @@ async fn add_by_snapshot(cluster: &Cluster, leader: u64, added: u64) {
         cluster.change(leader, change).await.unwrap();
         cluster.converge().await;
     }
-    let installed = &cluster.member(added).state_machine.installed;
-    assert!(installed.load(Ordering::Relaxed) >= 1);
+    let installs = &cluster.member(added).state_machine.installs;
+    assert!(installs.load(Ordering::Relaxed) >= 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -27,7 +27,7 @@ pub struct TestStateMachine {
     state: Mutex<State>,
     snapshot: Mutex<Option<SnapshotFiles>>,
     next_directory: AtomicU64,
-    pub installed: AtomicU64,
+    pub installs: AtomicU64,
     /// Whether an installed snapshot is left out of `current_snapshot`, so that the member has none to send.
     pub discards_installed: AtomicBool,
     pub gaps_allowed: AtomicBool,
@@ -40,7 +40,7 @@ pub struct TestStateMachine {
 
 const CURRENT: &str = "current";
 
-fn failed(error: impl ToString) -> StateMachineError {
+fn to_error(error: impl ToString) -> StateMachineError {
     StateMachineError(error.to_string())
 }
 
@@ -77,7 +77,7 @@ impl TestStateMachine {
     fn fresh_directory(&self) -> Result<PathBuf, StateMachineError> {
         let number = self.next_directory.fetch_add(1, Ordering::Relaxed);
         let directory = self.directory.join(format!("snapshot-{number}"));
-        fs::create_dir(&directory).map_err(failed)?;
+        fs::create_dir(&directory).map_err(to_error)?;
         Ok(directory)
     }
 
@@ -89,9 +89,9 @@ impl TestStateMachine {
         let name = directory.file_name().unwrap().to_str().unwrap();
         let stopped = self.stopped.lock();
         if *stopped {
-            return Err(failed("the member has stopped"));
+            return Err(to_error("the member has stopped"));
         }
-        fs::write(self.directory.join(CURRENT), name).map_err(failed)?;
+        fs::write(self.directory.join(CURRENT), name).map_err(to_error)?;
         *self.snapshot.lock() = Some(SnapshotFiles { applied, directory: directory.into() });
         Ok(())
     }
@@ -104,34 +104,34 @@ fn write_state(directory: &Path, state: &State) -> Result<(), StateMachineError>
         file.put_u64(part.len() as u64);
         file.put_slice(part);
     };
-    let numbers = |numbers: &[u64]| numbers.iter().flat_map(|n| n.to_be_bytes()).collect();
+    let encode = |numbers: &[u64]| numbers.iter().flat_map(|n| n.to_be_bytes()).collect();
     let position: Vec<u8> = match state.applied.position {
-        Some(position) => numbers(&[position.term, position.index]),
+        Some(position) => encode(&[position.term, position.index]),
         None => Vec::new(),
     };
     write(&position);
     write(&state.applied.membership);
-    write(&numbers(&Vec::from_iter(state.removed.iter().copied())));
+    write(&encode(&Vec::from_iter(state.removed.iter().copied())));
     for command in &state.commands {
         write(command);
     }
-    fs::write(directory.join("state"), file).map_err(failed)?;
+    fs::write(directory.join("state"), file).map_err(to_error)?;
     // Add a file that spans several chunks, and an empty one.
-    fs::write(directory.join("padding"), vec![7_u8; 1_200_000]).map_err(failed)?;
-    fs::write(directory.join("empty"), b"").map_err(failed)
+    fs::write(directory.join("padding"), vec![7_u8; 1_200_000]).map_err(to_error)?;
+    fs::write(directory.join("empty"), b"").map_err(to_error)
 }
 
 fn read_state(directory: &Path) -> Result<State, StateMachineError> {
-    let mut file = Bytes::from(fs::read(directory.join("state")).map_err(failed)?);
-    if fs::read(directory.join("padding")).map_err(failed)? != vec![7_u8; 1_200_000] {
-        return Err(failed("the padding was damaged"));
+    let mut file = Bytes::from(fs::read(directory.join("state")).map_err(to_error)?);
+    if fs::read(directory.join("padding")).map_err(to_error)? != vec![7_u8; 1_200_000] {
+        return Err(to_error("the padding was damaged"));
     }
     let mut read = || {
-        let length = file.try_get_u64().map_err(failed)? as usize;
+        let length = file.try_get_u64().map_err(to_error)? as usize;
         if length <= file.len() {
             Ok(file.split_to(length))
         } else {
-            Err(failed("the snapshot is truncated"))
+            Err(to_error("the snapshot is truncated"))
         }
     };
     let mut position = read()?;
@@ -173,7 +173,7 @@ impl StateMachine for TestStateMachine {
                 EntryPayload::Blank => {}
                 EntryPayload::Command(command) => {
                     if &command[..] == b"fail" {
-                        return Err(failed("injected failure"));
+                        return Err(to_error("injected failure"));
                     }
                     state.commands.push(command);
                 }
@@ -221,13 +221,13 @@ impl StateMachine for TestStateMachine {
         assert_eq!(state.applied, applied, "the snapshot matches its metadata");
         // Move the snapshot, because the transport deletes the incoming directory.
         let retained = self.fresh_directory()?;
-        fs::remove_dir(&retained).map_err(failed)?;
-        fs::rename(directory, &retained).map_err(failed)?;
+        fs::remove_dir(&retained).map_err(to_error)?;
+        fs::rename(directory, &retained).map_err(to_error)?;
         if !self.discards_installed.load(Ordering::Relaxed) {
             self.make_current(&retained, applied)?;
         }
         *self.state.lock() = state;
-        self.installed.fetch_add(1, Ordering::Relaxed);
+        self.installs.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 }
