@@ -41,22 +41,22 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
 
 /// Reads the file, falling back to its copy, and repairs whichever is damaged. Returns `None` if neither exists.
 ///
-/// `legacy` decodes the older format, which has no checksum or copy. Must not run concurrently with a write.
+/// `decode_legacy` decodes the older format, which has no checksum or copy. Must not run concurrently with a write.
 ///
 /// # Errors
 /// `InvalidData` if neither is intact, or `PermissionDenied` if the file is not readable.
 pub(crate) fn read<T: Serialize + DeserializeOwned>(
     path: &Path,
-    legacy: impl FnOnce(&[u8]) -> Option<T>,
+    decode_legacy: impl FnOnce(&[u8]) -> Option<T>,
 ) -> io::Result<Option<T>> {
     let (primary, copy) = (fs::read(path), fs::read(backup_path(path)));
     let is_missing = |file: &io::Result<Vec<u8>>| {
         file.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     };
-    let decoded = |file: &io::Result<Vec<u8>>| {
+    let decode_file = |file: &io::Result<Vec<u8>>| {
         file.as_deref().map_err(serde::de::Error::custom).and_then(decode::<T>)
     };
-    let value = match (decoded(&primary), decoded(&copy)) {
+    let value = match (decode_file(&primary), decode_file(&copy)) {
         (Ok(value), Ok(_)) if primary.as_ref().ok() == copy.as_ref().ok() => {
             return Ok(Some(value));
         }
@@ -73,7 +73,7 @@ pub(crate) fn read<T: Serialize + DeserializeOwned>(
                 }
                 primary => primary.ok().filter(|_| is_missing(&copy)),
             };
-            bytes.as_deref().and_then(legacy).ok_or_else(|| {
+            bytes.as_deref().and_then(decode_legacy).ok_or_else(|| {
                 let text =
                     format!("{} is damaged ({reason}), and has no intact copy", path.display());
                 io::Error::new(io::ErrorKind::InvalidData, text)

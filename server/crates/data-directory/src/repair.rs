@@ -170,29 +170,29 @@ impl Storage<'_> {
         let record = health.record();
         let Corruption { part, reason, is_repair_scheduled, log: saved_summary } =
             record.corruption.expect("the caller has found or recorded corruption");
-        let intact = log.filter(|log| !log.has_lost_tail());
+        let intact_log = log.filter(|log| !log.has_lost_tail());
         if record.peer_urls.is_empty() {
-            return self.rebuild_locally(intact, part, &reason);
+            return self.rebuild_locally(intact_log, part, &reason);
         }
         self.check_repairable(&reason, true)?;
         // Unless a store repair is scheduled, repair only the log: the store must not be quarantined until a leader
         // with intact storage is known.
         let part = if is_repair_scheduled { part } else { CorruptionKind::Log };
-        let state = intact.map(|log| {
+        let summary = intact_log.map(|log| {
             log.close();
             LogSummary::from(log.state())
         });
         let previous_repair = record.repair;
         let part = previous_repair.as_ref().map_or(part, |repair| repair.part.max(part));
-        let is_state_trusted =
+        let is_summary_trusted =
             previous_repair.as_ref().is_none_or(|repair| repair.step == RepairStep::CatchUp);
-        let state = state.or(saved_summary).filter(|_| is_state_trusted);
-        let last = state.as_ref().and_then(|state| state.last);
+        let summary = summary.or(saved_summary).filter(|_| is_summary_trusted);
+        let last = summary.as_ref().and_then(|summary| summary.last);
         let repair = Repair {
             part,
             reason,
             step: RepairStep::Quarantine,
-            vote: state.map(|state| state.vote),
+            vote: summary.map(|summary| summary.vote),
             acknowledged: last.max(previous_repair.as_ref().and_then(|repair| repair.acknowledged)),
         };
         health.update(|record| {
@@ -240,7 +240,7 @@ impl Storage<'_> {
         part: CorruptionKind,
         reason: &str,
     ) -> Result<RaftLog, RepairError> {
-        let discarded: Option<&[&str]> = match &log {
+        let to_quarantine: Option<&[&str]> = match &log {
             // Opening the log has verified all of it.
             Some(_) if part == CorruptionKind::Log => Some(&[]),
             Some(log) if part == CorruptionKind::Store => match log.state().purged {
@@ -249,11 +249,11 @@ impl Storage<'_> {
             },
             _ => None,
         };
-        self.check_repairable(reason, discarded.is_some())?;
+        self.check_repairable(reason, to_quarantine.is_some())?;
         let health = self.engines.health();
         health.update(HealthRecord::count_repair)?;
         log_repair_start(reason, &self.quarantine_name());
-        self.quarantine_store(discarded.unwrap_or_default())?;
+        self.quarantine_store(to_quarantine.unwrap_or_default())?;
         health.update(|record| record.corruption = None)?;
         tracing::info!("finished storage repair; replaying the snapshot and the log");
         Ok(log.expect("there is nothing to rebuild from without a log"))

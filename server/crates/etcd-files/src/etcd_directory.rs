@@ -147,16 +147,16 @@ impl EtcdDirectory {
         let database = BoltFile::open(&self.database())?;
         let index = consistent_index(&database)?;
         let files = fs::read_dir(self.snapshot_directory()).into_iter().flatten();
-        let received = files.flatten().filter_map(|file| {
+        let newer_snapshots = files.flatten().filter_map(|file| {
             let name = file.file_name();
-            let received =
+            let snapshot_index =
                 u64::from_str_radix(name.to_str()?.strip_suffix(".snap.db")?, 16).ok()?;
-            (received > index).then(|| (received, file.path()))
+            (snapshot_index > index).then(|| (snapshot_index, file.path()))
         });
-        if let Some((received, path)) = received.max() {
+        if let Some((snapshot_index, path)) = newer_snapshots.max() {
             // Only a snapshot that is recorded in the log is complete.
             let log = EtcdLog::read(&self.log_directory, u64::MAX, |_| false)?;
-            if log.snapshot_index == received {
+            if log.snapshot_index == snapshot_index {
                 return Ok(BoltFile::open(&path)?);
             }
         }
@@ -203,11 +203,11 @@ fn new_member(
 ) -> Result<NewMember, ImportError> {
     // Treat committed membership changes that directly follow the applied index as applied. Every log starts with such
     // entries, so even a member that was killed right after bootstrap gets an applied position.
-    let committed = log.state.commit.unwrap_or_default();
+    let commit_index = log.state.commit.unwrap_or_default();
     let is_change =
-        |entry: &&EtcdEntry| entry.kind == Some(CONF_CHANGE) && entry.index <= Some(committed);
-    let changes = log.entries.iter().take_while(is_change).count();
-    let (changes, entries) = log.entries.split_at(changes);
+        |entry: &&EtcdEntry| entry.kind == Some(CONF_CHANGE) && entry.index <= Some(commit_index);
+    let change_count = log.entries.iter().take_while(is_change).count();
+    let (changes, entries) = log.entries.split_at(change_count);
     let changes = translate(changes, &mut member_list, lease_ttl_min)?;
     let position = match changes.last() {
         Some(last) => LogPosition { term: last.term, index: last.index },
@@ -233,7 +233,7 @@ fn new_member(
     }
     let committed = entries
         .iter()
-        .rfind(|entry| entry.index < committed)
+        .rfind(|entry| entry.index < commit_index)
         .map_or(position, |entry| LogPosition { term: entry.term, index: entry.index });
     let term = log.state.term.unwrap_or_default();
     let last_term = entries.last().map_or(position.term, |entry| entry.term);

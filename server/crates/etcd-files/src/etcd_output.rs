@@ -59,17 +59,17 @@ impl EtcdRestore {
 
     fn write_database(&self, database: &BoltFile, path: &Path) -> Result<(), ImportError> {
         let io_error = |source| ImportError::Io { verb: "write", path: path.to_owned(), source };
-        let bumped = match self.revision_bump {
+        let bumped_revision = match self.revision_bump {
             0 => None,
             bump => Some(Revision::new(last_revision(database)? + bump, 0)),
         };
-        let layout = self.fill_buckets(BoltBuilder::measure(), database, bumped)?;
+        let layout = self.fill_buckets(BoltBuilder::measure(), database, bumped_revision)?;
         let file =
             fs::OpenOptions::new().write(true).create_new(true).open(path).map_err(io_error)?;
         let mut out = BufWriter::new(file);
         let sink = |pages: &[u8]| out.write_all(pages);
         let builder = BoltBuilder::write(layout, sink).map_err(build_error)?;
-        self.fill_buckets(builder, database, bumped)?;
+        self.fill_buckets(builder, database, bumped_revision)?;
         out.flush().map_err(io_error)?;
         out.get_ref().sync_all().map_err(io_error)
     }
@@ -78,7 +78,7 @@ impl EtcdRestore {
         &self,
         mut builder: BoltBuilder<S>,
         database: &BoltFile,
-        bumped: Option<Revision>,
+        bumped_revision: Option<Revision>,
     ) -> Result<Layout, ImportError> {
         for (name, bucket) in database.buckets() {
             let name = String::from_utf8_lossy(name);
@@ -89,12 +89,12 @@ impl EtcdRestore {
                 "members_removed" => {}
                 // Drop the old cluster's version, which an older etcd would reject. etcd negotiates a new one.
                 "cluster" => {}
-                "meta" => self.fill_meta(&mut builder, database, bumped)?,
+                "meta" => self.fill_meta(&mut builder, database, bumped_revision)?,
                 _ => database.try_for_each(bucket, |key, value| {
                     builder.row(key, value).map_err(build_error)
                 })?,
             }
-            if let ("key", Some(revision)) = (&name[..], bumped) {
+            if let ("key", Some(revision)) = (&name[..], bumped_revision) {
                 let row = builder.row(&revision.to_key(false), &[]);
                 row.map_err(build_error)?;
             }
@@ -116,7 +116,7 @@ impl EtcdRestore {
         &self,
         builder: &mut BoltBuilder<S>,
         database: &BoltFile,
-        bumped: Option<Revision>,
+        bumped_revision: Option<Revision>,
     ) -> Result<(), ImportError> {
         let mut rows: std::collections::BTreeMap<Vec<u8>, Vec<u8>> =
             database.rows("meta")?.into_iter().collect();
@@ -129,7 +129,7 @@ impl EtcdRestore {
         rows.insert(b"consistent_index".to_vec(), index.to_be_bytes().to_vec());
         rows.insert(b"term".to_vec(), 1u64.to_be_bytes().to_vec());
         rows.remove(&b"storageVersion"[..]);
-        if let Some(revision) = bumped {
+        if let Some(revision) = bumped_revision {
             let key = revision.to_key(false).to_vec();
             rows.insert(b"scheduledCompactRev".to_vec(), key);
         }

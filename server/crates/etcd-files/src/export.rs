@@ -82,11 +82,11 @@ pub fn export(engine: &SharedEngine, receiver: &mut dyn FileReceiver) -> Result<
 }
 
 fn export_view(view: &dyn ReadView, receiver: &mut dyn FileReceiver) -> Result<(), ExportError> {
-    let small = SmallBuckets::read(view)?;
-    let layout = write(BoltBuilder::measure(), &small, view)?;
+    let small_buckets = SmallBuckets::read(view)?;
+    let layout = write(BoltBuilder::measure(), &small_buckets, view)?;
     receiver.begin(layout.file_bytes()).map_err(BuildError::Sink)?;
     let mut sink = |pages: &[u8]| receiver.bytes(pages);
-    write(BoltBuilder::write(layout, &mut sink)?, &small, view)?;
+    write(BoltBuilder::write(layout, &mut sink)?, &small_buckets, view)?;
     Ok(())
 }
 
@@ -211,10 +211,10 @@ impl SmallBuckets {
 
 fn write<S: PageSink>(
     mut builder: BoltBuilder<S>,
-    small: &SmallBuckets,
+    small_buckets: &SmallBuckets,
     view: &dyn ReadView,
 ) -> Result<Layout, ExportError> {
-    for (name, rows) in &small.rows {
+    for (name, rows) in &small_buckets.rows {
         builder.bucket(name)?;
         for (key, value) in rows {
             builder.row(key, value)?;

@@ -127,7 +127,7 @@ pub fn import(
     }
     check_no_existing_store(database, target)?;
     fs::create_dir(&staging).map_err(io_error("create", &staging))?;
-    let imported = fill_engine(database, member, target.engine, &staging, progress)?;
+    let revisions = fill_engine(database, member, target.engine, &staging, progress)?;
     match target.wal_directory {
         Some(directory) => create_log_in_wal_directory(member, directory)?,
         None => {
@@ -142,7 +142,7 @@ pub fn import(
     identity_file::write(target.member_directory, &member.identity)
         .map_err(io_error("write", target.member_directory))?;
     finish(target)?;
-    Ok(imported)
+    Ok(revisions)
 }
 
 /// Fails if the target has MetaStore data even though its identity is missing.
@@ -251,8 +251,8 @@ fn copy_buckets(
     let compactions = CompactRevisions::read(database)?;
     let mut compact_revision = compactions.scheduled.max(compactions.finished);
     let last = last_revision(database)?;
-    let bumped = (member.revision_bump > 0).then(|| last + member.revision_bump);
-    compact_revision = compact_revision.max(bumped.unwrap_or(compact_revision));
+    let bumped_revision = (member.revision_bump > 0).then(|| last + member.revision_bump);
+    compact_revision = compact_revision.max(bumped_revision.unwrap_or(compact_revision));
     let mut importer = Importer::new(engine.clone(), compact_revision);
     copy_leases(database, member, &mut importer)?;
     copy_small_buckets(database, member, &mut importer)?;
@@ -265,11 +265,11 @@ fn copy_buckets(
         importer.row(Table::Meta, key.clone(), record.clone());
     }
     copy_history(database, &mut importer, progress)?;
-    if let Some(revision) = bumped {
+    if let Some(revision) = bumped_revision {
         importer.record(Revision::new(revision, 0), false, Bytes::new())?;
     }
     let revisions = StoreRevisions {
-        revision: bumped.unwrap_or(last).max(compact_revision).max(1),
+        revision: bumped_revision.unwrap_or(last).max(compact_revision).max(1),
         compact_revision,
         finished_compact_revision: compactions.finished,
     };

@@ -222,7 +222,7 @@ impl BoltFile {
     /// [`FileError::Io`] if reading fails. Inconsistencies are reported in the result.
     pub fn check(&self) -> Result<IntegrityReport, FileError> {
         let mut integrity = IntegrityReport::default();
-        let mut record = |problem: String| {
+        let mut add_problem = |problem: String| {
             integrity.count += 1;
             if integrity.problems.len() < PROBLEMS_MAX {
                 integrity.problems.push(problem);
@@ -238,7 +238,7 @@ impl BoltFile {
             match self.scan_bucket(&bucket, &mut walk, &mut keep_going) {
                 Ok(()) => {}
                 Err(FileError::Damaged { offset, what, .. }) => {
-                    record(format!("at byte {offset}: {what}"));
+                    add_problem(format!("at byte {offset}: {what}"));
                 }
                 Err(error) => return Err(error),
             }
@@ -248,16 +248,16 @@ impl BoltFile {
                 Ok(free) => {
                     for page in free {
                         if walk.is_visited(page) {
-                            record(format!("page {page} is free and in use"));
+                            add_problem(format!("page {page} is free and in use"));
                         }
                         walk.mark(page);
                     }
                     for page in (0..self.meta.pages).filter(|page| !walk.is_visited(*page)) {
-                        record(format!("page {page} is neither free nor in use"));
+                        add_problem(format!("page {page} is neither free nor in use"));
                     }
                 }
                 Err(FileError::Damaged { offset, what, .. }) => {
-                    record(format!("at byte {offset}: {what}"));
+                    add_problem(format!("at byte {offset}: {what}"));
                 }
                 Err(error) => return Err(error),
             }
@@ -386,9 +386,9 @@ impl BoltFile {
             ));
         }
         let page_bytes = u64::from(self.meta.page_bytes);
-        let mut first = vec![0; self.meta.page_bytes as usize];
-        self.read_at(page, &mut first)?;
-        let header = Header::decode(&first);
+        let mut bytes = vec![0; self.meta.page_bytes as usize];
+        self.read_at(page, &mut bytes)?;
+        let header = Header::decode(&bytes);
         if header.id != page {
             return Err(self
                 .damaged_page(page, &format!("its header has the number of page {}", header.id)));
@@ -404,11 +404,11 @@ impl BoltFile {
             }
         }
         if count > 1 {
-            first.resize(length as usize, 0);
-            let (_, rest) = first.split_at_mut(page_bytes as usize);
+            bytes.resize(length as usize, 0);
+            let (_, rest) = bytes.split_at_mut(page_bytes as usize);
             self.read_at(page + 1, rest)?;
         }
-        Ok((header, first))
+        Ok((header, bytes))
     }
 
     fn read_free_list(&self, walk: &mut WalkState) -> Result<Vec<u64>, FileError> {

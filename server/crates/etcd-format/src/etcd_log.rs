@@ -247,7 +247,7 @@ impl EtcdLog {
                 log.add(record, applied, should_keep, &file)?;
             }
             checksum = file.checksum;
-            log.has_torn_tail = file.torn;
+            log.has_torn_tail = file.has_torn_tail;
         }
         if log.member_id == 0 {
             return Err(FileError::WrongFormat {
@@ -378,7 +378,7 @@ struct LogFile {
     bytes: u64,
     offset: u64,
     checksum: u32,
-    torn: bool,
+    has_torn_tail: bool,
 }
 
 impl LogFile {
@@ -392,7 +392,7 @@ impl LogFile {
             bytes,
             offset: 0,
             checksum,
-            torn: false,
+            has_torn_tail: false,
         })
     }
 
@@ -408,7 +408,7 @@ impl LogFile {
         what: &str,
     ) -> Result<Option<Record>, FileError> {
         if is_torn && is_last_file {
-            self.torn = true;
+            self.has_torn_tail = true;
             return Ok(None);
         }
         Err(self.damaged(what))
@@ -435,13 +435,13 @@ impl LogFile {
         let Some(length) = self.read(8)? else {
             return self.torn_tail_or_error(true, is_last_file, "a record is truncated");
         };
-        let field = u64::from_le_bytes(length.try_into().expect("eight bytes"));
-        if field == 0 {
+        let length_field = u64::from_le_bytes(length.try_into().expect("eight bytes"));
+        if length_field == 0 {
             return Ok(None);
         }
-        let length = field & 0x00ff_ffff_ffff_ffff;
-        let padding = match field >> 63 {
-            1 => (field >> 56) & 0x7,
+        let length = length_field & 0x00ff_ffff_ffff_ffff;
+        let padding = match length_field >> 63 {
+            1 => (length_field >> 56) & 0x7,
             _ => 0,
         };
         if length > RECORD_BYTES_MAX {
@@ -595,11 +595,11 @@ impl NewEtcdLog {
 fn append_record(records: &mut Vec<u8>, record: &Record) {
     let bytes = record.encode_to_vec();
     let padding = (8 - bytes.len() % 8) % 8;
-    let mut field = bytes.len() as u64;
+    let mut length_field = bytes.len() as u64;
     if padding != 0 {
-        field |= (0x80 | padding as u64) << 56;
+        length_field |= (0x80 | padding as u64) << 56;
     }
-    records.extend_from_slice(&field.to_le_bytes());
+    records.extend_from_slice(&length_field.to_le_bytes());
     records.extend_from_slice(&bytes);
     records.resize(records.len() + padding, 0);
 }

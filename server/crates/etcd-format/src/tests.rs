@@ -207,11 +207,11 @@ mod log {
     fn a_log_is_read_back_from_any_index() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let (log, _) = write(directory.path());
-        for after in 0..=2 {
-            let read = EtcdLog::read(&log, after, |_| true).expect("an intact log");
+        for applied_index in 0..=2 {
+            let read = EtcdLog::read(&log, applied_index, |_| true).expect("an intact log");
             assert_eq!((read.member_id, read.cluster_id), (7, 9));
-            assert_eq!(read.entries.len() as u64, 2 - after);
-            assert_eq!(read.applied_term, (after > 0).then_some(1));
+            assert_eq!(read.entries.len() as u64, 2 - applied_index);
+            assert_eq!(read.applied_term, (applied_index > 0).then_some(1));
             assert_eq!(read.state.commit, Some(2));
             assert_eq!(read.snapshot_index, 2);
             assert!(!read.has_torn_tail);

@@ -37,8 +37,8 @@ const NEEDS_ESCAPE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]|\\(?=x[0-9a-fA-F]{2})/gu;
 export function show(bytes) {
   const text = asText(bytes);
   if (text === null) {
-    const plain = (byte) => byte >= 0x20 && byte < 0x7f && byte !== 0x5c;
-    return Array.from(bytes, (byte) => (plain(byte) ? String.fromCharCode(byte) : escaped(byte))).join("");
+    const isPrintable = (byte) => byte >= 0x20 && byte < 0x7f && byte !== 0x5c;
+    return Array.from(bytes, (byte) => (isPrintable(byte) ? String.fromCharCode(byte) : escaped(byte))).join("");
   }
   return text.replace(NEEDS_ESCAPE, (char) => Array.from(encoder.encode(char), escaped).join(""));
 }

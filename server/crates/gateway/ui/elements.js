@@ -1,11 +1,11 @@
 // DOM helpers, formatters and widgets shared by all views.
 
-const SVG = ["svg", "path", "line", "circle", "text", "g", "rect"];
+const SVG_TAGS = ["svg", "path", "line", "circle", "text", "g", "rect"];
 
 // Creates an element: h("a.button", { href }, child, …). Strings become text nodes and are never parsed as HTML.
 export function h(name, ...children) {
   const [tag, ...classes] = name.split(".");
-  const element = SVG.includes(tag)
+  const element = SVG_TAGS.includes(tag)
     ? document.createElementNS("http://www.w3.org/2000/svg", tag)
     : document.createElement(tag);
   if (classes.length) element.setAttribute("class", classes.join(" "));
@@ -36,14 +36,14 @@ export function size(bytes) {
 
 // Formats a duration in a suitable unit: 0.27 ms, 48 s, 12 d.
 export function duration(seconds) {
-  const [, unit, length] = [
+  const [, unit, unitSeconds] = [
     [1, "ms", 1e-3],
     [120, "s", 1],
     [7200, "min", 60],
     [172800, "h", 3600],
     [Infinity, "d", 86400],
   ].find(([limit]) => seconds < limit);
-  const value = seconds / length;
+  const value = seconds / unitSeconds;
   return `${value.toFixed(unit !== "ms" || value >= 10 ? 0 : value < 0.995 ? 2 : 1)} ${unit}`;
 }
 

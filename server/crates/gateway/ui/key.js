@@ -54,7 +54,7 @@ function renderValue(lines) {
     rest > 0 && `… ${count(rest, "line")} more. Use Copy to get all of them.`,
   );
 }
-const unchanged = (text) => text.split("\n").map((line) => [" ", line]);
+const unmarkedLines = (text) => text.split("\n").map((line) => [" ", line]);
 
 // Shows a key and keeps it up to date. A failed read is retried at the next status poll. On a redraw, `before` is the
 // previous value as text, which is used to highlight the changed lines.
@@ -121,7 +121,7 @@ async function draw(view, key, before) {
       h("button.danger", { onclick: () => remove(key, entry, object).catch(reportError) }, "Delete"),
     ],
   ];
-  const lines = before === undefined ? unchanged(text) : diffLines(before, text).filter(([mark]) => mark !== "-");
+  const lines = before === undefined ? unmarkedLines(text) : diffLines(before, text).filter(([mark]) => mark !== "-");
   const content =
     activeTab === "history"
       ? await history(view, key, entry, before !== undefined)
@@ -129,7 +129,7 @@ async function draw(view, key, before) {
         ? editor(view, key, entry, object)
         : renderValue(lines);
   signal.throwIfAborted();
-  const changed = revisionTime(entry.revision);
+  const changedAt = revisionTime(entry.revision);
   replace(main, [
     h(
       "h1",
@@ -141,7 +141,7 @@ async function draw(view, key, before) {
     facts([
       entry.isStale && h("strong.warn", "possibly stale"),
       `revision ${number(entry.revision)}`,
-      changed && `changed at ${changed}`,
+      changedAt && `changed at ${changedAt}`,
       `version ${number(entry.version)}`,
       size(entry.bytes.length),
       entry.lease !== "0" && h("a", { href: "#/leases" }, leaseText(entry)),
@@ -164,11 +164,11 @@ async function draw(view, key, before) {
 
 // Renders a diff of two versions, using the first display format in which they differ.
 function renderDiff(before, after) {
-  const next = new Map(availableFormats(after.bytes));
+  const newFormats = new Map(availableFormats(after.bytes));
   const isRedacted = parse(after.bytes)?.kind === "Secret";
   const texts = availableFormats(before.bytes)
     .slice(0, isRedacted ? 1 : undefined)
-    .map(([name, toText]) => [toText(), next.get(name)?.()])
+    .map(([name, toText]) => [toText(), newFormats.get(name)?.()])
     .find(([old, text]) => text !== undefined && old !== text);
   if (!texts)
     return h(
@@ -230,10 +230,10 @@ async function history(view, key, latest, isRedraw) {
     open({ key });
     refresh();
   };
-  const earlier = isRedraw ? [...main.querySelectorAll("details")] : [];
+  const previousDetails = isRedraw ? [...main.querySelectorAll("details")] : [];
   const isOpen = (revision) =>
-    earlier.length
-      ? earlier.some(({ open, dataset }) => open && dataset.revision === String(revision))
+    previousDetails.length
+      ? previousDetails.some(({ open, dataset }) => open && dataset.revision === String(revision))
       : revision === latest.revision;
   return h(
     "ol.history",
@@ -263,7 +263,7 @@ async function history(view, key, latest, isRedraw) {
         content.append(
           before && !isDeleted
             ? renderDiff(before, version)
-            : renderValue(unchanged(availableFormats(version.bytes)[0][1]())),
+            : renderValue(unmarkedLines(availableFormats(version.bytes)[0][1]())),
         );
         if ((index > 0 || isDeleted) && !isReadOnly)
           content.append(h("button", { onclick: () => restore(version).catch(reportError) }, "Restore this version"));

@@ -36,8 +36,8 @@ export async function show({ main, parameters: initialParameters, signal, status
   // Set while the selected prefix contains no keys. The callback redraws the detail pane when the first key appears.
   let onFirstKey = null;
   let latestRender = 0;
-  let selection = new AbortController();
-  let searching = new AbortController();
+  let selectionController = new AbortController();
+  let searchController = new AbortController();
 
   const headers = Object.entries({ id: "Prefix", keys: "Keys", bytes: "Size" }).map(([column, title]) =>
     h(
@@ -62,7 +62,7 @@ export async function show({ main, parameters: initialParameters, signal, status
   });
   const total = h("p.soft", { "aria-live": "polite" });
   const list = h("ul", { "aria-label": "Keys" });
-  const value = h("article");
+  const detailPane = h("article");
   const add =
     !isReadOnly &&
     h("button", { type: "button", onclick: () => create(inputKey(search)).catch(reportError) }, "New key");
@@ -74,7 +74,7 @@ export async function show({ main, parameters: initialParameters, signal, status
       total,
       list,
     ),
-    value,
+    detailPane,
   );
   enableArrowKeys(tree);
   enableArrowKeys(list);
@@ -156,9 +156,9 @@ export async function show({ main, parameters: initialParameters, signal, status
 
   // Shows the `known` names, and loads further pages until it has `minimum` names or reaches the end.
   async function drawNames(known = [], minimum = PAGE_SIZE) {
-    searching.abort();
-    searching = new AbortController();
-    const { signal: superseded } = searching;
+    searchController.abort();
+    searchController = new AbortController();
+    const { signal: superseded } = searchController;
     // Stale results are dimmed during a slow search.
     list.ariaBusy = "true";
     const text = inputKey(search);
@@ -294,7 +294,7 @@ export async function show({ main, parameters: initialParameters, signal, status
   // Shows a live watch of the prefix while no key is selected.
   function showPrefix(view) {
     onFirstKey = names.length ? null : () => showPrefix(view);
-    value.replaceChildren(
+    detailPane.replaceChildren(
       ...(names.length
         ? []
         : prefix
@@ -307,31 +307,31 @@ export async function show({ main, parameters: initialParameters, signal, status
 
   // Lists the key ranges that the user can read. Shown when access to the prefix is denied.
   async function showPermissions(view) {
-    value.replaceChildren();
+    detailPane.replaceChildren();
     const permissions = await (await import("./users.js")).readableBy(user, view.signal).catch(() => []);
     view.signal.throwIfAborted();
     if (permissions.length)
-      value.replaceChildren(
+      detailPane.replaceChildren(
         h("h1", "You have access to these keys"),
         ...permissions.map(({ href, keys }) => h("p", h("a", { href }, keys))),
       );
   }
 
   async function navigate(parameters) {
-    selection.abort();
-    selection = new AbortController();
+    selectionController.abort();
+    selectionController = new AbortController();
     onFirstKey = null;
     const view = {
-      main: value,
+      main: detailPane,
       parameters,
-      signal: AbortSignal.any([signal, selection.signal]),
+      signal: AbortSignal.any([signal, selectionController.signal]),
       status,
       reportError,
       isReadOnly,
     };
     const key = parameters.get("key");
     // Loading may be slow, and the previous key's buttons must not appear under the new key's URL.
-    if (key !== shownKey) value.replaceChildren();
+    if (key !== shownKey) detailPane.replaceChildren();
     shownKey = key;
     const newPrefix = parameters.get("prefix") ?? prefixOf(key ?? "");
     // A narrow screen shows only one of the three panes.

@@ -167,9 +167,9 @@ function decodeMessage(bytes, name, depth = 0) {
   for (const [number, value] of read(bytes)) {
     const field = fields?.get(number);
     if (!field) {
-      const known = object[number];
-      if (Array.isArray(known)) known.push(decodeUnknown(value, depth));
-      else object[number] = known === undefined ? decodeUnknown(value, depth) : [known, decodeUnknown(value, depth)];
+      const prior = object[number];
+      if (Array.isArray(prior)) prior.push(decodeUnknown(value, depth));
+      else object[number] = prior === undefined ? decodeUnknown(value, depth) : [prior, decodeUnknown(value, depth)];
     } else if (field.cardinality === "%") {
       const { 1: key = new Uint8Array(), 2: entry = new Uint8Array() } = readFields(value);
       (object[field.name] ??= {})[asText(key)] = convert(entry, field.type);
@@ -194,11 +194,11 @@ export function toObject(bytes) {
     const { 1: rawVersion, 2: kind } = readFields(type);
     const [apiVersion, name] = [asText(rawVersion), asText(kind)];
     const [group, version] = apiVersion.includes("/") ? apiVersion.split("/") : ["core", apiVersion];
-    const short = group.split(".")[0];
+    const shortGroup = group.split(".")[0];
     // If this version is unknown, use another version of the same API group: its fields are nearly the same.
-    const messageName = messages.has(`${short}.${version}.${name}`)
-      ? `${short}.${version}.${name}`
-      : [...messages.keys()].find((key) => key.startsWith(`${short}.`) && key.endsWith(`.${name}`));
+    const messageName = messages.has(`${shortGroup}.${version}.${name}`)
+      ? `${shortGroup}.${version}.${name}`
+      : [...messages.keys()].find((key) => key.startsWith(`${shortGroup}.`) && key.endsWith(`.${name}`));
     return { apiVersion, kind: name, ...decodeMessage(fields, messageName) };
   } catch {
     return null;

@@ -1,7 +1,7 @@
 // The Leases view: leases and their attached keys.
 
 import { call } from "./api.js";
-import { fromBase64, show as text } from "./bytes.js";
+import { fromBase64, show as formatKey } from "./bytes.js";
 import { openDialog, bar, count, duration, every, h, link, patch, steps, table } from "./elements.js";
 
 const KEYS_SHOWN = 3;
@@ -19,8 +19,8 @@ async function loadLeases(signal) {
     .map(({ ID, TTL, grantedTTL, keys = [] }) => ({
       id: ID,
       ttl: Number(TTL),
-      granted: Number(grantedTTL),
-      keys: keys.map((key) => text(fromBase64(key))),
+      grantedTtl: Number(grantedTTL),
+      keys: keys.map((key) => formatKey(fromBase64(key))),
     }));
   return { total: leases.length, all: all.sort((a, b) => (a.keys[0] ?? "~").localeCompare(b.keys[0] ?? "~")) };
 }
@@ -40,7 +40,7 @@ export async function show({ main, signal, reportError, isReadOnly }) {
       return;
     await render();
   }
-  const row = ({ id, ttl, granted, keys }) => [
+  const row = ({ id, ttl, grantedTtl, keys }) => [
     keys.length
       ? h(
           "ul",
@@ -50,7 +50,7 @@ export async function show({ main, signal, reportError, isReadOnly }) {
       : h("span.soft", "no keys"),
     // Clients renew a lease well before it expires. With less than a third of the TTL left, the client is probably
     // gone.
-    [bar(ttl, granted, ttl < granted / 3), `${duration(ttl)} of ${duration(granted)}`],
+    [bar(ttl, grantedTtl, ttl < grantedTtl / 3), `${duration(ttl)} of ${duration(grantedTtl)}`],
     h("code", BigInt(id).toString(16)),
     !isReadOnly &&
       h("button.quiet", { id: `lease ${id}`, onclick: () => revoke(id, keys).catch(reportError) }, "Revoke"),

@@ -25,7 +25,7 @@ const errorBanner = document.querySelector("#problem");
 const notice = document.querySelector("#notice");
 const session = document.querySelector("#session");
 const settings = fetch("settings.json").then((response) => response.json());
-let current = { controller: new AbortController() };
+let currentView = { controller: new AbortController() };
 let latest = null;
 let timer = 0;
 let user = "";
@@ -72,7 +72,7 @@ async function promptLogin(reason = "") {
   );
   isLoginDismissed = !input;
   if (isLoginDismissed) {
-    if (current.name !== "overview") reportError({ needsLogin: true });
+    if (currentView.name !== "overview") reportError({ needsLogin: true });
     return;
   }
   // Discard the previous user's unsaved input.
@@ -87,7 +87,7 @@ async function promptLogin(reason = "") {
 }
 
 function reopen() {
-  current.name = null;
+  currentView.name = null;
   latest = null;
   poll();
 }
@@ -105,17 +105,17 @@ async function open() {
   const [path, query] = location.hash.slice(2).split("?");
   const name = Object.hasOwn(VIEWS, path) ? path : "overview";
   const parameters = new URLSearchParams(query);
-  if (current.name === name) {
-    const navigate = await current.navigate?.catch(() => null);
+  if (currentView.name === name) {
+    const navigate = await currentView.navigate?.catch(() => null);
     if (navigate) {
       await navigate(parameters);
       return;
     }
   }
-  current.controller.abort();
+  currentView.controller.abort();
   const controller = new AbortController();
   const { signal } = controller;
-  current = { name, controller };
+  currentView = { name, controller };
   for (const link of document.querySelectorAll("nav a")) {
     link.ariaCurrent = link.hash === `#/${name}` ? "page" : null;
     if (link.ariaCurrent) link.scrollIntoView({ block: "nearest", inline: "nearest" });
@@ -127,11 +127,11 @@ async function open() {
   main.className = name;
   main.focus();
   if (unavailableReason(name)) {
-    current.needsRetry = true;
+    currentView.needsRetry = true;
     main.append(h("h1", unavailableReason(name)), h("p", h("a", { href: "#/overview" }, "See what to do")));
     return;
   }
-  current.navigate = show({
+  currentView.navigate = show({
     main,
     parameters,
     signal,
@@ -142,8 +142,8 @@ async function open() {
       if (!signal.aborted) reportError(error);
     },
   });
-  const opened = current;
-  await current.navigate.catch((error) => {
+  const opened = currentView;
+  await currentView.navigate.catch((error) => {
     opened.needsRetry = error.isIndeterminate;
     throw error;
   });
@@ -190,10 +190,10 @@ function clusterName(members) {
 function render() {
   const { members, alarms, hasQuorum, isReady, isUnresponsive } = latest;
   const text =
-    current.name === "overview"
+    currentView.name === "overview"
       ? latest.is_anonymous &&
         "Without a login, you see only this member's metrics. Log in for names, addresses and events."
-      : current.name === "keys" &&
+      : currentView.name === "keys" &&
         isReady &&
         !latest.isAvailable &&
         "This member cannot reach a quorum. Keys and values come from its local copy and may be stale.";
@@ -219,7 +219,7 @@ function render() {
               ? `${downCount} down`
               : "";
   const name = clusterName(members);
-  document.title = [badge, VIEWS[current.name][0], name].filter(Boolean).join(" · ");
+  document.title = [badge, VIEWS[currentView.name][0], name].filter(Boolean).join(" · ");
   const image = new XMLSerializer().serializeToString(
     ring(members, [
       "#e5484d",
@@ -242,7 +242,7 @@ async function poll() {
     if (previous?.isUnresponsive) reportError();
   } catch (error) {
     // The Overview has its own message for an unresponsive member.
-    if (error.needsLogin || !latest || current.name !== "overview") reportError(error);
+    if (error.needsLogin || !latest || currentView.name !== "overview") reportError(error);
     // Drop the invalid token, so that polling continues anonymously.
     if (error.needsLogin) logOut();
     else latest &&= { ...latest, isUnresponsive: true };
@@ -250,17 +250,17 @@ async function poll() {
   if (latest && !previous) {
     await openAndReportErrors();
     performance.mark("first view");
-  } else if (latest && current.needsRetry && !latest.isUnresponsive && !unavailableReason(current.name)) {
-    current.name = null;
+  } else if (latest && currentView.needsRetry && !latest.isUnresponsive && !unavailableReason(currentView.name)) {
+    currentView.name = null;
     openAndReportErrors();
-  } else if (latest && current.name) {
+  } else if (latest && currentView.name) {
     render();
     document.dispatchEvent(new CustomEvent("status", { detail: latest }));
   }
   clearTimeout(timer);
   timer = setTimeout(
     poll,
-    INTERVALS_MILLISECONDS[document.hidden ? "hidden" : current.name === "overview" ? "overview" : "others"],
+    INTERVALS_MILLISECONDS[document.hidden ? "hidden" : currentView.name === "overview" ? "overview" : "others"],
   );
 }
 

@@ -9,7 +9,7 @@ import { revisionBefore } from "./recent.js";
 // A rough estimate. The real speed depends on the disk and the network.
 const SNAPSHOT_BYTES_PER_SECOND = 200 * 2 ** 20;
 const RETENTION_SECONDS = { "the last 15 minutes": 885, "the last 5 minutes": 300, "only current values": 0 };
-const ALL = "all, one at a time";
+const ALL_MEMBERS = "all, one at a time";
 const decimalId = (id) => BigInt(`0x${id}`).toString();
 
 async function download(report, signal) {
@@ -27,18 +27,18 @@ async function download(report, signal) {
 
 export async function show({ main, parameters, signal, reportError, status, isReadOnly }) {
   const state = h("p", { role: "status" });
-  let reported = "";
+  let actionStatus = "";
   // Shows the status of the last action. If no action is running, also shows the cluster's worst problem.
   function renderState() {
     const [problem] = problems(status);
     const advice = problem
       ? [problem[1], " ", h("a", { href: "#/overview" }, "See what to do")]
       : "No action is needed.";
-    const next = h("p", reported, " ", !reported.endsWith("…") && advice);
+    const next = h("p", actionStatus, " ", !actionStatus.endsWith("…") && advice);
     if (state.textContent !== next.textContent) state.replaceChildren(...next.childNodes);
   }
   const report = (text) => {
-    reported = text;
+    actionStatus = text;
     renderState();
   };
   // Returns the actions that apply to this cluster now. `run` receives the choices from the dialog.
@@ -60,7 +60,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
       );
     // One type at a time, so that disarming NOSPACE does not also disarm CORRUPT.
     const alarmType = ["NOSPACE", "CORRUPT"].find((name) => alarms.some(({ type }) => type === name));
-    const disarmed = alarms.filter(({ type }) => type === alarmType);
+    const alarmsToDisarm = alarms.filter(({ type }) => type === alarmType);
     const retention = Object.keys(RETENTION_SECONDS).filter((text) => revisionBefore(RETENTION_SECONDS[text]));
     return [
       !status.hasQuorum && {
@@ -122,12 +122,12 @@ export async function show({ main, parameters, signal, reportError, status, isRe
                   ? "Disarm CORRUPT only after removing the corrupt member. On the source of a live migration, this causes a split brain."
                   : "NOSPACE is raised again if the store is still full.",
               estimate: "instant",
-              effect: disarmed.length < alarms.length ? "Another alarm still blocks writes" : "Writes work again",
+              effect: alarmsToDisarm.length < alarms.length ? "Another alarm still blocks writes" : "Writes work again",
               action: "Disarm",
               isDangerous: alarmType === "CORRUPT",
               run: () =>
                 Promise.all(
-                  disarmed.map(({ type, member }) =>
+                  alarmsToDisarm.map(({ type, member }) =>
                     call("maintenance/alarm", { action: "DEACTIVATE", alarm: type, memberID: decimalId(member) }),
                   ),
                 ),
@@ -142,10 +142,10 @@ export async function show({ main, parameters, signal, reportError, status, isRe
               field: dropdown("Member", "member", [
                 local,
                 ...up.filter((member) => member !== local),
-                ...(up.length > 1 ? [ALL] : []),
+                ...(up.length > 1 ? [ALL_MEMBERS] : []),
               ]),
               run: async ({ member: chosen }) => {
-                for (const { id, name } of up.filter((member) => chosen === ALL || member.id === chosen)) {
+                for (const { id, name } of up.filter((member) => chosen === ALL_MEMBERS || member.id === chosen)) {
                   report(`Defragment ${name} …`);
                   await call("maintenance/defragment", { member: decimalId(id) });
                 }

@@ -462,11 +462,11 @@ export async function show({ main, signal, status, isReadOnly }) {
   }
   main.append(summary, members, title, grid, footer);
   render();
-  const resized = new ResizeObserver(() => {
+  const resizeObserver = new ResizeObserver(() => {
     if (plots[0].element.clientWidth !== width) draw();
   });
-  resized.observe(grid);
-  signal.addEventListener("abort", () => resized.disconnect(), { once: true });
+  resizeObserver.observe(grid);
+  signal.addEventListener("abort", () => resizeObserver.disconnect(), { once: true });
   document.addEventListener(
     "status",
     ({ detail }) => {

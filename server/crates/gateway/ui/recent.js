@@ -130,7 +130,7 @@ export async function update() {
   // The clocks of the members may differ.
   const clockOffsets = new Map(members.map(({ id, recent }) => [id, local.time - (recent?.time ?? local.time)]));
   const rows = members.map(({ id, recent }) => series(id, recent?.measurements ?? [], recent?.time ?? local.time));
-  const applied = Math.max(...members.map(({ recent }) => recent?.applied_index ?? 0));
+  const highestAppliedIndex = Math.max(...members.map(({ recent }) => recent?.applied_index ?? 0));
   const voters = members.filter((member) => !member.is_learner);
   const end = Math.round(local.time / STEP_SECONDS) * STEP_SECONDS * 1000;
   const hasQuorum = voters.filter((member) => member.silent_for_seconds === null).length > voters.length / 2;
@@ -159,7 +159,7 @@ export async function update() {
           peer_urls: peerUrls,
           client_urls: clientUrls,
           is_learner: isLearner,
-          silent_for_seconds: silent,
+          silent_for_seconds: silentSeconds,
           recent,
         },
         at,
@@ -170,9 +170,9 @@ export async function update() {
         address: clientUrls[0],
         isLocal: id === response.member,
         isStarted: Boolean(name) || response.is_anonymous,
-        isUp: silent === null,
+        isUp: silentSeconds === null,
         isVoter: !isLearner,
-        lastSeen: (local.time - silent) * 1000,
+        lastSeen: (local.time - silentSeconds) * 1000,
         role:
           id === response.leader
             ? "leader"
@@ -190,7 +190,7 @@ export async function update() {
         quota: recent?.quota_bytes ?? null,
         free: recent?.disk_free_bytes ?? null,
         disk: recent?.disk_size_bytes ?? null,
-        behind: recent ? applied - recent.applied_index : null,
+        behind: recent ? highestAppliedIndex - recent.applied_index : null,
         uptime: recent?.uptime_seconds ?? null,
         p99: recent && rows[at].at(-1).p99,
         sync: recent && rows[at].at(-1).sync,

@@ -68,12 +68,12 @@ export async function readDeleted(key, signal) {
 // Reads a key through the Raft log, retrying until the cluster responds. A plain read could overtake an unacknowledged
 // write. Only transactions that contain a write go through the log, so the request includes a delete whose condition
 // never holds.
-async function readAfterBarrier(name, signal) {
-  const compare = [{ key: name, target: "VERSION", result: "LESS", version: "0" }];
+async function readAfterBarrier(encodedKey, signal) {
+  const compare = [{ key: encodedKey, target: "VERSION", result: "LESS", version: "0" }];
   const request = {
     compare,
-    success: [{ request_delete_range: { key: name } }],
-    failure: [{ request_range: { key: name } }],
+    success: [{ request_delete_range: { key: encodedKey } }],
+    failure: [{ request_range: { key: encodedKey } }],
   };
   for (;;) {
     try {
@@ -94,11 +94,11 @@ async function readAfterBarrier(name, signal) {
 // is no longer `expected.revision`. If the outcome is unknown, notifies the user through `report` and waits until it is
 // known.
 export async function compareAndSwap(key, expected, bytes, report, signal) {
-  const name = encodeKey(key);
-  const compare = [{ key: name, target: "MOD", result: "EQUAL", mod_revision: String(expected.revision) }];
+  const encodedKey = encodeKey(key);
+  const compare = [{ key: encodedKey, target: "MOD", result: "EQUAL", mod_revision: String(expected.revision) }];
   const operation = bytes
-    ? { request_put: { key: name, value: toBase64(bytes), lease: expected.lease } }
-    : { request_delete_range: { key: name } };
+    ? { request_put: { key: encodedKey, value: toBase64(bytes), lease: expected.lease } }
+    : { request_delete_range: { key: encodedKey } };
   const conflict = expected.revision ? "Another client changed this key." : `${key} already exists.`;
   try {
     const { succeeded } = await call(
@@ -114,7 +114,7 @@ export async function compareAndSwap(key, expected, bytes, report, signal) {
   report(
     "The cluster did not confirm this change, but may still apply it. The result appears here when the cluster responds again.",
   );
-  const { revision, bytes: newest } = await readAfterBarrier(name, signal);
+  const { revision, bytes: newest } = await readAfterBarrier(encodedKey, signal);
   if (revision === expected.revision) throw new CallError(503, "Nothing was written. Try again.");
   if (bytes ? revision && bytesEqual(newest, bytes) : !revision) return;
   throw new CallError(412, `${conflict} Check the key's history to see whether your change was applied first.`);
@@ -148,7 +148,7 @@ export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, r
   let hasFailed = false;
   // How many events at or after revision `next` were already yielded, from an incomplete fragmented response. After a
   // reconnect, the member sends these events again, and they must be skipped.
-  let yielded = 0;
+  let yieldedCount = 0;
   watching: while (!signal.aborted) {
     // A browser opens at most six connections to a member, so a hidden tab closes its watch connection.
     const hidden = new AbortController();
@@ -156,21 +156,21 @@ export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, r
       if (document.hidden) hidden.abort();
     };
     document.addEventListener("visibilitychange", onVisibilityChange);
-    let duplicates = yielded;
+    let duplicates = yieldedCount;
     try {
       const request = { create_request: { ...range, start_revision: String(next), prev_kv: true, fragment: true } };
       if (!document.hidden) {
         for await (const {
-          compact_revision: compacted,
+          compact_revision: compactRevision,
           canceled,
           cancel_reason: reason,
           fragment: isFragment,
           header,
           events = [],
         } of stream("watch", request, AbortSignal.any([signal, hidden.signal]))) {
-          if (compacted) {
-            next = BigInt(compacted);
-            yielded = 0;
+          if (compactRevision) {
+            next = BigInt(compactRevision);
+            yieldedCount = 0;
             yield next;
             continue watching;
           }
@@ -180,10 +180,10 @@ export async function* watch(prefix, { signal, next = 0n, isSingleKey = false, r
           if (next === 0n) next = BigInt(header.revision) + 1n;
           const newEvents = events.slice(duplicates);
           duplicates -= events.length - newEvents.length;
-          yielded += newEvents.length;
+          yieldedCount += newEvents.length;
           if (events.length && !isFragment) {
             next = BigInt(events.at(-1).kv.mod_revision) + 1n;
-            yielded = duplicates;
+            yieldedCount = duplicates;
           }
           yield newEvents.map(toChange);
         }

@@ -1,7 +1,7 @@
 // The Users view: users, roles and their key permissions.
 
 import { call } from "./api.js";
-import { encode, prefixEnd, fromBase64, show as text } from "./bytes.js";
+import { encode, prefixEnd, fromBase64, show as formatKey } from "./bytes.js";
 import { count, h, link, steps, table } from "./elements.js";
 
 const VERBS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
@@ -19,10 +19,10 @@ function permission({ permType = "READ", key, range_end: rangeEnd }) {
       : h(
           "span.key",
           !end.length
-            ? text(start)
+            ? formatKey(start)
             : to === hex(prefixEnd(start))
-              ? `${text(start)}…`
-              : `${text(start)} up to ${isUnbounded ? "the last key" : text(end)}`,
+              ? `${formatKey(start)}…`
+              : `${formatKey(start)} up to ${isUnbounded ? "the last key" : formatKey(end)}`,
         );
   const includes = (candidate) => {
     const name = hex(encode(candidate));
@@ -34,7 +34,7 @@ function permission({ permType = "READ", key, range_end: rangeEnd }) {
     keys,
     includes,
     canRead: permType !== "WRITE",
-    href: link({ [isPrefix ? "prefix" : "key"]: text(start) }),
+    href: link({ [isPrefix ? "prefix" : "key"]: formatKey(start) }),
   };
 }
 
@@ -87,11 +87,11 @@ export async function show({ main, signal, isReadOnly, user }) {
     );
   function render() {
     const rows = users.map((name, at) => {
-      const granted = userDetails[at].roles ?? [];
+      const userRoles = userDetails[at].roles ?? [];
       return [
         h("strong", name),
-        granted.join(", "),
-        granted
+        userRoles.join(", "),
+        userRoles
           .flatMap((role) => permissions.get(role) ?? [])
           .filter(({ includes }) => !key.value || includes(key.value)),
       ];

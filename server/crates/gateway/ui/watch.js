@@ -43,12 +43,12 @@ function busiest(rows) {
 }
 
 export async function show({ main, parameters: initial, signal, reportError }) {
-  let watching = new AbortController();
+  let watchController = new AbortController();
   let isPaused = false;
   let pausedUntil = 0;
   let pending = [];
   let dropped = 0;
-  let state = "Connecting.";
+  let emptyText = "Connecting.";
   const counts = Array(CHART_SECONDS).fill(0);
   const prefix = h("input.key", {
     "aria-label": "Prefix",
@@ -100,7 +100,7 @@ export async function show({ main, parameters: initial, signal, reportError }) {
         .split(/\s+/)
         .every((word) => (/^-./.test(word) ? !words.includes(word.slice(1)) : words.includes(word))));
   // Uses the prefix with which the watch began, not the text being typed.
-  const relative = (key) => key.slice(prefixOf(prefix.defaultValue).length);
+  const relativeKey = (key) => key.slice(prefixOf(prefix.defaultValue).length);
   function row(event) {
     const { type, key, at, before, after } = event;
     if (type === "lost") return gapRow(at, "Changes are missing here: their history is compacted.");
@@ -108,7 +108,7 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     const name = h(
       "a",
       { href: link({ key, show: before && type !== "deleted" ? "history" : undefined }) },
-      h("span.soft", relative(prefixOf(key))),
+      h("span.soft", relativeKey(prefixOf(key))),
       key.slice(prefixOf(key).length),
     );
     const element = h(
@@ -122,7 +122,7 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     return Object.assign(element, {
       words: `${key} ${text}`.toLowerCase(),
       heartbeat: type === "changed" && isHeartbeat(event),
-      keyPrefix: relative(prefixOf(key))
+      keyPrefix: relativeKey(prefixOf(key))
         .split("/", prefix.defaultValue ? 1 : 3)
         .join("/")
         .replace(/\/$/, ""),
@@ -150,7 +150,7 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     for (const isHidden of [false, true])
       for (const element of all.filter(({ hidden }) => hidden === isHidden).slice(ROWS_MAX)) element.remove();
     const rows = [...body.children];
-    if (rows.length || prefix.defaultValue || state === FORBIDDEN_MESSAGE) hint.remove();
+    if (rows.length || prefix.defaultValue || emptyText === FORBIDDEN_MESSAGE) hint.remove();
     else list.after(hint);
     pause.textContent = isPaused ? "Resume" : "Pause";
     const hidden = rows.filter((element) => element.hidden).length;
@@ -158,7 +158,7 @@ export async function show({ main, parameters: initial, signal, reportError }) {
       ? `Paused. Changes pending: ${number(pending.length + dropped)}.`
       : rows.length
         ? `${busiest(rows)}${hidden ? ` ${hidden} of ${rows.length} are hidden.` : ""}`
-        : state;
+        : emptyText;
     if (status.textContent !== text) status.textContent = text;
   }
   function toggle() {
@@ -204,12 +204,12 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     const headRevision = BigInt((await call("maintenance/status", {}, watchSignal)).header.revision);
     const next = BigInt(Math.max(1, Number(headRevision) - EARLIER_REVISIONS));
     const onError = (error) => {
-      if (error?.message.includes("permission denied")) state = FORBIDDEN_MESSAGE;
+      if (error?.message.includes("permission denied")) emptyText = FORBIDDEN_MESSAGE;
       reportError(error);
       render();
     };
     for await (const update of store.watch(prefix.defaultValue, { signal: watchSignal, next, reportError: onError })) {
-      state = "Waiting for the next change.";
+      emptyText = "Waiting for the next change.";
       const isCompacted = !Array.isArray(update);
       if (isCompacted && update <= headRevision) continue;
       // A tab that becomes visible again receives its backlog in one burst, which must not inflate the rate.
@@ -229,15 +229,15 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     }
   }
   function navigate(parameters) {
-    watching.abort();
-    watching = new AbortController();
+    watchController.abort();
+    watchController = new AbortController();
     prefix.defaultValue = parameters.get("prefix") ?? "";
     prefix.value = prefix.defaultValue;
-    state = "Connecting.";
+    emptyText = "Connecting.";
     pending = [];
     dropped = 0;
     body.replaceChildren();
-    streamChanges(AbortSignal.any([signal, watching.signal])).catch(reportError);
+    streamChanges(AbortSignal.any([signal, watchController.signal])).catch(reportError);
     updateRate();
     render();
   }

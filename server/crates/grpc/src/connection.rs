@@ -165,28 +165,28 @@ impl HttpOptions {
 /// Detects the protocol without consuming any bytes. Returns `None` if too few bytes have arrived. It cannot wait for
 /// more, because `TcpStream::peek` returns immediately while any data is buffered.
 async fn peek(stream: &TcpStream) -> io::Result<Option<Protocol>> {
-    let mut first = [0; PREFACE.len()];
-    match with_header_timeout(stream.peek(&mut first)).await? {
+    let mut first_bytes = [0; PREFACE.len()];
+    match with_header_timeout(stream.peek(&mut first_bytes)).await? {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),
-        length => Ok(Protocol::detect(&first[..length])),
+        length => Ok(Protocol::detect(&first_bytes[..length])),
     }
 }
 
 /// Reads enough bytes to detect the protocol, and returns a stream that replays them.
 async fn detect_protocol(mut stream: BoxedStream) -> io::Result<(Protocol, BoxedStream)> {
-    let mut first = Vec::with_capacity(PREFACE.len());
+    let mut first_bytes = Vec::with_capacity(PREFACE.len());
     let protocol = with_header_timeout(async {
         loop {
-            if stream.read_buf(&mut first).await? == 0 {
+            if stream.read_buf(&mut first_bytes).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            if let Some(protocol) = Protocol::detect(&first) {
+            if let Some(protocol) = Protocol::detect(&first_bytes) {
                 return Ok(protocol);
             }
         }
     })
     .await?;
-    let stream = PeekedStream::new(Bytes::from(first), stream);
+    let stream = PeekedStream::new(Bytes::from(first_bytes), stream);
     Ok((protocol, Box::new(stream)))
 }
 

@@ -58,8 +58,8 @@ struct Counters {
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
     /// Message counts, for streaming calls only.
-    received: AtomicU64,
-    sent: AtomicU64,
+    received_messages: AtomicU64,
+    sent_messages: AtomicU64,
     handled: [AtomicU64; CODES],
     handling_seconds: OnceLock<Histogram>,
 }
@@ -74,8 +74,8 @@ impl Counters {
             started: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
-            received: AtomicU64::new(0),
-            sent: AtomicU64::new(0),
+            received_messages: AtomicU64::new(0),
+            sent_messages: AtomicU64::new(0),
             handled: [const { AtomicU64::new(0) }; CODES],
             handling_seconds: OnceLock::new(),
         }
@@ -105,13 +105,13 @@ impl Counters {
         [call_type, service, method]
     }
 
-    fn finished(&self) -> u64 {
+    fn handled_total(&self) -> u64 {
         self.handled.iter().map(|counter| counter.load(Ordering::Relaxed)).sum()
     }
 
     fn count_received(&self, messages: u64, bytes: usize) {
         if !self.is_unary() {
-            self.received.fetch_add(messages, Ordering::Relaxed);
+            self.received_messages.fetch_add(messages, Ordering::Relaxed);
         }
         self.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
@@ -168,7 +168,7 @@ impl CallMetrics {
     /// Counts sent messages and bytes. `messages` is ignored for unary calls.
     pub fn sent(&self, messages: u64, bytes: usize) {
         if !self.counters.is_unary() {
-            self.counters.sent.fetch_add(messages, Ordering::Relaxed);
+            self.counters.sent_messages.fetch_add(messages, Ordering::Relaxed);
         }
         self.counters.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
@@ -212,11 +212,11 @@ where
 {
     let mut call = CallMetrics::start(rpc, request.headers());
     let counters = call.counters;
-    let mut received = MessageCounter::default();
+    let mut request_counter = MessageCounter::default();
     let request = request.map(|body| {
         tonic::body::Body::new(body.inspect_frame(move |frame| {
             if let Some(data) = frame.data_ref() {
-                let (messages, bytes) = received.feed(data);
+                let (messages, bytes) = request_counter.feed(data);
                 counters.count_received(messages, bytes);
             }
         }))
@@ -335,10 +335,10 @@ pub fn collect(families: &mut Families) {
     };
     by_method("grpc_server_started_total", &|rpc| load(&rpc.started));
     by_method("grpc_server_msg_received_total", &|rpc| {
-        load(if rpc.is_unary() { &rpc.started } else { &rpc.received })
+        load(if rpc.is_unary() { &rpc.started } else { &rpc.received_messages })
     });
     by_method("grpc_server_msg_sent_total", &|rpc| {
-        if rpc.is_unary() { rpc.finished() } else { load(&rpc.sent) }
+        if rpc.is_unary() { rpc.handled_total() } else { load(&rpc.sent_messages) }
     });
     for counters in &exported {
         for (code, count) in CODE_NAMES.iter().zip(&counters.handled) {
@@ -389,6 +389,6 @@ mod tests {
         drop(call);
         let counters = Counters::for_rpc(&rpc::WATCH);
         let count = |code: Code| counters.handled[code as usize].load(Ordering::Relaxed);
-        assert_eq!((count(Code::Cancelled), count(Code::Ok), counters.finished()), (1, 1, 2));
+        assert_eq!((count(Code::Cancelled), count(Code::Ok), counters.handled_total()), (1, 1, 2));
     }
 }

@@ -20,7 +20,7 @@ use prost::Message;
 
 use crate::quota;
 
-/// Bits of [`Alarms::raised`].
+/// Bits of [`Alarms::raised_types`].
 const NO_SPACE: u8 = 1;
 const CORRUPT: u8 = 2;
 
@@ -32,7 +32,7 @@ type Alarm = (i32, u64);
 pub struct Alarms {
     current: ArcSwap<BTreeSet<Alarm>>,
     /// Bit set of the types in `current`, so that the common case costs one atomic load.
-    raised: AtomicU8,
+    raised_types: AtomicU8,
 }
 
 /// The row key is the encoded message, as in etcd's bucket, so that a backup can copy it verbatim.
@@ -45,8 +45,8 @@ fn to_message(&(alarm, member_id): &Alarm) -> AlarmMember {
 }
 
 fn type_bits(alarms: &BTreeSet<Alarm>) -> u8 {
-    alarms.iter().fold(0, |raised, (alarm, _)| {
-        raised
+    alarms.iter().fold(0, |raised_types, (alarm, _)| {
+        raised_types
             | match AlarmType::try_from(*alarm) {
                 Ok(AlarmType::Nospace) => NO_SPACE,
                 Ok(AlarmType::Corrupt) => CORRUPT,
@@ -83,7 +83,7 @@ impl Alarms {
     }
 
     fn replace(&self, alarms: BTreeSet<Alarm>) {
-        self.raised.store(type_bits(&alarms), Ordering::Relaxed);
+        self.raised_types.store(type_bits(&alarms), Ordering::Relaxed);
         self.current.store(Arc::new(alarms));
     }
 
@@ -92,7 +92,7 @@ impl Alarms {
         self.current
             .load()
             .iter()
-            .filter(|(raised, _)| alarm == AlarmType::None as i32 || *raised == alarm)
+            .filter(|(alarm_type, _)| alarm == AlarmType::None as i32 || *alarm_type == alarm)
             .map(to_message)
             .collect()
     }
@@ -104,18 +104,18 @@ impl Alarms {
 
     /// Whether any member raised `CORRUPT`. Costs one atomic load.
     pub fn is_corrupt(&self) -> bool {
-        self.raised.load(Ordering::Relaxed) & CORRUPT != 0
+        self.raised_types.load(Ordering::Relaxed) & CORRUPT != 0
     }
 
     /// Whether any member raised `NOSPACE`. Costs one atomic load.
     pub fn is_nospace(&self) -> bool {
-        self.raised.load(Ordering::Relaxed) & NO_SPACE != 0
+        self.raised_types.load(Ordering::Relaxed) & NO_SPACE != 0
     }
 
     /// The error to reject this request with, if an active alarm forbids it.
     pub fn rejection(&self, request: &Request) -> Option<EtcdError> {
-        let raised = self.raised.load(Ordering::Relaxed);
-        if raised == 0 {
+        let raised_types = self.raised_types.load(Ordering::Relaxed);
+        if raised_types == 0 {
             return None;
         }
         let is_write = matches!(
@@ -127,7 +127,7 @@ impl Alarms {
                 | Request::LeaseGrant(_)
                 | Request::LeaseRevoke(_)
         );
-        if raised & CORRUPT != 0 && is_write {
+        if raised_types & CORRUPT != 0 && is_write {
             return Some(EtcdError::Corrupt);
         }
         let needs_space = match request {
@@ -135,7 +135,7 @@ impl Alarms {
             Request::Txn(txn) => quota::txn_cost(txn) > 0,
             _ => false,
         };
-        (raised & NO_SPACE != 0 && needs_space).then_some(EtcdError::NoSpace)
+        (raised_types & NO_SPACE != 0 && needs_space).then_some(EtcdError::NoSpace)
     }
 
     /// Applies an alarm request and returns the affected alarms.

@@ -65,10 +65,10 @@ impl Keyspace {
     }
 
     fn source(&self) -> Result<&dyn Source, RequestError> {
-        let missing =
+        let message =
             "this cluster is mirroring another one: start this member with --mirror-endpoints";
         let source = self.source.get().map(|source| &**source);
-        source.ok_or_else(|| RequestError::Unknown(missing.to_owned()))
+        source.ok_or_else(|| RequestError::Unknown(message.to_owned()))
     }
 
     /// Executes a request on the authoritative cluster.
@@ -125,9 +125,9 @@ impl Keyspace {
                         Err(RequestError::Etcd(EtcdError::Corrupt)) => {
                             self.replication.linearize().await?;
                             let record = mirror.record().unwrap_or_default();
-                            let is_unrelated =
+                            let is_unrelated_alarm =
                                 record.cutover_id == 0 || started.elapsed() > timeout;
-                            if record.stage() == Stage::Mirroring && is_unrelated {
+                            if record.stage() == Stage::Mirroring && is_unrelated_alarm {
                                 return Err(EtcdError::Corrupt.into());
                             }
                             // The cutover is in progress, or was aborted and its alarm is being disarmed.

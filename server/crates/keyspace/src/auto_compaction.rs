@@ -39,7 +39,7 @@ struct Periodic {
     period: Duration,
     /// The sampled revisions. The first is from one period ago.
     revisions: VecDeque<i64>,
-    compacted: i64,
+    compact_revision: i64,
     succeeded_at: Duration,
     /// The time from `succeeded_at` until the next compaction.
     delay: Duration,
@@ -50,7 +50,7 @@ impl Periodic {
         Self {
             period,
             revisions: VecDeque::new(),
-            compacted: 0,
+            compact_revision: 0,
             succeeded_at: Duration::ZERO,
             delay: period,
         }
@@ -80,7 +80,7 @@ impl Periodic {
     /// The revision to compact to, if a compaction is due at `now`.
     fn due(&mut self, now: Duration) -> Option<i64> {
         let revision = *self.revisions.front()?;
-        if now.saturating_sub(self.succeeded_at) < self.delay || revision == self.compacted {
+        if now.saturating_sub(self.succeeded_at) < self.delay || revision == self.compact_revision {
             return None;
         }
         self.delay = self.interval();
@@ -88,15 +88,15 @@ impl Periodic {
     }
 
     fn record_success(&mut self, revision: i64, now: Duration) {
-        self.compacted = revision;
+        self.compact_revision = revision;
         self.succeeded_at = now;
     }
 }
 
 /// The revision to compact to in order to retain the last `retention` revisions.
-fn due_by_revision(current: i64, retention: i64, compacted: i64) -> Option<i64> {
+fn due_by_revision(current: i64, retention: i64, compact_revision: i64) -> Option<i64> {
     let revision = current.saturating_sub(retention);
-    (revision > 0 && revision != compacted).then_some(revision)
+    (revision > 0 && revision != compact_revision).then_some(revision)
 }
 
 /// Runs auto-compaction until the member stops.
@@ -147,13 +147,13 @@ async fn run_periodic(keyspace: &Keyspace, period: Duration) {
 }
 
 async fn run_by_revision(keyspace: &Keyspace, retention: i64) {
-    let mut compacted = 0;
+    let mut compact_revision = 0;
     while keyspace.replication.sleep(REVISION_INTERVAL).await {
         if !keyspace.replication.is_leader() {
             continue;
         }
         let current = keyspace.reader().revision();
-        let Some(revision) = due_by_revision(current, retention, compacted) else {
+        let Some(revision) = due_by_revision(current, retention, compact_revision) else {
             continue;
         };
         tracing::info!(
@@ -164,7 +164,7 @@ async fn run_by_revision(keyspace: &Keyspace, retention: i64) {
         let started_at = tokio::time::Instant::now();
         match compact(keyspace, revision).await {
             Ok(()) => {
-                compacted = revision;
+                compact_revision = revision;
                 tracing::info!(
                     revision,
                     "revision-compaction-retention" = retention,
@@ -202,16 +202,16 @@ mod tests {
     fn compactions(period: Duration, samples: u32) -> Vec<(u32, i64)> {
         let mut compactor = Periodic::new(period);
         let interval = compactor.sample_interval();
-        let mut compacted = Vec::new();
+        let mut schedule = Vec::new();
         for sample in 0..samples {
             compactor.sample(i64::from(sample) + 1);
             let now = interval * (sample + 1);
             if let Some(revision) = compactor.due(now) {
                 compactor.record_success(revision, now);
-                compacted.push((sample + 1, revision));
+                schedule.push((sample + 1, revision));
             }
         }
-        compacted
+        schedule
     }
 
     #[test]
@@ -223,8 +223,8 @@ mod tests {
     #[test]
     fn a_long_period_compacts_hourly_after_the_first_period() {
         let day = Duration::from_secs(24 * 3600);
-        let compacted = compactions(day, 270);
-        assert_eq!(compacted, [(240, 1), (250, 10), (260, 20), (270, 30)]);
+        let schedule = compactions(day, 270);
+        assert_eq!(schedule, [(240, 1), (250, 10), (260, 20), (270, 30)]);
     }
 
     #[test]

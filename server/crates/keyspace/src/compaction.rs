@@ -44,7 +44,7 @@ struct WorkQueue {
     pending: bool,
     closed: bool,
     /// Compactions waiting to be hashed, as (previous revision, revision).
-    unhashed: VecDeque<(i64, i64)>,
+    hash_queue: VecDeque<(i64, i64)>,
 }
 
 impl Compaction {
@@ -52,9 +52,9 @@ impl Compaction {
     /// storage, so that the hash is computed before anything is deleted.
     pub fn queue_hash(&self, previous: i64, revision: i64) {
         let mut work = self.work.lock();
-        work.unhashed.push_back((previous, revision));
-        if work.unhashed.len() > HASHES_MAX {
-            work.unhashed.pop_front();
+        work.hash_queue.push_back((previous, revision));
+        if work.hash_queue.len() > HASHES_MAX {
+            work.hash_queue.pop_front();
         }
     }
 
@@ -65,16 +65,16 @@ impl Compaction {
 
     /// Cancels pending hashes before a snapshot is installed, because the snapshot may lack the revisions to be hashed.
     pub fn clear_queued_hashes(&self) {
-        self.work.lock().unhashed.clear();
+        self.work.lock().hash_queue.clear();
     }
 
-    /// Hashes the queued compactions up to `visible`, the compact revision of `reader`.
-    fn hash_up_to(&self, reader: &Reader, visible: i64) -> Result<(), EngineError> {
+    /// Hashes the queued compactions up to `max_revision`, the compact revision of `reader`.
+    fn hash_up_to(&self, reader: &Reader, max_revision: i64) -> Result<(), EngineError> {
         loop {
             let next = {
                 let mut work = self.work.lock();
-                match work.unhashed.front() {
-                    Some((_, revision)) if *revision <= visible => work.unhashed.pop_front(),
+                match work.hash_queue.front() {
+                    Some((_, revision)) if *revision <= max_revision => work.hash_queue.pop_front(),
                     Some(_) | None => None,
                 }
             };
@@ -134,10 +134,10 @@ impl Compaction {
                 let reader = reader();
                 // Read the compact revision once, so that this step deletes no revisions for a newer compaction that
                 // has not been hashed yet.
-                let visible = reader.compact_revision();
-                let hashed = self.hash_up_to(&reader, visible);
-                let delete = || reader.collect_garbage_step_up_to(visible, step_revisions);
-                let has_more = match hashed.and_then(|()| delete()) {
+                let max_revision = reader.compact_revision();
+                let hash_result = self.hash_up_to(&reader, max_revision);
+                let delete = || reader.collect_garbage_step_up_to(max_revision, step_revisions);
+                let has_more = match hash_result.and_then(|()| delete()) {
                     Ok(has_more) => has_more,
                     Err(error) => {
                         on_fatal_error(format!("compaction failed: {error}"));

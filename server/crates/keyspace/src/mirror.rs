@@ -54,7 +54,7 @@ pub struct MirrorTracker {
     is_authoritative: AtomicBool,
     changed: watch::Sender<()>,
     /// The latest source revision that is visible to readers.
-    published: watch::Sender<i64>,
+    visible_revision: watch::Sender<i64>,
     direct_writers: Mutex<DirectWriteDetector>,
     /// Revisions of the writes that this member has forwarded to the source, but not yet reported to the other members.
     pub(crate) forwarded: Mutex<Vec<i64>>,
@@ -78,7 +78,7 @@ impl MirrorTracker {
             is_mirroring: AtomicBool::new(false),
             is_authoritative: AtomicBool::new(true),
             changed: watch::Sender::default(),
-            published: watch::Sender::new(reader.revision()),
+            visible_revision: watch::Sender::new(reader.revision()),
             direct_writers: Mutex::default(),
             forwarded: Mutex::default(),
             stall_detector: StallDetector::default(),
@@ -189,20 +189,19 @@ impl MirrorTracker {
         let record = self.record.load();
         let Some(record) = &**record else { return };
         let visible = if is_source_authoritative(record) { revision } else { record.last_revision };
-        self.published
-            .send_if_modified(|published| std::mem::replace(published, visible) != visible);
+        self.visible_revision.send_if_modified(|old| std::mem::replace(old, visible) != visible);
     }
 
     /// Waits until a source revision is visible. Returns false if it never will be, because the cutover came first.
     pub async fn wait_for_revision(&self, revision: i64) -> bool {
-        let mut published = self.published.subscribe();
+        let mut visible_revision = self.visible_revision.subscribe();
         let is_past_cutover = || {
             self.is_authoritative()
                 && revision > self.record().map_or(0, |record| record.last_revision)
         };
         tokio::select! {
             biased;
-            reached = published.wait_for(|published| *published >= revision) => reached.is_ok(),
+            reached = visible_revision.wait_for(|visible| *visible >= revision) => reached.is_ok(),
             () = self.wait_until(is_past_cutover) => false,
         }
     }

@@ -154,7 +154,7 @@ struct Entry {
 #[derive(Debug)]
 pub struct ExpiryQueue {
     options: ExpiryOptions,
-    primary: bool,
+    is_primary: bool,
     leases: HashMap<LeaseId, Lease>,
     /// One entry per lease while primary. Updated lazily: a renewal leaves the entry alone, and when it comes due it
     /// is moved to the new deadline, or dropped if the lease is gone.
@@ -174,7 +174,7 @@ impl ExpiryQueue {
     pub fn new(options: ExpiryOptions) -> Self {
         Self {
             options,
-            primary: false,
+            is_primary: false,
             leases: HashMap::new(),
             expiries: BinaryHeap::new(),
             checkpoints: BinaryHeap::new(),
@@ -200,7 +200,7 @@ impl ExpiryQueue {
         self.revoke(id);
         let state = LeaseState { id, granted_ttl: ttl, remaining_ttl: 0 };
         self.insert(state, now);
-        if self.primary {
+        if self.is_primary {
             self.schedule_expiry(id);
             self.schedule_checkpoint(id, now);
         }
@@ -211,7 +211,7 @@ impl ExpiryQueue {
     /// # Errors
     /// [`LeaseError::NotPrimary`] (forward to the leader), [`LeaseError::NotFound`] or [`LeaseError::Expired`].
     pub fn renew(&mut self, id: LeaseId, now: Duration) -> Result<Renewal, LeaseError> {
-        if !self.primary {
+        if !self.is_primary {
             return Err(LeaseError::NotPrimary);
         }
         let lease = self.leases.get_mut(&id).ok_or(LeaseError::NotFound)?;
@@ -256,7 +256,7 @@ impl ExpiryQueue {
     pub fn checkpoint(&mut self, id: LeaseId, remaining_ttl: i64, now: Duration) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.remaining_ttl = remaining_ttl;
-            if self.primary {
+            if self.is_primary {
                 self.schedule_checkpoint(id, now);
             }
         }
@@ -278,7 +278,7 @@ impl ExpiryQueue {
     /// it has already proposed stay expired.
     pub fn resume(&mut self, now: Duration, extend: Duration) {
         self.demote();
-        self.primary = true;
+        self.is_primary = true;
         let mut deadlines: Vec<(Duration, LeaseId)> = self
             .leases
             .iter()
@@ -311,10 +311,10 @@ impl ExpiryQueue {
 
     /// Makes the queue non-primary: nothing expires, and the deadlines are discarded.
     pub fn demote(&mut self) {
-        if !self.primary {
+        if !self.is_primary {
             return;
         }
-        self.primary = false;
+        self.is_primary = false;
         self.expiries.clear();
         self.checkpoints.clear();
         self.pending = 0;
@@ -330,7 +330,7 @@ impl ExpiryQueue {
     /// Report each outcome with [`revoke`](Self::revoke) or [`revoke_failed`](Self::revoke_failed). Unreported leases
     /// are returned again after [`ExpiryOptions::revoke_retry`]. Empty unless primary.
     pub fn due(&mut self, now: Duration, limit: usize) -> Vec<LeaseId> {
-        if !self.primary {
+        if !self.is_primary {
             return Vec::new();
         }
         self.add_revoke_credit(now);
@@ -409,7 +409,7 @@ impl ExpiryQueue {
     /// # Errors
     /// [`LeaseError::NotPrimary`] (retry on the leader) or [`LeaseError::NotFound`].
     pub fn remaining(&self, id: LeaseId, now: Duration) -> Result<RemainingTime, LeaseError> {
-        if !self.primary {
+        if !self.is_primary {
             return Err(LeaseError::NotPrimary);
         }
         let lease = self.leases.get(&id).ok_or(LeaseError::NotFound)?;
@@ -425,7 +425,7 @@ impl ExpiryQueue {
             .leases
             .iter()
             .map(|(id, lease)| {
-                let deadline = if self.primary { lease.deadline } else { Duration::ZERO };
+                let deadline = if self.is_primary { lease.deadline } else { Duration::ZERO };
                 (deadline, *id)
             })
             .collect();
@@ -647,11 +647,11 @@ mod tests {
         queue.grant(LeaseId(1), 300, seconds(0));
         queue.grant(LeaseId(2), 1000, seconds(0));
         assert_eq!(queue.due_checkpoints(seconds(299), 10), []);
-        let at = |remaining_ttl| vec![DueCheckpoint { id: LeaseId(2), remaining_ttl }];
-        assert_eq!(queue.due_checkpoints(seconds(300), 10), at(700));
+        let with_ttl = |remaining_ttl| vec![DueCheckpoint { id: LeaseId(2), remaining_ttl }];
+        assert_eq!(queue.due_checkpoints(seconds(300), 10), with_ttl(700));
         queue.checkpoint(LeaseId(2), 700, seconds(300));
         assert_eq!(queue.due_checkpoints(seconds(599), 10), []);
-        assert_eq!(queue.due_checkpoints(seconds(600), 10), at(400));
+        assert_eq!(queue.due_checkpoints(seconds(600), 10), with_ttl(400));
         assert_eq!(queue.due_checkpoints(seconds(5000), 10), []);
     }
 
@@ -821,7 +821,7 @@ mod tests {
                 let mut queue = ExpiryQueue::new(ExpiryOptions::default());
                 let mut expected: BTreeMap<LeaseId, Expected> = BTreeMap::new();
                 let mut now = Duration::ZERO;
-                let mut primary = false;
+                let mut is_primary = false;
                 for step in steps {
                     match step {
                         Step::Advance(ms) => now += Duration::from_millis(ms),
@@ -847,7 +847,7 @@ mod tests {
                                 prop_assert!(expected[&id].remaining > 0);
                             }
                             Err(LeaseError::NotFound) => prop_assert!(!expected.contains_key(&id)),
-                            Err(LeaseError::NotPrimary) => prop_assert!(!primary),
+                            Err(LeaseError::NotPrimary) => prop_assert!(!is_primary),
                             Err(LeaseError::Expired) => prop_assert!(expected[&id].alive_until <= now),
                         },
                         Step::Revoke(id) => {
@@ -862,11 +862,11 @@ mod tests {
                         }
                         Step::Demote => {
                             queue.demote();
-                            primary = false;
+                            is_primary = false;
                         }
                         Step::Promote => {
                             queue.promote(now, EXTEND);
-                            primary = true;
+                            is_primary = true;
                             for lease in expected.values_mut() {
                                 let ttl = if lease.remaining > 0 { lease.remaining } else { lease.ttl };
                                 lease.alive_until = now + EXTEND + seconds(ttl as u64);
@@ -874,7 +874,7 @@ mod tests {
                         }
                         Step::Expire(succeeds) => {
                             for id in queue.due(now, 3) {
-                                prop_assert!(primary);
+                                prop_assert!(is_primary);
                                 prop_assert!(expected[&id].alive_until <= now, "{:?} expired early", id);
                                 if succeeds {
                                     queue.revoke(id);

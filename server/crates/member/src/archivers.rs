@@ -28,9 +28,9 @@ pub enum LookupError {
 /// Maximum queued lookups per archiver. Further ones fail.
 const LOOKUPS_MAX: usize = 8;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// An archiver counts as stopped after this long without a report, and its report expires after [`EXPIRED_AFTER`].
+/// An archiver counts as stopped after this long without a report, and its report expires after [`REPORT_TTL`].
 const STALE_AFTER: Duration = Duration::from_secs(15);
-const EXPIRED_AFTER: Duration = Duration::from_secs(3600);
+const REPORT_TTL: Duration = Duration::from_secs(3600);
 
 /// The connected archivers.
 #[derive(Default)]
@@ -75,7 +75,7 @@ impl Archivers {
     /// Returns the `history` field of `/recent.json`, or `None` if there is no archiver.
     pub(crate) fn status_json(&self) -> Option<Value> {
         let state = self.0.lock();
-        let (report, at) = state.report.as_ref().filter(|(_, at)| at.elapsed() < EXPIRED_AFTER)?;
+        let (report, at) = state.report.as_ref().filter(|(_, at)| at.elapsed() < REPORT_TTL)?;
         let error = if at.elapsed() > STALE_AFTER {
             "the archiver has stopped, or cannot reach this member"
         } else {

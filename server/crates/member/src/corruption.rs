@@ -152,13 +152,13 @@ impl Member {
         let peers = self.peer_hashes(before.hash_revision, NO_TIMEOUT).await;
         self.replication.linearize().await?;
         let after = self.keyspace.hash_kv(0).await?;
-        let checked = peers.iter().filter(|peer| peer.hash.is_ok()).count();
+        let checked_peers = peers.iter().filter(|peer| peer.hash.is_ok()).count();
         if let Some(member) =
             first_corrupt_member(self.replication.member_id, &before, &after, &peers)
         {
             self.raise_corrupt_alarm(member).await;
         }
-        tracing::info!("number-of-peers-checked" = checked, "finished peer corruption check");
+        tracing::info!("number-of-peers-checked" = checked_peers, "finished peer corruption check");
         Ok(())
     }
 
@@ -179,11 +179,11 @@ impl Member {
         Ok(evaluate_self_check(&local, self.keyspace.reader().revision(), &hashes, voters.len()))
     }
 
-    /// Compares hashes at the compact revision, if it is later than `checked`, the revision that was last compared.
+    /// Compares hashes at the compact revision, if it is later than the revision `last_checked`.
     /// Returns the compact revision if the comparison was conclusive.
-    async fn check_last_compaction(&self, checked: i64) -> Result<Option<i64>, RequestError> {
+    async fn check_last_compaction(&self, last_checked: i64) -> Result<Option<i64>, RequestError> {
         let revision = self.keyspace.reader().compact_revision();
-        if revision <= checked || revision <= 0 {
+        if revision <= last_checked || revision <= 0 {
             return Ok(None);
         }
         let local = match self.keyspace.hash_kv(revision).await {
@@ -203,9 +203,9 @@ impl Member {
                 );
                 Ok(Some(revision))
             }
-            HashComparison::Unknown { checked } => {
+            HashComparison::Unknown { checked_peers } => {
                 tracing::warn!(
-                    "number-of-peers-checked" = checked,
+                    "number-of-peers-checked" = checked_peers,
                     "number-of-peers" = peers.len(),
                     revision,
                     compactRevision = local.compact_revision,
@@ -281,27 +281,27 @@ enum HashComparison {
     /// All members have the same data.
     Equal,
     /// No mismatch, but some members could not be checked.
-    Unknown { checked: usize },
+    Unknown { checked_peers: usize },
     /// These members differ from a quorum. Member 0 means that no quorum agrees.
     Corrupt(Vec<MemberId>),
 }
 
 fn compare_hashes(leader: MemberId, local: &HashKv, peers: &[PeerHash]) -> HashComparison {
     let mut members_by_hash = BTreeMap::from([(local.hash, vec![leader])]);
-    let mut checked = 0;
+    let mut checked_peers = 0;
     for PeerHash { member, hash } in peers {
         let Ok(hash) = hash else { continue };
         if hash.compact_revision != local.compact_revision {
             continue;
         }
-        checked += 1;
+        checked_peers += 1;
         members_by_hash.entry(hash.hash).or_default().push(*member);
     }
     if members_by_hash.len() == 1 {
-        return if checked == peers.len() {
+        return if checked_peers == peers.len() {
             HashComparison::Equal
         } else {
-            HashComparison::Unknown { checked }
+            HashComparison::Unknown { checked_peers }
         };
     }
     let members = peers.len() + 1;
@@ -348,7 +348,7 @@ fn evaluate_self_check(
 ) -> SelfCheck {
     let at = local.hash_revision;
     // Counts the voters that have the local hash. It starts at 1 if this member is a voter, and at 0 for a learner.
-    let mut equal = voters - peers.len();
+    let mut matching_voters = voters - peers.len();
     let mut differences = BTreeMap::<String, usize>::new();
     for peer in peers {
         let difference = match peer {
@@ -361,7 +361,7 @@ fn evaluate_self_check(
                 format!("have the hash {} instead of {} at revision {at}", peer.hash, local.hash)
             }
             Ok(_) => {
-                equal += 1;
+                matching_voters += 1;
                 continue;
             }
             Err(_) => continue,
@@ -373,7 +373,7 @@ fn evaluate_self_check(
         Some((difference, _)) => SelfCheck::Differs(format!(
             "the data of this member differs from a quorum of the others, which {difference}"
         )),
-        None if is_quorum(equal) => SelfCheck::Equal,
+        None if is_quorum(matching_voters) => SelfCheck::Equal,
         None if differences.is_empty() => SelfCheck::Unknown,
         None => SelfCheck::NoQuorum,
     }
@@ -445,14 +445,14 @@ pub async fn monitor_compact_hash(member: Arc<Member>) {
     let Some(interval) = member.options.compact_hash_check_interval else {
         return;
     };
-    let mut checked = 0;
+    let mut last_checked = 0;
     while member.replication.sleep(interval).await {
         if !member.replication.is_leader() {
             continue;
         }
-        match member.check_last_compaction(checked).await {
+        match member.check_last_compaction(last_checked).await {
             Ok(revision) => {
-                checked = revision.unwrap_or(checked);
+                last_checked = revision.unwrap_or(last_checked);
                 tracing::info!(
                     "number-of-hashes-checked" = usize::from(revision.is_some()),
                     "finished compaction hash check"
@@ -498,9 +498,9 @@ mod tests {
     fn an_unresponsive_or_differently_compacted_peer_is_inconclusive() {
         let local = hash(1, 5);
         let outcome = compare_hashes(LEADER, &local, &[unresponsive(2), peer(3, local)]);
-        assert_eq!(outcome, HashComparison::Unknown { checked: 1 });
+        assert_eq!(outcome, HashComparison::Unknown { checked_peers: 1 });
         let outcome = compare_hashes(LEADER, &local, &[peer(2, hash(9, 4)), peer(3, local)]);
-        assert_eq!(outcome, HashComparison::Unknown { checked: 1 });
+        assert_eq!(outcome, HashComparison::Unknown { checked_peers: 1 });
         assert_eq!(compare_hashes(LEADER, &local, &[]), HashComparison::Equal, "a single member");
     }
 

@@ -39,7 +39,7 @@ impl Member {
     /// # Errors
     /// `Unknown` if the disk has no room for a second copy of the data: free space and retry. Otherwise an engine error.
     pub async fn defragment(&self) -> Result<(), RequestError> {
-        let _guard = self.defragmenting.lock().await;
+        let _guard = self.defragment_lock.lock().await;
         let started = Instant::now();
         let reader = self.keyspace.reader();
         let before = reader.size()?;
@@ -62,10 +62,10 @@ impl Member {
             )));
         }
         METRICS.defragmentation_in_progress.set(1);
-        let joined = tokio::task::spawn_blocking(move || engine.compact_files()).await;
+        let task_result = tokio::task::spawn_blocking(move || engine.compact_files()).await;
         METRICS.defragmentation_in_progress.set(0);
         METRICS.engine_defragmentation.observe(started.elapsed().as_secs_f64());
-        match joined {
+        match task_result {
             // RocksDB does not report why a compaction failed, so request a scrub, which checks the files for
             // corruption.
             Ok(result) => result.inspect_err(|_| self.health.request_scrub())?,

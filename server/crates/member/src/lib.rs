@@ -122,7 +122,7 @@ pub struct Member {
     state_machine: Arc<StateMachine>,
     scrubs: scrub::ScrubState,
     /// Held while this member defragments its store.
-    defragmenting: tokio::sync::Mutex<()>,
+    defragment_lock: tokio::sync::Mutex<()>,
     started: Instant,
     metric_samples: recent::MetricSamples,
     /// Becomes true once the member has caught up after startup and is serving clients.
@@ -171,7 +171,7 @@ impl Member {
             state_machine,
             scrubs: scrub::ScrubState::default(),
             options,
-            defragmenting: tokio::sync::Mutex::default(),
+            defragment_lock: tokio::sync::Mutex::default(),
             started: Instant::now(),
             metric_samples: recent::MetricSamples::default(),
             ready: tokio::sync::watch::Sender::default(),

@@ -71,8 +71,8 @@ fn collect_identity(member: &Member, families: &mut Families) {
     add_info("etcd_server_id", "server_id", hex(member.replication.member_id), families);
     if let Some(cluster) = &member.member_list.current().cluster_version {
         // Major and minor only, as in etcd.
-        let short = cluster.rsplit_once('.').map_or(&**cluster, |(short, _)| short);
-        add_info("etcd_cluster_version", "cluster_version", short.to_owned(), families);
+        let major_minor = cluster.rsplit_once('.').map_or(&**cluster, |(prefix, _)| prefix);
+        add_info("etcd_cluster_version", "cluster_version", major_minor.to_owned(), families);
     }
     families.add_labelled(
         "metastore_build_info",

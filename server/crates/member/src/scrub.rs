@@ -51,7 +51,7 @@ pub(crate) struct ScrubState {
     /// Held during a scrub.
     running: parking_lot::Mutex<()>,
     /// The number of running or queued urgent scrubs. While it is nonzero, the running scrub is not throttled.
-    urgent: AtomicUsize,
+    urgent_count: AtomicUsize,
 }
 
 impl Member {
@@ -74,15 +74,15 @@ impl Member {
 
     fn scrub_blocking(&self, rate: ScrubRate) -> Result<ScrubResponse, RequestError> {
         let urgent_increment = usize::from(rate == ScrubRate::Urgent);
-        self.scrubs.urgent.fetch_add(urgent_increment, Ordering::Relaxed);
+        self.scrubs.urgent_count.fetch_add(urgent_increment, Ordering::Relaxed);
         let running = self.scrubs.running.lock();
-        let (started, known) = (Instant::now(), self.health.corruption());
+        let (started, known_corruption) = (Instant::now(), self.health.corruption());
         let result = self.verify_storage(&mut self.rate_limiter());
         drop(running);
-        self.scrubs.urgent.fetch_sub(urgent_increment, Ordering::Relaxed);
+        self.scrubs.urgent_count.fetch_sub(urgent_increment, Ordering::Relaxed);
         match &result {
             Ok(None) => {
-                self.health.record_clean_scrub(known.as_ref());
+                self.health.record_clean_scrub(known_corruption.as_ref());
                 tracing::info!(took = ?started.elapsed(), "finished scrub");
             }
             Ok(Some(corruption)) => tracing::error!(corruption, "a scrub found corruption"),
@@ -139,7 +139,7 @@ impl Member {
                 return;
             }
             METRICS.scrub_bytes.inc_by(std::mem::take(&mut read) as u64);
-            if rate > 0 && self.scrubs.urgent.load(Ordering::Relaxed) == 0 {
+            if rate > 0 && self.scrubs.urgent_count.load(Ordering::Relaxed) == 0 {
                 let budget = Duration::from_secs_f64(cost as f64 / rate as f64);
                 thread::sleep(budget.saturating_sub(burst_started.elapsed()));
             }
@@ -151,12 +151,12 @@ impl Member {
     /// unless `include_latest`.
     async fn remove_quarantined_files(&self, include_latest: bool) {
         let parents = self.options.quarantine_directories.iter();
-        let listed =
+        let directories =
             parents.flat_map(|parent| quarantine_directories(&self.health, parent, include_latest));
-        for directory in listed.collect::<Vec<_>>() {
+        for directory in directories.collect::<Vec<_>>() {
             tracing::warn!(directory = %directory.display(), "removing quarantined files");
-            let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(directory));
-            if let Ok(Err(error)) = removed.await {
+            let removal = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(directory));
+            if let Ok(Err(error)) = removal.await {
                 tracing::warn!(%error, "cannot remove quarantined files");
             }
         }

@@ -251,9 +251,9 @@ impl StateMachine {
             Bytes::from_static(APPLIED_KEY),
             applied_position::encode(&state),
         );
-        let changed = batch.commit()?;
+        let written_batch = batch.commit()?;
         self.applied.store(Arc::new(state));
-        changed.publish();
+        written_batch.publish();
         for (request_id, members) in results {
             self.pending_requests.complete(request_id, members);
         }

@@ -72,25 +72,25 @@ pub fn start(member: &Arc<Member>, bootstrap: Option<Bootstrap>) {
     }
 }
 
-/// Spawns the background threads. They call `fatal` if the process must exit.
+/// Spawns the background threads. They call `on_fatal_error` if the process must exit.
 ///
 /// # Errors
 /// An I/O error if a thread cannot be spawned. The process must exit.
 pub fn start_threads(
     member: &Arc<Member>,
-    fatal: impl Fn(String) + Clone + Send + 'static,
+    on_fatal_error: impl Fn(String) + Clone + Send + 'static,
 ) -> io::Result<()> {
     for (name, body) in [
         ("watch", Hub::run as fn(&Hub) -> Result<(), EngineError>),
         ("watch-catch-up", Hub::run_catch_up),
     ] {
         let hub = member.keyspace.hub().clone();
-        let (fatal, health) = (fatal.clone(), Arc::clone(&member.health));
+        let (on_fatal_error, health) = (on_fatal_error.clone(), Arc::clone(&member.health));
         let thread = thread::Builder::new().name(name.to_owned());
         thread.spawn(move || {
             if let Err(error) = body(&hub) {
                 health.report_if_corruption(&error);
-                fatal(format!("watch failed: {error}"));
+                on_fatal_error(format!("watch failed: {error}"));
             }
         })?;
     }
@@ -98,7 +98,7 @@ pub fn start_threads(
     let (batch, delay) =
         (member.options.compaction_batch_revisions, member.options.compaction_sleep_interval);
     let thread = thread::Builder::new().name("compaction".to_owned());
-    thread.spawn(move || state.run_compaction(batch, delay, fatal))?;
+    thread.spawn(move || state.run_compaction(batch, delay, on_fatal_error))?;
     Ok(())
 }
 

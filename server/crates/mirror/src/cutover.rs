@@ -107,8 +107,8 @@ impl Mirror {
         let space = self.keyspace.space();
         let mut quotas = self.peer_quotas().await;
         quotas.push((space.used_bytes(), space.quota_bytes()));
-        let reached = |(used, quota): (u64, Option<u64>)| quota.filter(|quota| used >= *quota);
-        if let Some(quota) = quotas.into_iter().filter_map(reached).min() {
+        let full_quota = |(used, quota): (u64, Option<u64>)| quota.filter(|quota| used >= *quota);
+        if let Some(quota) = quotas.into_iter().filter_map(full_quota).min() {
             blockers.push(format!(
                 "the mirror has {} bytes, and would reject writes: raise --quota-backend-bytes, which is {quota}, on all members",
                 space.used_bytes(),
@@ -221,13 +221,13 @@ impl Mirror {
             tokio::time::sleep(2 * HEALTH_CHECK_INTERVAL).await;
         }
         // Hashes only match if both histories start at the same revision.
-        let compared = match self.sync_compactions().await {
+        let comparison = match self.sync_compactions().await {
             Ok(()) => self.compare_hashes_at(0, &endpoint).await,
             Err(error) => Err(comparison_error(&error)),
         };
         // If this fails or the future is dropped, the only effect is that members keep preferring the other endpoints.
         let _ = self.announce_busy_endpoint("").await;
-        compared
+        comparison
     }
 
     async fn announce_busy_endpoint(&self, endpoint: &str) -> Result<(), IngestError> {
@@ -364,8 +364,8 @@ impl Mirror {
         self.sync_leases().await?;
         // Check that our alarm is still the only one. A script that disarms all alarms would have unfenced the source,
         // and a second alarm could mean that another mirror of the same source is cutting over.
-        let raised = self.call_alarm(AlarmAction::Get, 0, AlarmType::None).await?;
-        if !matches!(raised.alarms.as_slice(), [alarm] if alarm.member_id == cutover_id) {
+        let alarm_list = self.call_alarm(AlarmAction::Get, 0, AlarmType::None).await?;
+        if !matches!(alarm_list.alarms.as_slice(), [alarm] if alarm.member_id == cutover_id) {
             let reason = "another client has raised or disarmed an alarm".to_owned();
             return Err(IngestError::Rejected(reason));
         }

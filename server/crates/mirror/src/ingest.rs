@@ -112,14 +112,14 @@ impl Mirror {
             (is_leader, status.term)
         };
         while self.keyspace.is_mirroring() && !replication.is_stopping() {
-            let before = role(&status.borrow_and_update());
-            let (is_leader, _) = before;
+            let initial_role = role(&status.borrow_and_update());
+            let (is_leader, _) = initial_role;
             tokio::select! {
                 () = self.run_as_leader(), if is_leader => {}
                 () = self.volunteer_as_leader(), if !is_leader => {}
                 () = self.keyspace.mirror().wait_until_authoritative() => {}
                 () = replication.stopped() => return,
-                changed = status.wait_for(|status| role(status) != before) => if changed.is_err() { return },
+                changed = status.wait_for(|status| role(status) != initial_role) => if changed.is_err() { return },
             }
             METRICS.mirror_source_revision.set(0);
         }
@@ -144,8 +144,8 @@ impl Mirror {
 
     async fn report_stall(&self, error: &IngestError) {
         let problem = error.to_string();
-        let known = self.keyspace.mirror().stall();
-        if known.is_some_and(|known| known.reason == problem) {
+        let stall = self.keyspace.mirror().stall();
+        if stall.is_some_and(|stall| stall.reason == problem) {
             return;
         }
         let is_permanent = matches!(error, IngestError::Permanent(_));
@@ -256,9 +256,9 @@ impl Mirror {
         let mut last_progress = Instant::now();
         loop {
             let responses_received = self.responses_received.load(Ordering::Relaxed);
-            let newest = self.check_source().await?;
-            METRICS.mirror_source_revision.set(newest);
-            let mirrored = self.keyspace.mirror().wait_for_revision(newest);
+            let source_revision = self.check_source().await?;
+            METRICS.mirror_source_revision.set(source_revision);
+            let mirrored = self.keyspace.mirror().wait_for_revision(source_revision);
             let is_caught_up = tokio::time::timeout(LAG_MAX, mirrored).await.is_ok();
             let has_progress =
                 responses_received != self.responses_received.load(Ordering::Relaxed);
@@ -590,8 +590,8 @@ fn start_of_last_revision(events: &[Event]) -> usize {
         pair.map_or(0, |pair| pair.mod_revision)
     };
     let last = events.last().map_or(0, revision);
-    let others = events.iter().rposition(|event| revision(event) != last);
-    others.map_or(0, |position| position + 1)
+    let end_of_previous = events.iter().rposition(|event| revision(event) != last);
+    end_of_previous.map_or(0, |position| position + 1)
 }
 
 async fn read_watch(

@@ -164,8 +164,8 @@ impl<'a> Replay<'a> {
         self.replay_until_nearly_caught_up().await?;
         self.copy_compaction(true).await?;
         let endpoint = self.mirror.source.least_loaded_endpoint().await;
-        let compared = self.mirror.compare_hashes_at(self.revision, &endpoint).await;
-        compared.map_err(|error| rejected(error.to_string()))?;
+        let comparison = self.mirror.compare_hashes_at(self.revision, &endpoint).await;
+        comparison.map_err(|error| rejected(error.to_string()))?;
         self.replay_until_nearly_caught_up().await
     }
 
@@ -223,9 +223,9 @@ impl<'a> Replay<'a> {
             return self.advance(changes.revision, actual);
         }
         let mut request = TxnRequest::default();
-        let mut compared = HashSet::new();
+        let mut guarded_keys = HashSet::new();
         for event in changes.events {
-            if compared.insert(event.key.clone()) {
+            if guarded_keys.insert(event.key.clone()) {
                 request.compare.push(Compare {
                     result: CompareResult::Equal as i32,
                     target: CompareTarget::Mod as i32,
@@ -311,13 +311,13 @@ impl<'a> Replay<'a> {
         let local = self.mirror.keyspace.leases().ids_by_expiry();
         let local: HashSet<i64> = local.iter().map(|id| id.0).collect();
         let remote = self.leases.lock().clone();
-        let granted: Vec<i64> = local.difference(&remote).copied().collect();
-        for ids in granted.chunks(LEASE_CONCURRENCY) {
+        let to_grant: Vec<i64> = local.difference(&remote).copied().collect();
+        for ids in to_grant.chunks(LEASE_CONCURRENCY) {
             try_join_all(ids.iter().map(|id| self.grant(*id))).await?;
         }
         self.leases.lock().retain(|id| local.contains(id));
-        let revoked: Vec<i64> = remote.difference(&local).copied().collect();
-        for ids in revoked.chunks(LEASE_CONCURRENCY) {
+        let to_revoke: Vec<i64> = remote.difference(&local).copied().collect();
+        for ids in to_revoke.chunks(LEASE_CONCURRENCY) {
             try_join_all(ids.iter().map(|id| self.revoke(*id))).await?;
         }
         Ok(())

@@ -250,7 +250,7 @@ impl SourceCluster {
         directory: &Path,
         bytes_max: u64,
     ) -> Result<SnapshotFile, RequestError> {
-        let failed = |error: &dyn std::fmt::Display| {
+        let save_error = |error: &dyn std::fmt::Display| {
             RequestError::Unknown(format!("cannot save the source's snapshot: {error}"))
         };
         let body = one_message(&SnapshotRequest {});
@@ -260,22 +260,22 @@ impl SourceCluster {
         let mut responses = Responses::new(response.map(ResponseBody::streaming));
         let snapshot = SnapshotFile::in_directory(directory);
         let file = tokio::fs::File::create(&snapshot.0).await;
-        let mut file = file.map_err(|error| failed(&error))?;
+        let mut file = file.map_err(|error| save_error(&error))?;
         let mut written = 0;
         while let Some(message) = responses.next_message().await {
             let message = message.map_err(|status| to_request_error(&status))?;
-            let part = SnapshotResponse::decode(message).map_err(|error| failed(&error))?;
+            let part = SnapshotResponse::decode(message).map_err(|error| save_error(&error))?;
             written += part.blob.len() as u64;
             let bytes = written + part.remaining_bytes;
             if bytes > bytes_max {
-                return Err(failed(&format!(
+                return Err(save_error(&format!(
                     "it has {bytes} bytes, and there is room for {bytes_max}: give this member a larger volume"
                 )));
             }
             let result = file.write_all(&part.blob).await;
-            result.map_err(|error| failed(&error))?;
+            result.map_err(|error| save_error(&error))?;
         }
-        file.sync_all().await.map_err(|error| failed(&error))?;
+        file.sync_all().await.map_err(|error| save_error(&error))?;
         Ok(snapshot)
     }
 

@@ -106,12 +106,12 @@ impl Connection {
 
 /// Starts HTTP/2 on a stream and waits for the server's first frame.
 async fn open(transport: &Endpoint, stream: BoxedStream) -> io::Result<Channel> {
-    let (received, first_frame) = oneshot::channel();
-    let mut received = Some(received);
+    let (first_frame_sender, first_frame) = oneshot::channel();
+    let mut first_frame_sender = Some(first_frame_sender);
     let stream = InspectReader::new(stream, move |bytes: &[u8]| {
-        if let (false, Some(received)) = (bytes.is_empty(), received.take()) {
+        if let (false, Some(first_frame_sender)) = (bytes.is_empty(), first_frame_sender.take()) {
             // The client may have given up.
-            let _ = received.send(());
+            let _ = first_frame_sender.send(());
         }
     });
     let mut stream = Some(TokioIo::new(stream));
@@ -156,10 +156,10 @@ mod tests {
     /// Returns a connection and its dial count. `serve` fakes the server side of each dial.
     fn connection(serve: fn(DuplexStream)) -> (Connection, Arc<AtomicUsize>) {
         let count = Arc::new(AtomicUsize::new(0));
-        let dialled = Arc::clone(&count);
+        let dial_count = Arc::clone(&count);
         let transport = Endpoint::from_static("http://server");
         let connection = Connection::new(transport, Duration::from_secs(1), move || {
-            dialled.fetch_add(1, Ordering::Relaxed);
+            dial_count.fetch_add(1, Ordering::Relaxed);
             let (client, server) = duplex(1024);
             serve(server);
             async { Ok(Box::new(client) as BoxedStream) }

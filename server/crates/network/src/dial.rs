@@ -60,9 +60,9 @@ pub async fn connect_through_proxy(address: &str) -> io::Result<TcpStream> {
     let uri = proxy.uri();
     let proxy_address =
         format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80));
-    let failed =
+    let proxy_error =
         |error: &dyn std::fmt::Display| io::Error::other(format!("proxy {proxy_address}: {error}"));
-    let mut stream = Some(connect_to(&proxy_address).await.map_err(|error| failed(&error))?);
+    let mut stream = Some(connect_to(&proxy_address).await.map_err(|error| proxy_error(&error))?);
     let connector = tower::service_fn(move |_: Uri| {
         let stream = stream.take().map(TokioIo::new);
         std::future::ready(stream.ok_or(io::Error::from(io::ErrorKind::NotConnected)))
@@ -71,7 +71,7 @@ pub async fn connect_through_proxy(address: &str) -> io::Result<TcpStream> {
     if let Some(credentials) = proxy.basic_auth() {
         tunnel = tunnel.with_auth(credentials.clone());
     }
-    Ok(tunnel.oneshot(target).await.map_err(|error| failed(&error))?.into_inner())
+    Ok(tunnel.oneshot(target).await.map_err(|error| proxy_error(&error))?.into_inner())
 }
 
 fn host_and_port(address: &str) -> io::Result<(String, u16)> {

@@ -87,19 +87,19 @@ impl BoundSocket {
     /// # Errors
     /// The OS error, such as `AddrInUse`, with the address in its message. Free the address or choose another.
     pub fn bind(address: &Address, reuse_port: bool) -> io::Result<Self> {
-        let failed = |network: &str, error: io::Error| {
+        let bind_error = |network: &str, error: io::Error| {
             let reason = errno_text(&error);
             io::Error::new(error.kind(), format!("listen {network} {address}: bind: {reason}"))
         };
         match address {
             Address::Tcp(requested) => {
                 let socket =
-                    bind_tcp(*requested, reuse_port).map_err(|error| failed("tcp", error))?;
+                    bind_tcp(*requested, reuse_port).map_err(|error| bind_error("tcp", error))?;
                 let address = socket.local_addr()?.as_socket().unwrap_or(*requested);
                 Ok(Self { address: Address::Tcp(address), socket, file: None })
             }
             Address::Unix(path) => {
-                let socket = bind_unix(path).map_err(|error| failed("unix", error))?;
+                let socket = bind_unix(path).map_err(|error| bind_error("unix", error))?;
                 Ok(Self { address: address.clone(), socket, file: Some(SocketFile(path.clone())) })
             }
         }

@@ -250,23 +250,23 @@ pub fn escape_for_html(json: &str) -> String {
 }
 
 #[cfg(any(test, feature = "fuzzing"))]
-fn buffer(body: &[u8]) -> JsonReader {
-    let mut buffer = JsonReader::default();
-    buffer.push(body);
-    buffer
+fn json_reader(body: &[u8]) -> JsonReader {
+    let mut reader = JsonReader::default();
+    reader.push(body);
+    reader
 }
 
 /// Asserts that a body is either rejected, or yields messages that round-trip through JSON.
 #[cfg(any(test, feature = "fuzzing"))]
 pub fn assert_round_trips(descriptor: &MessageDescriptor, body: &[u8]) {
-    let mut body = buffer(body);
+    let mut body = json_reader(body);
     while let Ok(Some(bytes)) = body.next_message(descriptor) {
         let mut first = String::new();
         // Skip messages that exceed protobuf's nesting limit.
         if decode(bytes.into(), descriptor, &mut first).is_err() {
             continue;
         }
-        let reencoded = buffer(first.as_bytes()).next_message(descriptor);
+        let reencoded = json_reader(first.as_bytes()).next_message(descriptor);
         let reencoded = reencoded.expect("our own JSON").expect("a whole value");
         let mut second = String::new();
         decode(reencoded.into(), descriptor, &mut second).expect("our own message");
@@ -284,8 +284,9 @@ mod tests {
 
     fn round_trip(name: &str, json: &str) -> Result<String, String> {
         let descriptor = message(name);
-        let bytes =
-            buffer(json.as_bytes()).next_message(&descriptor).map_err(|error| error.to_string())?;
+        let bytes = json_reader(json.as_bytes())
+            .next_message(&descriptor)
+            .map_err(|error| error.to_string())?;
         let bytes = bytes.ok_or("incomplete")?;
         let mut out = String::new();
         decode(bytes.into(), &descriptor, &mut out).map_err(|error| error.to_string())?;
@@ -413,7 +414,7 @@ mod tests {
             ),
         ] {
             let descriptor = message(name);
-            let bytes = buffer(json.as_bytes()).next_message(&descriptor);
+            let bytes = json_reader(json.as_bytes()).next_message(&descriptor);
             let bytes = bytes.expect("JSON of the message").expect("a whole value");
             let written = decode_for_log(bytes.into(), &descriptor);
             assert_eq!(written.expect("the message"), logged, "{name}");
@@ -433,16 +434,16 @@ mod tests {
             ("TxnRequest", r#"{"success":1}"#, "line 1 column 12"),
             ("Compare", r#"{"version":1,"lease":1}"#, "line 1 column 23"),
         ] {
-            let rejected = round_trip(&format!("etcdserverpb.{name}"), json).expect_err(json);
-            assert!(rejected.starts_with("malformed JSON: "), "{json}: {rejected}");
-            assert!(rejected.ends_with(position), "{json}: {rejected}");
+            let error = round_trip(&format!("etcdserverpb.{name}"), json).expect_err(json);
+            assert!(error.starts_with("malformed JSON: "), "{json}: {error}");
+            assert!(error.ends_with(position), "{json}: {error}");
         }
     }
 
     #[test]
     fn reader_yields_only_complete_values() {
         let descriptor = message("etcdserverpb.RangeRequest");
-        let mut body = buffer(b" {\"limit\":1}\n{} {\"li");
+        let mut body = json_reader(b" {\"limit\":1}\n{} {\"li");
         assert_eq!(body.next_message(&descriptor), Ok(Some(vec![0x18, 1])));
         assert_eq!(body.next_message(&descriptor), Ok(Some(Vec::new())));
         assert_eq!(body.next_message(&descriptor), Ok(None));
@@ -485,7 +486,7 @@ mod tests {
     #[test]
     fn reading_byte_by_byte_is_not_quadratic() {
         let descriptor = message("etcdserverpb.WatchRequest");
-        let mut body = buffer(br#"{"create_request":{"key":""#);
+        let mut body = json_reader(br#"{"create_request":{"key":""#);
         body.push(&vec![b'Y'; 4 << 20]);
         // This takes milliseconds if each byte is scanned once, and hours if each push rescans the buffer.
         let started = Instant::now();

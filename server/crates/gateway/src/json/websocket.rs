@@ -108,13 +108,13 @@ fn inner_request(request: &Request<RequestBody>) -> Request<()> {
         inner.extensions_mut().insert(*address);
     }
     let headers = request.headers();
-    let protocol = headers
+    let protocol_token = headers
         .get(header::SEC_WEBSOCKET_PROTOCOL)
         .and_then(|value| value.to_str().ok())
         // `Bearer, token`; some browsers leave out the space.
         .and_then(|value| value.split_once("Bearer,"))
         .map(|(_, token)| token.trim_matches(' ').to_owned());
-    let cookie = headers
+    let cookie_token = headers
         .get_all(header::COOKIE)
         .iter()
         .filter_map(|value| value.to_str().ok())
@@ -122,7 +122,7 @@ fn inner_request(request: &Request<RequestBody>) -> Request<()> {
         .filter_map(|pair| pair.trim().split_once('='))
         .find(|(name, _)| *name == TOKEN_COOKIE)
         .map(|(_, token)| token.to_owned());
-    if let Some(token) = cookie.or(protocol)
+    if let Some(token) = cookie_token.or(protocol_token)
         && let Ok(value) = HeaderValue::from_str(&format!("Bearer {token}"))
     {
         inner.headers_mut().insert(header::AUTHORIZATION, value);

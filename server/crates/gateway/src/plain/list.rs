@@ -64,10 +64,10 @@ impl<S: LocalService> RequestContext<S> {
         let revision = if request.revision > 0 { request.revision } else { store_revision };
         let pairs: Vec<KeyValue> =
             response.kvs.iter().map(decode_pair).collect::<Result<_, _>>()?;
-        let returned = i64::try_from(pairs.len()).unwrap_or(i64::MAX);
+        let item_count = i64::try_from(pairs.len()).unwrap_or(i64::MAX);
         let mut page = Map::new();
         page.insert("revision".into(), revision.into());
-        page.insert("remaining".into(), (response.count - returned).into());
+        page.insert("remaining".into(), (response.count - item_count).into());
         page.insert("items".into(), pairs.iter().map(|pair| kv_to_json(pair, values)).collect());
         let next = pairs
             .last()

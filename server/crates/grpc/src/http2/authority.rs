@@ -209,12 +209,12 @@ mod tests {
     use super::*;
 
     /// `#initially=[127.0.0.1:2379]`, Huffman-coded by clientv3.
-    const INITIALLY: &[u8] = &[
+    const INVALID_AUTHORITY: &[u8] = &[
         0xff, 0xa3, 0x54, 0x64, 0x98, 0x74, 0x51, 0xea, 0x0f, 0xfd, 0x84, 0x4e, 0xae, 0x05, 0xc0,
         0xb8, 0x6e, 0x09, 0x97, 0x5f, 0xff, 0xe7,
     ];
     /// `www.example.com`, from RFC 7541.
-    const EXAMPLE: &[u8] =
+    const VALID_AUTHORITY: &[u8] =
         &[0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff];
 
     /// A request header block that contains the given `:authority` field among others.
@@ -226,7 +226,7 @@ mod tests {
         [&[0x41, 0x80 + u8::try_from(value.len()).unwrap()], value].concat()
     }
 
-    fn replaced(flags: u8, block: &[u8]) -> Vec<u8> {
+    fn rewrite_block(flags: u8, block: &[u8]) -> Vec<u8> {
         let mut block = block.to_vec();
         replace_invalid(flags, &mut block);
         block
@@ -235,12 +235,12 @@ mod tests {
     #[test]
     fn huffman_replacement_preserves_both_lengths() {
         assert_eq!(
-            huffman_decode(INITIALLY).unwrap(),
+            huffman_decode(INVALID_AUTHORITY).unwrap(),
             (b"#initially=[127.0.0.1:2379]".to_vec(), 173)
         );
-        let before = block(&huffman_field(INITIALLY));
-        let after = replaced(0, &before);
-        let value = 8..8 + INITIALLY.len();
+        let before = block(&huffman_field(INVALID_AUTHORITY));
+        let after = rewrite_block(0, &before);
+        let value = 8..8 + INVALID_AUTHORITY.len();
         assert_eq!(after[..value.start], before[..value.start]);
         assert_eq!(after[value.end..], before[value.end..]);
         let (text, bits) = huffman_decode(&after[value]).unwrap();
@@ -252,25 +252,25 @@ mod tests {
     fn an_invalid_raw_literal_is_replaced() {
         for name in [&[0x41][..], &[0x01], b"\0\x0a:authority"] {
             let field = |value: &[u8]| block(&[name, &[4], value].concat());
-            assert_eq!(replaced(0, &field(b"#x=[")), field(b"aaaa"));
-            assert_eq!(replaced(0, &field(b"[::1")), field(b"aaaa"));
-            assert_eq!(replaced(0, &field(b"x:80")), field(b"x:80"));
+            assert_eq!(rewrite_block(0, &field(b"#x=[")), field(b"aaaa"));
+            assert_eq!(rewrite_block(0, &field(b"[::1")), field(b"aaaa"));
+            assert_eq!(rewrite_block(0, &field(b"x:80")), field(b"x:80"));
         }
         let padded = [&[3, 0, 0, 0, 0, 9][..], &block(b"\x41\x02#x"), &[0; 3]].concat();
-        assert!(replaced(0x28, &padded).ends_with(b"\x41\x02aa\x5f\0\0\0\0"));
+        assert!(rewrite_block(0x28, &padded).ends_with(b"\x41\x02aa\x5f\0\0\0\0"));
     }
 
     #[test]
     fn padding_is_not_part_of_a_value() {
         // The last two characters of the value follow in a CONTINUATION frame.
         let padded = b"\x02\x41\x04x:\0\0";
-        assert_eq!(replaced(0x08, padded), padded);
+        assert_eq!(rewrite_block(0x08, padded), padded);
     }
 
     #[test]
     fn everything_else_is_unchanged() {
         for other in [
-            block(&huffman_field(EXAMPLE)),
+            block(&huffman_field(VALID_AUTHORITY)),
             // An indexed field, an empty value, and an invalid authority as the value of another header.
             block(&[0xbe]),
             block(&[0x41, 0]),
@@ -278,20 +278,20 @@ mod tests {
             // A value of one `#`: no letter has a 12-bit Huffman code.
             block(&[0x41, 0x82, 0xff, 0xaf]),
         ] {
-            assert_eq!(replaced(0, &other), other);
+            assert_eq!(rewrite_block(0, &other), other);
         }
     }
 
     #[test]
     fn malformed_headers_do_not_panic() {
-        let whole = block(&huffman_field(INITIALLY));
+        let whole = block(&huffman_field(INVALID_AUTHORITY));
         for length in 0..whole.len() {
-            replaced(0x28, &whole[..length]);
+            rewrite_block(0x28, &whole[..length]);
             for byte in 0..=u8::MAX {
                 let mut broken = whole.clone();
                 broken[length] = byte;
-                replaced(0, &broken);
-                replaced(0, &broken[..length]);
+                rewrite_block(0, &broken);
+                rewrite_block(0, &broken[..length]);
             }
         }
     }

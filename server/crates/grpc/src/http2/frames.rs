@@ -170,7 +170,7 @@ mod tests {
         for chunk_bytes in 1..=bytes.len() {
             let mut queue = FrameQueue::with_preface(b"preface".len());
             let mut headers = Vec::new();
-            let mut passed = Vec::new();
+            let mut output = Vec::new();
             for part in bytes.chunks(chunk_bytes) {
                 queue.buffer().extend(part);
                 queue.inspect(|header, payload| {
@@ -181,14 +181,14 @@ mod tests {
                 });
                 // Simulate a slow reader that consumes one byte at a time.
                 while let Some(byte) = queue.ready().first() {
-                    passed.push(*byte);
+                    output.push(*byte);
                     queue.consume(1);
                 }
                 queue.release_buffer();
             }
             let expected = [(DATA, 1, 3, 40), (HEADERS, 4, 5, 7), (PING, 0, 0, 8), (DATA, 0, 3, 0)];
             assert_eq!(headers, expected, "in chunks of {chunk_bytes}");
-            assert_eq!(passed, bytes, "in chunks of {chunk_bytes}");
+            assert_eq!(output, bytes, "in chunks of {chunk_bytes}");
             assert!(queue.is_between_frames());
         }
     }

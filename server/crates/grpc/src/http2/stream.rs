@@ -326,14 +326,14 @@ mod tests {
         let in_one_poll = read.load(Ordering::Relaxed);
         assert!((READ_BUDGET_BYTES..2 * READ_BUDGET_BYTES).contains(&in_one_poll));
         // The connection must resume reading even though the client sends nothing more.
-        let all = async {
+        let wait_until_all_read = async {
             while read.load(Ordering::Relaxed) < PREFACE.len() + sent.len() {
                 tokio::task::yield_now().await;
             }
         };
         tokio::select! {
             _ = serving => panic!("the connection ended"),
-            () = all => {}
+            () = wait_until_all_read => {}
         }
     }
 

@@ -32,7 +32,7 @@ pub struct AuthManager {
     tokens: TokenProvider,
     bcrypt_cost: BcryptCost,
     /// Allows one password hash per core at a time, so that logins cannot exhaust the blocking pool that reads need.
-    hashing: Arc<Semaphore>,
+    bcrypt_permits: Arc<Semaphore>,
     /// The last log index at startup. Entries up to this index issue no simple tokens when they are applied. Otherwise,
     /// replaying the log would revive the tokens that the restart invalidated.
     startup_index: Option<LogIndex>,
@@ -58,7 +58,7 @@ impl AuthManager {
             state: ArcSwap::from_pointee(AuthState::default()),
             tokens,
             bcrypt_cost: BcryptCost::new(bcrypt_cost),
-            hashing: Arc::new(Semaphore::new(cores)),
+            bcrypt_permits: Arc::new(Semaphore::new(cores)),
             startup_index,
             started: Instant::now(),
         }

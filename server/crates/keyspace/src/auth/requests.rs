@@ -30,14 +30,14 @@ impl AuthManager {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, RequestError> {
-        let permit = Arc::clone(&self.hashing).acquire_owned().await;
+        let permit = Arc::clone(&self.bcrypt_permits).acquire_owned().await;
         let permit = permit.map_err(|_| EtcdError::Stopped)?;
-        let hashing = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             // Hashing continues if the client disconnects, so hold the permit until it finishes.
             let _permit = permit;
             work()
         });
-        hashing.await.map_err(|_| EtcdError::Stopped.into())
+        task.await.map_err(|_| EtcdError::Stopped.into())
     }
 
     async fn hash(&self, password: String) -> Result<Bytes, RequestError> {
@@ -51,7 +51,7 @@ impl AuthManager {
         if !state.enabled {
             return Err(EtcdError::AuthNotEnabled.into());
         }
-        let checked = match state.user(name) {
+        let result = match state.user(name) {
             None => Err(RequestError::from(EtcdError::AuthFailed)),
             Some(user) if user.has_no_password() => {
                 Err(RequestError::Unknown(NO_PASSWORD_USER.to_owned()))
@@ -68,10 +68,10 @@ impl AuthManager {
                 }
             }
         };
-        if let Err(error) = &checked {
+        if let Err(error) = &result {
             tracing::warn!(user = name, %error, "invalid authentication was requested");
         }
-        checked
+        result
     }
 
     /// Creates the token for an Authenticate response.
@@ -122,9 +122,9 @@ impl Keyspace {
         index: LogIndex,
     ) -> Result<Option<Identity>, EtcdError> {
         // A forged token may refer to an entry that never arrives.
-        let waited = self.replication.wait_applied(index).await;
+        let wait_result = self.replication.wait_applied(index).await;
         match self.auth().resolve(credentials) {
-            Identification::Known(identity) if waited.is_ok() => Ok(Some(identity)),
+            Identification::Known(identity) if wait_result.is_ok() => Ok(Some(identity)),
             _ => Err(invalid_token(credentials)),
         }
     }
@@ -282,8 +282,8 @@ impl Keyspace {
         if is_valid.await? {
             return Ok(false);
         }
-        let member = Credentials::CommonName(ROOT.into());
-        self.change_password(ROOT.to_owned(), new_password.to_owned(), "", &member).await?;
+        let credentials = Credentials::CommonName(ROOT.into());
+        self.change_password(ROOT.to_owned(), new_password.to_owned(), "", &credentials).await?;
         Ok(true)
     }
 }
@@ -307,22 +307,22 @@ mod tests {
     #[tokio::test]
     async fn cancelled_logins_hold_their_permits() {
         let auth = AuthManager::new(TokenProvider::None, 4, None);
-        let permits = auth.hashing.available_permits();
-        let working = Arc::new(AtomicUsize::new(0));
+        let permits = auth.bcrypt_permits.available_permits();
+        let started_hashes = Arc::new(AtomicUsize::new(0));
         let (sender, receiver) = std::sync::mpsc::channel::<()>();
         let receiver = Arc::new(parking_lot::Mutex::new(receiver));
         for _ in 0..permits + 5 {
-            let (working, receiver) = (Arc::clone(&working), Arc::clone(&receiver));
+            let (started_hashes, receiver) = (Arc::clone(&started_hashes), Arc::clone(&receiver));
             let login = auth.run_bcrypt(move || {
-                working.fetch_add(1, Ordering::Relaxed);
+                started_hashes.fetch_add(1, Ordering::Relaxed);
                 // Blocks until the test ends.
                 let _ = receiver.lock().recv();
             });
             let cancelled = tokio::time::timeout(Duration::from_millis(10), login).await;
             assert!(cancelled.is_err());
         }
-        assert!(working.load(Ordering::Relaxed) <= permits);
-        assert_eq!(auth.hashing.available_permits(), 0);
+        assert!(started_hashes.load(Ordering::Relaxed) <= permits);
+        assert_eq!(auth.bcrypt_permits.available_permits(), 0);
         drop(sender);
     }
 }

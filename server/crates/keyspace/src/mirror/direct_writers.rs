@@ -33,7 +33,7 @@ pub(super) struct DirectWriteDetector {
     unclaimed: BTreeMap<i64, (Instant, String)>,
     /// Revisions that a member claimed before they were mirrored.
     early_claims: BTreeSet<i64>,
-    newest: i64,
+    newest_revision: i64,
     last: Option<DirectWrite>,
 }
 
@@ -41,7 +41,7 @@ impl DirectWriteDetector {
     /// Records newly mirrored revisions, and the members' claims on the revisions that they forwarded.
     pub(super) fn record(&mut self, mirrored: &[(i64, Bytes)], forwarded: &[i64], now: Instant) {
         for (revision, key) in mirrored {
-            self.newest = self.newest.max(*revision);
+            self.newest_revision = self.newest_revision.max(*revision);
             if !self.early_claims.remove(revision) {
                 let key = &key[..key.len().min(KEY_BYTES_MAX)];
                 let key = String::from_utf8_lossy(key).into_owned();
@@ -49,12 +49,12 @@ impl DirectWriteDetector {
             }
         }
         for revision in forwarded {
-            if self.unclaimed.remove(revision).is_none() && *revision > self.newest {
+            if self.unclaimed.remove(revision).is_none() && *revision > self.newest_revision {
                 self.early_claims.insert(*revision);
             }
         }
         // Drop claims that can no longer match: lease revocations are mirrored without being recorded here.
-        self.early_claims = self.early_claims.split_off(&(self.newest + 1));
+        self.early_claims = self.early_claims.split_off(&(self.newest_revision + 1));
         self.expire_unclaimed(now);
     }
 
@@ -88,19 +88,19 @@ mod tests {
     #[test]
     fn only_unclaimed_changes_are_direct_writes() {
         let start = Instant::now();
-        let second = |number| start + Duration::from_secs(number);
+        let at_second = |number| start + Duration::from_secs(number);
         let mut direct_writers = DirectWriteDetector::default();
         // Revision 2 is claimed before it is mirrored, and revision 3 afterwards.
-        direct_writers.record(&[], &[2], second(0));
-        direct_writers.record(&mirrored(2), &[], second(0));
-        direct_writers.record(&mirrored(3), &[], second(0));
-        direct_writers.record(&[], &[3], second(1));
-        assert_eq!(direct_writers.last(second(60)), None);
-        direct_writers.record(&mirrored(4), &[], second(60));
-        direct_writers.record(&mirrored(5), &[], second(61));
-        assert_eq!(direct_writers.last(second(62)), None, "a member may still claim it");
-        let last = direct_writers.last(second(70)).expect("no member reported it");
+        direct_writers.record(&[], &[2], at_second(0));
+        direct_writers.record(&mirrored(2), &[], at_second(0));
+        direct_writers.record(&mirrored(3), &[], at_second(0));
+        direct_writers.record(&[], &[3], at_second(1));
+        assert_eq!(direct_writers.last(at_second(60)), None);
+        direct_writers.record(&mirrored(4), &[], at_second(60));
+        direct_writers.record(&mirrored(5), &[], at_second(61));
+        assert_eq!(direct_writers.last(at_second(62)), None, "a member may still claim it");
+        let last = direct_writers.last(at_second(70)).expect("no member reported it");
         assert_eq!((last.key.as_str(), last.count), ("key5", 2));
-        assert_eq!(direct_writers.last(second(61 + 60)), None);
+        assert_eq!(direct_writers.last(at_second(61 + 60)), None);
     }
 }

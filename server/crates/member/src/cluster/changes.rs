@@ -33,9 +33,9 @@ const PROMOTION_INTERVAL: Duration = Duration::from_millis(200);
 
 impl LeaderOnlyHandler<MembershipCommand> for Member {
     async fn handle(&self, command: &MembershipCommand) -> Result<(), LeaderCallError> {
-        let changed = self.change_membership_as_leader(command).await;
+        let result = self.change_membership_as_leader(command).await;
         if matches!(command.change, Some(Change::Promote(_))) {
-            match &changed {
+            match &result {
                 Ok(()) => METRICS.learner_promote_successes.inc(),
                 Err(LeaderCallError::NotLeader) => {}
                 Err(LeaderCallError::Failed(error)) => {
@@ -43,7 +43,7 @@ impl LeaderOnlyHandler<MembershipCommand> for Member {
                 }
             }
         }
-        changed
+        result
     }
 }
 
@@ -139,13 +139,13 @@ impl Member {
         }
         let timeout = self.replication.request_timeout();
         // A new member is listed as a voter shortly before Raft promotes it.
-        let is_voter = async {
+        let wait_until_voter = async {
             while !self.replication.consensus.voters().contains(&target)
                 && self.replication.sleep(VOTER_POLL_INTERVAL).await
             {}
         };
         // If `target` is not promoted in time, the leadership transfer below fails.
-        let _ = tokio::time::timeout(timeout, is_voter).await;
+        let _ = tokio::time::timeout(timeout, wait_until_voter).await;
         match self.replication.consensus.transfer_leader(target, timeout).await {
             Ok(()) => Ok(()),
             Err(TransferError::NotLeader { .. }) => Err(EtcdError::NotLeader.into()),
@@ -176,19 +176,19 @@ impl Member {
             _ => Duration::MAX,
         };
         let applied_before = self.replication.consensus.applied_term();
-        let mut result = self.pending_requests().register();
+        let mut pending = self.pending_requests().register();
         let command = MembershipCommand {
             origin_member: self.replication.member_id.0,
-            request_id: result.id(),
+            request_id: pending.id(),
             change: Some(change.clone()),
         };
         let response = self.replication.call_leader(&command, self, timeout).await;
         // Membership changes are not idempotent: if the response is lost, the retry fails with "member exists". So the
         // local apply result is authoritative.
-        let mut applied = result.wait().now_or_never().flatten();
+        let mut applied = pending.wait().now_or_never().flatten();
         if applied.is_none() && (response.is_ok() || self.replication.leader().is_some()) {
             let caught_up = self.replication.catch_up_with_leader().await;
-            applied = result.wait().now_or_never().flatten();
+            applied = pending.wait().now_or_never().flatten();
             if applied.is_none() && response.is_ok() {
                 // The change succeeded, but the local member list may not reflect it yet.
                 caught_up?;
@@ -360,9 +360,9 @@ impl Member {
         if started < quorum_size(voters) {
             return Err(EtcdError::MemberNotEnoughStarted.into());
         }
-        let inactive = id != self.replication.member_id
+        let is_down = id != self.replication.member_id
             && self.replication.peer_health.active_for(id).is_none();
-        if inactive {
+        if is_down {
             // The member to remove is already down, so the current quorum does not depend on it.
             return Ok(());
         }

@@ -179,9 +179,9 @@ impl Member {
     /// Polls all members and updates the cluster version if needed. A new cluster waits for every member to respond,
     /// unless `grace_expired`.
     async fn update_cluster_version(&self, grace_expired: bool) {
-        let members = self.member_versions().await;
+        let versions = self.member_versions().await;
         let lowest =
-            if members.contains(&None) { None } else { members.into_iter().flatten().min() };
+            if versions.contains(&None) { None } else { versions.into_iter().flatten().min() };
         let member_list = self.member_list.current();
         let cluster = member_list.version();
         if cluster.is_none() && lowest.is_none() && !grace_expired {

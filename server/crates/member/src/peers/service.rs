@@ -85,16 +85,16 @@ async fn dispatch(
             Ok(recent.to_string().into())
         }
         PeerCall::Defragment => {
-            let done = member.defragment().await;
-            Ok(PeerResponse::encode_result(done.map_err(LeaderCallError::from)))
+            let result = member.defragment().await;
+            Ok(PeerResponse::encode_result(result.map_err(LeaderCallError::from)))
         }
         PeerCall::Scrub => Ok(PeerResponse::encode_result(
             member.scrub(ScrubRate::Urgent).await.map_err(LeaderCallError::from),
         )),
         PeerCall::MoveLeader => {
             let target: [u8; 8] = body[..].try_into().map_err(|_| "invalid body length")?;
-            let moved = member.move_leader(MemberId(u64::from_be_bytes(target))).await;
-            Ok(PeerResponse::encode_result(moved.map_err(LeaderCallError::from)))
+            let result = member.move_leader(MemberId(u64::from_be_bytes(target))).await;
+            Ok(PeerResponse::encode_result(result.map_err(LeaderCallError::from)))
         }
         PeerCall::HashKv => {
             let request = PeerHashKvRequest::decode(body)?;

@@ -31,13 +31,13 @@ const PROTOCOLS: &[&str] = &["http/1.1"];
 const HEDGED_CONNECT_DELAY: Duration = Duration::from_millis(1500);
 
 async fn connect_tcp(host: &str, port: u16, local: Option<IpAddr>) -> io::Result<TcpStream> {
-    let second = async {
+    let second_attempt = async {
         tokio::time::sleep(HEDGED_CONNECT_DELAY).await;
         dial::connect(host, port, local).await
     };
     let stream = tokio::select! {
         stream = dial::connect(host, port, local) => stream?,
-        stream = second => stream?,
+        stream = second_attempt => stream?,
     };
     set_tcp_options(&stream)?;
     Ok(stream)

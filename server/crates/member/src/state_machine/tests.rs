@@ -426,12 +426,12 @@ fn a_concurrent_build_does_not_replace_a_newer_snapshot() {
         let leader = Member::with_snapshot(kind);
         let follower = Member::new(kind);
         follower.put(5);
-        let before = follower.machine.keyspace().reader().engine();
+        let old_engine = follower.machine.keyspace().reader().engine();
         follower.install_from(&leader);
         // Finish a build that started before the install.
-        let built = follower.machine.engines.build_snapshot(&*before);
+        let built = follower.machine.engines.build_snapshot(&*old_engine);
         follower.machine.retain_newer_snapshot(built.unwrap());
-        drop(before);
+        drop(old_engine);
         follower.assert_snapshot_is_current();
         eventually("the older snapshot is removed", || follower.snapshot_count() == 1);
 
@@ -496,8 +496,8 @@ fn compact_in_background(member: &Member) -> thread::JoinHandle<()> {
 
 async fn wait_for_compaction(member: &Member, revision: i64) {
     let finished = member.machine.keyspace().compaction.wait_finished(revision);
-    let in_time = tokio::time::timeout(TIMEOUT, finished).await;
-    in_time.unwrap_or_else(|_| panic!("still waiting for the compaction at {revision}"));
+    let result = tokio::time::timeout(TIMEOUT, finished).await;
+    result.unwrap_or_else(|_| panic!("still waiting for the compaction at {revision}"));
 }
 
 #[tokio::test]

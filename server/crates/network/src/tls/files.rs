@@ -24,8 +24,8 @@ struct FileMetadata {
     device: u64,
     inode: u64,
     size_bytes: u64,
-    modified: (i64, i64),
-    changed: (i64, i64),
+    mtime: (i64, i64),
+    ctime: (i64, i64),
 }
 
 impl FileStamp {
@@ -34,8 +34,8 @@ impl FileStamp {
             device: metadata.dev(),
             inode: metadata.ino(),
             size_bytes: metadata.size(),
-            modified: (metadata.mtime(), metadata.mtime_nsec()),
-            changed: (metadata.ctime(), metadata.ctime_nsec()),
+            mtime: (metadata.mtime(), metadata.mtime_nsec()),
+            ctime: (metadata.ctime(), metadata.ctime_nsec()),
         }))
     }
 
@@ -43,11 +43,11 @@ impl FileStamp {
         let Some(metadata) = &self.0 else {
             return true;
         };
-        let Ok(seconds) = u64::try_from(metadata.changed.0) else {
+        let Ok(seconds) = u64::try_from(metadata.ctime.0) else {
             return true;
         };
-        let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds + 1);
-        now.duration_since(changed).is_ok_and(|age| age > SETTLED_AFTER)
+        let ctime = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds + 1);
+        now.duration_since(ctime).is_ok_and(|age| age > SETTLED_AFTER)
     }
 }
 
