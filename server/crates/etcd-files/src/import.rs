@@ -40,7 +40,7 @@ use super::placeholders::{self, is_etcd_log, move_etcd_files_aside, move_etcd_lo
 use crate::format::BoltFile;
 
 const STAGING: &str = "importing";
-/// The directories that an import creates besides the log.
+/// The directories that an import creates, other than the log directory.
 const SUBDIRECTORIES: [&str; 2] = ["store", "snapshot"];
 const LOG: &str = "log";
 /// The name of the root user and role.

@@ -10,7 +10,7 @@ use crate::bolt_page::{
     KIND_FREE_LIST, KIND_LEAF, KIND_META, Meta, PAGE_BYTES,
 };
 
-/// A leaf grows by overflow pages until its padding is at most its size divided by this number. Otherwise each 4 KiB
+/// A leaf grows by overflow pages until at most 1/N of it is padding, where N is this number. Otherwise each 4 KiB
 /// value would get its own two-page leaf, which would double the size of the file.
 const LEAF_PADDING_DIVISOR: usize = 8;
 /// Minimum elements per branch page, whatever their size. bbolt's rebalancing relies on it.

@@ -140,7 +140,7 @@ export function table(caption, headers, rows) {
   );
 }
 
-// Runs a form's action, and shows its progress in the form. The fields keep their input until the action is done.
+// Runs a form's action, and shows its progress in the form. The fields are read-only until the action is done.
 export async function submitForm(form, work) {
   const [state, button] = ["[role=status]", "footer > :last-child"].map((part) => form.querySelector(part));
   if (button.ariaBusy === "true") return false;

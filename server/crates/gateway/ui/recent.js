@@ -19,7 +19,7 @@ const events = new Map();
 const TIMEOUT_MILLISECONDS = 6000;
 let lastPolled = -Infinity;
 let wasAnonymous = false;
-// Whether linearizable reads could succeed at the last update.
+// Whether this member had a leader and a quorum at the last poll, which linearizable reads need.
 export let isAvailable = true;
 
 const toRow = ([, requests, median, p99, sync, size, watchers, cpu, revision]) => ({

@@ -203,7 +203,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Executes the command of the entry at `index` and `term`. Set `is_local` if this member received the request.
-    /// Returns the client's error, if any.
+    /// Returns the error with which the command was rejected, if any.
     ///
     /// # Errors
     /// [`EngineError`] if storage fails. The member must stop.

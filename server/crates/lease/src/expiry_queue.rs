@@ -265,7 +265,7 @@ impl ExpiryQueue {
     /// Makes the queue primary. Every lease gets its full (or checkpointed) TTL plus `extend`, the election timeout,
     /// because renewals are not replicated and the old leader may just have acknowledged one.
     ///
-    /// Clustered deadlines are postponed so that they use at most three quarters of the revoke rate.
+    /// Deadlines that lie close together are spread out, so that they use at most three quarters of the revoke rate.
     pub fn promote(&mut self, now: Duration, extend: Duration) {
         // The store ignores expiry revocations from earlier Raft terms, so those leases can be renewed again.
         for lease in self.leases.values_mut() {

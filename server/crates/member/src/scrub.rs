@@ -24,7 +24,7 @@ use crate::disk::file_bytes;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum delay before retrying a failed scheduled scrub, unless `--scrub-interval` is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60 * 60);
-/// Initial delay before a scrub rechecks detected corruption.
+/// Initial delay before another scrub checks whether the detected corruption is still there.
 const RECHECK_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Interval between warnings while a repair is waiting for a leader.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);

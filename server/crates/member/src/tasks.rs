@@ -187,7 +187,7 @@ async fn begin_leadership(member: &Arc<Member>, term: Term, bootstrap: Option<Bo
     tokio::join!(abort_stale_rollback(member, term), promote_lessor);
 }
 
-/// Aborts a live migration rollback that an earlier leader started, so that this cluster stays the source of truth.
+/// Aborts a live migration rollback that an earlier leader started, so that this cluster stays authoritative.
 /// Aborting needs no connection to the rollback's target cluster.
 async fn abort_stale_rollback(member: &Member, term: Term) {
     let (replication, keyspace) = (&member.replication, &member.keyspace);

@@ -89,7 +89,7 @@ fn comparison_error(error: &dyn std::fmt::Display) -> ComparisonError {
     ComparisonError::Failed(error.to_string())
 }
 
-/// Generates a cutover id. It doubles as the member id of the source's CORRUPT alarm, where 0 would mean all members.
+/// Generates a nonzero cutover id. It is also the member id of the source's CORRUPT alarm, where 0 means all members.
 pub(crate) fn new_cutover_id() -> u64 {
     rand::random::<u64>().max(1)
 }

@@ -37,7 +37,7 @@ use crate::{LEASE_CONCURRENCY, Mirror};
 
 /// Bytes of events to read at a time.
 const READ_BYTES: usize = 1 << 20;
-/// Writes are paused only when the target cluster lags by at most this many revisions.
+/// The final write pause does not begin until the target is within this many revisions of this cluster.
 const LAG_REVISIONS_MAX: i64 = 200;
 /// Replay is abandoned after this many rounds without reducing the lag.
 const STALLED_ROUNDS_MAX: u32 = 100;

@@ -144,7 +144,7 @@ pub fn decode_for_log(
 /// How messages are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Style {
-    /// Names as in the `.proto` files.
+    /// Field names as in the `.proto` files.
     Gateway,
     /// lowerCamelCase names; secrets and stored values are redacted.
     Log,

@@ -22,7 +22,7 @@ use crate::protocol::PREFACE;
 /// The read budget of one poll: a few hundred small requests. Without it, a client that keeps sending would starve
 /// the other connections on its thread.
 const READ_BUDGET_BYTES: usize = 128 * 1024;
-/// Backpressure threshold: with this much unsent, writes wait for the socket. It may be exceeded by up to one frame.
+/// Backpressure threshold: writes wait once this many bytes are unsent. The buffer may exceed it by one frame.
 const UNSENT_BYTES_MAX: usize = 64 * 1024;
 /// The error code and debug data with which grpc-go disconnects a client that pings too often.
 const ENHANCE_YOUR_CALM: u32 = 11;

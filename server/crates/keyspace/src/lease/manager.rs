@@ -34,7 +34,7 @@ struct State {
 }
 
 impl State {
-    /// Returns the queue, or `NotPrimary` if it was not promoted in `term`.
+    /// Returns the queue, or `NotPrimary` if this member did not become the primary lessor in `term`.
     fn primary_queue(&mut self, term: Term) -> Result<&mut ExpiryQueue, LeaseError> {
         if self.term == term { Ok(&mut self.queue) } else { Err(LeaseError::NotPrimary) }
     }

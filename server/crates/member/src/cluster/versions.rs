@@ -22,7 +22,7 @@ use crate::Member;
 const POLL_INTERVAL: Duration = Duration::from_secs(4);
 /// The poll interval while the members of a new cluster are starting.
 const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The poll interval until a new cluster has bootstrapped.
+/// The poll interval until a new cluster has applied its initial member list.
 const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// After this many polls, a new cluster stops waiting for all members and uses [`Version::OLDEST`].
 const INITIAL_POLLS: u32 = 5;
