@@ -666,10 +666,10 @@ fn supported_options_are_read() {
         .map(|path| read(path))
         .collect();
     let is_read = |field: &str| {
-        let read = format!(".{field}");
+        let access = format!(".{field}");
         !field.is_empty()
             && sources.iter().any(|source| {
-                let mut ends = source.match_indices(&read).map(|(at, _)| at + read.len());
+                let mut ends = source.match_indices(&access).map(|(at, _)| at + access.len());
                 ends.any(|end| {
                     !source[end..].starts_with(|c: char| c.is_alphanumeric() || c == '_')
                 })

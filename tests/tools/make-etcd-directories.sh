@@ -55,15 +55,15 @@ build_binaries() {
 # Members. Member N has the client port base+2N and the peer port base+2N+1.
 # `ctl` talks to the member whose number is in $target.
 
-client() { echo "http://127.0.0.1:$((base + 2 * $1))"; }
+client_url() { echo "http://127.0.0.1:$((base + 2 * $1))"; }
 peer() { echo "http://127.0.0.1:$((base + 2 * $1 + 1))"; }
-ctl() { "$etcdctl" --endpoints="$(client "${target:-0}")" "$@"; }
+ctl() { "$etcdctl" --endpoints="$(client_url "${target:-0}")" "$@"; }
 
 # start MINOR NUMBER CLUSTER STATE FLAG...: starts a member.
 start() {
   local number=$2 peer=${peer_url:-$(peer "$2")}
   "$cache/${VERSIONS[$1]}/etcd" --name="m$number" --data-dir="$data/m$number" \
-    --listen-client-urls="$(client "$number")" --advertise-client-urls="$(client "$number")" \
+    --listen-client-urls="$(client_url "$number")" --advertise-client-urls="$(client_url "$number")" \
     --listen-peer-urls="$peer" --initial-advertise-peer-urls="$peer" \
     --initial-cluster="$3" --initial-cluster-state="$4" "${@:5}" >>"$work/m$number.log" 2>&1 &
   running[$number]=$!
@@ -100,7 +100,7 @@ wait_for_health() {
   for number in "$@"; do target=$number retry ctl get health; done
 }
 
-cluster() {
+initial_cluster() {
   local number all=
   for number in "$@"; do all+=",m$number=$(peer "$number")"; done
   echo "${all#,}"
@@ -146,7 +146,7 @@ join() {
 # Three members that were killed as soon as they were ready. Their databases are still empty.
 first_start() {
   local number
-  for number in 0 1 2; do start "$1" "$number" "$(cluster 0 1 2)" new --backend-batch-interval=1h; done
+  for number in 0 1 2; do start "$1" "$number" "$(initial_cluster 0 1 2)" new --backend-batch-interval=1h; done
   wait_for_health 0 1 2
   ctl put early bird >/dev/null
   stop KILL 0 1 2
@@ -162,13 +162,13 @@ lifecycle() {
     # A member that joins late gets a snapshot, so its log does not start at the beginning.
     flags+=(--experimental-snapshot-catchup-entries=5)
   fi
-  start "$1" 0 "$(cluster 0)" new "${flags[@]}"
+  start "$1" 0 "$(initial_cluster 0)" new "${flags[@]}"
   wait_for_health 0
-  [[ $1 != 3.4 ]] || curl --silent --fail -X PUT "$(client 0)/v2/keys/old" -d value=key >/dev/null
+  [[ $1 != 3.4 ]] || curl --silent --fail -X PUT "$(client_url 0)/v2/keys/old" -d value=key >/dev/null
   fill
-  join "$1" 1 "$(cluster 0 1)" "${flags[@]}"
-  join "$1" 2 "$(cluster 0 1 2)" "${flags[@]}"
-  join "$1" 3 "$(cluster 0 1 2 3)" "${flags[@]}"
+  join "$1" 1 "$(initial_cluster 0 1)" "${flags[@]}"
+  join "$1" 2 "$(initial_cluster 0 1 2)" "${flags[@]}"
+  join "$1" 3 "$(initial_cluster 0 1 2 3)" "${flags[@]}"
   target=1 retry ctl member remove "$(member_id 0)"
   stop KILL 0
   rm -r "$data/m0"
@@ -177,31 +177,31 @@ lifecycle() {
   # Member 3 moves to the peer port of the removed member.
   retry ctl member update "$(member_id 3)" --peer-urls="$(peer 0)"
   stop TERM 3
-  peer_url=$(peer 0) start "$1" 3 "$(cluster 1 2 3)" existing "${flags[@]}" --backend-batch-interval=1h
+  peer_url=$(peer 0) start "$1" 3 "$(initial_cluster 1 2 3)" existing "${flags[@]}" --backend-batch-interval=1h
   wait_for_health 1 2 3
   ctl snapshot save "$work/snapshot.db" >/dev/null 2>&1
   ctl user add bob:password >/dev/null
   load &
-  local load=$!
+  local load_pid=$!
   sleep 0.5
   stop KILL 1 2 3
-  wait "$load"
+  wait "$load_pid"
   numbers=(1 2 3)
 }
 
 # A member that was restored from a snapshot of another cluster, and has served a write since.
 restored() {
-  start "$1" 0 "$(cluster 0)" new
+  start "$1" 0 "$(initial_cluster 0)" new
   wait_for_health 0
   fill
-  join "$1" 1 "$(cluster 0 1)"
+  join "$1" 1 "$(initial_cluster 0 1)"
   ctl snapshot save "$work/snapshot.db" >/dev/null 2>&1
   stop KILL 0 1
   rm -r "$data/m0" "$data/m1"
   ETCDCTL_API=3 "$cache/${VERSIONS[$1]}/restore" snapshot restore "$work/snapshot.db" --name=m2 \
-    --initial-cluster="$(cluster 2)" --initial-advertise-peer-urls="$(peer 2)" --data-dir="$data/m2" >/dev/null 2>&1
+    --initial-cluster="$(initial_cluster 2)" --initial-advertise-peer-urls="$(peer 2)" --data-dir="$data/m2" >/dev/null 2>&1
   rm "$work/snapshot.db"
-  start "$1" 2 "$(cluster 2)" new
+  start "$1" 2 "$(initial_cluster 2)" new
   target=2
   wait_for_health 2
   ctl put after restore >/dev/null
@@ -212,25 +212,25 @@ restored() {
 # A 3.4 cluster that was upgraded to 3.5 and then 3.6, with a new member joining each time.
 upgraded() {
   local minor number newest=0
-  start 3.4 0 "$(cluster 0)" new --snapshot-count=15
+  start 3.4 0 "$(initial_cluster 0)" new --snapshot-count=15
   wait_for_health 0
   fill
   for minor in 3.5 3.6; do
     stop TERM "${!running[@]}"
     for ((number = 0; number <= newest; number++)); do
-      start "$minor" "$number" "$(cluster 0)" existing --snapshot-count=15
+      start "$minor" "$number" "$(initial_cluster 0)" existing --snapshot-count=15
     done
     for ((number = 0; number <= newest; number++)); do wait_for_health "$number"; done
     retry has_version "$minor"
     ctl put upgraded "$minor" >/dev/null
     newest=$((newest + 1))
-    join "$minor" "$newest" "$(cluster $(seq 0 "$newest"))" --snapshot-count=15
+    join "$minor" "$newest" "$(initial_cluster $(seq 0 "$newest"))" --snapshot-count=15
   done
   stop KILL 0 1 2
   numbers=(0 1 2)
 }
 
-has_version() { curl --silent "$(client 0)/version" | grep -q "\"etcdcluster\":\"$1"; }
+has_version() { curl --silent "$(client_url 0)/version" | grep -q "\"etcdcluster\":\"$1"; }
 
 
 # record_responses MINOR: restarts the members on a copy of their directories, and records their responses.
@@ -241,9 +241,9 @@ record_responses() {
   cp -r "$original" "$data"
   for number in "${numbers[@]}"; do
     if [[ $fixture == lifecycle-* && $number == 3 ]]; then
-      peer_url=$(peer 0) start "$1" 3 "$(cluster 3)" existing
+      peer_url=$(peer 0) start "$1" 3 "$(initial_cluster 3)" existing
     else
-      start "$1" "$number" "$(cluster "$number")" existing
+      start "$1" "$number" "$(initial_cluster "$number")" existing
     fi
   done
   wait_for_health "${numbers[@]}"

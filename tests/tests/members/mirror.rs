@@ -113,8 +113,8 @@ async fn assert_in_sync(source: &Client, mirror: &Client) {
     eventually("the mirror has the source's hash", MIRROR_TIMEOUT, || async {
         let actual = mirror.hash_kv(revision).await;
         let actual = actual.map_err(|status| status.to_string())?;
-        let key = |hash: &pb::HashKvResponse| (hash.hash, hash.compact_revision);
-        if key(&actual) == key(&expected) {
+        let fingerprint = |hash: &pb::HashKvResponse| (hash.hash, hash.compact_revision);
+        if fingerprint(&actual) == fingerprint(&expected) {
             Ok(())
         } else {
             Err(format!("{actual:?} instead of {expected:?}"))
@@ -384,14 +384,14 @@ async fn only_one_mirror_can_cut_over_and_a_later_mirror_fails_to_start() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_warm_standby_cuts_over_after_the_source_is_lost() {
     with_test_timeout(TEST_TIMEOUT, async {
-        let mut first = Member::start(Binary::MetaStore).await;
-        let client = first.client();
+        let mut source = Member::start(Binary::MetaStore).await;
+        let client = source.client();
         grant(&client, 7, 600).await;
         put_with_lease(&client, "leased", 7).await;
-        let standby = start_mirror(&first).await;
+        let standby = start_mirror(&source).await;
         let last = client.put("last", "value").await.unwrap();
         assert_in_sync(&client, &standby.members[0].client()).await;
-        first.kill();
+        source.kill();
         let rejected = metastorectl(&standby, &["cutover"]);
         assert!(!rejected.status.success());
         assert_ctl_succeeds(&standby, &["cutover", "--accept-data-loss"]);
@@ -511,11 +511,11 @@ async fn a_cutover_under_load_loses_no_write() {
         assert_ctl_succeeds(&cluster, &["cutover"]);
         load.wait_for_progress(50, "the load continues without etcd").await;
 
-        let last = etcd.get("leased").await.unwrap().1;
+        let last_revision = etcd.get("leased").await.unwrap().1;
         let rejected = etcd.put("late", "value").await.unwrap_err();
         assert!(rejected.message().contains("corrupt"), "{rejected}");
-        let expected = etcd.hash_kv(last).await.unwrap();
-        let actual = cluster.members[0].client().hash_kv(last).await.unwrap();
+        let expected = etcd.hash_kv(last_revision).await.unwrap();
+        let actual = cluster.members[0].client().hash_kv(last_revision).await.unwrap();
         assert_eq!(actual.hash, expected.hash);
         drop(source);
         let history = load.stop_and_check().await;
@@ -523,7 +523,7 @@ async fn a_cutover_under_load_loses_no_write() {
         cluster.restart_all().await;
         assert_eq!(leases(&cluster.members[0].client()).await, [7]);
         let text = String::from_utf8(metastorectl(&cluster, &["mirror", "status"]).stdout).unwrap();
-        assert!(text.contains(&format!("after source revision {last}")), "{text}");
+        assert!(text.contains(&format!("after source revision {last_revision}")), "{text}");
     })
     .await;
 }
@@ -578,8 +578,8 @@ async fn a_shared_address_is_bound_only_after_etcd_releases_it_permanently() {
         let etcd_builder = MemberBuilder::new(Binary::Etcd);
         let etcd_url = format!("http://{}", etcd_builder.client_address());
         let shared_url = format!("http://127.0.0.1:{}", free_port());
-        let both = format!("--listen-client-urls={etcd_url},{shared_url}");
-        let mut source = etcd_builder.clone().flag(both).start().await;
+        let listen_flag = format!("--listen-client-urls={etcd_url},{shared_url}");
+        let mut source = etcd_builder.clone().flag(listen_flag).start().await;
         let builder = MemberBuilder::new(Binary::MetaStore);
         let urls = format!("http://{},{shared_url}", builder.client_address());
         let builder = builder
@@ -602,10 +602,10 @@ async fn a_shared_address_is_bound_only_after_etcd_releases_it_permanently() {
         assert_eq!(member_id(client.status().await.unwrap()), etcd_id);
         source.terminate().await;
         let _source = etcd_builder.start().await;
-        let own_id = member_id(member.client().status().await.unwrap());
+        let mirror_id = member_id(member.client().status().await.unwrap());
         eventually("MetaStore serves the address", MIRROR_TIMEOUT, || async {
             match client.status().await.map(member_id) {
-                Ok(id) if id == own_id => Ok(()),
+                Ok(id) if id == mirror_id => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })

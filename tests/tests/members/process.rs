@@ -349,7 +349,7 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
     with_test_timeout(async {
         let member = Member::start(server_under_test()).await;
         let client = member.client();
-        let requested = Instant::now();
+        let requested_at = Instant::now();
         grant(&client, 5, 5).await;
         let keys = ["b", "a", "c"];
         for key in keys {
@@ -369,7 +369,7 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
             .unwrap()
             .unwrap()
             .events;
-        let elapsed = requested.elapsed();
+        let elapsed = requested_at.elapsed();
         assert!(elapsed >= Duration::from_secs(5), "too early: {elapsed:?}");
         let deleted: Vec<_> = events
             .iter()

@@ -270,12 +270,12 @@ async fn tls_alerts_match_etcd() {
     let mut transcripts = Vec::new();
     for binary in [Binary::Etcd, server_under_test()] {
         let member = certificates.mtls_member().binary(binary).start().await;
-        let mut rejected = Vec::new();
+        let mut alerts = Vec::new();
         for (name, pair) in &clients {
             let config = client_config(&[trusted_ca.pem()], pair.as_ref());
-            rejected.push((name, handshake_error(&member.address(), config).await));
+            alerts.push((name, handshake_error(&member.address(), config).await));
         }
-        transcripts.push(rejected);
+        transcripts.push(alerts);
     }
     assert_eq!(transcripts[1], transcripts[0], "(left: ours, right: etcd)");
     assert!(transcripts[0].iter().all(|(_, text)| text.contains("alert")), "{transcripts:?}");
@@ -338,17 +338,17 @@ async fn client_cert_allowed_cn_is_enforced() {
     for (name, is_allowed) in [("bob", true), ("carol", false), ("bobby", false)] {
         let certificate = certificates.issuer.issue(certificates.path(), name, request(name));
         // A client whose first write hits the closed connection never reads the alert, so retry.
-        let closed = |response: &Output| {
+        let was_reset = |response: &Output| {
             let text = combined_output(response);
             text.contains("broken pipe") || text.contains("reset by peer")
         };
         let mut attempts = (0..10)
             .map(|_| etcdctl(&member.endpoint(), ca, Some(&certificate), "get a"))
-            .skip_while(closed);
+            .skip_while(was_reset);
         let response = attempts.next().expect("one of ten clients reads the alert");
         assert_eq!(response.status.success(), is_allowed, "{name}");
-        let alert = combined_output(&response).contains("remote error: tls: bad certificate");
-        assert_ne!(alert, is_allowed, "{name}: {}", combined_output(&response));
+        let has_alert = combined_output(&response).contains("remote error: tls: bad certificate");
+        assert_ne!(has_alert, is_allowed, "{name}: {}", combined_output(&response));
     }
     wait_for_log(&member, &[CLIENT_REJECTED, "client certificate authentication failed"]).await;
 }
@@ -365,8 +365,8 @@ async fn client_cert_allowed_hostname_is_enforced() {
     let ca = Some(certificates.ca.as_path());
     let allowed = certificates.for_hosts("allowed", &["b.example"]);
     assert_ok(&etcdctl(&member.endpoint(), ca, Some(&allowed), "get a"));
-    let untrusted = certificates.for_hosts("disallowed", &["c.example"]);
-    let rejected = etcdctl(&member.endpoint(), ca, Some(&untrusted), "get a");
+    let disallowed = certificates.for_hosts("disallowed", &["c.example"]);
+    let rejected = etcdctl(&member.endpoint(), ca, Some(&disallowed), "get a");
     assert!(!rejected.status.success());
     wait_for_log(&member, &[CLIENT_REJECTED, "client certificate authentication failed"]).await;
 }

@@ -36,13 +36,13 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs a test with a deadline, or skips it if there is no browser. At most three tests run at a time, because browsers
 /// use CPU constantly.
-async fn run_browser_test(limit: Duration, test: impl Future<Output = ()>) {
+async fn run_browser_test(timeout: Duration, test: impl Future<Output = ()>) {
     static BROWSERS: Semaphore = Semaphore::const_new(3);
     if browser_driver().is_none() {
         return eprintln!("skipped: there is no Chromium, and it cannot be installed");
     }
     let _permit = BROWSERS.acquire().await.unwrap();
-    metastore_tests::with_test_timeout(limit, test).await;
+    metastore_tests::with_test_timeout(timeout, test).await;
 }
 
 /// A browser that shows the web UI of a member.
@@ -593,8 +593,8 @@ async fn the_overview_reports_a_nearly_full_disk() {
         let page = Page::open(&member.endpoint()).await;
         page.wait_for_text("All is well.").await;
         let free = member.metric("metastore_disk_free_bytes") as usize;
-        let other = vec![0; free - FREE_BYTES as usize];
-        std::fs::write(disk.dir().join("other"), other).unwrap();
+        let filler = vec![0; free - FREE_BYTES as usize];
+        std::fs::write(disk.dir().join("other"), filler).unwrap();
         page.wait_for_text("The disk of default is nearly full: ").await;
         page.close().await;
     })
@@ -679,8 +679,8 @@ async fn the_overview_shows_the_state_of_a_live_migration() {
 async fn a_follower_runs_maintenance_on_other_members() {
     run_browser_test(TEST_TIMEOUT, async {
         let cluster = Cluster::start_with(Binary::MetaStore, 3, &STABLE_LEADER_FLAGS).await;
-        let before = cluster.leader().await;
-        let [local, next] = [1, 2].map(|distance| (before + distance) % 3);
+        let old_leader = cluster.leader().await;
+        let [local, next] = [1, 2].map(|distance| (old_leader + distance) % 3);
         let page = Page::open(&cluster.members[local].endpoint()).await;
         page.click("Maintenance").await;
         page.click("Defragment …").await;
@@ -1536,9 +1536,9 @@ async fn the_ui_is_small_and_loads_views_on_demand() {
         member.client().put("/config/colour", "red").await.unwrap();
         let page = Page::open(&member.endpoint()).await;
         page.wait_for_text("All is well.").await;
-        let shown = "performance.getEntriesByName('first view')[0]?.startTime";
-        page.wait_for_result(&format!("return {shown} > 0"), json!(true)).await;
-        println!("first view after {} ms", page.run(&format!("return {shown}")).await);
+        let load_ms = "performance.getEntriesByName('first view')[0]?.startTime";
+        page.wait_for_result(&format!("return {load_ms} > 0"), json!(true)).await;
+        println!("first view after {} ms", page.run(&format!("return {load_ms}")).await);
         let requests = "return performance.getEntriesByType('resource').map(({name}) => name.replace(/^.*\\/|\\?.*/g, ''))";
         let names: Vec<String> = serde_json::from_value(page.run(requests).await).unwrap();
         for file in ["keys.js", "watch.js", "kubernetes.txt"] {

@@ -176,14 +176,14 @@ async fn writes_succeed_with_an_unreachable_or_slow_source_endpoint() {
         let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&endpoints]).await;
         let client = cluster.members[0].client();
         let started = Instant::now();
-        let mut slow = 0;
+        let mut slow_writes = 0;
         while started.elapsed() < Duration::from_secs(20) {
-            let put = Instant::now();
+            let sent_at = Instant::now();
             client.put("key", "value").await.unwrap();
             client.get("key").await.unwrap();
-            slow += u32::from(put.elapsed() >= ENDPOINT_TIMEOUT);
+            slow_writes += u32::from(sent_at.elapsed() >= ENDPOINT_TIMEOUT);
         }
-        assert!(slow <= 2, "{slow} writes were slow");
+        assert!(slow_writes <= 2, "{slow_writes} writes were slow");
         // Pause the source for longer than the endpoint timeout.
         source.pause();
         let put = tokio::spawn(async move { client.put("slow", "value").await });
@@ -224,7 +224,7 @@ async fn listen_url_is_bound_despite_unreachable_source_endpoint() {
     with_test_timeout(TEST_TIMEOUT, async {
         let etcd_builder = MemberBuilder::new(Binary::Etcd);
         let etcd_url = format!("http://{}", etcd_builder.client_address());
-        let [served, second] =
+        let [extra_url, second] =
             [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
         let listen_flag = |urls: &[&String]| {
             let urls: Vec<_> = urls.iter().map(|url| url.as_str()).collect();
@@ -232,12 +232,12 @@ async fn listen_url_is_bound_despite_unreachable_source_endpoint() {
         };
         let source = etcd_builder.clone().flag(listen_flag(&[&etcd_url, &second])).start().await;
         let builder = MemberBuilder::new(Binary::MetaStore);
-        let urls = format!("http://{}", builder.client_address());
+        let own_url = format!("http://{}", builder.client_address());
         let builder = builder
             .flag(format!("--mirror-endpoints={etcd_url},{second},{UNREACHABLE_URL}"))
-            .flag(listen_flag(&[&urls, &served]));
+            .flag(listen_flag(&[&own_url, &extra_url]));
         let mut member = builder.start().await;
-        let client = Client::new(&served);
+        let client = Client::new(&extra_url);
         retry("the address is served", MIRROR_TIMEOUT, || client.status()).await;
         // Restart etcd without its `second` URL, so that a source endpoint on this machine is unreachable too. The
         // restarted mirror must still bind its listen URL.

@@ -94,18 +94,18 @@ async fn switch_with_leader_kill(cluster: &mut Cluster, arguments: &[&str], alre
     let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
     let spawn =
         || ctl_command().arg(&endpoints).args(arguments).stdout(Stdio::null()).spawn().unwrap();
-    let pauses = || cluster.members[leader].log().matches("CUTTING_OVER").count();
-    let before = pauses();
+    let pause_count = || cluster.members[leader].log().matches("CUTTING_OVER").count();
+    let before = pause_count();
     let mut command = spawn();
-    let paused = async {
-        while pauses() == before {
+    let wait_for_pause = async {
+        while pause_count() == before {
             if command.try_wait().unwrap().is_some_and(|status| !status.success()) {
                 command = spawn();
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    tokio::time::timeout(scaled_timeout(MIRROR_TIMEOUT), paused)
+    tokio::time::timeout(scaled_timeout(MIRROR_TIMEOUT), wait_for_pause)
         .await
         .expect("the command pauses writes");
     cluster.members[leader].kill();

@@ -532,11 +532,11 @@ async fn metastorectl_output_matches_etcdctl() {
     let known_differences =
         BTreeMap::from([("version", "a third line"), ("unknown-command", "a hint")]);
     let members = [Member::start(Binary::Etcd).await, Member::start(Binary::Etcd).await];
-    let mut expected = Cli::new(tool("etcdctl"), &members[0]).await;
-    let mut got = Cli::new(metastorectl(), &members[1]).await;
+    let mut etcdctl = Cli::new(tool("etcdctl"), &members[0]).await;
+    let mut ours = Cli::new(metastorectl(), &members[1]).await;
     let mut report = String::new();
     for (line, input) in COMMANDS {
-        let (expected, mut got) = (expected.run(line, input), got.run(line, input));
+        let (expected, mut got) = (etcdctl.run(line, input), ours.run(line, input));
         if known_differences.contains_key(line) {
             got = got
                 .lines()
@@ -683,7 +683,7 @@ impl RunningCommand {
         Self { child, lines }
     }
 
-    fn line(&self) -> String {
+    fn next_line(&self) -> String {
         self.lines.recv_timeout(scaled_timeout(TIMEOUT)).expect("timed out waiting for output")
     }
 
@@ -710,7 +710,7 @@ async fn watch_lock_elect_and_keep_alive_commands_work() {
 
     let watch =
         RunningCommand::start(&endpoint, &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"]);
-    assert_eq!([watch.line(), watch.line(), watch.line()], ["PUT", "w/a", "1"]);
+    assert_eq!([watch.next_line(), watch.next_line(), watch.next_line()], ["PUT", "w/a", "1"]);
     let exec = RunningCommand::start(
         &endpoint,
         &["watch", "w/a", "--", "sh", "-c", "echo run $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_VALUE"],
@@ -718,7 +718,7 @@ async fn watch_lock_elect_and_keep_alive_commands_work() {
     let mut interactive = RunningCommand::start(&endpoint, &["watch", "-i"]);
     let stdin = interactive.child.stdin.as_mut().unwrap();
     stdin.write_all(b"watch w/a --rev 2\n").unwrap();
-    let lines: Vec<_> = (0..3).map(|_| interactive.line()).collect();
+    let lines: Vec<_> = (0..3).map(|_| interactive.next_line()).collect();
     assert_eq!(lines, ["PUT", "w/a", "1"]);
     // The watch has no start revision and may not be open yet, so keep writing until it reports something.
     eventually("the command runs", TIMEOUT, || async {
@@ -727,37 +727,37 @@ async fn watch_lock_elect_and_keep_alive_commands_work() {
         next.map(drop).map_err(|error| error.to_string())
     })
     .await;
-    while exec.line() != "run \"PUT\" \"2\"" {}
+    while exec.next_line() != "run \"PUT\" \"2\"" {}
     drop((watch, exec, interactive));
 
     let holder = RunningCommand::start(&endpoint, &["lock", "door"]);
-    assert!(holder.line().starts_with("door/"));
+    assert!(holder.next_line().starts_with("door/"));
     let waiter = RunningCommand::start(&endpoint, &["lock", "door"]);
     let early = waiter.lines.recv_timeout(Duration::from_millis(300));
     assert!(early.is_err(), "two clients hold the lock");
     holder.interrupt();
-    assert!(waiter.line().starts_with("door/"));
+    assert!(waiter.next_line().starts_with("door/"));
     drop((holder, waiter));
 
     let first = RunningCommand::start(&endpoint, &["elect", "seat", "first"]);
-    assert!(first.line().starts_with("seat/"));
-    assert_eq!(first.line(), "first");
+    assert!(first.next_line().starts_with("seat/"));
+    assert_eq!(first.next_line(), "first");
     let listener = RunningCommand::start(&endpoint, &["elect", "--listen", "seat"]);
-    assert!(listener.line().starts_with("seat/"));
-    assert_eq!(listener.line(), "first");
+    assert!(listener.next_line().starts_with("seat/"));
+    assert_eq!(listener.next_line(), "first");
     let second = RunningCommand::start(&endpoint, &["elect", "seat", "second"]);
     first.interrupt();
-    assert!(second.line().starts_with("seat/"));
-    assert_eq!(second.line(), "second");
-    assert!(listener.line().starts_with("seat/"));
-    assert_eq!(listener.line(), "second");
+    assert!(second.next_line().starts_with("seat/"));
+    assert_eq!(second.next_line(), "second");
+    assert!(listener.next_line().starts_with("seat/"));
+    assert_eq!(listener.next_line(), "second");
     drop((first, second, listener));
 
-    let granted = RunningCommand::start(&endpoint, &["lease", "grant", "3"]).line();
+    let granted = RunningCommand::start(&endpoint, &["lease", "grant", "3"]).next_line();
     let lease = granted.split_whitespace().nth(1).unwrap().to_owned();
     let keep_alive = RunningCommand::start(&endpoint, &["lease", "keep-alive", &lease]);
     for _ in 0..4 {
-        assert!(keep_alive.line().contains("keepalived with TTL(3)"));
+        assert!(keep_alive.next_line().contains("keepalived with TTL(3)"));
     }
 }
 
@@ -800,13 +800,13 @@ fn help(binary: &Path, command: &[String]) -> String {
 /// Returns the subcommands listed in the help text of an etcd tool.
 fn subcommands(help: &str) -> Vec<String> {
     let mut found = Vec::new();
-    let mut is_list = false;
+    let mut in_command_list = false;
     for line in help.lines() {
         if line.ends_with(" commands") || line == "Available Commands:" {
-            is_list = true;
+            in_command_list = true;
         } else if line.is_empty() {
-            is_list = false;
-        } else if let (true, Some(name)) = (is_list, line.split_whitespace().next()) {
+            in_command_list = false;
+        } else if let (true, Some(name)) = (in_command_list, line.split_whitespace().next()) {
             found.push(name.to_owned());
         }
     }

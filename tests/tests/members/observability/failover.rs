@@ -40,7 +40,7 @@ impl RunningCommand {
         Self { child, lines }
     }
 
-    async fn line(&mut self) -> String {
+    async fn next_line(&mut self) -> String {
         eventually("the command prints a line", TIMEOUT, || async {
             self.lines.try_recv().map_err(|error| error.to_string())
         })
@@ -90,7 +90,7 @@ async fn running_commands_fail_over() {
     let mirror = Member::start(Binary::MetaStore).await;
     let mut watch = RunningCommand::start(&endpoints, &["watch", "a"]);
     let mut lock = RunningCommand::start(&endpoints, &["lock", "name", "--ttl=5"]);
-    let lock_key = lock.line().await;
+    let lock_key = lock.next_line().await;
     assert!(lock_key.starts_with("name/"), "{lock_key}");
     let destination = mirror.endpoint();
     let mut make_mirror = RunningCommand::start(&endpoints, &["make-mirror", &destination]);
@@ -110,7 +110,7 @@ async fn running_commands_fail_over() {
     put(&cluster.members[leader], "a", "meanwhile").await;
     // No event is missed: the value written during the failover arrives.
     loop {
-        let line = watch.line().await;
+        let line = watch.next_line().await;
         if line == "meanwhile" {
             break;
         }
@@ -286,7 +286,7 @@ async fn requests_that_a_learner_rejects_fail_over() {
         assert!(output.status.success(), "{line}: {output:?}");
     }
     let mut watch = RunningCommand::start(&endpoints, &["watch", "a", "--rev=4"]);
-    assert_eq!(watch.line().await, "PUT");
+    assert_eq!(watch.next_line().await, "PUT");
     let output = run(&learner, "put a 1");
     assert_eq!(output.status.code(), Some(1), "{output:?}");
 }
@@ -304,15 +304,15 @@ async fn a_lock_is_lost_when_its_lease_expires() {
     let mut command =
         RunningCommand::start(&endpoint, &["lock", "b", "--ttl=5", "--", "sh", "-c", script]);
     let mut keep_alive = RunningCommand::start(&endpoint, &["lease", "keep-alive", lease]);
-    assert!(lock.line().await.starts_with("a/"));
-    assert_eq!(command.line().await, "runs");
-    assert!(keep_alive.line().await.contains("keepalived"));
+    assert!(lock.next_line().await.starts_with("a/"));
+    assert_eq!(command.next_line().await, "runs");
+    assert!(keep_alive.next_line().await.contains("keepalived"));
     // Outlast the TTLs, to show that the leases are renewed.
     tokio::time::sleep(Duration::from_secs(7)).await;
     assert!(lock.is_running() && command.is_running() && keep_alive.is_running());
     member.pause();
     assert_eq!(lock.exit_code().await, Some(1));
-    assert_eq!(command.line().await, "terminated");
+    assert_eq!(command.next_line().await, "terminated");
     assert_eq!(command.exit_code().await, Some(1));
     assert_eq!(keep_alive.exit_code().await, Some(0));
     let last = keep_alive.lines.iter().last().unwrap();
@@ -326,8 +326,8 @@ async fn a_lock_is_acquired_despite_a_compaction() {
     let mut member = Member::start(Binary::MetaStore).await;
     let endpoint = member.endpoint();
     let mut holder = RunningCommand::start(&endpoint, &["lock", "a"]);
-    assert!(holder.line().await.starts_with("a/"));
-    let mut waiting = RunningCommand::start(&endpoint, &["lock", "a"]);
+    assert!(holder.next_line().await.starts_with("a/"));
+    let mut waiter = RunningCommand::start(&endpoint, &["lock", "a"]);
     let mut candidates = run(&endpoint, "get --prefix --keys-only a/");
     while String::from_utf8_lossy(&candidates.stdout).matches("a/").count() < 2 {
         candidates = run(&endpoint, "get --prefix --keys-only a/");
@@ -347,7 +347,7 @@ async fn a_lock_is_acquired_despite_a_compaction() {
     let holder_id = holder.child.id().try_into().unwrap();
     kill_process(Pid::from_raw(holder_id).unwrap(), Signal::INT).unwrap();
     assert_eq!(holder.exit_code().await, Some(0));
-    assert!(waiting.line().await.starts_with("a/"));
+    assert!(waiter.next_line().await.starts_with("a/"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -370,7 +370,7 @@ async fn commands_reauthenticate_after_token_expiry() {
     member.kill();
     member.restart().await;
     run_ok("--user=root:a put a 1");
-    assert_eq!(watch.line().await, "PUT");
+    assert_eq!(watch.next_line().await, "PUT");
 }
 
 fn bash_completions(words: &[&str]) -> String {

@@ -181,9 +181,9 @@ async fn sampled_spans_match_etcd() {
     let range = pb::RangeRequest { key: "traced".into(), limit: 7, ..Default::default() };
     kv.range(with_traceparent(range, true)).await.unwrap();
     // Neither put is sampled: the first has an unsampled parent span, and the second gets the default rate of 0.
-    let key = |key: &'static str| pb::PutRequest { key: key.into(), ..put.clone() };
-    kv.put(with_traceparent(key("unsampled"), false)).await.unwrap();
-    kv.put(key("no-parent")).await.unwrap();
+    let put_of = |key: &'static str| pb::PutRequest { key: key.into(), ..put.clone() };
+    kv.put(with_traceparent(put_of("unsampled"), false)).await.unwrap();
+    kv.put(put_of("no-parent")).await.unwrap();
 
     let spans = eventually("the spans arrive", TIMEOUT, || async {
         let spans = collector.spans.lock().unwrap().clone();

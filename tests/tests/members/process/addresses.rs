@@ -20,7 +20,7 @@ fn black_hole(address: SocketAddr) -> (TcpListener, Vec<TcpStream>) {
     (listener, std::iter::from_fn(connect).collect())
 }
 
-async fn put(endpoint: &str, environment: &[(&str, &str)]) -> bool {
+async fn can_put(endpoint: &str, environment: &[(&str, &str)]) -> bool {
     let mut command = Command::new(metastorectl());
     command.env_clear().envs(environment.iter().copied());
     let output = command.args(["--endpoints", endpoint, "put", "a", "b"]).output();
@@ -48,7 +48,7 @@ async fn an_unresponsive_first_address_of_a_host_is_skipped() {
         let all = builders.each_ref().map(|peer| (peer.member_name().to_owned(), peer.peer_url()));
         let mut members = builders.map(|builder| builder.initial_cluster(all.to_vec()).spawn());
         members[0].ready().await;
-        assert!(put(&to_localhost(members[0].endpoint()), &[]).await);
+        assert!(can_put(&to_localhost(members[0].endpoint()), &[]).await);
     })
     .await;
 }
@@ -85,9 +85,9 @@ async fn the_client_honors_the_proxy_environment_variables() {
         });
         let environment = [("HTTPS_PROXY", &*proxy), ("no_proxy", "0.0.0.0")];
         // Loopback addresses and `no_proxy` entries bypass the proxy.
-        assert!(put(&member.endpoint(), &environment).await);
-        assert!(put(&member.endpoint().replace("127.0.0.1", "0.0.0.0"), &environment).await);
-        assert!(put("http://behind.test:2379", &environment).await);
+        assert!(can_put(&member.endpoint(), &environment).await);
+        assert!(can_put(&member.endpoint().replace("127.0.0.1", "0.0.0.0"), &environment).await);
+        assert!(can_put("http://behind.test:2379", &environment).await);
         let head = proxy_task.await.unwrap();
         assert!(head.starts_with("CONNECT behind.test:2379 "), "{head}");
         assert!(head.contains("Basic dXNlcjpzZWNyZXQ="), "{head}");

@@ -261,8 +261,8 @@ async fn unread_list_responses_are_bounded() {
 }
 
 fn open_files(member: &Member) -> usize {
-    let process = member.process_id().unwrap();
-    std::fs::read_dir(format!("/proc/{process}/fd")).unwrap().count()
+    let pid = member.process_id().unwrap();
+    std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count()
 }
 
 /// An idle client connection holds a file descriptor for five minutes, and the member exits if the store cannot open a
@@ -278,10 +278,10 @@ async fn idle_connections_do_not_exhaust_file_descriptors() {
             .await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
-        let process = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
+        let pid = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
         let limit = Some(u64::from(FILES_MAX));
         let limit = Rlimit { current: limit, maximum: limit };
-        prlimit(process, Resource::Nofile, limit).unwrap();
+        prlimit(pid, Resource::Nofile, limit).unwrap();
 
         let idle: Vec<_> = (0..FILES_MAX + 100).map(|_| connect(&member)).collect();
         eventually("the connection limit is reached", TIMEOUT, || async {
@@ -296,10 +296,10 @@ async fn idle_connections_do_not_exhaust_file_descriptors() {
         client.put("a", "2").await.unwrap();
         assert_eq!(http::get(&metrics, "/health").status, 200);
 
-        let late = member.client();
-        let waiting = tokio::spawn(async move { late.put("a", "3").await });
+        let new_client = member.client();
+        let blocked_put = tokio::spawn(async move { new_client.put("a", "3").await });
         drop(idle);
-        waiting.await.unwrap().unwrap();
+        blocked_put.await.unwrap().unwrap();
         assert_eq!(member.try_wait(), None);
     })
     .await;

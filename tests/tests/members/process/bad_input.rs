@@ -242,8 +242,8 @@ async fn a_malformed_authority_is_accepted_from_the_hpack_table() {
         let member = Member::start(server_under_test()).await;
         member.client().put("a", "1").await.unwrap();
         let mut stream = connect_http2(&member);
-        let first = [&[0x41, 0x80 + 22], CLIENTV3_AUTHORITY].concat();
-        for (number, authority) in [(1, &first[..]), (3, &[0xbe]), (5, &[0xbe]), (7, &first)] {
+        let literal = [&[0x41, 0x80 + 22], CLIENTV3_AUTHORITY].concat();
+        for (number, authority) in [(1, &literal[..]), (3, &[0xbe]), (5, &[0xbe]), (7, &literal)] {
             let response = range_with_authority(&mut stream, number, authority);
             assert_eq!(response.unwrap().count, 1, "stream {number}");
         }
@@ -309,8 +309,8 @@ async fn a_low_soft_limit_of_open_files_is_raised() {
                 .spawn()
                 .unwrap();
             let path = format!("/proc/{}/limits", process.id());
-            let limit = Duration::from_secs(10);
-            eventually("the limit is raised", limit, || async {
+            let timeout = Duration::from_secs(10);
+            eventually("the limit is raised", timeout, || async {
                 let limits = std::fs::read_to_string(&path).unwrap();
                 let line = limits.lines().find(|line| line.starts_with("Max open files"));
                 let soft = line.and_then(|line| line.split_whitespace().nth(3)?.parse().ok());
@@ -364,8 +364,8 @@ async fn memory_mlock_locks_memory_or_fails_startup() {
             .flag("--memory-mlock")
             .spawn();
         if !may_lock_memory() {
-            let limit = Duration::from_secs(10);
-            let status = member.wait_for_exit("it may not lock its memory", limit).await;
+            let timeout = Duration::from_secs(10);
+            let status = member.wait_for_exit("it may not lock its memory", timeout).await;
             assert_eq!(status.code(), Some(1));
             return;
         }

@@ -60,14 +60,14 @@ fn non_private_paths(dir: &Path) -> Vec<(PathBuf, u32)> {
 async fn the_wal_directory_is_private() {
     with_test_timeout(async {
         let dir = tempfile::tempdir().unwrap();
-        let log = dir.path().join("logs/member");
+        let wal_dir = dir.path().join("logs/member");
         let member = MemberBuilder::new(server_under_test())
-            .flag(format!("--wal-dir={}", log.display()))
+            .flag(format!("--wal-dir={}", wal_dir.display()))
             .start()
             .await;
         member.client().put("a", "1").await.unwrap();
-        assert_eq!(non_private_paths(&log), []);
-        assert_eq!(non_private_paths(log.parent().unwrap()), []);
+        assert_eq!(non_private_paths(&wal_dir), []);
+        assert_eq!(non_private_paths(wal_dir.parent().unwrap()), []);
     })
     .await;
 }
@@ -107,11 +107,11 @@ fn wal_files(data: &Path) -> Vec<PathBuf> {
     fn walk(dir: &Path, files: &mut Vec<(u64, PathBuf)>) {
         for entry in std::fs::read_dir(dir).unwrap().flatten() {
             let path = entry.path();
-            let data = entry.metadata().unwrap();
-            if data.is_dir() {
+            let metadata = entry.metadata().unwrap();
+            if metadata.is_dir() {
                 walk(&path, files);
             } else {
-                files.push((data.len(), path));
+                files.push((metadata.len(), path));
             }
         }
     }
@@ -259,11 +259,11 @@ impl SmallDisk {
     }
 
     fn remount(&self, options: &str) {
-        let done = Command::new("mount")
+        let result = Command::new("mount")
             .args(["-o", &format!("remount,{options}")])
             .arg(self.dir())
             .status();
-        assert!(done.is_ok_and(|status| status.success()), "remount with {options}");
+        assert!(result.is_ok_and(|status| status.success()), "remount with {options}");
     }
 }
 
@@ -328,8 +328,8 @@ async fn a_member_on_a_full_disk_restarts_deletes_and_compacts() {
         for number in 0..20 {
             member.client().put(format!("k{number}"), vec![b'x'; 500_000]).await.unwrap();
         }
-        let other = disk.dir().join("other");
-        let mut filler = std::fs::File::create(&other).unwrap();
+        let filler_path = disk.dir().join("other");
+        let mut filler = std::fs::File::create(&filler_path).unwrap();
         let mut fill = |bytes| std::io::copy(&mut std::io::repeat(0).take(bytes), &mut filler);
         fill(u64::MAX).unwrap_err();
         let defragment = pb::DefragmentRequest::default();
@@ -382,14 +382,14 @@ async fn mirroring_users_does_not_fill_the_disk() {
         let client = member.client();
         client.put("before", "1").await.unwrap();
 
-        let other = disk.dir().join("other");
+        let filler_path = disk.dir().join("other");
         // Retry, since the free space may shrink: the member preallocates a reserve file in the background.
         eventually("the disk is nearly full", Duration::from_secs(30), || async {
-            std::fs::write(&other, []).unwrap();
+            std::fs::write(&filler_path, []).unwrap();
             let free = rustix::fs::statvfs(disk.dir()).unwrap();
             let free = usize::try_from(free.f_bavail * free.f_frsize).unwrap();
             let filler = vec![0; free - SOURCE_BYTES * 3 / 2];
-            std::fs::write(&other, filler).map_err(|error| error.to_string())
+            std::fs::write(&filler_path, filler).map_err(|error| error.to_string())
         })
         .await;
         let added = Command::new(binaries::metastorectl())
@@ -400,7 +400,7 @@ async fn mirroring_users_does_not_fill_the_disk() {
         assert!(added.status.success(), "{added:?}");
         let timeout = Duration::from_secs(30);
         wait_for_rejected_put(&client, "larger volume", timeout).await;
-        std::fs::remove_file(&other).unwrap();
+        std::fs::remove_file(&filler_path).unwrap();
         retry("the mirror resumes", timeout, || client.put("key", "value")).await;
     })
     .await;

@@ -63,8 +63,8 @@ async fn a_failover_needs_no_new_connection() {
         }
         let leader = cluster.leader().await;
         cluster.members[leader].kill();
-        for other in [1, 2] {
-            write_through(&cluster.members[(leader + other) % 3], LARGE_BYTES).await;
+        for offset in [1, 2] {
+            write_through(&cluster.members[(leader + offset) % 3], LARGE_BYTES).await;
         }
     })
     .await;

@@ -172,19 +172,19 @@ async fn proxy_responses_match_etcd() {
 async fn a_namespace_isolates_its_keys() {
     with_test_timeout(async {
         for (proxy, member) in start_both(&["--namespace=ns/"]).await {
-            let (inside, outside) = (proxy.client(), member.client());
-            outside.put("a", "outside").await.unwrap();
-            outside.put("ns0", "outside").await.unwrap();
-            inside.put("a", "inside").await.unwrap();
-            let (found, _) = inside.get("a").await.unwrap();
+            let (proxied, direct) = (proxy.client(), member.client());
+            direct.put("a", "outside").await.unwrap();
+            direct.put("ns0", "outside").await.unwrap();
+            proxied.put("a", "inside").await.unwrap();
+            let (found, _) = proxied.get("a").await.unwrap();
             assert_eq!(found.unwrap().value, "inside");
-            let (found, _) = outside.get("ns/a").await.unwrap();
+            let (found, _) = direct.get("ns/a").await.unwrap();
             assert_eq!(found.unwrap().value, "inside");
 
             // An open-ended range stops at the end of the namespace.
             let all =
                 pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-            let found = inside.kv.clone().range(all).await.unwrap().into_inner();
+            let found = proxied.kv.clone().range(all).await.unwrap().into_inner();
             let keys: Vec<_> = found.kvs.iter().map(|pair| decode(pair).key).collect();
             assert_eq!(keys, ["a"]);
 
@@ -197,7 +197,7 @@ async fn a_namespace_isolates_its_keys() {
             let delete =
                 pb::DeleteRangeRequest { key: "a".into(), prev_kv: true, ..Default::default() };
             let operation = |request| pb::RequestOp { request: Some(request) };
-            grant(&inside, 77, 100).await;
+            grant(&proxied, 77, 100).await;
             let put = pb::PutRequest { key: "leased".into(), lease: 77, ..Default::default() };
             let txn = pb::TxnRequest {
                 compare: vec![compare],
@@ -207,7 +207,7 @@ async fn a_namespace_isolates_its_keys() {
                 ],
                 failure: Vec::new(),
             };
-            let response = inside.kv.clone().txn(txn).await.unwrap().into_inner();
+            let response = proxied.kv.clone().txn(txn).await.unwrap().into_inner();
             assert!(response.succeeded);
             let Some(pb::response_op::Response::ResponseDeleteRange(deleted)) =
                 &response.responses[0].response
@@ -217,11 +217,11 @@ async fn a_namespace_isolates_its_keys() {
             assert_eq!(decode(&deleted.prev_kvs[0]).key, "a");
 
             let ttl_request = pb::LeaseTimeToLiveRequest { id: 77, keys: true };
-            let response = inside.lease.clone().lease_time_to_live(ttl_request).await.unwrap();
+            let response = proxied.lease.clone().lease_time_to_live(ttl_request).await.unwrap();
             assert_eq!(response.into_inner().keys, ["leased"]);
 
             let mut watch = open_watch(
-                &inside,
+                &proxied,
                 pb::WatchCreateRequest {
                     key: "leased".into(),
                     range_end: "\0".into(),
@@ -231,13 +231,13 @@ async fn a_namespace_isolates_its_keys() {
                 },
             )
             .await;
-            outside.put("ns/leased", "new").await.unwrap();
+            direct.put("ns/leased", "new").await.unwrap();
             let events = read_events(&mut watch, 2).await;
             let keys: Vec<_> = events.iter().map(key).collect();
             assert_eq!(keys, ["leased", "leased"]);
             assert_eq!(decode(events[1].prev_kv.as_ref().unwrap()).key, "leased");
 
-            let empty = inside.put("", "x").await.unwrap_err();
+            let empty = proxied.put("", "x").await.unwrap_err();
             assert_eq!(empty.message(), "etcdserver: key is not provided");
         }
     })
@@ -656,19 +656,19 @@ async fn every_service_is_proxied() {
         );
         assert_eq!(client.status().await.unwrap().version, "3.7.5");
 
-        let mut stream = client.kv.clone();
+        let mut kv = client.kv.clone();
         client.put("a", "1").await.unwrap();
         let range = pb::RangeRequest { key: "a".into(), ..Default::default() };
-        let mut chunks = stream.range_stream(range).await.unwrap().into_inner();
+        let mut chunks = kv.range_stream(range).await.unwrap().into_inner();
         let mut pairs = 0;
         while let Some(chunk) = chunks.next().await {
             pairs += chunk.unwrap().range_response.map_or(0, |item| item.kvs.len());
         }
         assert_eq!(pairs, 1);
 
-        let large = client.put("large", vec![0; 1_600_000]).await.unwrap_err();
-        assert_eq!(large.code(), Code::ResourceExhausted);
-        assert!(large.message().contains("trying to send message larger than max"));
+        let too_large = client.put("large", vec![0; 1_600_000]).await.unwrap_err();
+        assert_eq!(too_large.code(), Code::ResourceExhausted);
+        assert!(too_large.message().contains("trying to send message larger than max"));
     })
     .await;
 }
@@ -821,10 +821,10 @@ async fn proxy_uses_tls_to_clients_and_members() {
         let with_cn = [flag("cert", &client.cert), flag("key", &client.key)];
         let endpoint = format!("https://{}", member.address());
         // With a common name in the proxy's certificate, the cluster would treat all clients as that user.
-        let rejected = [&flags[..], &with_cn[..]].concat();
-        let rejected: Vec<&str> = rejected.iter().map(String::as_str).collect();
+        let bad_flags = [&flags[..], &with_cn[..]].concat();
+        let bad_flags: Vec<&str> = bad_flags.iter().map(String::as_str).collect();
         for binary in [Binary::Etcd, server_under_test()] {
-            let mut proxy = Proxy::spawn(binary, &endpoint, &rejected);
+            let mut proxy = Proxy::spawn(binary, &endpoint, &bad_flags);
             let status = eventually("the proxy exits", TIMEOUT, || {
                 let status = proxy.child.try_wait().unwrap();
                 async move { status.ok_or_else(|| "still running".to_owned()) }
@@ -836,9 +836,9 @@ async fn proxy_uses_tls_to_clients_and_members() {
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         let proxy = Proxy::spawn(server_under_test(), &endpoint, &flags);
         let config = client_config(&[issuer.pem()], Some(&client));
-        let secure = Client::tls(&proxy.address, config);
-        wait_for_proxy(&secure).await;
-        secure.put("a", "1").await.unwrap();
+        let with_cert = Client::tls(&proxy.address, config);
+        wait_for_proxy(&with_cert).await;
+        with_cert.put("a", "1").await.unwrap();
         let without_cert = Client::tls(&proxy.address, client_config(&[issuer.pem()], None));
         without_cert.put("a", "2").await.unwrap_err();
         let response = http::get(&metrics, "/health");

@@ -36,14 +36,14 @@ async fn renew(client: &Client, id: i64) -> Result<i64, Status> {
 /// was no response for a whole TTL.
 async fn keep_alive(client: Client, id: i64, ttl: i64) -> String {
     let period = Duration::from_secs(ttl.unsigned_abs());
-    let mut renewed = Instant::now();
+    let mut renewed_at = Instant::now();
     let mut failure = "no response".to_owned();
     loop {
-        let sent = Instant::now();
-        let timeout = scaled_timeout(period).saturating_sub(renewed.elapsed());
+        let sent_at = Instant::now();
+        let timeout = scaled_timeout(period).saturating_sub(renewed_at.elapsed());
         match tokio::time::timeout(timeout, renew(&client, id)).await {
             Ok(Ok(remaining)) if remaining == ttl => {
-                renewed = sent;
+                renewed_at = sent_at;
                 // Clients renew after a third of the TTL.
                 tokio::time::sleep(period / 3).await;
             }
@@ -52,7 +52,7 @@ async fn keep_alive(client: Client, id: i64, ttl: i64) -> String {
                 failure = status.to_string();
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            Err(_) => return format!("not renewed for {:?}: {failure}", renewed.elapsed()),
+            Err(_) => return format!("not renewed for {:?}: {failure}", renewed_at.elapsed()),
         }
     }
 }

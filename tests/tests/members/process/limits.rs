@@ -75,7 +75,7 @@ async fn the_watch_limit_spans_all_streams_of_a_client() {
         drop(one);
         // Closing a stream releases its watches.
         let (mut created, mut rejections) = (0, 5);
-        let freed = async {
+        let refill = async {
             while created < 3 {
                 match other.create(0).await {
                     Ok(_) => created += 1,
@@ -83,7 +83,7 @@ async fn the_watch_limit_spans_all_streams_of_a_client() {
                 }
             }
         };
-        tokio::time::timeout(scaled_timeout(TIMEOUT), freed).await.expect("watches are released");
+        tokio::time::timeout(scaled_timeout(TIMEOUT), refill).await.expect("watches are released");
         assert_eq!(other.create(0).await, Err(REJECTED.to_owned()));
         let metrics = metastore_tests::http::get(&member.address(), "/metrics").text();
         assert!(
@@ -119,8 +119,8 @@ async fn the_stream_limit_does_not_affect_unary_calls() {
         keep_alive_responses.next().await.unwrap().unwrap();
         let rejected = keep_alive(&member.client()).await.unwrap_err();
         assert_eq!(rejected.message(), "etcdserver: too many requests");
-        let mut snapshot = client.maintenance.clone();
-        let rejected = snapshot.snapshot(pb::SnapshotRequest {}).await.unwrap_err();
+        let mut maintenance = client.maintenance.clone();
+        let rejected = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap_err();
         assert_eq!(rejected.message(), "etcdserver: too many requests");
         client.put("a", "1").await.unwrap();
         client.get("a").await.unwrap();

@@ -117,14 +117,14 @@ async fn a_learner_serves_only_serializable_reads() {
         let (index, _) = cluster.add_member(true).await;
         let client = cluster.members[index].client();
         client.wait_for_key("a", CHANGE_TIMEOUT).await;
-        let rejected = "etcdserver: rpc not supported for learner";
-        assert_eq!(client.get("a").await.unwrap_err().message(), rejected);
-        assert_eq!(client.put("a", "2").await.unwrap_err().message(), rejected);
-        assert_eq!(client.members().await.unwrap_err().message(), rejected);
-        assert_eq!(client.hash_kv(0).await.unwrap_err().message(), rejected);
+        let expected = "etcdserver: rpc not supported for learner";
+        assert_eq!(client.get("a").await.unwrap_err().message(), expected);
+        assert_eq!(client.put("a", "2").await.unwrap_err().message(), expected);
+        assert_eq!(client.members().await.unwrap_err().message(), expected);
+        assert_eq!(client.hash_kv(0).await.unwrap_err().message(), expected);
         let lease = pb::LeaseGrantRequest { id: 1, ttl: 10 };
         let error = client.lease.clone().lease_grant(lease).await.unwrap_err();
-        assert_eq!(error.message(), rejected);
+        assert_eq!(error.message(), expected);
         assert!(client.status().await.unwrap().is_learner);
     })
     .await;
@@ -272,7 +272,7 @@ async fn a_second_voter_can_be_added_before_it_starts() {
             let builder = MemberBuilder::new(binary).name("m1");
             let added = tokio::time::timeout(
                 scaled_timeout(Duration::from_secs(5)),
-                add(&client, builder.peer_url()),
+                add_voter(&client, builder.peer_url()),
             )
             .await
             .expect("MemberAdd returns immediately")
@@ -280,7 +280,7 @@ async fn a_second_voter_can_be_added_before_it_starts() {
             assert_eq!(added.members.len(), 2, "{binary:?}");
             assert!(added.members.iter().all(|member| !member.is_learner));
             // A third member cannot be added until the second has started.
-            let rejected = add(&client, "http://127.0.0.1:1".to_owned()).await.unwrap_err();
+            let rejected = add_voter(&client, "http://127.0.0.1:1".to_owned()).await.unwrap_err();
             assert_eq!(
                 rejected.message(),
                 "etcdserver: re-configuration failed due to not enough started members",
@@ -385,16 +385,16 @@ async fn a_joining_member_is_identified_by_the_initial_cluster() {
 async fn lost_and_recovered_peers_are_logged() {
     with_test_timeout(async {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
-        let lost = format!("{:x}", member_id(&cluster.members[2]).await);
-        wait_for_log(&cluster.members[0], 1, &["peer became active", &lost]).await;
+        let peer_id = format!("{:x}", member_id(&cluster.members[2]).await);
+        wait_for_log(&cluster.members[0], 1, &["peer became active", &peer_id]).await;
         cluster.members[2].kill();
         let inactive = "peer became inactive (message send to peer failed)";
-        wait_for_log(&cluster.members[0], 1, &[inactive, "error", &lost]).await;
+        wait_for_log(&cluster.members[0], 1, &[inactive, "error", &peer_id]).await;
         let unhealthy = "prober detected unhealthy status";
         let refused = "connect: connection refused";
-        wait_for_log(&cluster.members[0], 2, &[unhealthy, refused, &lost]).await;
+        wait_for_log(&cluster.members[0], 2, &[unhealthy, refused, &peer_id]).await;
         cluster.members[2].restart().await;
-        wait_for_log(&cluster.members[0], 2, &["peer became active", &lost]).await;
+        wait_for_log(&cluster.members[0], 2, &["peer became active", &peer_id]).await;
     })
     .await;
 }
@@ -421,7 +421,7 @@ async fn wait_until_healthy(member: &Member, others: usize) {
 }
 
 /// Adds a voter without starting it.
-async fn add(client: &Client, peer_url: String) -> Result<pb::MemberAddResponse, Status> {
+async fn add_voter(client: &Client, peer_url: String) -> Result<pb::MemberAddResponse, Status> {
     let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url], is_learner: false };
     let response = client.cluster.clone().member_add(request).await?;
     Ok(response.into_inner())
@@ -437,7 +437,7 @@ async fn membership_changes_are_allowed_after_five_healthy_seconds() {
                 let cluster = Cluster::start_with(binary, 3, &STABLE_LEADER_FLAGS).await;
                 join_all(cluster.members.iter().map(|member| wait_until_healthy(member, 2))).await;
                 let client = cluster.members[through].client();
-                let added = add(&client, "http://127.0.0.1:1".to_owned()).await;
+                let added = add_voter(&client, "http://127.0.0.1:1".to_owned()).await;
                 let added = added.unwrap_or_else(|status| {
                     panic!("{binary:?}: MemberAdd via {through} failed: {status}")
                 });
@@ -469,7 +469,7 @@ async fn a_cluster_grows_by_one_member_every_five_seconds() {
             for number in 1..5 {
                 join_all(members.iter().map(|member| wait_until_healthy(member, number - 1))).await;
                 let builder = MemberBuilder::new(binary).name(&format!("m{number}"));
-                let added = add(&members[number - 1].client(), builder.peer_url()).await;
+                let added = add_voter(&members[number - 1].client(), builder.peer_url()).await;
                 added.unwrap_or_else(|status| panic!("{binary:?}: member {number}: {status}"));
                 let mut all: Vec<_> = members
                     .iter()
@@ -513,15 +513,15 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
             }
         };
         let relay = &cluster.relays[leader];
-        let mut silent = Link::default();
-        silent.responses.is_blackholed = true;
+        let mut lossy_link = Link::default();
+        lossy_link.responses.is_blackholed = true;
         join_all(members.iter().map(|member| wait_until_healthy(member, 2))).await;
-        relay.set(silent);
+        relay.set(lossy_link);
         let change = async {
-            let added = add(&follower, "http://127.0.0.1:1".to_owned()).await;
+            let added = add_voter(&follower, "http://127.0.0.1:1".to_owned()).await;
             let added = added.expect("the member was added");
             assert_eq!(added.members.len(), 4);
-            relay.set(silent);
+            relay.set(lossy_link);
             let id = added.member.unwrap().id;
             let mut members = follower.cluster.clone();
             let removed = members.member_remove(pb::MemberRemoveRequest { id }).await;

@@ -40,8 +40,8 @@ impl RoguePeer {
     async fn handshake_via(client: &Client, member: &Member, channel: Channel) -> Self {
         let header = client.status().await.unwrap().header.unwrap();
         let stream = TcpStream::connect(member.builder().peer_address()).unwrap();
-        let limit = Some(scaled_timeout(RESPONSE_TIMEOUT));
-        stream.set_read_timeout(limit).unwrap();
+        let timeout = Some(scaled_timeout(RESPONSE_TIMEOUT));
+        stream.set_read_timeout(timeout).unwrap();
         let mut rogue = Self(stream);
         rogue.0.write_all(PEER_MAGIC).unwrap();
         let welcome: Welcome = rogue.call(&Hello {
@@ -115,10 +115,10 @@ async fn idle_connections_do_not_lock_out_peers() {
         let member = Member::start(Binary::MetaStore).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
-        let process = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
+        let pid = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
         for files_max in [current, Some(FILES_MAX)] {
             let limit = Rlimit { current: files_max, maximum: files_max };
-            prlimit(process, Resource::Nofile, limit).unwrap();
+            prlimit(pid, Resource::Nofile, limit).unwrap();
             let address = member.builder().peer_address();
             let idle: Vec<_> =
                 (0..IDLE_CONNECTIONS).map(|_| TcpStream::connect(&address).unwrap()).collect();
@@ -139,8 +139,8 @@ async fn large_frames_are_rejected_before_the_handshake() {
         let mut stream = TcpStream::connect(member.builder().peer_address()).unwrap();
         stream.write_all(PEER_MAGIC).unwrap();
         // Shorter than the listener's handshake timeout, so that only an immediate disconnect passes.
-        let limit = Some(RESPONSE_TIMEOUT / 2);
-        stream.set_read_timeout(limit).unwrap();
+        let timeout = Some(RESPONSE_TIMEOUT / 2);
+        stream.set_read_timeout(timeout).unwrap();
         // The header of a 1 MiB frame.
         stream.write_all(&[0, 0, 0x10, 0, 0, 0, 0, 0]).unwrap();
         assert_eq!(stream.read(&mut [0]).unwrap(), 0, "the connection is closed");
@@ -156,9 +156,9 @@ async fn unfinished_http_requests_do_not_lock_out_peers() {
         let member = builder.flag(format!("--listen-metrics-urls=http://{metrics}")).start().await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
-        let process = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
+        let pid = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
         let limit = Rlimit { current: Some(FILES_MAX), maximum: Some(FILES_MAX) };
-        prlimit(process, Resource::Nofile, limit).unwrap();
+        prlimit(pid, Resource::Nofile, limit).unwrap();
         for address in [member.builder().peer_address(), metrics] {
             let mut unfinished = Vec::new();
             for _ in 0..FILES_MAX {

@@ -222,11 +222,11 @@ async fn assert_cases_heal(mut cluster: Cluster, cases: &[Case]) {
     let history = load.stop_and_check().await;
     let is_acknowledged =
         |item: &&RecordedOp| matches!(item.action, Action::Put { revision: Some(_), .. });
-    let mut ends: Vec<_> =
+    let mut ack_times: Vec<_> =
         history.operations.iter().filter(is_acknowledged).map(|item| item.end).collect();
-    ends.sort_unstable();
-    let longest = ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
-    eprintln!("longest time without an acknowledged put: {} ms", longest / 1_000_000);
+    ack_times.sort_unstable();
+    let longest_gap = ack_times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
+    eprintln!("longest time without an acknowledged put: {} ms", longest_gap / 1_000_000);
     cluster.assert_equal_hashes().await;
     for member in &cluster.members {
         assert!(scrub(member).status.success());
@@ -600,13 +600,13 @@ async fn a_corrupt_single_member_keeps_its_store_and_serves_intact_keys() {
         wait_for_snapshot(&member).await;
         member.terminate().await;
         let tables = find_cold_value(&member.data_dir().join("member/store"));
-        let toggle = || {
+        let toggle_corruption = || {
             tables
                 .iter()
                 .filter(|(table, _)| table.exists())
                 .for_each(|(table, offset)| flip_bit(table, *offset))
         };
-        toggle();
+        toggle_corruption();
         member.restart().await;
         assert_eq!(member.client().get(COLD_KEY).await.unwrap_err().code(), Code::Unavailable);
         member.kill();
@@ -619,12 +619,12 @@ async fn a_corrupt_single_member_keeps_its_store_and_serves_intact_keys() {
         assert_eq!(readyz(&member), 503);
         assert_eq!(member.metric("metastore_storage_corrupt"), 1.0);
         assert!(member.client().get("key39").await.unwrap().0.is_some());
-        let found = scrub(&member);
-        assert!(!found.status.success());
-        assert!(String::from_utf8_lossy(&found.stderr).contains("checksum"), "{found:?}");
+        let output = scrub(&member);
+        assert!(!output.status.success());
+        assert!(String::from_utf8_lossy(&output.stderr).contains("checksum"), "{output:?}");
 
         // Flip the bit back, to simulate a transient error or a restored file.
-        toggle();
+        toggle_corruption();
         assert!(scrub(&member).status.success());
         assert_heals(&member, "after a clean scrub").await;
     })
@@ -816,9 +816,9 @@ async fn a_leader_whose_reads_fail_with_eio_heals() {
         let tables = files(&member.data_dir().join("member/store"), ".sst");
         let mut strace = inject_eio(member, "pread64", &tables);
         let failure = eventually("a read fails", TIMEOUT, || async {
-            let attached =
+            let proc_status =
                 fs::read_to_string(format!("/proc/{}/status", member.process_id().unwrap()));
-            if attached.unwrap().contains("TracerPid:\t0") {
+            if proc_status.unwrap().contains("TracerPid:\t0") {
                 return Err("strace is not attached yet".to_owned());
             }
             // Wait for strace to attach to all threads.

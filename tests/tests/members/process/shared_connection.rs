@@ -109,10 +109,10 @@ async fn an_event_is_not_blocked_by_lists_on_its_connection() {
             writer.put("watched", "x").await.unwrap();
             let bytes_at_put = read_bytes.load(Ordering::Relaxed);
             read_chunk(&mut watch).await.unwrap();
-            let before = read_bytes.load(Ordering::Relaxed) - bytes_at_put;
+            let list_bytes = read_bytes.load(Ordering::Relaxed) - bytes_at_put;
             assert!(
-                before < BYTES_BEFORE_EVENT_MAX,
-                "{}: {before} bytes of lists came before the event",
+                list_bytes < BYTES_BEFORE_EVENT_MAX,
+                "{}: {list_bytes} bytes of lists came before the event",
                 binary.name()
             );
         }

@@ -80,9 +80,9 @@ async fn etcd_rejects_the_directory_and_leaves_it_usable() {
     with_test_timeout(async {
         for has_wal_directory in [false, true] {
             let dir = TestDir::new();
-            let (file, log) = (dir.path("s.db"), dir.path("log"));
-            let wal_dir = format!("--wal-dir={}", to_str(&log));
-            let flags = if has_wal_directory { vec![&*wal_dir] } else { Vec::new() };
+            let (file, wal_path) = (dir.path("s.db"), dir.path("log"));
+            let wal_flag = format!("--wal-dir={}", to_str(&wal_path));
+            let flags = if has_wal_directory { vec![&*wal_flag] } else { Vec::new() };
             let builder = MemberBuilder::new(Binary::MetaStore);
             let builder = flags.iter().fold(builder, |builder, flag| builder.flag(*flag));
             let member = member_and_snapshot(builder.clone(), &file).await;
@@ -99,7 +99,7 @@ async fn etcd_rejects_the_directory_and_leaves_it_usable() {
             // has imported.
             for (binary, is_imported) in [(metastoreutl(), false), (tool("etcdutl"), true)] {
                 fs::remove_dir_all(data).unwrap();
-                let _ = fs::remove_dir_all(&log);
+                let _ = fs::remove_dir_all(&wal_path);
                 restore(&binary, &file, &builder, data, &flags);
                 if is_imported {
                     value_after_start(&builder).await;

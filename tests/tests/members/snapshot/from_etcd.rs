@@ -66,10 +66,10 @@ async fn a_separate_wal_directory_is_imported_too() {
         let dir = TestDir::new();
         let (file, expected) = fill_and_save(&Member::start(Binary::Etcd).await, &dir).await;
         let builder = MemberBuilder::new(Binary::MetaStore);
-        let (data, log) = (dir.path("data"), dir.path("log"));
-        let wal_dir = format!("--wal-dir={}", to_str(&log));
-        restore(&tool("etcdutl"), &file, &builder, &data, &[&wal_dir]);
-        let mut ours = metastore_on(builder, &data, "rocksdb").flag(wal_dir).start().await;
+        let (data, wal_path) = (dir.path("data"), dir.path("log"));
+        let wal_flag = format!("--wal-dir={}", to_str(&wal_path));
+        restore(&tool("etcdutl"), &file, &builder, &data, &[&wal_flag]);
+        let mut ours = metastore_on(builder, &data, "rocksdb").flag(wal_flag).start().await;
         assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
         ours.kill();
         ours.restart().await;

@@ -214,9 +214,9 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
         let ours = start_metastore("memory").await;
         let (file, _) = fill_and_save(&ours, &dir).await;
         let builder = MemberBuilder::new(Binary::MetaStore);
-        let etcd = dir.path("etcd");
-        restore(&tool("etcdutl"), &file, &builder, &etcd, &[]);
-        let database = etcd.join("member/snap/db");
+        let etcd_dir = dir.path("etcd");
+        restore(&tool("etcdutl"), &file, &builder, &etcd_dir, &[]);
+        let database = etcd_dir.join("member/snap/db");
         let intact = std::fs::read(&database).unwrap();
         let target = dir.path("target");
         let migrate = || {
@@ -228,7 +228,7 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
                     to_str(&metastoreutl()),
                     "migrate",
                     "--from-etcd",
-                    to_str(&etcd),
+                    to_str(&etcd_dir),
                     "--data-dir",
                     to_str(&target),
                     "--engine=memory",

@@ -49,19 +49,19 @@ fn strings(value: &Value) -> Vec<String> {
 }
 
 impl Fixture {
-    async fn open(state: &str, engine: &'static str) -> Self {
-        let ports = std::env::temp_dir().join(format!("metastore-test-ports-{state}"));
-        let ports = File::create(ports).unwrap();
+    async fn open(name: &str, engine: &'static str) -> Self {
+        let lock_file = std::env::temp_dir().join(format!("metastore-test-ports-{name}"));
+        let lock_file = File::create(lock_file).unwrap();
         eventually("the ports are free", PORTS_TIMEOUT, || async {
-            ports.try_lock().map_err(|error| error.to_string())
+            lock_file.try_lock().map_err(|error| error.to_string())
         })
         .await;
         let dir = TestDir::new();
         let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/members/snapshot/older-etcd");
-        let file = tests.join(format!("{state}.tar.gz"));
+        let file = tests.join(format!("{name}.tar.gz"));
         let directory = format!("--directory={}", to_str(&dir.path("")));
         run(Path::new("tar"), &["--extract", "--gzip", "--file", to_str(&file), &directory]);
-        Self { dir, engine, _ports_lock: ports }
+        Self { dir, engine, _ports_lock: lock_file }
     }
 
     fn etcd_response(&self, name: &str) -> Value {
@@ -300,8 +300,8 @@ async fn a_torn_wal_and_a_pending_snapshot_database_are_imported() {
         let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         let newest = names.filter(|name| name.ends_with(".snap")).max().unwrap();
         let (_, index) = newest.split_once('-').unwrap();
-        let sent = snapshots.join(format!("{index}.db"));
-        std::fs::rename(snapshots.join("db"), sent).unwrap();
+        let pending_db = snapshots.join(format!("{index}.db"));
+        std::fs::rename(snapshots.join("db"), pending_db).unwrap();
         let old = Fixture::open("first-start-3.5", "rocksdb").await;
         let old = old.dir.path("m0/member/snap/db");
         std::fs::copy(old, snapshots.join("db")).unwrap();

@@ -117,15 +117,15 @@ async fn users_and_roles_survive_migration_from_and_to_etcd() {
 async fn a_restore_can_disable_auth() {
     with_test_timeout(async {
         let dir = TestDir::new();
-        let before = Member::start(Binary::MetaStore).await;
-        set_up_auth(&before);
+        let original = Member::start(Binary::MetaStore).await;
+        set_up_auth(&original);
         let file = dir.path("backup.db");
-        save(&before, &file);
+        save(&original, &file);
         let builder = MemberBuilder::new(Binary::MetaStore);
         let data = dir.path("restored");
         restore(&metastoreutl(), &file, &builder, &data, &["--disable-auth"]);
-        let after = builder.data_dir(&data).start().await;
-        let etcdctl = Etcdctl { member: &after, user: None };
+        let restored = builder.data_dir(&data).start().await;
+        let etcdctl = Etcdctl { member: &restored, user: None };
         assert_eq!(etcdctl.run(&["get", "y"]), "y\nhidden\n");
         assert_eq!(etcdctl.run(&["user", "list"]), "alice\ncertificate\nroot\n");
         etcdctl.run_ok(&["auth", "enable"]);
@@ -142,21 +142,21 @@ async fn a_restore_can_reset_the_root_password() {
         std::fs::write(&password, "another\n").unwrap();
         let flag = format!("--root-password-file={}", password.display());
         for has_users in [true, false] {
-            let before = Member::start(Binary::MetaStore).await;
+            let original = Member::start(Binary::MetaStore).await;
             if has_users {
-                set_up_auth(&before);
+                set_up_auth(&original);
             }
             let file = dir.path(&format!("backup-{has_users}.db"));
-            save(&before, &file);
+            save(&original, &file);
             let builder = MemberBuilder::new(Binary::MetaStore);
             let data = dir.path(&format!("restored-{has_users}"));
             restore(&metastoreutl(), &file, &builder, &data, &[&flag]);
-            let after = builder.data_dir(&data).start().await;
+            let restored = builder.data_dir(&data).start().await;
             let user = Some("root:another");
-            let etcdctl = Etcdctl { member: &after, user };
+            let etcdctl = Etcdctl { member: &restored, user };
             let users = if has_users { "alice\ncertificate\nroot\n" } else { "root\n" };
             assert_eq!(etcdctl.run(&["user", "list"]), users);
-            let anonymous = Etcdctl { member: &after, user: None };
+            let anonymous = Etcdctl { member: &restored, user: None };
             let rejected = anonymous.run(&["get", "y"]);
             assert!(rejected.contains("user name is empty"), "{rejected}");
         }

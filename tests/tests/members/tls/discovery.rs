@@ -155,8 +155,8 @@ async fn cluster_bootstraps_with_dns_discovery() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let resolver = dir.path().join("resolv.conf");
-    std::fs::write(&resolver, "nameserver 127.0.0.77\n").unwrap();
+    let resolv_conf = dir.path().join("resolv.conf");
+    std::fs::write(&resolv_conf, "nameserver 127.0.0.77\n").unwrap();
     let builders = ["a", "b"].map(|name| MemberBuilder::new(server_under_test()).name(name));
     let port_of = |address: String| address.rsplit_once(':').unwrap().1.to_owned();
     let port = |builder: &MemberBuilder| port_of(builder.peer_address());
@@ -177,12 +177,12 @@ async fn cluster_bootstraps_with_dns_discovery() {
         command
             .args(["-m", "bash", "-c"])
             .arg("mount --bind \"$0\" /etc/resolv.conf && exec \"$@\"")
-            .arg(&resolver)
+            .arg(&resolv_conf)
             .arg(binary);
         command
     };
 
-    let mut running = Vec::new();
+    let mut processes = Vec::new();
     for builder in &builders {
         let builder = builder
             .clone()
@@ -199,7 +199,7 @@ async fn cluster_bootstraps_with_dns_discovery() {
             .stderr(std::process::Stdio::null())
             .spawn()
             .unwrap();
-        running.push(KillOnDrop(child));
+        processes.push(KillOnDrop(child));
     }
     let client = Client::new(&format!("http://{}", builders[0].client_address()));
     let members = eventually("both members serve", TIMEOUT, || async {

@@ -184,7 +184,7 @@ const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
 
 /// Opens a connection and sends the HTTP/2 preface.
-async fn http2(address: &str) -> TcpStream {
+async fn connect_http2(address: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(PREFACE).await.unwrap();
     stream.write_all(&SETTINGS).await.unwrap();
@@ -207,7 +207,7 @@ fn contains(bytes: &[u8], needle: &[u8]) -> bool {
 #[tokio::test]
 async fn clients_that_ping_too_often_are_disconnected() {
     let member = Member::start(server_under_test()).await;
-    let mut stream = http2(&member.address()).await;
+    let mut stream = connect_http2(&member.address()).await;
     for _ in 0..6 {
         // The connection may already be closed.
         let _ = stream.write_all(&PING).await;
@@ -217,7 +217,7 @@ async fn clients_that_ping_too_often_are_disconnected() {
     assert!(contains(&response, b"\0\0\0\x0btoo_many_pings"), "{response:?}");
 
     // Three pings in a row are tolerated: the first is valid, and gRPC allows two violations ("ping strikes").
-    let mut stream = http2(&member.address()).await;
+    let mut stream = connect_http2(&member.address()).await;
     for _ in 0..3 {
         stream.write_all(&PING).await.unwrap();
     }
@@ -237,7 +237,7 @@ async fn clients_that_ignore_pings_are_disconnected() {
         .flag("--grpc-keepalive-timeout=1s")
         .start()
         .await;
-    let stream = http2(&member.address()).await;
+    let stream = connect_http2(&member.address()).await;
     let started = std::time::Instant::now();
     let bytes = read_to_end(stream).await;
     assert!(started.elapsed() >= Duration::from_secs(1));
@@ -247,7 +247,7 @@ async fn clients_that_ignore_pings_are_disconnected() {
 #[tokio::test]
 async fn a_header_bomb_is_harmless() {
     let member = Member::start(Binary::MetaStore).await;
-    let mut stream = http2(&member.address()).await;
+    let mut stream = connect_http2(&member.address()).await;
     // Add one long header to the HPACK dynamic table, then reference it many times.
     let value_bytes = 3000;
     let mut block = vec![0x40, 1, b'a', 0x7f];

@@ -11,21 +11,21 @@ async fn invalid_tls_files_fail_startup_with_a_clear_error() {
     let certificates = Certificates::new();
     let dir = certificates.path();
     let other = TestCa::new("other").issue(dir, "other", request("other"));
-    let text = dir.join("text.pem");
-    std::fs::write(&text, "no certificate").unwrap();
+    let not_pem = dir.join("text.pem");
+    std::fs::write(&not_pem, "no certificate").unwrap();
     let cert = certificates.server.cert.display().to_string();
     let key = certificates.server.key.display().to_string();
     let missing = dir.join("missing.pem").display().to_string();
     let open_missing = format!("open {missing}: no such file or directory");
-    let text = text.display().to_string();
+    let not_pem = not_pem.display().to_string();
     let empty = dir.join("empty.pem");
     std::fs::write(&empty, "").unwrap();
     let empty = empty.display().to_string();
     let directory = dir.display().to_string();
     let read_directory = format!("read {directory}: is a directory");
-    let secure = || MemberBuilder::new(server_under_test()).client_tls();
-    let pair = |cert: &str, key: &str| {
-        secure().flag(format!("--cert-file={cert}")).flag(format!("--key-file={key}"))
+    let tls_member = || MemberBuilder::new(server_under_test()).client_tls();
+    let client_pair = |cert: &str, key: &str| {
+        tls_member().flag(format!("--cert-file={cert}")).flag(format!("--key-file={key}"))
     };
     let peer_pair = |cert: &str, key: &str| {
         MemberBuilder::new(server_under_test())
@@ -35,7 +35,7 @@ async fn invalid_tls_files_fail_startup_with_a_clear_error() {
     };
     for (builder, reason) in [
         (
-            secure(),
+            tls_member(),
             "TLS key/cert (--cert-file, --key-file) must be provided for client url https://",
         ),
         (
@@ -53,8 +53,8 @@ async fn invalid_tls_files_fail_startup_with_a_clear_error() {
             peer_pair(&cert, &other.key.display().to_string()),
             "tls: private key does not match public key",
         ),
-        (peer_pair(&text, &key), "tls: failed to find any PEM data in certificate input"),
-        (peer_pair(&cert, &text), "tls: failed to find any PEM data in key input"),
+        (peer_pair(&not_pem, &key), "tls: failed to find any PEM data in certificate input"),
+        (peer_pair(&cert, &not_pem), "tls: failed to find any PEM data in key input"),
         (
             peer_pair(&cert, &key).flag(format!("--peer-trusted-ca-file={missing}")),
             open_missing.as_str(),
@@ -79,7 +79,7 @@ async fn invalid_tls_files_fail_startup_with_a_clear_error() {
                 .flag("--self-signed-cert-validity=0"),
             "selfSignedCertValidity is invalid,it should be greater than 0",
         ),
-        (pair(&missing, &key), open_missing.as_str()),
+        (client_pair(&missing, &key), open_missing.as_str()),
         (peer_pair(&directory, &key), read_directory.as_str()),
         (peer_pair(&empty, &key), "tls: failed to find any PEM data in certificate input"),
         (
