@@ -107,7 +107,7 @@ async fn leases(client: &Client) -> Vec<i64> {
 
 /// Waits until the mirror has the source's history, up to its latest revision, and the same leases.
 async fn assert_in_sync(source: &Client, mirror: &Client) {
-    // Pass an explicit revision, because etcd 3.5 does not report which one it hashed.
+    // Pass an explicit revision, because etcd 3.5 does not report which revision it hashed.
     let revision = source.status().await.unwrap().header.unwrap().revision;
     let expected = source.hash_kv(revision).await.unwrap();
     eventually("the mirror has the source's hash", MIRROR_TIMEOUT, || async {
@@ -536,7 +536,7 @@ async fn direct_writers_block_a_cutover() {
         source.client().put("early", "value").await.unwrap();
         let mut cluster = start_mirror(&source).await;
         cluster.add_member(false).await;
-        // Restart an idle source, so that no event tells the mirror that the source is available again.
+        // Restart the source while it is idle: the mirror must notice its return without receiving a watch event.
         source.terminate().await;
         source.restart().await;
         let etcd = source.client();

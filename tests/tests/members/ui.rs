@@ -701,7 +701,7 @@ async fn a_follower_runs_maintenance_on_other_members() {
     .await;
 }
 
-/// Writes a key with a lease, which is granted if it does not exist.
+/// Grants the lease unless it exists, and writes a key attached to it.
 async fn put_with_lease(member: &Member, key: &str, value: &str, lease: i64) {
     let client = member.client();
     let mut leases = pb::lease_client::LeaseClient::new(client.channel.clone());

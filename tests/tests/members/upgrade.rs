@@ -58,7 +58,7 @@ async fn upgrade_and_downgrade(engine: &str) {
     cluster.assert_equal_hashes().await;
 }
 
-/// Restarts a member with another build, late enough that it needs a snapshot.
+/// Restarts a member with another build, after keeping it down so long that it needs a snapshot.
 async fn switch_build(cluster: &mut Cluster, workload: &Workload, member: usize, build: PathBuf) {
     workload.wait_for_progress().await;
     workload.at_full_load(cluster.members[member].terminate()).await;

@@ -569,7 +569,7 @@ async fn a_large_value_is_mirrored_over_a_slow_link() {
     .await;
 }
 
-/// Both writes take longer than the timeout after which the mirror considers etcd unresponsive.
+/// Each 1.2 MB transfer takes longer than the timeout after which the mirror considers etcd unresponsive.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn forwarded_writes_succeed_over_a_slow_link() {

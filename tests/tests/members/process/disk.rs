@@ -361,7 +361,7 @@ async fn a_member_on_a_full_disk_restarts_deletes_and_compacts() {
     .await;
 }
 
-/// A member that mirrors a source cluster copies its users by downloading a snapshot of the whole source database.
+/// To copy the source cluster's users, a mirror downloads a snapshot of the whole source database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirroring_users_does_not_fill_the_disk() {
     const SOURCE_BYTES: usize = 15_000_000;

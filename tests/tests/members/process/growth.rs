@@ -115,7 +115,7 @@ async fn scale_up_with_leadership_transfers_in_memory() {
     with_test_timeout(scale_up_to_five("memory")).await;
 }
 
-/// Operators replace a member by adding one, waiting until it responds, and transferring leadership to it.
+/// To replace a member, operators add a new one, wait until it responds, and transfer leadership to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_new_member_can_lead_as_soon_as_it_responds() {

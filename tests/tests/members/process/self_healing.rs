@@ -323,7 +323,7 @@ async fn a_snapshot_replaces_undetected_corruption_on_a_lagging_member() {
 async fn damaged_metadata_heals_without_a_repair() {
     with_test_timeout(async {
         let cases: &[Case] = &[
-            // Every third case runs on the same member. This case creates store/CURRENT, which later cases corrupt.
+            // Cases rotate over three members. This one creates store/CURRENT, which the 4th and 7th cases damage.
             ("store deleted", false, |member| fs::remove_dir_all(member.join("store")).unwrap()),
             ("flipped digit in the identity", false, |member| {
                 edit(&member.join("identity.json"), |bytes| {

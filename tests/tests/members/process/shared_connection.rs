@@ -25,7 +25,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// How much of the 160 MB of list responses may arrive between the put and its watch event.
 const BYTES_BEFORE_EVENT_MAX: usize = 20 << 20;
 
-/// Calls a method. A streaming call stays open for further requests.
+/// Calls a gRPC method. A streaming call stays open for further requests.
 async fn call(
     client: &SendRequest<Bytes>,
     address: &str,

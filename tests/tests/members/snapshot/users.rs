@@ -53,7 +53,7 @@ fn set_up_auth(member: &Member) {
     }
 }
 
-/// Returns etcdctl's output for all users and roles.
+/// Returns etcdctl's listing of users and roles, and its output for allowed and denied requests.
 fn describe_auth(member: &Member) -> Vec<String> {
     let as_user = |user| Etcdctl { member, user: Some(user) };
     let mut outputs = Vec::new();
