@@ -85,7 +85,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("lease", "proto"),
     ("auth", "proto store"),
     // Consensus: knows nothing about keys.
-    ("raft-log", ""),
+    ("raft-log", "proto"),
     ("consensus", "proto raft-log"),
     // Infrastructure.
     ("network", "telemetry certificates"),

@@ -35,9 +35,9 @@ use metastore_member::{LogObserver, Member, StateMachine, repair, reserve, tasks
 use metastore_mirror::Mirror;
 use metastore_network::ListenUrl;
 use metastore_options::Config;
+use metastore_proto::MemberId;
 use metastore_proto::internal::MembershipCommand;
 use metastore_proto::internal::membership_command::Change;
-use metastore_proto::{LogIndex, MemberId};
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
 use metastore_store::HashKv;
 use metastore_telemetry::log::Level;
@@ -328,7 +328,7 @@ impl MemberData {
         );
         let engines = assemble::engines(config, health).map_err(RepairError::from)?;
         let log = open_log(config, &engines, &identity)?;
-        let last_index = log.state().last.map(|last| LogIndex(last.index));
+        let last_index = log.state().last.map(|last| last.index);
         let is_restart = identity.log_exists;
         if !identity.log_exists {
             identity.log_exists = true;

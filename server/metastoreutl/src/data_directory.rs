@@ -110,8 +110,8 @@ impl OpenDirectory {
 
     /// Returns the number of log entries that the store has not applied.
     pub fn unapplied_entries(&self) -> u64 {
-        let next = self.applied.position.map_or(0, |position| position.index + 1);
-        let end = self.log.state().last.map_or(0, |last| last.index + 1);
+        let next = self.applied.position.map_or(0, |position| position.index.0 + 1);
+        let end = self.log.state().last.map_or(0, |last| last.index.0 + 1);
         end.saturating_sub(next)
     }
 
@@ -156,7 +156,7 @@ fn summarize_directory(directory: &OpenDirectory) -> Result<Value, Failure> {
     let last = state.last;
     // openraft counts entries from 0, etcd from 1.
     let applied = directory.applied.position;
-    let committed = state.committed.map(|position| position.index + 1);
+    let committed = state.committed.map(|position| position.index.0 + 1);
     let size = directory.reader.size()?;
     Ok(json!({
         "kind": "data directory",
@@ -166,13 +166,13 @@ fn summarize_directory(directory: &OpenDirectory) -> Result<Value, Failure> {
             EngineKind::RocksDb => "rocksdb",
             EngineKind::Memory => "memory",
         },
-        "term": vote.term.max(last.map_or(0, |last| last.term)),
-        "index": last.map_or(0, |last| last.index + 1),
-        "indexTerm": last.map_or(0, |last| last.term),
-        "appliedIndex": applied.map_or(0, |position| position.index + 1),
-        "appliedTerm": applied.map_or(0, |position| position.term),
+        "term": vote.term.max(last.map_or(0, |last| last.term.0)),
+        "index": last.map_or(0, |last| last.index.0 + 1),
+        "indexTerm": last.map_or(0, |last| last.term.0),
+        "appliedIndex": applied.map_or(0, |position| position.index.0 + 1),
+        "appliedTerm": applied.map_or(0, |position| position.term.0),
         "committedIndex": committed.unwrap_or(0),
-        "firstIndex": state.purged.map_or(1, |purged| purged.index + 2),
+        "firstIndex": state.purged.map_or(1, |purged| purged.index.0 + 2),
         "votedFor": format!("{:x}", vote.member),
         "revision": directory.reader.revision(),
         "compactRevision": directory.reader.compact_revision(),
@@ -193,11 +193,11 @@ fn summarize_etcd_directory(directory: &EtcdDirectory) -> Result<Value, Failure>
         ("memberId", json!(format!("{:x}", member.identity.member_id))),
         ("clusterId", json!(format!("{:x}", member.identity.cluster_id))),
         ("term", json!(member.vote.0.0)),
-        ("index", json!(last.map_or(member.position.index, |last| last.index) + 1)),
-        ("indexTerm", json!(last.map_or(member.position.term, |last| last.term))),
-        ("appliedIndex", json!(member.position.index + 1)),
-        ("appliedTerm", json!(member.position.term)),
-        ("committedIndex", json!(member.committed.index + 1)),
+        ("index", json!(last.map_or(member.position.index.0, |last| last.index.0) + 1)),
+        ("indexTerm", json!(last.map_or(member.position.term.0, |last| last.term.0))),
+        ("appliedIndex", json!(member.position.index.0 + 1)),
+        ("appliedTerm", json!(member.position.term.0)),
+        ("committedIndex", json!(member.committed.index.0 + 1)),
         ("votedFor", json!(format!("{:x}", member.vote.1))),
         ("clusterVersion", json!(member.member_list.cluster_version)),
         ("members", members_to_json(member.member_list.members.values())),

@@ -16,12 +16,12 @@ use metastore_etcd_files::format::{BoltFile, digest};
 use metastore_etcd_files::import::{ImportTarget, NewMember, RestoredAuth, import};
 use metastore_options::{InitialCluster, default_data_dir};
 use metastore_proto::internal::MemberRecord;
-use metastore_proto::{MemberId, Term};
+use metastore_proto::{LogIndex, MemberId, Term};
 
 use super::{Failure, MemberArguments, RestoreArguments, progress};
 
 /// The term of a restored cluster's initial entries, as in etcdutl.
-const FIRST_TERM: u64 = 1;
+const FIRST_TERM: Term = Term(1);
 
 /// Restores a snapshot to a new data directory.
 pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
@@ -201,7 +201,8 @@ impl RestoredCluster {
         };
         // The Raft log starts as if one ConfChange entry per member had already been applied. etcd counts entries from
         // 1, openraft from 0.
-        let position = LogPosition { term: FIRST_TERM, index: self.members.len() as u64 - 1 };
+        let position =
+            LogPosition { term: FIRST_TERM, index: LogIndex(self.members.len() as u64 - 1) };
         let voted_for = self.members.first().map_or(0, |member| member.id);
         Ok(NewMember {
             identity: Identity {
@@ -213,7 +214,7 @@ impl RestoredCluster {
             },
             member_list,
             position,
-            vote: (Term(FIRST_TERM), MemberId(voted_for)),
+            vote: (FIRST_TERM, MemberId(voted_for)),
             entries: Vec::new(),
             committed: position,
             revision_bump: self.revision_bump,

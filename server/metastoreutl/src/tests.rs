@@ -18,7 +18,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, LeaseRevokeCommand, MemberRecord};
-use metastore_proto::{LeaseId, MemberId, Term};
+use metastore_proto::{LeaseId, LogIndex, MemberId, Term};
 use metastore_store::engine::Table;
 use metastore_store::{Applier, MemoryEngine, Reader, StoreOptions};
 use proptest::prelude::*;
@@ -120,7 +120,7 @@ fn new_member() -> NewMember {
             ..MemberRecord::default()
         },
     );
-    let position = LogPosition { term: 1, index: 0 };
+    let position = LogPosition { term: Term(1), index: LogIndex(0) };
     NewMember {
         identity: Identity {
             cluster_id: 9,

@@ -11,7 +11,7 @@ use metastore_etcd_files::format::digest::DigestCheck;
 use metastore_etcd_files::format::{BoltFile, digest};
 use metastore_proto::etcdserverpb::RangeRequest;
 use metastore_proto::internal::{Command, MembershipCommand};
-use metastore_proto::{KeyValue, authpb, peer};
+use metastore_proto::{KeyValue, LogIndex, Term, authpb, peer};
 use metastore_revision_model::{KeyRange, Revision, RevisionRecord};
 use metastore_store::engine::{Direction, RowParts, Table, break_if};
 use prost::Message;
@@ -133,12 +133,12 @@ fn check_file(path: &Path, findings: &mut Findings) -> Result<(), Failure> {
 /// Decodes all Raft log entries. Opening the log has already verified their checksums.
 fn check_log(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), Failure> {
     let state = directory.log.state();
-    let mut next = state.purged.map_or(0, |purged| purged.index + 1);
-    let end = state.last.map_or(0, |last| last.index + 1);
+    let mut next = state.purged.map_or(0, |purged| purged.index.0 + 1);
+    let end = state.last.map_or(0, |last| last.index.0 + 1);
     let first = next;
-    let mut term = state.purged.map_or(0, |purged| purged.term);
+    let mut term = state.purged.map_or(Term(0), |purged| purged.term);
     while next < end {
-        let entries = directory.log.read(next, end, LOG_BATCH_BYTES)?;
+        let entries = directory.log.read(LogIndex(next), LogIndex(end), LOG_BATCH_BYTES)?;
         for entry in &entries {
             if entry.term < term {
                 findings.problem(format!(
@@ -154,9 +154,9 @@ fn check_log(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), F
                 ));
             }
         }
-        next = entries.last().map_or(end, |entry| entry.index + 1);
+        next = entries.last().map_or(end, |entry| entry.index.0 + 1);
     }
-    let applied = directory.applied.position.map_or(0, |position| position.index + 1);
+    let applied = directory.applied.position.map_or(0, |position| position.index.0 + 1);
     if applied > end || applied < first {
         findings.problem(format!(
             "the store has applied {applied} entries, but the log covers entries {first} to {end}"

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use metastore_raft_log::simulation::SimulatedDisk;
-use metastore_raft_log::{LogEntry, LogIdentity, LogOptions, RaftLog};
+use metastore_raft_log::{LogEntry, LogIdentity, LogIndex, LogOptions, RaftLog, Term};
 
 const DIRECTORY: &str = "/log";
 const IDENTITY: LogIdentity = LogIdentity { cluster_id: 1, member_id: 2 };
@@ -41,28 +41,29 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     if let Some(last) = state.last {
         // A log that was never purged starts at entry 0 or 1.
         let from = match state.purged {
-            Some(purged) => purged.index + 1,
-            None => u64::from(log.read(0, 1, 1).is_err()),
+            Some(purged) => purged.index.0 + 1,
+            None => u64::from(log.read(LogIndex(0), LogIndex(1), 1).is_err()),
         };
         let mut next = from;
-        while next <= last.index {
-            let entries =
-                log.read(next, last.index + 1, 1 << 20).expect("existing entries are readable");
+        while next <= last.index.0 {
+            let entries = log
+                .read(LogIndex(next), LogIndex(last.index.0 + 1), 1 << 20)
+                .expect("existing entries are readable");
             assert!(!entries.is_empty());
             for entry in entries {
-                assert_eq!(entry.index, next);
+                assert_eq!(entry.index.0, next);
                 next += 1;
             }
         }
     }
-    let next = state.last.map_or(0, |last| last.index.saturating_add(1));
-    let term = state.last.map_or(1, |last| last.term);
-    if next < u64::MAX / 2 && state.purged.is_none_or(|purged| purged.index < next) {
-        let entry = LogEntry { index: next, term, payload: vec![7; 100].into() };
+    let next = state.last.map_or(0, |last| last.index.0.saturating_add(1));
+    let term = state.last.map_or(Term(1), |last| last.term);
+    if next < u64::MAX / 2 && state.purged.is_none_or(|purged| purged.index.0 < next) {
+        let entry = LogEntry { index: LogIndex(next), term, payload: vec![7; 100].into() };
         log.append(vec![entry], Box::new(|written| written.expect("the disk has room")));
         drop(log);
         let reopened = open(&disk).expect("a log that opened once opens again");
-        assert_eq!(reopened.state().last.map(|last| last.index), Some(next));
+        assert_eq!(reopened.state().last.map(|last| last.index.0), Some(next));
     }
 });
 

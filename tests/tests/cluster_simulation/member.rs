@@ -16,8 +16,8 @@ use metastore_member::peers::Peers;
 use metastore_member::peers::service::{PeerEvent, PeerService};
 use metastore_member::{Member as Server, repair, tasks};
 use metastore_options::{Config, Parsed};
+use metastore_proto::MemberId;
 use metastore_proto::peer::Vote;
-use metastore_proto::{LogIndex, MemberId};
 use metastore_raft_log::repair::has_segments;
 use metastore_raft_log::simulation::SimulatedDisk;
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog};
@@ -390,7 +390,7 @@ impl Process {
 
         let tokens = TokenProvider::from_options(&config.auth_token, config.auth_token_ttl)
             .map_err(|error| error.to_string())?;
-        let last_index = last.map(|last| LogIndex(last.index));
+        let last_index = last.map(|last| last.index);
         let state_machine =
             assemble::state_machine(&config, &identity, engines, tokens, last_index, self.seed)
                 .map_err(|error| error.to_string())?;

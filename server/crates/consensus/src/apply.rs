@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use metastore_proto::Term;
+use metastore_proto::{LogIndex, Term};
 use openraft::OptionalSend;
 use openraft::storage::{
     ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta,
@@ -135,14 +135,14 @@ impl AppliedWatermark {
     /// for an earlier position.
     pub(crate) fn publish(&self, position: LogPosition) {
         // Store the index first, so that a reader that sees the new term also sees an index from that term.
-        self.next_index.fetch_max(position.index + 1, Ordering::SeqCst);
-        self.term.fetch_max(position.term, Ordering::SeqCst);
+        self.next_index.fetch_max(position.index.0 + 1, Ordering::SeqCst);
+        self.term.fetch_max(position.term.0, Ordering::SeqCst);
         if self.waiter_count.load(Ordering::SeqCst) == 0 {
             return;
         }
         let ready = {
             let mut waiters = self.waiters.lock();
-            let later = waiters.split_off(&(position.index + 1, 0));
+            let later = waiters.split_off(&(position.index.0 + 1, 0));
             let ready = std::mem::replace(&mut *waiters, later);
             self.waiter_count.store(waiters.len(), Ordering::SeqCst);
             ready
@@ -167,7 +167,7 @@ impl AppliedWatermark {
     pub(crate) fn position(&self) -> Option<LogPosition> {
         let term = self.term.load(Ordering::SeqCst);
         let next = self.next_index.load(Ordering::SeqCst);
-        next.checked_sub(1).map(|index| LogPosition { term, index })
+        next.checked_sub(1).map(|index| LogPosition { term: Term(term), index: LogIndex(index) })
     }
 
     pub(crate) fn index(&self) -> Option<u64> {
@@ -582,8 +582,8 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     ) -> Result<Option<SnapshotOf<TypeConfig, SnapshotFiles>>, io::Error> {
         let current = self.state_machine.current_snapshot();
         let applied = current.as_ref().and_then(|files| files.applied.position);
-        let entries = applied.map_or(0, |last| last.index + 1);
-        let purged = self.log.state().purged.map_or(0, |last| last.index + 1);
+        let entries = applied.map_or(0, |last| last.index.0 + 1);
+        let purged = self.log.state().purged.map_or(0, |last| last.index.0 + 1);
         if entries >= purged {
             return current.map(to_openraft_snapshot).transpose();
         }

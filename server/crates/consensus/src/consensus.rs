@@ -352,7 +352,7 @@ impl Consensus {
             return Err(ChangeError::NotLeader { leader: None });
         }
         // An unapplied membership may still be lost, so do not validate the change against it.
-        if inner.applied.position().map(|applied| applied.index)
+        if inner.applied.position().map(|applied| applied.index.0)
             < before.log_id().map(|id| id.index)
         {
             return Err(ChangeError::InProgress);
@@ -419,14 +419,14 @@ impl Consensus {
         let role = inner.leadership.role();
         let applied = inner.applied.position()?;
         let is_only_member = role.sole_voter && inner.leadership.membership().nodes().count() == 1;
-        (is_only_member && applied.term == role.term)
+        (is_only_member && applied.term == Term(role.term))
             .then_some(ReadIndex { index: Some(applied), term: Term(role.term) })
     }
 
     /// Waits until `position` has been applied locally. Use a timeout: this never returns if consensus stops first.
     pub async fn wait_applied(&self, position: Option<LogPosition>) {
         if let Some(position) = position {
-            self.inner.applied.wait(position.index).await;
+            self.inner.applied.wait(position.index.0).await;
         }
     }
 
@@ -442,7 +442,7 @@ impl Consensus {
 
     /// The commit index, or 0.
     pub fn committed_index(&self) -> LogIndex {
-        LogIndex(self.inner.leadership.committed().map_or(0, |position| position.index))
+        self.inner.leadership.committed().map_or(LogIndex(0), |position| position.index)
     }
 
     /// The current term. Takes tens of nanoseconds.
@@ -591,8 +591,8 @@ impl Consensus {
             if progress.last_contact.is_none_or(|age| age > inner.options.election_timeout) {
                 return Err(TransferError::Unreachable(member));
             }
-            let last = inner.leadership.last_log().map_or(0, |last| last.index);
-            if progress.matched.is_some_and(|matched| matched.index + TRANSFER_LAG_MAX >= last) {
+            let last = inner.leadership.last_log().map_or(0, |last| last.index.0);
+            if progress.matched.is_some_and(|matched| matched.index.0 + TRANSFER_LAG_MAX >= last) {
                 return Ok(());
             }
             changes.changed().await.map_err(|_| TransferError::Stopped)?;

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use metastore_proto::LogIndex;
 use metastore_raft_log::{Completion, LogEntry, LogError, LogPosition, LogState, RaftLog};
 
 /// An ordered, durable log of entries and votes. [`metastore_raft_log`] is the production implementation.
@@ -24,7 +25,7 @@ pub trait EntryLog: Send + Sync + 'static {
     ///
     /// # Errors
     /// `NotFound` if `from` is not in the log. `InvalidData` (corruption) and other I/O errors are fatal.
-    fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>>;
+    fn read(&self, from: LogIndex, to: LogIndex, max_bytes: usize) -> io::Result<Vec<LogEntry>>;
     /// Reads and verifies the whole log on disk, calling `throttle` with the size of each read.
     ///
     /// # Errors
@@ -33,7 +34,7 @@ pub trait EntryLog: Send + Sync + 'static {
         Ok(())
     }
     /// Whether reading this entry needs disk I/O.
-    fn is_only_on_disk(&self, _index: u64) -> bool {
+    fn is_only_on_disk(&self, _index: LogIndex) -> bool {
         false
     }
     /// If enabled, writes, syncs and completion callbacks run on the calling thread. That is cheaper than handing them
@@ -44,7 +45,7 @@ pub trait EntryLog: Send + Sync + 'static {
         0
     }
     /// The index up to which the log must be purged to fit in `max_bytes`, or `None` if it already fits.
-    fn purge_index_for_size(&self, _max_bytes: u64) -> Option<u64> {
+    fn purge_index_for_size(&self, _max_bytes: u64) -> Option<LogIndex> {
         None
     }
     /// Writes the commit position last passed to [`EntryLog::save_committed`]. Called once per heartbeat interval.
@@ -78,7 +79,7 @@ impl EntryLog for RaftLog {
         self.purge(up_to, done);
     }
 
-    fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
+    fn read(&self, from: LogIndex, to: LogIndex, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
         self.read(from, to, max_bytes).map_err(read_error)
     }
 
@@ -86,7 +87,7 @@ impl EntryLog for RaftLog {
         self.verify(throttle).map_err(read_error)
     }
 
-    fn is_only_on_disk(&self, index: u64) -> bool {
+    fn is_only_on_disk(&self, index: LogIndex) -> bool {
         self.is_only_on_disk(index)
     }
 
@@ -98,7 +99,7 @@ impl EntryLog for RaftLog {
         self.queued_bytes()
     }
 
-    fn purge_index_for_size(&self, max_bytes: u64) -> Option<u64> {
+    fn purge_index_for_size(&self, max_bytes: u64) -> Option<LogIndex> {
         self.purge_index_for_size(max_bytes)
     }
 

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::mpsc;
 
 use bytes::Bytes;
-use metastore_proto::{MemberId, peer};
+use metastore_proto::{LogIndex, MemberId, Term, peer};
 use metastore_raft_log::{Completion, LogEntry, LogPosition};
 use openraft::entry::RaftPayload;
 use prost::Message;
@@ -16,7 +16,7 @@ use crate::state_machine::StateMachine;
 
 /// The term of the initial membership. etcd bootstraps in term 1 and elects its first leader in term 2. We do the
 /// same, so that clients see the same terms.
-const BOOTSTRAP_TERM: u64 = 1;
+const BOOTSTRAP_TERM: Term = Term(1);
 
 /// Bootstraps a new cluster by writing the initial membership to the log. Call it before starting each voter, with the
 /// same `voters`. Does nothing if the log has entries.
@@ -40,12 +40,13 @@ pub fn bootstrap_cluster(
     }
     // A vote without entries is left over from an interrupted bootstrap.
     if state.vote.is_none() {
-        let vote = peer::Vote { term: BOOTSTRAP_TERM, member: member_id.0, committed: false };
+        let vote = peer::Vote { term: BOOTSTRAP_TERM.0, member: member_id.0, committed: false };
         write_sync(|done| log.save_vote(vote.encode_to_vec().into(), done))?;
     }
     let voters = voters.iter().map(|id| id.0).collect();
     let payload = Payload::blank().with_membership(membership(voters, &[].into()));
-    let entry = LogEntry { index: 0, term: BOOTSTRAP_TERM, payload: payload.encoded().clone() };
+    let entry =
+        LogEntry { index: LogIndex(0), term: BOOTSTRAP_TERM, payload: payload.encoded().clone() };
     write_sync(|done| log.append(vec![entry], done))
 }
 
@@ -68,15 +69,15 @@ pub fn force_single_member(
         None => 0,
     };
     // Use a new term, in which this member cannot have supported a leader of the old cluster.
-    let term = state.last.map_or(0, |last| last.term).max(vote_term) + 1;
+    let term = state.last.map_or(0, |last| last.term.0).max(vote_term) + 1;
     let vote = peer::Vote { term, member: member_id.0, committed: false };
     write_sync(|done| log.save_vote(vote.encode_to_vec().into(), done))?;
     let payload = Payload::blank()
         .with_normal(Command(command))
         .with_membership(membership([member_id.0].into(), &[].into()));
     let entry = LogEntry {
-        index: state.last.map_or(0, |last| last.index + 1),
-        term,
+        index: LogIndex(state.last.map_or(0, |last| last.index.0 + 1)),
+        term: Term(term),
         payload: payload.encoded().clone(),
     };
     write_sync(|done| log.append(vec![entry], done))
@@ -105,8 +106,8 @@ pub fn fast_forward_log(
     };
     let state = log.state();
     let vote = state.vote.map(peer::Vote::decode).transpose().map_err(io::Error::other)?;
-    if vote.is_none_or(|vote| vote.term < stored.term) {
-        let vote = peer::Vote { term: stored.term, member: member_id.0, committed: false };
+    if vote.is_none_or(|vote| vote.term < stored.term.0) {
+        let vote = peer::Vote { term: stored.term.0, member: member_id.0, committed: false };
         log.save_vote(vote.encode_to_vec().into(), Box::new(drop));
     }
     // A deposed leader's uncommitted entries may extend past the store's applied index.

@@ -45,7 +45,7 @@ pub(crate) async fn run(
     let mut submitted_at = Instant::now();
     let mut batch = Vec::new();
     while proposals.recv_many(&mut batch, QUEUED_PROPOSALS_MAX).await > 0 {
-        let last = log.state().last.map_or(0, |last| last.index);
+        let last = log.state().last.map_or(0, |last| last.index.0);
         if last >= applied.index().unwrap_or(0) + IN_FLIGHT_ENTRIES_MIN
             && counters.has_nearby_peer()
         {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use metastore_proto::peer;
+use metastore_proto::{LogIndex, peer};
 use metastore_raft_log::{Completion, LogEntry, LogPosition, LogState};
 use parking_lot::Mutex;
 use prost::Message;
@@ -81,7 +81,7 @@ impl Invariants {
     pub fn check_leader(&self, term: u64, entries: impl IntoIterator<Item = LogPosition>) {
         let state = *self.hard_state.lock();
         // Skip a deposed leader: its entries may legitimately conflict, and openraft rejects its request.
-        let Some(committed) = state.committed.filter(|last| term >= state.term().max(last.term))
+        let Some(committed) = state.committed.filter(|last| term >= state.term().max(last.term.0))
         else {
             return;
         };
@@ -121,8 +121,8 @@ fn are_consistent(left: LogPosition, right: LogPosition) -> bool {
 }
 
 /// The index after `last`, or 0 for an empty log.
-fn next_index(last: Option<LogPosition>) -> u64 {
-    last.map_or(0, |last| last.index + 1)
+fn next_index(last: Option<LogPosition>) -> LogIndex {
+    LogIndex(last.map_or(0, |last| last.index.0 + 1))
 }
 
 #[warn(clippy::missing_trait_methods, reason = "every method must delegate to the wrapped log")]
@@ -137,7 +137,7 @@ impl EntryLog for Invariants {
                 "{entry} does not continue the log, which ends at {last:?}: {BUG}"
             );
             invariant!(self, Some(entry) > last, "{entry} has an older term than {last:?}: {BUG}");
-            invariant!(self, entry.term <= term, "{entry} is ahead of the term {term}: {BUG}");
+            invariant!(self, entry.term.0 <= term, "{entry} is ahead of the term {term}: {BUG}");
             last = Some(entry);
         }
         let failure = self.log_failure.clone();
@@ -219,7 +219,7 @@ impl EntryLog for Invariants {
         self.log.state()
     }
 
-    fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
+    fn read(&self, from: LogIndex, to: LogIndex, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
         self.log.read(from, to, max_bytes).inspect_err(|error| self.report_corruption(error))
     }
 
@@ -227,7 +227,7 @@ impl EntryLog for Invariants {
         self.log.verify(throttle).inspect_err(|error| self.report_corruption(error))
     }
 
-    fn is_only_on_disk(&self, index: u64) -> bool {
+    fn is_only_on_disk(&self, index: LogIndex) -> bool {
         self.log.is_only_on_disk(index)
     }
 
@@ -239,7 +239,7 @@ impl EntryLog for Invariants {
         self.log.queued_bytes()
     }
 
-    fn purge_index_for_size(&self, max_bytes: u64) -> Option<u64> {
+    fn purge_index_for_size(&self, max_bytes: u64) -> Option<LogIndex> {
         self.log.purge_index_for_size(max_bytes)
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use metastore_proto::{MemberId, Term};
+use metastore_proto::{LogIndex, MemberId, Term};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
@@ -184,7 +184,7 @@ impl Leadership {
 
     /// Whether this leader has committed an entry in its term. openraft rejects membership changes until then.
     pub(crate) fn has_committed_in_term(&self, role: Role) -> bool {
-        self.committed().is_some_and(|committed| committed.term == role.term)
+        self.committed().is_some_and(|committed| committed.term == Term(role.term))
     }
 
     pub(crate) fn committed(&self) -> Option<LogPosition> {
@@ -200,8 +200,8 @@ impl Leadership {
         self.data.borrow_watched().last_log.map(position)
     }
 
-    pub(crate) fn snapshot_index(&self) -> Option<u64> {
-        self.data.borrow_watched().snapshot.map(|log_id| log_id.index)
+    pub(crate) fn snapshot_index(&self) -> Option<LogIndex> {
+        self.data.borrow_watched().snapshot.map(|log_id| LogIndex(log_id.index))
     }
 
     /// Entries applied since the last snapshot. Both indexes come from openraft's metrics. [`AppliedWatermark`]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::Stream;
+use metastore_proto::{LogIndex, Term};
 use metastore_raft_log as raft_log;
 use openraft::OptionalSend;
 use openraft::entry::RaftEntry;
@@ -42,7 +43,7 @@ impl LogAdapter {
     /// Reads the entries in `[from, to)`, up to `max_bytes`. Always returns at least one entry.
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
         self.log
-            .read(from, to, max_bytes)?
+            .read(LogIndex(from), LogIndex(to), max_bytes)?
             .into_iter()
             .map(|entry| {
                 let payload = Payload::decode(entry.payload).map_err(|error| {
@@ -51,14 +52,14 @@ impl LogAdapter {
                         format!("entry {} of the log: {error}", entry.index),
                     )
                 })?;
-                Ok(Entry::new(log_id(entry.term, entry.index), payload))
+                Ok(Entry::new(log_id(entry.term.0, entry.index.0), payload))
             })
             .collect()
     }
 
     /// Reads one batch. Disk reads run on a blocking thread, so that they do not delay the Raft thread's heartbeats.
     async fn read_batch(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
-        if !self.log.is_only_on_disk(from) {
+        if !self.log.is_only_on_disk(LogIndex(from)) {
             return self.read(from, to, READ_BYTES_MAX);
         }
         let log = self.clone();
@@ -69,8 +70,8 @@ impl LogAdapter {
     fn clamp<RB: RangeBounds<u64>>(&self, range: &RB) -> (u64, u64) {
         let (from, to) = bounds(range);
         let state = self.log.state();
-        let first = state.purged.map_or(0, |purged| purged.index + 1);
-        let end = state.last.map_or(0, |last| last.index + 1);
+        let first = state.purged.map_or(0, |purged| purged.index.0 + 1);
+        let end = state.last.map_or(0, |last| last.index.0 + 1);
         (from.max(first), to.min(end))
     }
 
@@ -109,9 +110,9 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
         // Do not clamp the start: these entries must exist, and openraft would mistake a later start for a purge.
-        let was_on_disk = self.log.is_only_on_disk(start);
+        let was_on_disk = self.log.is_only_on_disk(LogIndex(start));
         let is_purged =
-            |log: &dyn EntryLog| log.state().purged.is_some_and(|last| start <= last.index);
+            |log: &dyn EntryLog| log.state().purged.is_some_and(|last| start <= last.index.0);
         match self.read_batch(start, end).await {
             // Either a new leader truncated the local log during the read, or the entries were purged and the follower
             // needs them again because it lost its log. In both cases, openraft replaces this replication stream.
@@ -243,8 +244,8 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
         let entries: Vec<raft_log::LogEntry> = entries
             .into_iter()
             .map(|entry| raft_log::LogEntry {
-                index: entry.log_id.index,
-                term: entry.log_id.leader_id.term,
+                index: LogIndex(entry.log_id.index),
+                term: Term(entry.log_id.leader_id.term),
                 payload: entry.payload.encoded().clone(),
             })
             .collect();

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use metastore_proto::MemberId;
+use metastore_proto::{LogIndex, MemberId};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::type_config::alias::InstantOf;
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
@@ -408,8 +408,8 @@ fn check_for_gap(
     health: &dyn StorageHealth,
 ) -> Result<(), StartError> {
     let stored = last_stored(state_machine);
-    let stored = stored.map_or(0, |last| last.index + 1);
-    let purged = log.state().purged.map_or(0, |last| last.index + 1);
+    let stored = stored.map_or(0, |last| last.index.0 + 1);
+    let purged = log.state().purged.map_or(0, |last| last.index.0 + 1);
     if stored >= purged {
         return Ok(());
     }
@@ -648,7 +648,8 @@ impl PeriodicWork {
     /// disk before the entry count triggers a snapshot. Uses the log's size, because a counter would reset on restart.
     fn log_needs_snapshot(&self) -> bool {
         let purge_index = self.log.purge_index_for_size(self.options.log_bytes_max / 2);
-        purge_index > self.leadership.snapshot_index() && purge_index <= self.applied.index()
+        purge_index > self.leadership.snapshot_index()
+            && purge_index <= self.applied.index().map(LogIndex)
     }
 
     /// Whether the log exceeds even the larger limit for followers that are catching up.
@@ -663,9 +664,9 @@ impl PeriodicWork {
         let Some(purge_index) = self.log.purge_index_for_size(self.options.log_bytes_max) else {
             return;
         };
-        let purged = self.log.state().purged.map_or(0, |purged| purged.index);
-        let snapshot = self.leadership.snapshot_index().unwrap_or(0);
-        let up_to = purge_index.min(snapshot);
+        let purged = self.log.state().purged.map_or(0, |purged| purged.index.0);
+        let snapshot = self.leadership.snapshot_index().unwrap_or_default();
+        let up_to = purge_index.min(snapshot).0;
         if purged < up_to {
             if self.log_exceeds_catch_up_limit() {
                 self.peers.abort_replication_before(up_to, self.leadership.role().term);

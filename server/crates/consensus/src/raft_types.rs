@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
-use metastore_proto::peer;
+use metastore_proto::{LogIndex, Term, peer};
 use openraft::OptionalSend;
 use openraft::entry::RaftPayload;
 use openraft::impls::{EmptyNode, leader_id_std};
@@ -213,11 +213,11 @@ pub fn log_id(term: u64, index: u64) -> LogId {
 }
 
 pub(crate) fn position(log_id: LogId) -> LogPosition {
-    LogPosition { term: log_id.leader_id.term, index: log_id.index }
+    LogPosition { term: Term(log_id.leader_id.term), index: LogIndex(log_id.index) }
 }
 
 pub(crate) fn position_to_log_id(position: LogPosition) -> LogId {
-    log_id(position.term, position.index)
+    log_id(position.term.0, position.index.0)
 }
 
 pub(crate) fn log_id_to_message(log_id: LogId) -> peer::LogPosition {

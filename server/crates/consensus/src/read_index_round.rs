@@ -123,7 +123,7 @@ async fn confirm_with_quorum(
         let committed = state.local_committed().copied().map(position);
         // Until we commit an entry in our term, earlier leaders may have committed anything in the log.
         let index = committed
-            .filter(|committed| committed.term == term)
+            .filter(|committed| committed.term == Term(term))
             .or_else(|| state.log_ids.last().copied().map(position));
         is_leader.then(|| (index, state.membership_state.effective().clone()))
     });

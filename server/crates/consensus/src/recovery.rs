@@ -146,7 +146,7 @@ impl RecoveryGate {
         let is_recorded = match self.health.recovery() {
             None => false,
             Some(Recovery::Unconfirmed) => true,
-            Some(Recovery::CatchingUp(lost)) => lost.map(|lost| lost.index) >= acknowledged,
+            Some(Recovery::CatchingUp(lost)) => lost.map(|lost| lost.index.0) >= acknowledged,
         };
         if is_recorded || Some(missing) > acknowledged {
             return;

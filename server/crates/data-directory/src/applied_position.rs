@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use metastore_consensus::state_machine::{AppliedState, LogPosition};
+use metastore_proto::{LogIndex, Term};
 use metastore_store::Reader;
 use metastore_store::engine::{EngineError, Table};
 use prost::Message;
@@ -21,7 +22,7 @@ struct StoredPosition {
 
 /// Encodes the applied state. The result is empty if nothing has been applied.
 pub fn encode(applied: &AppliedState) -> Bytes {
-    let Some(LogPosition { term, index }) = applied.position else {
+    let Some(LogPosition { term: Term(term), index: LogIndex(index) }) = applied.position else {
         return Bytes::new();
     };
     let stored = StoredPosition { term, index, membership: applied.membership.clone() };
@@ -38,7 +39,7 @@ pub fn decode(stored: Bytes) -> Result<AppliedState, prost::DecodeError> {
     }
     let stored = StoredPosition::decode(stored)?;
     Ok(AppliedState {
-        position: Some(LogPosition { term: stored.term, index: stored.index }),
+        position: Some(LogPosition { term: Term(stored.term), index: LogIndex(stored.index) }),
         membership: stored.membership,
     })
 }

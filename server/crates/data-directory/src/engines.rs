@@ -331,7 +331,7 @@ impl EngineDirectory {
     ) -> Result<SnapshotFiles, EngineError> {
         write_marker(directory, &applied)?;
         let snapshots = self.root.join("snapshot");
-        let mut index = applied.position.map_or(0, |position| position.index);
+        let mut index = applied.position.map_or(0, |position| position.index.0);
         let target = loop {
             let target = snapshots.join(index.to_string());
             match rename(directory, &target) {

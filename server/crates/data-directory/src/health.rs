@@ -8,6 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use metastore_consensus::state_machine::LogPosition;
 use metastore_consensus::{Recovery, StorageHealth};
 use metastore_proto::storage_status::{CORRUPT, REPAIRING};
+use metastore_proto::{LogIndex, Term};
 use metastore_raft_log::LogState;
 use metastore_store::engine::{self, EngineError};
 use metastore_telemetry::log::Level;
@@ -65,7 +66,7 @@ pub(crate) struct LogSummary {
 
 impl From<LogState> for LogSummary {
     fn from(state: LogState) -> Self {
-        let last = state.last.map(|last| (last.term, last.index));
+        let last = state.last.map(|last| (last.term.0, last.index.0));
         Self { vote: state.vote.unwrap_or_default().to_vec(), last }
     }
 }
@@ -365,7 +366,9 @@ impl StorageHealth for Health {
     fn recovery(&self) -> Option<Recovery> {
         let record = self.record.lock();
         let repair = record.repair.as_ref()?;
-        let acknowledged = repair.acknowledged.map(|(term, index)| LogPosition { term, index });
+        let acknowledged = repair
+            .acknowledged
+            .map(|(term, index)| LogPosition { term: Term(term), index: LogIndex(index) });
         Some(match repair.step {
             RepairStep::CatchUp => Recovery::CatchingUp(acknowledged),
             _ => Recovery::Unconfirmed,
@@ -397,7 +400,7 @@ impl StorageHealth for Health {
             Recovery::Unconfirmed => repair.step = RepairStep::AwaitConfirmation,
             Recovery::CatchingUp(last) => {
                 repair.step = RepairStep::CatchUp;
-                repair.acknowledged = last.map(|last| (last.term, last.index));
+                repair.acknowledged = last.map(|last| (last.term.0, last.index.0));
             }
         }
     }

@@ -11,7 +11,7 @@ use metastore_consensus::state_machine::LogPosition;
 use metastore_data_directory::engines::EngineKind;
 use metastore_data_directory::identity::{Identity, SeedMember};
 use metastore_data_directory::members::MemberList;
-use metastore_proto::{MemberId, Term, human_bytes};
+use metastore_proto::{LogIndex, MemberId, Term, human_bytes};
 
 use super::error::{ImportError, io_error};
 use super::etcd_entries::{CONF_CHANGE, is_cluster_request, translate};
@@ -210,8 +210,10 @@ fn new_member(
     let (changes, entries) = log.entries.split_at(change_count);
     let changes = translate(changes, &mut member_list, lease_ttl_min)?;
     let position = match changes.last() {
-        Some(last) => LogPosition { term: last.term, index: last.index },
-        None if index > 0 && term > 0 => LogPosition { term, index: index - 1 },
+        Some(last) => last.position(),
+        None if index > 0 && term > 0 => {
+            LogPosition { term: Term(term), index: LogIndex(index - 1) }
+        }
         None => {
             return Err(ImportError::Rejected(match index {
                 0 => "etcd's log and database are empty: delete the data directory and start again"
@@ -233,10 +235,10 @@ fn new_member(
     }
     let committed = entries
         .iter()
-        .rfind(|entry| entry.index < commit_index)
+        .rfind(|entry| entry.index.0 < commit_index)
         .map_or(position, |entry| LogPosition { term: entry.term, index: entry.index });
     let term = log.state.term.unwrap_or_default();
-    let last_term = entries.last().map_or(position.term, |entry| entry.term);
+    let last_term = entries.last().map_or(position.term, |entry| entry.term).0;
     let (term, voted_for) =
         if term >= last_term { (term, log.state.vote.unwrap_or_default()) } else { (last_term, 0) };
     Ok(NewMember {

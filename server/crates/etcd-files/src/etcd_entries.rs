@@ -12,7 +12,7 @@ use metastore_proto::internal::{
     MemberUpdate, MembershipCommand, UserAddCommand, UserChangePasswordCommand, command::Request,
     membership_command::Change,
 };
-use metastore_proto::{MemberId, peer};
+use metastore_proto::{LogIndex, MemberId, Term, peer};
 use metastore_raft_log::LogEntry;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -78,8 +78,8 @@ pub fn translate(
         };
         translated.push(LogEntry {
             // etcd counts entries from 1, openraft from 0.
-            index: index - 1,
-            term: entry.term.unwrap_or_default(),
+            index: LogIndex(index - 1),
+            term: Term(entry.term.unwrap_or_default()),
             payload: payload.encode_to_vec().into(),
         });
     }

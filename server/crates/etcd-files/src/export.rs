@@ -171,9 +171,9 @@ impl SmallBuckets {
         })?;
         if let Some(position) = applied.position {
             // openraft counts entries from 0, etcd from 1.
-            let index = position.index + 1;
+            let index = position.index.0 + 1;
             self.put("meta", b"consistent_index", index.to_be_bytes().to_vec());
-            self.put("meta", b"term", position.term.to_be_bytes().to_vec());
+            self.put("meta", b"term", position.term.0.to_be_bytes().to_vec());
         }
         let ids = |is_learner: bool| {
             let members = member_list.members.values();

@@ -22,7 +22,7 @@ use metastore_data_directory::engines::{EngineDirectory, EngineKind};
 use metastore_data_directory::identity::Identity;
 use metastore_data_directory::members::MemberList;
 use metastore_data_directory::{applied_position, identity as identity_file, marker, members};
-use metastore_proto::{MemberId, Term, authpb, peer};
+use metastore_proto::{LogIndex, MemberId, Term, authpb, peer};
 use metastore_raft_log::{LogEntry, LogIdentity, LogOptions, RaftLog, RealDisk};
 use metastore_revision_model::Revision;
 use metastore_store::engine::{SharedEngine, Table};
@@ -278,7 +278,7 @@ fn copy_buckets(
 }
 
 fn applied_state(member: &NewMember) -> AppliedState {
-    let LogPosition { term, index } = member.position;
+    let LogPosition { term: Term(term), index: LogIndex(index) } = member.position;
     let stored = peer::StoredMembership {
         position: Some(peer::LogPosition { term, index }),
         membership: Some(raft_membership(&member.member_list)),

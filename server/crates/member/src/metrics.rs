@@ -94,7 +94,7 @@ fn collect_identity(member: &Member, families: &mut Families) {
 
 fn collect_leadership(member: &Member, families: &mut Families) {
     let leader = member.replication.leader();
-    let committed = member.replication.status().committed.map_or(0, |last| last.index + 1);
+    let committed = member.replication.status().committed.map_or(0, |last| last.index.0 + 1);
     let applied = member.applied_index();
     // The Raft status may be stale. The commit index is never below the applied index.
     let committed = committed.max(applied);
@@ -132,11 +132,11 @@ fn collect_peers(member: &Member, families: &mut Families) {
             (peer_labels(member, *id), to_gauge(active))
         }),
     );
-    let last = member.replication.status().last_log.map_or(0, |last| last.index + 1);
+    let last = member.replication.status().last_log.map_or(0, |last| last.index.0 + 1);
     families.add_all(
         "metastore_peer_match_lag_entries",
         member.replication.consensus.progress().into_iter().map(|peer| {
-            let matched = peer.matched.map_or(0, |position| position.index + 1);
+            let matched = peer.matched.map_or(0, |position| position.index.0 + 1);
             (vec![("To", hex(peer.id))], last.saturating_sub(matched) as f64)
         }),
     );

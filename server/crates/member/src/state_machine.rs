@@ -17,10 +17,10 @@ use metastore_data_directory::applied_position::{self, APPLIED_KEY};
 use metastore_data_directory::engines::EngineDirectory;
 use metastore_data_directory::members::MemberList;
 use metastore_keyspace::State;
+use metastore_proto::MemberId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, MemberRecord, MembershipCommand, cutover_step};
-use metastore_proto::{LogIndex, MemberId, Term};
 use metastore_replication::PendingRequests;
 use metastore_store::engine::{EngineError, SharedEngine, Table};
 use metastore_telemetry::metrics::{self, METRICS};
@@ -170,7 +170,7 @@ impl StateMachine {
     /// The applied index, as reported by Status. openraft counts from 0, etcd from 1.
     pub fn applied_index(&self) -> u64 {
         let applied = self.applied.load();
-        applied.position.map_or(0, |position| position.index + 1)
+        applied.position.map_or(0, |position| position.index.0 + 1)
     }
 
     fn apply_all(
@@ -203,7 +203,7 @@ impl StateMachine {
         for entry in entries {
             let position = entry.position;
             assert!(
-                state.position.is_none_or(|applied| applied.index + 1 == position.index),
+                state.position.is_none_or(|applied| applied.index.0 + 1 == position.index.0),
                 "entry {position:?} does not follow the applied {:?}: the log and the state \
                  machine of this member are inconsistent",
                 state.position
@@ -215,23 +215,20 @@ impl StateMachine {
                 Payload::Command(mut command) => {
                     let is_local = command.origin_member == self.member_id.0;
                     let kind = command.request.as_ref().map(metrics::request_kind);
-                    let rejection =
-                        match command.request.take_if(|request| is_cluster_request(request)) {
-                            Some(request) => {
-                                let members = self.member_list.apply(batch.applier(), request);
-                                let rejection = members.as_ref().err().copied();
-                                if is_local {
-                                    results.push((command.request_id, members));
-                                }
-                                rejection
+                    let rejection = match command
+                        .request
+                        .take_if(|request| is_cluster_request(request))
+                    {
+                        Some(request) => {
+                            let members = self.member_list.apply(batch.applier(), request);
+                            let rejection = members.as_ref().err().copied();
+                            if is_local {
+                                results.push((command.request_id, members));
                             }
-                            None => batch.execute(
-                                &command,
-                                Term(position.term),
-                                LogIndex(position.index),
-                                is_local,
-                            )?,
-                        };
+                            rejection
+                        }
+                        None => batch.execute(&command, position.term, position.index, is_local)?,
+                    };
                     observe_apply(kind, rejection, &mut started);
                 }
                 Payload::Membership(command) => {

@@ -43,7 +43,7 @@ impl Member {
             db_size: size.physical_bytes.cast_signed(),
             leader: status.leader.unwrap_or_default().0,
             // The Raft status may be stale. The commit index is never below the applied index.
-            raft_index: status.committed.map_or(0, |position| position.index + 1).max(applied),
+            raft_index: status.committed.map_or(0, |position| position.index.0 + 1).max(applied),
             raft_term: keyspace.mirror().term(status.term),
             raft_applied_index: applied,
             errors,

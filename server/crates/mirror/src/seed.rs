@@ -17,7 +17,7 @@ use metastore_keyspace::mirror::initial_row;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType, ResponseHeader};
 use metastore_proto::internal::MemberRecord;
-use metastore_proto::{RequestError, Term};
+use metastore_proto::{LogIndex, RequestError, Term};
 
 use crate::SourceCluster;
 
@@ -107,7 +107,7 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
         ..MemberRecord::default()
     };
     // Start as if the first Raft log entry had added the member.
-    let position = LogPosition { term: 1, index: 0 };
+    let position = LogPosition { term: Term(1), index: LogIndex(0) };
     let member = NewMember {
         identity: Identity {
             cluster_id: header.cluster_id,
@@ -122,7 +122,7 @@ fn import_file(path: &Path, seed: &Seed<'_>, header: &ResponseHeader) -> Result<
             ..MemberList::default()
         },
         position,
-        vote: (Term(position.term), id),
+        vote: (position.term, id),
         entries: Vec::new(),
         committed: position,
         revision_bump: 0,

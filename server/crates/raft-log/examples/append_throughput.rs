@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use metastore_raft_log::{
-    LogEntry, LogIdentity, LogOptions, LogPosition, Observer, RaftLog, RealDisk,
+    LogEntry, LogIdentity, LogIndex, LogOptions, LogPosition, Observer, RaftLog, RealDisk, Term,
 };
 
 const PAYLOAD_BYTES: usize = 300;
@@ -49,13 +49,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for _ in 0..in_flight {
         permit_sender.send(())?;
     }
-    let first = log.state().last.map_or(0, |last| last.index + 1);
+    let first = log.state().last.map_or(0, |last| last.index.0 + 1);
     let started = Instant::now();
     let cpu_before = cpu_time()?;
     for index in first..first + entries {
         permits.recv()?;
         let permit_sender = permit_sender.clone();
-        let entry = LogEntry { index, term: 1, payload: Bytes::from(vec![7; PAYLOAD_BYTES]) };
+        let payload = Bytes::from(vec![7; PAYLOAD_BYTES]);
+        let entry = LogEntry { index: LogIndex(index), term: Term(1), payload };
         log.append(
             vec![entry],
             Box::new(move |result| {
@@ -64,7 +65,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             }),
         );
         if index % 10_000 == 9_999 {
-            let up_to = LogPosition { term: 1, index: index.saturating_sub(15_000) };
+            let up_to =
+                LogPosition { term: Term(1), index: LogIndex(index.saturating_sub(15_000)) };
             log.purge(up_to, Box::new(|result| result.expect("log write failed")));
         }
     }

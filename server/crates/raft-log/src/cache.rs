@@ -34,7 +34,7 @@ impl EntryCache {
     }
 
     pub fn first(&self) -> Option<u64> {
-        self.entries.front().map(|entry| entry.index)
+        self.entries.front().map(|entry| entry.index.0)
     }
 
     pub fn get(&self, index: u64) -> Option<&LogEntry> {
@@ -62,15 +62,15 @@ impl EntryCache {
         self.entries.extend(entries.iter().cloned());
         self.unwritten.push_back(PendingAppend {
             request_seq,
-            first: first.index,
-            last: last.index,
+            first: first.index.0,
+            last: last.index.0,
         });
     }
 
     /// Removes the entries from `next` on.
     pub fn truncate(&mut self, next: u64) {
         while let Some(entry) = self.entries.back()
-            && entry.index >= next
+            && entry.index.0 >= next
         {
             self.bytes -= memory_bytes(entry);
             self.entries.pop_back();
@@ -85,7 +85,7 @@ impl EntryCache {
 
     /// Removes the entries before `first`.
     pub fn purge(&mut self, first: u64) {
-        while self.entries.front().is_some_and(|entry| entry.index < first) {
+        while self.entries.front().is_some_and(|entry| entry.index.0 < first) {
             self.drop_front();
         }
         while self.unwritten.front().is_some_and(|append| append.last < first) {
@@ -100,7 +100,7 @@ impl EntryCache {
         }
         let keep_from = self.unwritten.front().map_or(u64::MAX, |append| append.first);
         while self.bytes > self.limit_bytes
-            && self.entries.front().is_some_and(|entry| entry.index < keep_from)
+            && self.entries.front().is_some_and(|entry| entry.index.0 < keep_from)
         {
             self.drop_front();
         }
@@ -138,13 +138,17 @@ impl ReadBudget {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
 
     use super::*;
+    use crate::types::{LogIndex, Term};
 
     fn entries(first: u64, count: u64) -> Vec<LogEntry> {
         (first..first + count)
-            .map(|index| LogEntry { index, term: 1, payload: Bytes::from_static(b"payload") })
+            .map(|index| LogEntry {
+                index: LogIndex(index),
+                term: Term(1),
+                payload: "payload".into(),
+            })
             .collect()
     }
 
@@ -181,6 +185,6 @@ mod tests {
         cache.purge(50);
         assert_eq!((cache.first(), cache.bytes), (None, 0));
         cache.append(2, &entries(50, 1));
-        assert_eq!(cache.get(50).map(|entry| entry.index), Some(50));
+        assert_eq!(cache.get(50).map(|entry| entry.index.0), Some(50));
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::types::LogPosition;
+use crate::types::{LogIndex, LogPosition};
 
 /// The generic advice that ends the message of [`LogError::Corrupt`].
 pub const CORRUPTION_ADVICE: &str = "; unless it repairs itself, replace this member, or restore a snapshot; keep its data \
@@ -87,7 +87,7 @@ pub enum LogError {
     #[error("raft log: entry {index} is beyond the end of the log ({last:?})")]
     Missing {
         /// The requested index.
-        index: u64,
+        index: LogIndex,
         /// Last entry of the log.
         last: Option<LogPosition>,
     },

@@ -21,8 +21,8 @@ use crate::segment::{LOCK_NAME, RecordReader, Segment, VOTE_BYTES_MAX};
 use crate::shared::{Failure, Inner, Operation, Request, Shared};
 use crate::synced_end::SyncedEnd;
 use crate::types::{
-    Completion, LogEntry, LogIdentity, LogOptions, LogPosition, LogState, is_valid_next_index,
-    next_index,
+    Completion, LogEntry, LogIdentity, LogIndex, LogOptions, LogPosition, LogState,
+    is_valid_next_index, next_index,
 };
 use crate::writer::{self, Step, Writer};
 
@@ -71,10 +71,10 @@ enum WriteTiming {
 ///
 /// # Examples
 /// ```no_run
-/// use metastore_raft_log::{LogEntry, LogIdentity, LogOptions, RaftLog, RealDisk};
+/// use metastore_raft_log::{LogEntry, LogIdentity, LogIndex, LogOptions, RaftLog, RealDisk, Term};
 /// let identity = LogIdentity { cluster_id: 1, member_id: 1 };
 /// let log = RaftLog::open(std::sync::Arc::new(RealDisk), "wal".as_ref(), identity, LogOptions::default())?;
-/// let entry = LogEntry { index: 0, term: 1, payload: "hello".into() };
+/// let entry = LogEntry { index: LogIndex(0), term: Term(1), payload: "hello".into() };
 /// log.append(vec![entry], Box::new(|result| println!("synced: {result:?}")));
 /// # Ok::<(), metastore_raft_log::LogError>(())
 /// ```
@@ -210,7 +210,7 @@ impl RaftLog {
 
     /// The index up to which the log must be purged for its files to fit in `max_bytes`, or `None` if they already
     /// fit.
-    pub fn purge_index_for_size(&self, max_bytes: u64) -> Option<u64> {
+    pub fn purge_index_for_size(&self, max_bytes: u64) -> Option<LogIndex> {
         let inner = self.handle.shared.inner.lock();
         let mut bytes = 0;
         let mut newest_first = inner.segments.iter().rev();
@@ -218,7 +218,7 @@ impl RaftLog {
             bytes += segment.bytes;
             bytes > max_bytes
         })?;
-        inner.index.first_in(sequence + 1)?.checked_sub(1)
+        inner.index.first_in(sequence + 1)?.checked_sub(1).map(LogIndex)
     }
 
     /// Bytes queued for writing. Callers should apply backpressure well before [`LogOptions::queue_bytes_max`].
@@ -284,7 +284,7 @@ impl RaftLog {
                 return Err(invalid("a truncation must not remove purged entries"));
             }
             if let Some(kept) = last_kept
-                && let Some(entry) = inner.cache.get(kept.index)
+                && let Some(entry) = inner.cache.get(kept.index.0)
                 && entry.term != kept.term
             {
                 return Err(invalid("the entry to truncate after has a different term"));
@@ -299,7 +299,7 @@ impl RaftLog {
     /// the log becomes empty and continues from there. Idempotent.
     pub fn purge(&self, up_to: LogPosition, done: Completion) {
         self.submit(WriteTiming::Immediate, Some(done), |inner, _| {
-            let first = up_to.index + 1;
+            let first = up_to.index.0 + 1;
             if first <= inner.state.first_index() {
                 return Ok((Request::Barrier, 0));
             }
@@ -320,18 +320,23 @@ impl RaftLog {
     /// # Errors
     /// [`LogError::Purged`] if `from` was purged, or [`LogError::Missing`] if it is beyond the end. Any other error is
     /// fatal.
-    pub fn read(&self, from: u64, to: u64, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {
+    pub fn read(
+        &self,
+        from: LogIndex,
+        to: LogIndex,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, LogError> {
         let mut entries = Vec::new();
         let mut budget = ReadBudget::new(max_bytes);
-        let mut next = from;
-        while next < to {
-            match self.read_batch(next, to, &mut budget, &mut entries) {
+        let mut next = from.0;
+        while next < to.0 {
+            match self.read_batch(next, to.0, &mut budget, &mut entries) {
                 Ok(()) => {}
                 // The log was truncated or purged meanwhile. What we have read is still valid.
                 Err(error) if !error.is_fatal() && !entries.is_empty() => break,
                 Err(error) => return Err(error),
             }
-            let read_to = entries.last().map_or(from, |entry| entry.index + 1);
+            let read_to = entries.last().map_or(from.0, |entry| entry.index.0 + 1);
             if read_to == next {
                 break;
             }
@@ -341,11 +346,11 @@ impl RaftLog {
     }
 
     /// Whether this entry is in the log but not in the cache.
-    pub fn is_only_on_disk(&self, index: u64) -> bool {
+    pub fn is_only_on_disk(&self, index: LogIndex) -> bool {
         let inner = self.handle.shared.inner.lock();
         let first = next_index(inner.state.purged).unwrap_or(0);
         let end = inner.cache.first().or(next_index(inner.state.last));
-        (first..end.unwrap_or(0)).contains(&index)
+        (first..end.unwrap_or(0)).contains(&index.0)
     }
 
     /// Reads one batch, from the cache or from disk up to the next index point. Adds at least one entry unless the
@@ -361,10 +366,10 @@ impl RaftLog {
             let inner = self.handle.shared.inner.lock();
             inner.check_usable().map_err(|failure| LogError::Failed { reason: failure.message })?;
             match inner.state.purged {
-                Some(purged) if next <= purged.index => return Err(LogError::Purged { purged }),
+                Some(purged) if next <= purged.index.0 => return Err(LogError::Purged { purged }),
                 _ => {}
             }
-            let missing = LogError::Missing { index: next, last: inner.state.last };
+            let missing = LogError::Missing { index: LogIndex(next), last: inner.state.last };
             let Some(log_end) = next_index(inner.state.last).filter(|end| next < *end) else {
                 // Reaching the end of the log is an error only if nothing has been read yet.
                 return if entries.is_empty() { Err(missing) } else { Ok(()) };
@@ -593,7 +598,7 @@ fn check_options(options: &LogOptions) -> Result<(), LogError> {
 fn check_append(state: &LogState, entries: &[LogEntry]) -> io::Result<()> {
     let mut last = state.last;
     for entry in entries {
-        if !is_valid_next_index(last, entry.index) {
+        if !is_valid_next_index(last, entry.index.0) {
             return Err(invalid(&format!(
                 "entry {} does not continue a log that ends at {last:?}",
                 entry.index
@@ -631,7 +636,7 @@ fn read_from_segment(
             return Err(LogError::corrupt(&segment.path, offset, reason));
         };
         if header.kind == RecordKind::Entry {
-            let position = decode_position(payload).filter(|found| found.index == expected);
+            let position = decode_position(payload).filter(|found| found.index.0 == expected);
             let Some(position) = position else {
                 let reason = format!("found a different entry where entry {expected} was written");
                 return Err(LogError::corrupt(&segment.path, offset, reason));

@@ -18,7 +18,7 @@
 //! has been synced. So a valid record whose group starts *after* a damaged offset proves that the damaged data was
 //! once durable.
 
-use crate::types::{LogEntry, LogPosition};
+use crate::types::{LogEntry, LogIndex, LogPosition, Term};
 
 /// The size of a record header.
 pub const RECORD_HEADER_BYTES: usize = 24;
@@ -153,8 +153,8 @@ impl RecordFraming {
 
 fn encode_position(position: LogPosition) -> [u8; ENTRY_PREFIX_BYTES] {
     let mut bytes = [0; ENTRY_PREFIX_BYTES];
-    bytes[..8].copy_from_slice(&position.index.to_le_bytes());
-    bytes[8..].copy_from_slice(&position.term.to_le_bytes());
+    bytes[..8].copy_from_slice(&position.index.0.to_le_bytes());
+    bytes[8..].copy_from_slice(&position.term.0.to_le_bytes());
     bytes
 }
 
@@ -163,9 +163,10 @@ pub(crate) fn decode_position(payload: &[u8]) -> Option<LogPosition> {
     if payload.len() < ENTRY_PREFIX_BYTES {
         return None;
     }
-    let position = LogPosition { index: u64_at(payload, 0), term: u64_at(payload, 8) };
+    let position =
+        LogPosition { index: LogIndex(u64_at(payload, 0)), term: Term(u64_at(payload, 8)) };
     // Reject `u64::MAX`, because the next index would overflow.
-    (position.index != u64::MAX).then_some(position)
+    (position.index.0 != u64::MAX).then_some(position)
 }
 
 pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
@@ -228,7 +229,7 @@ mod tests {
     fn the_maximum_index_is_rejected() {
         let payload = |index: u64| [index.to_le_bytes(), 7_u64.to_le_bytes()].concat();
         let position = decode_position(&payload(u64::MAX - 1)).expect("a position");
-        assert_eq!((position.index, position.term), (u64::MAX - 1, 7));
+        assert_eq!((position.index.0, position.term.0), (u64::MAX - 1, 7));
         assert_eq!(decode_position(&payload(u64::MAX)), None);
         assert_eq!(decode_position(&payload(1)[..15]), None);
     }

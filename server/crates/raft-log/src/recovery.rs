@@ -332,17 +332,17 @@ impl Replay {
 
     fn replay_entry(&mut self, segment: u64, position: LogPosition) -> Result<(), ReplayError> {
         let is_contiguous = match self.next {
-            Some(next) => position.index == next,
-            None => is_valid_next_index(None, position.index),
+            Some(next) => position.index.0 == next,
+            None => is_valid_next_index(None, position.index.0),
         };
         if !is_contiguous {
-            return Err(ReplayError::UnexpectedEntry(position.index, self.next));
+            return Err(ReplayError::UnexpectedEntry(position.index.0, self.next));
         }
         if self.spacing.needs_point(self.offset) {
-            self.index.push(IndexPoint { index: position.index, segment, offset: self.offset });
+            self.index.push(IndexPoint { index: position.index.0, segment, offset: self.offset });
         }
         self.state.last = Some(position);
-        self.next = Some(position.index + 1);
+        self.next = Some(position.index.0 + 1);
         Ok(())
     }
 
@@ -361,13 +361,13 @@ impl Replay {
     /// While a snapshot is being installed, the saved commit position may be beyond the end of the log. Such a
     /// position is ignored, because readers expect committed entries to exist.
     fn replay_committed(&mut self, position: LogPosition) {
-        if self.next.is_some_and(|next| position.index < next) {
+        if self.next.is_some_and(|next| position.index.0 < next) {
             self.state.committed = Some(position);
         }
     }
 
     fn replay_purge(&mut self, up_to: LogPosition) {
-        let first = up_to.index + 1;
+        let first = up_to.index.0 + 1;
         if first <= self.state.first_index() {
             return;
         }

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use metastore_proto::{LogIndex, Term};
 
 /// One entry of the log. The payload is opaque to the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
     /// The entry's index. Indexes are contiguous.
-    pub index: u64,
+    pub index: LogIndex,
     /// The term in which the entry was created.
-    pub term: u64,
+    pub term: Term,
     /// The content of the entry.
     pub payload: Bytes,
 }
@@ -28,9 +29,9 @@ impl LogEntry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogPosition {
     /// The term in which the entry was created.
-    pub term: u64,
+    pub term: Term,
     /// Index of the entry.
-    pub index: u64,
+    pub index: LogIndex,
 }
 
 impl fmt::Display for LogPosition {
@@ -63,7 +64,7 @@ impl LogState {
 
 /// The index after `last`, or `None` for a new log, whose first entry may be 0 or 1.
 pub(crate) fn next_index(last: Option<LogPosition>) -> Option<u64> {
-    last.map(|position| position.index + 1)
+    last.map(|position| position.index.0 + 1)
 }
 
 /// Whether an entry with `index` may follow a log that ends at `last`.

@@ -328,7 +328,7 @@ impl Writer {
                 self.must_sync = true;
                 self.must_retire = true;
                 self.purged = Some(*up_to);
-                let first = up_to.index + 1;
+                let first = up_to.index.0 + 1;
                 let emptied = self.next.is_none_or(|next| next <= first);
                 if emptied {
                     self.next = Some(first);
@@ -343,21 +343,21 @@ impl Writer {
 
     fn put_entry(&mut self, entry: &LogEntry) -> Result<(), LogError> {
         assert!(
-            self.next.is_none_or(|next| next == entry.index),
+            self.next.is_none_or(|next| next == entry.index.0),
             "append queues only contiguous entries"
         );
         self.rotate_if_full(entry_record_bytes(entry.payload.len()))?;
         let offset = self.end();
         if self.spacing.needs_point(offset) {
             self.index_changes.push(IndexChange::Point(IndexPoint {
-                index: entry.index,
+                index: entry.index.0,
                 segment: self.segment.sequence,
                 offset,
             }));
         }
         self.framing().put_entry(&mut self.buffer, entry);
         self.must_sync = true;
-        self.next = Some(entry.index + 1);
+        self.next = Some(entry.index.0 + 1);
         self.records += 1;
         Ok(())
     }

@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use metastore_raft_log::simulation::SimulatedDisk;
 use metastore_raft_log::{
-    Completion, LogEntry, LogError, LogIdentity, LogOptions, LogPosition, Observer, RaftLog,
-    RealDisk,
+    Completion, LogEntry, LogError, LogIdentity, LogIndex, LogOptions, LogPosition, Observer,
+    RaftLog, RealDisk, Term,
 };
 use rand::Rng;
 use support::{IDENTITY, Model, complete, log_directory, with_seeds};
@@ -49,7 +49,11 @@ fn ignore() -> Completion {
 }
 
 fn entry(index: u64, bytes: usize) -> LogEntry {
-    LogEntry { index, term: 1, payload: vec![index as u8; bytes].into() }
+    LogEntry { index: LogIndex(index), term: Term(1), payload: vec![index as u8; bytes].into() }
+}
+
+fn position(index: u64) -> LogPosition {
+    entry(index, 0).position()
 }
 
 fn segment(sequence: u64) -> PathBuf {
@@ -64,7 +68,7 @@ fn disk_with_log(entries: u64) -> (SimulatedDisk, Model) {
     for index in 0..entries {
         log.append(vec![entry(index, 50 + index as usize % 100)], ignore());
     }
-    log.save_committed(LogPosition { term: 1, index: entries - 1 });
+    log.save_committed(position(entries - 1));
     let model = Model::from_log(&log);
     (disk, model)
 }
@@ -128,7 +132,7 @@ fn damage_at_the_very_end_is_truncated_as_a_torn_write() {
         disk.flip_bit(&segment(1), *offset as u64, 0);
     }
     let log = open(&disk).unwrap();
-    assert_eq!(log.state().last, Some(LogPosition { term: 1, index: 8 }));
+    assert_eq!(log.state().last, Some(position(8)));
     assert_eq!(log.state().vote, model.vote);
     assert_eq!(complete(|done| log.append(vec![entry(9, 5)], done)).ok(), Some(()));
 }
@@ -157,10 +161,11 @@ fn records_left_by_a_torn_write_are_never_replayed() {
         let log = open(&disk).unwrap();
         let mut model = Model::from_log(&log);
         assert!(model.entries.len() <= 3, "the torn write is truncated");
-        let next = LogEntry { index: model.next(), term: 2, payload: vec![0xff; 1000].into() };
+        let payload = vec![0xff; 1000].into();
+        let next = LogEntry { index: LogIndex(model.next()), term: Term(2), payload };
         complete(|done| log.append(vec![next.clone()], done)).unwrap();
         model.last = Some(next.position());
-        model.entries.insert(next.index, next);
+        model.entries.insert(next.index.0, next);
         drop(log);
         assert_eq!(Model::from_log(&open(&disk).unwrap()), model);
     }
@@ -172,7 +177,10 @@ fn damage_while_running_is_an_error_not_a_short_read() {
     let log = open(&disk).unwrap();
     let offsets = record_offsets(&disk.content(&segment(1)).unwrap());
     disk.flip_bit(&segment(1), offsets[5] as u64 + 40, 3);
-    assert!(matches!(log.read(0, 10, usize::MAX), Err(LogError::Corrupt { .. })));
+    assert!(matches!(
+        log.read(LogIndex(0), LogIndex(10), usize::MAX),
+        Err(LogError::Corrupt { .. })
+    ));
 }
 
 #[test]
@@ -277,11 +285,11 @@ fn a_full_disk_fails_the_log_and_loses_nothing() {
     disk.set_capacity(None);
     let later = complete(|done| log.save_vote(Bytes::new(), done)).unwrap_err();
     assert_eq!(later.kind(), io::ErrorKind::StorageFull);
-    assert!(matches!(log.read(0, 1, 1), Err(LogError::Failed { .. })));
+    assert!(matches!(log.read(LogIndex(0), LogIndex(1), 1), Err(LogError::Failed { .. })));
     drop(log);
     let log = open(&disk).unwrap();
     assert_eq!(Model::from_log(&log), model);
-    let next = entry(log.state().last.unwrap().index + 1, 10);
+    let next = entry(log.state().last.unwrap().index.0 + 1, 10);
     complete(|done| log.append(vec![next], done)).unwrap();
 }
 
@@ -349,8 +357,8 @@ fn invalid_requests_are_rejected_and_change_nothing() {
     assert_invalid(&|done| log.append(vec![entry(2, 1)], done));
     assert_invalid(&|done| log.append(vec![entry(3, 1), entry(5, 1)], done));
     assert_invalid(&|done| log.save_vote(vec![0; 5000].into(), done));
-    complete(|done| log.purge(LogPosition { term: 1, index: 2 }, done)).unwrap();
-    assert_invalid(&|done| log.truncate_after(Some(LogPosition { term: 1, index: 1 }), done));
+    complete(|done| log.purge(position(2), done)).unwrap();
+    assert_invalid(&|done| log.truncate_after(Some(position(1)), done));
     assert_invalid(&|done| log.truncate_after(None, done));
     // The log is still usable after the rejected requests.
     complete(|done| log.append(vec![entry(3, 1)], done)).unwrap();
@@ -405,7 +413,7 @@ fn group_commit_uses_one_sync() {
     assert!(!log.step());
     assert_eq!(counts.records.load(Ordering::Relaxed), 100);
     assert_eq!(counts.syncs.load(Ordering::Relaxed), 1);
-    log.save_committed(LogPosition { term: 1, index: 5 });
+    log.save_committed(position(5));
     assert!(log.step());
     assert_eq!(counts.syncs.load(Ordering::Relaxed), 1, "a hint is not synced");
     assert_eq!(log.queued_bytes(), 0);
@@ -436,7 +444,7 @@ fn purged_segments_are_removed_and_recycled() {
     for index in 0..2000 {
         log.append(vec![entry(index, 100)], ignore());
         if index % 50 == 49 {
-            log.purge(LogPosition { term: 1, index: index - 20 }, ignore());
+            log.purge(position(index - 20), ignore());
         }
     }
     let segments = (1..1000).filter(|sequence| disk.content(&segment(*sequence)).is_some());
@@ -510,11 +518,11 @@ fn arbitrary_damage_never_yields_wrong_data() {
                 rejected.fetch_add(1, Ordering::Relaxed);
             }
             Ok(log) => {
-                let Ok(entries) = log.read(0, ENTRIES, usize::MAX) else {
+                let Ok(entries) = log.read(LogIndex(0), LogIndex(ENTRIES), usize::MAX) else {
                     return;
                 };
                 for actual in entries {
-                    let expected = entry(actual.index, 50 + actual.index as usize % 100);
+                    let expected = entry(actual.index.0, 50 + actual.index.0 as usize % 100);
                     assert_eq!(actual.payload, expected.payload, "entry {}", actual.index);
                 }
             }

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metastore_raft_log::{
-    Completion, Disk, DiskFile, DiskLock, LogEntry, LogOptions, LogPosition, RaftLog, RealDisk,
+    Completion, Disk, DiskFile, DiskLock, LogEntry, LogIndex, LogOptions, LogPosition, RaftLog,
+    RealDisk, Term,
 };
 use rand::Rng;
 use support::{Driver, IDENTITY, Model, complete, small_options, with_seeds};
@@ -24,7 +25,12 @@ fn completion_channel() -> (Completion, mpsc::Receiver<std::io::Result<()>>) {
 }
 
 fn entry(index: u64) -> LogEntry {
-    LogEntry { index, term: 3, payload: Bytes::from(vec![index as u8; 100 + index as usize % 400]) }
+    let payload = Bytes::from(vec![index as u8; 100 + index as usize % 400]);
+    LogEntry { index: LogIndex(index), term: Term(3), payload }
+}
+
+fn position(index: u64) -> LogPosition {
+    entry(index).position()
 }
 
 #[test]
@@ -38,19 +44,19 @@ fn writes_survive_reopening() {
     for index in 0..1000 {
         let (completion, receiver) = completion_channel();
         log.append(vec![entry(index)], completion);
-        assert_eq!(log.read(index, index + 1, 0).unwrap(), [entry(index)]);
+        assert_eq!(log.read(LogIndex(index), LogIndex(index + 1), 0).unwrap(), [entry(index)]);
         if index % 100 == 0 {
             receiver.recv().unwrap().unwrap();
         }
     }
     complete(|done| log.save_vote(Bytes::from_static(b"vote"), done)).unwrap();
-    complete(|done| log.purge(LogPosition { term: 3, index: 499 }, done)).unwrap();
-    complete(|done| log.truncate_after(Some(LogPosition { term: 3, index: 949 }), done)).unwrap();
+    complete(|done| log.purge(position(499), done)).unwrap();
+    complete(|done| log.truncate_after(Some(position(949)), done)).unwrap();
     let state = log.state();
     log.close();
     let log = open();
     assert_eq!(log.state(), state);
-    let entries = log.read(500, 2000, usize::MAX).unwrap();
+    let entries = log.read(LogIndex(500), LogIndex(2000), usize::MAX).unwrap();
     let expected: Vec<LogEntry> = (500..950).map(entry).collect();
     assert_eq!(entries, expected);
 }
@@ -95,8 +101,8 @@ fn readers_run_concurrently_with_the_writer() {
                 loop {
                     let state = log.state();
                     let Some(last) = state.last else { continue };
-                    let first = state.purged.map_or(0, |purged| purged.index + 1);
-                    match log.read(first, last.index + 1, 10_000) {
+                    let first = state.purged.map_or(0, |purged| purged.index.0 + 1);
+                    match log.read(LogIndex(first), LogIndex(last.index.0 + 1), 10_000) {
                         Ok(entries) => {
                             for (index, actual) in (first..).zip(&entries) {
                                 assert_eq!(*actual, entry(index));
@@ -104,7 +110,7 @@ fn readers_run_concurrently_with_the_writer() {
                         }
                         Err(error) => assert!(!error.is_fatal(), "{error}"),
                     }
-                    if last.index == 3999 {
+                    if last.index.0 == 3999 {
                         return;
                     }
                 }
@@ -115,7 +121,7 @@ fn readers_run_concurrently_with_the_writer() {
             log.append(vec![entry(index)], completion);
             if index % 50 == 49 {
                 receiver.recv().unwrap().unwrap();
-                let up_to = LogPosition { term: 3, index: index - 40 };
+                let up_to = position(index - 40);
                 log.purge(up_to, Box::new(|result| result.unwrap()));
             }
         }
@@ -178,7 +184,7 @@ fn writes_do_not_wait_for_removed_segments() {
     complete(|done| log.append((0..1000).map(entry).collect(), done)).unwrap();
     // Each purge frees whole segments.
     for index in [400, 800] {
-        complete(|done| log.purge(LogPosition { term: 3, index }, done)).unwrap();
+        complete(|done| log.purge(position(index), done)).unwrap();
     }
     let (completion, receiver) = completion_channel();
     log.append(vec![entry(1000)], completion);
@@ -195,5 +201,5 @@ fn writes_do_not_wait_for_removed_segments() {
     assert!(segments <= 8, "1200 entries need 6 segments: {segments}");
     let log = open();
     let expected: Vec<LogEntry> = (801..2000).map(entry).collect();
-    assert_eq!(log.read(801, 2000, usize::MAX).unwrap(), expected);
+    assert_eq!(log.read(LogIndex(801), LogIndex(2000), usize::MAX).unwrap(), expected);
 }

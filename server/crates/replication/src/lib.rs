@@ -212,7 +212,7 @@ impl Replication {
 
     /// The local commit index, paired with the current term rather than the term of the entry at that index.
     pub fn committed(&self) -> Option<LogPosition> {
-        Some(LogPosition { term: self.term().0, index: self.consensus.committed_index().0 })
+        Some(LogPosition { term: self.term(), index: self.consensus.committed_index() })
     }
 
     /// Waits until the current commit index has been applied locally.
@@ -225,7 +225,7 @@ impl Replication {
     /// # Errors
     /// [`EtcdError::Timeout`] after [`Self::request_timeout`]. Safe to retry.
     pub async fn wait_applied(&self, index: LogIndex) -> Result<(), EtcdError> {
-        let applied = self.consensus.wait_applied(Some(LogPosition { term: 0, index: index.0 }));
+        let applied = self.consensus.wait_applied(Some(LogPosition { term: Term(0), index }));
         tokio::time::timeout(self.request_timeout(), applied).await.map_err(|_| EtcdError::Timeout)
     }
 

@@ -38,7 +38,7 @@ fn variables(member: &Member) -> HttpResponse {
     let status = member.replication.status();
     let to_etcd_index = |index: u64| index + 1;
     let applied = member.applied_index();
-    let committed = status.committed.map_or(0, |last| to_etcd_index(last.index));
+    let committed = status.committed.map_or(0, |last| to_etcd_index(last.index.0));
     let state = match (member.replication.is_leader(), status.is_learner, status.leader) {
         (true, _, _) => "StateLeader",
         (_, true, _) => "StateLearner",
@@ -52,7 +52,7 @@ fn variables(member: &Member) -> HttpResponse {
         .progress()
         .into_iter()
         .map(|peer| {
-            let matched = peer.matched.map_or(0, |last| to_etcd_index(last.index));
+            let matched = peer.matched.map_or(0, |last| to_etcd_index(last.index.0));
             (hex(peer.id), json!({ "match": matched }))
         })
         .collect();

@@ -241,7 +241,7 @@ fn read_index_to_message(response: Result<ReadIndex, ReadIndexError>) -> peer::R
         index: response
             .ok()
             .and_then(|read| read.index)
-            .map(|index| peer::LogPosition { term: index.term, index: index.index }),
+            .map(|index| peer::LogPosition { term: index.term.0, index: index.index.0 }),
     }
 }
 

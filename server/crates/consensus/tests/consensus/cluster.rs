@@ -93,7 +93,7 @@ impl PeerHandler for RecordingHandler {
                 FORWARD => {
                     let consensus = consensus.ok_or("not started")?;
                     let position = consensus.propose(body).await?;
-                    let index = position.index;
+                    let index = position.index.0;
                     Ok(Bytes::copy_from_slice(&index.to_le_bytes()))
                 }
                 ECHO => Ok(body),

@@ -9,6 +9,7 @@ use metastore_consensus::EntryLog;
 use metastore_consensus::testing::{
     Command, LogAdapter, StateMachineAdapter, TypeConfig, adapters, log_id,
 };
+use metastore_proto::LogIndex;
 use metastore_raft_log::{Completion, LogEntry, LogPosition, LogState, RaftLog};
 use openraft::StorageError;
 use openraft::entry::RaftEntry;
@@ -22,9 +23,13 @@ use super::state_machine::TestStateMachine;
 struct ArbitraryStartLog(RaftLog);
 
 impl EntryLog for ArbitraryStartLog {
-    fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
+    fn read(&self, from: LogIndex, to: LogIndex, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
         EntryLog::read(&self.0, from, to, max_bytes).or_else(|error| {
-            if from == 0 && to > 1 { EntryLog::read(&self.0, 1, to, max_bytes) } else { Err(error) }
+            if from.0 == 0 && to.0 > 1 {
+                EntryLog::read(&self.0, LogIndex(1), to, max_bytes)
+            } else {
+                Err(error)
+            }
         })
     }
 
@@ -34,9 +39,9 @@ impl EntryLog for ArbitraryStartLog {
 
     fn append(&self, entries: Vec<LogEntry>, done: Completion) {
         if let (None, Some(first)) = (self.0.state().last, entries.first())
-            && first.index > 1
+            && first.index.0 > 1
         {
-            let before = LogPosition { term: first.term, index: first.index - 1 };
+            let before = LogPosition { term: first.term, index: LogIndex(first.index.0 - 1) };
             self.0.purge(before, Box::new(|result| result.unwrap()));
         }
         self.0.append(entries, done);

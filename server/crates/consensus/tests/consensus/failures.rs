@@ -10,7 +10,7 @@ use metastore_consensus::{
     ConsensusOptions, EntryLog, MembershipChange, PEER_MAGIC, PeerAddress, PeerError,
     ReadIndexError, TransferError,
 };
-use metastore_proto::MemberId;
+use metastore_proto::{LogIndex, MemberId};
 use metastore_raft_log::{Completion, LogEntry, LogPosition, LogState, RaftLog};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -282,7 +282,7 @@ impl EntryLog for FailingLog {
         self.log.purge(up_to, done);
     }
 
-    fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
+    fn read(&self, from: LogIndex, to: LogIndex, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
         self.maybe_panic("read");
         if self.log.is_only_on_disk(from) {
             drop(futures::executor::block_on(self.read_lock.clone().lock_owned()));
@@ -290,7 +290,7 @@ impl EntryLog for FailingLog {
         EntryLog::read(&self.log, from, to, max_bytes)
     }
 
-    fn is_only_on_disk(&self, index: u64) -> bool {
+    fn is_only_on_disk(&self, index: LogIndex) -> bool {
         self.log.is_only_on_disk(index)
     }
 

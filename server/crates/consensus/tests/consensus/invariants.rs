@@ -9,7 +9,7 @@ use metastore_consensus::state_machine::{
 };
 use metastore_consensus::testing::{Invariants, invariants};
 use metastore_consensus::{EntryLog, force_single_member};
-use metastore_proto::{MemberId, peer};
+use metastore_proto::{LogIndex, MemberId, Term, peer};
 use metastore_raft_log::{
     Completion, LogEntry, LogIdentity, LogOptions, LogPosition, RaftLog, RealDisk,
 };
@@ -21,7 +21,7 @@ use super::cluster::{
 use super::state_machine::TestStateMachine;
 
 fn at(term: u64, index: u64) -> LogPosition {
-    LogPosition { term, index }
+    LogPosition { term: Term(term), index: LogIndex(index) }
 }
 
 fn done() -> Completion {
@@ -29,7 +29,8 @@ fn done() -> Completion {
 }
 
 fn append(log: &dyn EntryLog, term: u64, index: u64) {
-    log.append(vec![LogEntry { term, index, payload: Bytes::new() }], done());
+    let entry = LogEntry { term: Term(term), index: LogIndex(index), payload: Bytes::new() };
+    log.append(vec![entry], done());
 }
 
 fn vote(log: &dyn EntryLog, term: u64, member: u64, committed: bool) {
@@ -130,7 +131,8 @@ fn applied_entries_count_as_committed_if_the_commit_index_is_lost() {
 fn a_failed_log_is_not_reported_as_a_violation() {
     assert_stops("cannot append to the log", |member| {
         member.close();
-        member.append(vec![LogEntry { term: 3, index: 5, payload: Bytes::new() }], Box::new(drop));
+        let entry = LogEntry { term: Term(3), index: LogIndex(5), payload: Bytes::new() };
+        member.append(vec![entry], Box::new(drop));
         member.save_committed(at(3, 5));
     });
 }

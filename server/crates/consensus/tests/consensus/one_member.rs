@@ -14,7 +14,7 @@ async fn a_sole_member_elects_itself_proposes_and_reads() {
     let consensus = cluster.consensus(1);
     let first = consensus.propose("a".into()).await.unwrap();
     let second = consensus.propose("b".into()).await.unwrap();
-    assert_eq!(second.index, first.index + 1);
+    assert_eq!(second.index.0, first.index.0 + 1);
     let read = consensus.read_index().await.unwrap();
     assert!(read.index.unwrap().index >= second.index);
     assert_eq!(cluster.read(1).await.len(), 2);

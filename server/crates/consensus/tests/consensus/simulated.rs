@@ -603,7 +603,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     let state_machine = &cluster.state_machines[&lagging_id];
     *cluster.pipes.inbound_blocked.lock() = Some(lagging_id);
     let writer_task = write_continuously(consensus);
-    let applied = lagging.applied_index().0;
+    let applied = lagging.applied_index();
     eventually("the follower's next entry is purged", || {
         consensus.log_state().purged.filter(|purged| purged.index > applied)
     })
@@ -633,7 +633,7 @@ async fn a_snapshot_needs_no_new_connection() {
     let writer_task = write_continuously(&cluster.members[&leader]);
     eventually("the follower's next entry is purged", || {
         let purged = cluster.members[&next].log_state().purged;
-        purged.filter(|purged| purged.index > lagging.applied_index().0)
+        purged.filter(|purged| purged.index > lagging.applied_index())
     })
     .await;
     writer_task.abort();
@@ -650,7 +650,7 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     *cluster.pipes.inbound_blocked.lock() = Some(lagging_id);
     let writer_task = write_continuously(consensus);
-    let applied = cluster.members[&lagging_id].applied_index().0;
+    let applied = cluster.members[&lagging_id].applied_index();
     eventually("the follower's next entry is purged", || {
         consensus.log_state().purged.filter(|purged| purged.index > applied)
     })

@@ -11,6 +11,7 @@ use metastore_consensus::state_machine::{
     AppliedState, CommittedEntry, EntryPayload, LogPosition, SnapshotFiles, StateMachine,
     StateMachineError,
 };
+use metastore_proto::{LogIndex, Term};
 use parking_lot::Mutex;
 
 #[derive(Clone, Default)]
@@ -106,7 +107,7 @@ fn write_state(directory: &Path, state: &State) -> Result<(), StateMachineError>
     };
     let encode = |numbers: &[u64]| numbers.iter().flat_map(|n| n.to_be_bytes()).collect();
     let position: Vec<u8> = match state.applied.position {
-        Some(position) => encode(&[position.term, position.index]),
+        Some(position) => encode(&[position.term.0, position.index.0]),
         None => Vec::new(),
     };
     write(&position);
@@ -135,8 +136,10 @@ fn read_state(directory: &Path) -> Result<State, StateMachineError> {
         }
     };
     let mut position = read()?;
-    let position = (!position.is_empty())
-        .then(|| LogPosition { term: position.get_u64(), index: position.get_u64() });
+    let position = (!position.is_empty()).then(|| LogPosition {
+        term: Term(position.get_u64()),
+        index: LogIndex(position.get_u64()),
+    });
     let membership = read()?;
     let removed = read()?;
     let removed = removed.chunks(8).map(|mut id| id.get_u64()).collect();
@@ -163,7 +166,7 @@ impl StateMachine for TestStateMachine {
             let mut state = self.state.lock();
             if let Some(before) = state.applied.position {
                 assert!(
-                    before.index + 1 == entry.position.index
+                    before.index.0 + 1 == entry.position.index.0
                         || self.gaps_allowed.load(Ordering::Relaxed),
                     "entry {:?} after {before:?}",
                     entry.position

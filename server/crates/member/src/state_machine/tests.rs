@@ -24,7 +24,7 @@ use metastore_proto::internal::{
     MemberPublish, MirrorBatch, UserAddCommand,
 };
 use metastore_proto::mvccpb::Event;
-use metastore_proto::{KeyValue, LeaseId, MemberId};
+use metastore_proto::{KeyValue, LeaseId, LogIndex, MemberId, Term};
 use metastore_store::validate;
 use metastore_tokens::TokenProvider;
 use metastore_watch::HubOptions;
@@ -110,7 +110,10 @@ impl Member {
     fn apply_payload(&self, payload: EntryPayload) -> Result<(), StateMachineError> {
         let applied = self.machine.applied().position;
         let entry = CommittedEntry {
-            position: LogPosition { term: 1, index: applied.map_or(0, |last| last.index + 1) },
+            position: LogPosition {
+                term: Term(1),
+                index: LogIndex(applied.map_or(0, |last| last.index.0 + 1)),
+            },
             payload,
             responder: None,
         };

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metastore_raft_log::{
-    Completion, LogEntry, LogError, LogIdentity, LogOptions, LogPosition, RaftLog,
+    Completion, LogEntry, LogError, LogIdentity, LogIndex, LogOptions, LogPosition, RaftLog, Term,
 };
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -59,11 +59,11 @@ impl Model {
         match change {
             Change::Entry(entry) => {
                 self.last = Some(entry.position());
-                self.entries.insert(entry.index, entry.clone());
+                self.entries.insert(entry.index.0, entry.clone());
             }
             Change::Vote(vote) => self.vote = Some(vote.clone()),
             Change::Truncate(last_kept) => {
-                let next = last_kept.map_or(0, |kept| kept.index + 1);
+                let next = last_kept.map_or(0, |kept| kept.index.0 + 1);
                 if self.entries.split_off(&next).is_empty() {
                     return;
                 }
@@ -74,7 +74,7 @@ impl Model {
                     return;
                 }
                 self.purged = Some(*up_to);
-                self.entries = self.entries.split_off(&(up_to.index + 1));
+                self.entries = self.entries.split_off(&(up_to.index.0 + 1));
                 if self.entries.is_empty() {
                     self.last = Some(*up_to);
                 }
@@ -83,32 +83,32 @@ impl Model {
     }
 
     pub fn next(&self) -> u64 {
-        self.last.map_or(0, |last| last.index + 1)
+        self.last.map_or(0, |last| last.index.0 + 1)
     }
 
     pub fn first_index(&self) -> u64 {
-        self.purged.map_or(0, |purged| purged.index + 1)
+        self.purged.map_or(0, |purged| purged.index.0 + 1)
     }
 
     /// The position of an entry, or of the last purged one.
     pub fn position(&self, index: u64) -> Option<LogPosition> {
         match self.entries.get(&index) {
             Some(entry) => Some(entry.position()),
-            None => self.purged.filter(|purged| purged.index == index),
+            None => self.purged.filter(|purged| purged.index.0 == index),
         }
     }
 
     /// Reads the part of the log's state that must survive crashes.
     pub fn from_log(log: &RaftLog) -> Self {
         let state = log.state();
-        let first = state.purged.map_or(0, |purged| purged.index + 1);
-        let end = state.last.map_or(0, |last| last.index + 1);
-        let entries = log.read(first, end, usize::MAX).unwrap();
+        let first = state.purged.map_or(0, |purged| purged.index.0 + 1);
+        let end = state.last.map_or(0, |last| last.index.0 + 1);
+        let entries = log.read(LogIndex(first), LogIndex(end), usize::MAX).unwrap();
         Self {
             purged: state.purged,
             last: state.last,
             vote: state.vote,
-            entries: entries.into_iter().map(|entry| (entry.index, entry)).collect(),
+            entries: entries.into_iter().map(|entry| (entry.index.0, entry)).collect(),
         }
     }
 
@@ -118,7 +118,7 @@ impl Model {
         let from = random.random_range(first.saturating_sub(2)..=self.next() + 2);
         let to = from + random.random_range(0..20);
         let max_bytes = random.random_range(0..3000);
-        let result = log.read(from, to, max_bytes);
+        let result = log.read(LogIndex(from), LogIndex(to), max_bytes);
         if from >= to {
             assert_eq!(result.unwrap(), []);
         } else if from < first {
@@ -156,7 +156,7 @@ impl Driver {
     pub fn new(model: Model) -> Self {
         Self {
             base: model.clone(),
-            term: model.last.map_or(1, |last| last.term),
+            term: model.last.map_or(1, |last| last.term.0),
             model,
             changes: Vec::new(),
             acknowledged: Arc::default(),
@@ -206,7 +206,7 @@ impl Driver {
             .map(|index| {
                 let mut payload = vec![0; random.random_range(0..=payload_bytes_max)];
                 random.fill(&mut payload[..]);
-                LogEntry { index, term: self.term, payload: payload.into() }
+                LogEntry { index: LogIndex(index), term: Term(self.term), payload: payload.into() }
             })
             .collect();
         for entry in &entries {
@@ -253,8 +253,8 @@ impl Driver {
     fn purge(&mut self, log: &RaftLog, random: &mut StdRng) {
         let position = match random.random_range(0..10) {
             0 => Some(LogPosition {
-                term: self.term,
-                index: self.model.next() + random.random_range(0..10),
+                term: Term(self.term),
+                index: LogIndex(self.model.next() + random.random_range(0..10)),
             }),
             _ => self.random_position(random),
         };
