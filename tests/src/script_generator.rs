@@ -91,8 +91,9 @@ impl Generator<'_> {
         }
         if text.contains("ignore_value") && self.chance(80) {
             // Clear the value, because the server rejects `ignore_value` with a non-empty value.
-            let words: Vec<_> = text.split(' ').map(str::to_owned).collect();
-            text = text.replacen(&words[2], "''", 1);
+            let mut words: Vec<_> = text.split(' ').collect();
+            words[2] = "''";
+            text = words.join(" ");
         }
         text
     }
