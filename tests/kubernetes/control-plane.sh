@@ -158,8 +158,8 @@ CONFIG
 kubectl() { "$bin/kubectl" --kubeconfig="$work/kubeconfig" --request-timeout=30s "$@"; }
 # apply FILE: retries as a controller would, because requests fail during an election.
 apply() { eventually "$1 is applied" kubectl apply -f "$1"; }
-# is VALUE COMMAND…: whether COMMAND prints VALUE.
-is() {
+# output_is VALUE COMMAND…: whether COMMAND prints VALUE.
+output_is() {
     local actual
     actual=$("${@:2}" 2>/dev/null) || true
     [ "$1" = "$actual" ] || { echo "${*:2} returned \"$actual\", expected \"$1\"" >&2 && false; }
@@ -244,7 +244,7 @@ MAP
         apply "$work/map.yaml"
     done
     count_paginated() { kubectl -n "$namespace" get configmaps --chunk-size=10 -o name | grep -c map-; }
-    eventually "a paginated list has all $count ConfigMaps" is "$count" count_paginated
+    eventually "a paginated list has all $count ConfigMaps" output_is "$count" count_paginated
     eventually "the watch has seen the last ConfigMap" grep -q "/$namespace-map-$count" "$work/watched"
     cat >"$work/parcel.yaml" <<PARCEL
 apiVersion: shop.example/v1
@@ -268,13 +268,13 @@ spec:
 FRONT
     apply "$work/front.yaml"
     count_scheduled_pods() { kubectl -n "$namespace" get pods --field-selector spec.nodeName=fake-node -o name | wc -l | tr -d ' '; }
-    eventually "three pods are created and scheduled" is 3 count_scheduled_pods
+    eventually "three pods are created and scheduled" output_is 3 count_scheduled_pods
     eventually "the deployment is scaled" kubectl -n "$namespace" scale deployment front --replicas=1
     # There is no kubelet to terminate the node's pods.
     one_pod_left() {
         kubectl -n "$namespace" get pods -o jsonpath='{range .items[?(@.metadata.deletionTimestamp)]}{.metadata.name}{"\n"}{end}' |
             while read -r pod; do kubectl -n "$namespace" delete pod "$pod" --grace-period=0 --force >/dev/null 2>&1 || true; done
-        is 1 count_scheduled_pods
+        output_is 1 count_scheduled_pods
     }
     eventually "one pod is left" one_pod_left
     delete_namespace() {

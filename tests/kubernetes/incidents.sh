@@ -146,7 +146,7 @@ incident_operator() {
     owner="{apiVersion: shop.example/v1, kind: Parcel, name: db, uid: $(kubectl -n seventh get parcel db -o jsonpath='{.metadata.uid}')}"
     object apps/v1/StatefulSet seventh db "spec: {$(workload_spec db), persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete},
         volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]}" "ownerReferences: [$owner]" | apply_stdin
-    is_owned() { is db kubectl -n seventh get pvc data-db-0 -o jsonpath='{.metadata.ownerReferences[0].name}'; }
+    is_owned() { output_is db kubectl -n seventh get pvc data-db-0 -o jsonpath='{.metadata.ownerReferences[0].name}'; }
     eventually "the StatefulSet owns its PVC" is_owned
     record_state seventh
     kubectl -n seventh delete parcel db
@@ -206,7 +206,7 @@ random_incident() {
         scenario+=", $name"
         # Ignore failures: the incident may have made the change impossible.
         case $name in
-            claim) { object v1/Namespace "" "$namespace" && volume "$namespace-new" Delete && claim "$namespace" new; } | apply_stdin && eventually "the PV is bound" is Bound kubectl get pv "$namespace-new" -o jsonpath='{.status.phase}' ;;
+            claim) { object v1/Namespace "" "$namespace" && volume "$namespace-new" Delete && claim "$namespace" new; } | apply_stdin && eventually "the PV is bound" output_is Bound kubectl get pv "$namespace-new" -o jsonpath='{.status.phase}' ;;
             port) object v1/Service default "$namespace" "spec: {type: NodePort, ports: [{port: 80, nodePort: $port}]}" | apply_stdin ;;
             version) is_missing -n "$namespace" "${kind,}" one && crd "$kind" v1 v2 | apply_stdin &&
                 kubectl patch crd "${kind,}s.shop.example" --subresource=status --type=merge -p '{"status":{"storedVersions":["v2"]}}' && crd "$kind" v2 | apply_stdin ;;
@@ -244,9 +244,9 @@ check_invariants() {
     # Each PV with the reclaim policy Delete must still have its PVC, or its files would be deleted later.
     kubectl get -A pvc -o jsonpath='{range .items[*]}{.metadata.uid}{"\n"}{end}' | sort >"$work/claims"
     kubectl get pv -o jsonpath='{range .items[?(@.spec.persistentVolumeReclaimPolicy=="Delete")]}{.spec.claimRef.uid}{"\n"}{end}' | sed '/^$/d' | sort >"$work/claimed"
-    is "" comm -13 "$work/claims" "$work/claimed"
+    output_is "" comm -13 "$work/claims" "$work/claimed"
     kubectl get -A "$(kubectl api-resources --verbs=list -o name | grep -v componentstatuses | paste -sd,)" -o name >/dev/null 2>"$work/listing" || { cat "$work/listing" && false; }
-    is "" eval "kubectl get -A services -o jsonpath='{.items[*].spec.clusterIP} {..nodePort}' | tr ' ' '\n' | sort | uniq -d"
+    output_is "" eval "kubectl get -A services -o jsonpath='{.items[*].spec.clusterIP} {..nodePort}' | tr ' ' '\n' | sort | uniq -d"
 }
 
 undo_incidents() {

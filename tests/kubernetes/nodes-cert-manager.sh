@@ -14,7 +14,7 @@ step "cert-manager's CRDs are installed" install_cert_manager_crds
 cert_manager=$!
 
 secret_serial() { field secret "$1" '{.data.tls\.crt}' | base64 -d | openssl x509 -noout -serial; }
-presents_current_certificate() { local serial; serial=$(secret_serial issued-server-tls) && is "$serial" certificate_serial "$1"; }
+presents_current_certificate() { local serial; serial=$(secret_serial issued-server-tls) && output_is "$serial" certificate_serial "$1"; }
 member_incarnations() { for member in $(members issued); do incarnation "$member-0"; done; }
 # Checks that the members reloaded the Secrets without restarting, and authenticate the operator and a new client.
 uses_current_certificates() {
@@ -23,9 +23,9 @@ uses_current_certificates() {
         eventually "$member presents the current certificate" presents_current_certificate "$member-0"
     done
     eventually "three members serve" has_converged issued 3
-    eventually "the certificates are ready" is True condition issued CertificatesReady
-    is word value issued secret
-    is "$(cat "$work/incarnations")" member_incarnations || { echo "a member has restarted"; return 1; }
+    eventually "the certificates are ready" output_is True condition issued CertificatesReady
+    output_is word value issued secret
+    output_is "$(cat "$work/incarnations")" member_incarnations || { echo "a member has restarted"; return 1; }
 }
 
 issue_certificates() {
@@ -77,7 +77,7 @@ rotate_ca() {
     reissue team-ca
     kubectl wait --for=condition=Ready issuer/team-ca --timeout="${timeout_seconds}s"
     rotate_keys
-    is "$(field secret team-ca '{.data.tls\.crt}')" field secret issued-server-tls '{.data.ca\.crt}'
+    output_is "$(field secret team-ca '{.data.tls\.crt}')" field secret issued-server-tls '{.data.ca\.crt}'
 }
 step_under_load issued-clients "a new CA" rotate_ca
 step "the clients' history is checked" stop_clients issued-clients

@@ -26,7 +26,7 @@ new_member_on_lost_node() {
     eventually "the member is removed" is_removed team "$new_member"
     eventually "three members serve without the node" has_converged team 3
     reconnect_node 2
-    eventually "no Pod is left over" is 3 eval 'kubectl get pods -l metastore.io/cluster=team,metastore.io/member -o name | wc -l'
+    eventually "no Pod is left over" output_is 3 eval 'kubectl get pods -l metastore.io/cluster=team,metastore.io/member -o name | wc -l'
     helm test team
 }
 member_on_node_2() {
@@ -85,7 +85,7 @@ spec:
   resources: $resources
   tls: {client: {mode: Required, clientAuth: true}, issuer: {certManager: {issuerRef: {name: ca, kind: ClusterIssuer}}}}
 YAML
-    eventually "the operator requests certificates" is 2 eval 'kubectl get certificates.cert-manager.io -o name | wc -l'
+    eventually "the operator requests certificates" output_is 2 eval 'kubectl get certificates.cert-manager.io -o name | wc -l'
     eventually "the PodMonitor exists" kubectl get podmonitor managed
     # If the operator set a field that the CRD lacks, the API server would prune it, and the plan would list an update.
     eventually "the operator is only waiting for cert-manager" eval 'kubectl metastore plan managed | grep "the certificates have not been issued yet"'

@@ -13,15 +13,15 @@ bootstrap_event() { kubectl get events --field-selector involvedObject.name=git,
 helm_waits() {
     kubectl create secret generic git-s3 --from-literal=AWS_ACCESS_KEY_ID=access --from-literal=AWS_SECRET_ACCESS_KEY=secret-secret
     deploy_git_chart
-    is "$git_replicas/$git_replicas" field msc git '{.status.ready}'
+    output_is "$git_replicas/$git_replicas" field msc git '{.status.ready}'
     bootstrap_event "default/git has no backup: the cluster starts empty"
 }
 step "helm waits for a cluster, which finds no backup and starts empty" helm_waits
 helm_rolls_back() {
     if deploy_git_chart --set spec.image.repository=nowhere --rollback-on-failure; then return 1; fi
     helm history git | tail -n 1 | grep "deployed.*Rollback to 1"
-    is "" field msc git '{.spec.image.repository}'
-    is True condition git Ready
+    output_is "" field msc git '{.spec.image.repository}'
+    output_is True condition git Ready
 }
 step "helm rolls back an image that does not exist" helm_rolls_back
 
@@ -38,26 +38,26 @@ undo_once() {
     in_shell git metastorectl put orders/1 old
     in_shell git metastorectl del --prefix orders/
     apply_undo_task
-    is old value git orders/1
+    output_is old value git orders/1
     in_shell git metastorectl put orders/1 new
 }
 step "an undo runs, and a client writes afterwards" undo_once
 undo_did_not_run() {
-    eventually "the task is reported as already started" is AlreadyStarted field mst git-undo '{.status.conditions[?(@.type=="Ready")].reason}'
-    is new value git orders/1
+    eventually "the task is reported as already started" output_is AlreadyStarted field mst git-undo '{.status.conditions[?(@.type=="Ready")].reason}'
+    output_is new value git orders/1
 }
 # Recreates objects in Velero's order, without status, UID or owner references. Retained PVCs stand in for restored ones.
 restore_namespace() {
     local kinds=serviceaccount,secret,configmap,mst,netpol,pdb,service,statefulset
     kubectl patch msc git --type=merge -p '{"spec": {"deletion": {"policy": "Retain"}}}' --field-manager=helm
-    eventually "the cluster's finalizer is gone" is "" field msc git '{.metadata.finalizers}'
+    eventually "the cluster's finalizer is gone" output_is "" field msc git '{.metadata.finalizers}'
     { kubectl get "$kinds" -l metastore.io/cluster=git -o json | jq '.items[]'; kubectl get msc git -o json; } |
         jq 'del(.status) | .metadata |= {name, labels, annotations}' >"$work/namespace.json"
     kubectl delete msc git --cascade=foreground --timeout="${timeout_seconds}s"
     kubectl delete "$kinds" -l metastore.io/cluster=git --timeout="${timeout_seconds}s"
     kubectl create -f "$work/namespace.json"
     kubectl wait --for=condition=Ready msc/git --timeout="${timeout_seconds}s"
-    is MetaStoreCluster field serviceaccount git '{.metadata.ownerReferences[0].kind}'
+    output_is MetaStoreCluster field serviceaccount git '{.metadata.ownerReferences[0].kind}'
     undo_did_not_run
 }
 step "a restored namespace becomes ready, and its undo does not run again" restore_namespace
@@ -76,7 +76,7 @@ YAML
     kubectl delete msb/git mst/git-undo
     kubectl delete pvc,configmap,secret -l metastore.io/cluster=git --timeout="${timeout_seconds}s"
     deploy_git_chart
-    is new value git orders/1
+    output_is new value git orders/1
     bootstrap_event "restored revision"
     helm uninstall git --wait --timeout "${timeout_seconds}s"
 }

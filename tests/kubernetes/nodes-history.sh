@@ -15,7 +15,7 @@ archiving_continues() {
     revision=$(put_marker "$1")
     eventually "the archive has revision $revision" is_archived "$revision"
     eventually "the archive is healthy" health_is '^True'
-    is 0 field msc ledger '{.status.history.gaps}'
+    output_is 0 field msc ledger '{.status.history.gaps}'
 }
 archiver_nodes() { kubectl get pods -l "$archivers" -o json | jq -r '.items[] | select(.metadata.deletionTimestamp == null and .status.phase == "Running") | .spec.nodeName'; }
 
@@ -62,13 +62,13 @@ lose_orders() {
 step "keys are deleted, and compacted away" lose_orders
 undo_orders() {
     kubectl metastore log ledger prefix=orders/ --since=1h | tee "$work/log"
-    is 6 grep -c orders/ "$work/log"
+    output_is 6 grep -c orders/ "$work/log"
     kubectl metastore incidents ledger | grep "deleted 3 keys under orders/"
     if echo no | kubectl metastore undo ledger prefix=orders/ 2>&1 | tee "$work/declined"; then return 1; fi
     grep "aborted; nothing was written" "$work/declined"
-    is "" value ledger orders/2
+    output_is "" value ledger orders/2
     echo yes | kubectl metastore undo ledger prefix=orders/
-    is "order 2" value ledger orders/2
+    output_is "order 2" value ledger orders/2
 }
 step "log shows the deleted keys, and undo restores them" undo_orders
 cat "$work/out" >&2
@@ -85,13 +85,13 @@ spec:
   bootstrap: {restore: {source: {store: $history_store, history: default/ledger, at: "$(cat "$work/restore-point")"}}}
 YAML
     eventually "the restored cluster serves" has_converged earlier 1
-    is "order 1" value earlier orders/1
-    is "" value earlier later
+    output_is "order 1" value earlier orders/1
+    output_is "" value earlier later
     # This cluster has no history archive.
     in_shell earlier metastorectl del orders/1
     kubectl metastore log earlier key=orders/1 | grep orders/1
     kubectl metastore undo earlier key=orders/1 --yes
-    is "order 1" value earlier orders/1
+    output_is "order 1" value earlier orders/1
     kubectl delete msc earlier --timeout="${timeout_seconds}s"
 }
 step "a new cluster is restored to a point in time, and undo works without an archive" restore_to_new_cluster
@@ -112,7 +112,7 @@ lose_archiver_node() {
     reconnect_node "${node#node-}"
     eventually "three members serve" has_converged ledger 3
     kubectl patch msc ledger --type=merge -p '{"spec":{"history":{"replicas":2}}}'
-    eventually "a standby archiver runs on another node" is 2 eval 'archiver_nodes | sort -u | wc -l'
+    eventually "a standby archiver runs on another node" output_is 2 eval 'archiver_nodes | sort -u | wc -l'
     archiving_continues moved
 }
 step "the archiver is rescheduled after a node loss, and a standby is added" lose_archiver_node
@@ -130,16 +130,16 @@ spec:
     source: {store: $history_store, history: default/ledger, at: "$2"}
 YAML
     eventually "the task has finished" is_not "" field mst "$1" '{.status.finishedAt}'
-    is "$3" field mst "$1" '{.status.phase}'
+    output_is "$3" field mst "$1" '{.status.phase}'
     eventually "three members serve" has_converged ledger 3
 }
-restore_before_archive_start() { restore_in_place_at too-early 2001-01-01T00:00:00Z Failed && is 1 value ledger later; }
+restore_before_archive_start() { restore_in_place_at too-early 2001-01-01T00:00:00Z Failed && output_is 1 value ledger later; }
 step "a restore to a time before the archive begins changes nothing" restore_before_archive_start
 field mst too-early '{.status.result}{"\n"}' >&2
 restore_to_point_in_time() {
     restore_in_place_at point-in-time "$(cat "$work/restore-point")" Succeeded
-    is "order 3" value ledger orders/3
-    is "" value ledger later
+    output_is "order 3" value ledger orders/3
+    output_is "" value ledger later
     eventually "writes to the restored cluster are archived" is_archived "$(put_marker restored)"
     eventually "the restore is reported as a gap" health_is '^False HistoryGap'
     kubectl delete job ledger-history-test --ignore-not-found
@@ -150,7 +150,7 @@ step "the cluster is restored to a point in time, and archiving continues" resto
 
 disable_archiving() {
     kubectl patch msc ledger --type=merge -p '{"spec":{"history":null}}'
-    eventually "the archiver's Pods are gone" is "" kubectl get pods,deployments,networkpolicies -l "$archivers" -o name
+    eventually "the archiver's Pods are gone" output_is "" kubectl get pods,deployments,networkpolicies -l "$archivers" -o name
     kubectl delete msc ledger --timeout="${timeout_seconds}s"
     [ -n "$(find "$work/objects/backups/archive/default/ledger/history" -name timeline.json)" ]
 }

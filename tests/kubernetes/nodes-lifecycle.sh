@@ -11,7 +11,7 @@ preview_scaling() {
     grep "start adding member example-" "$work/plan"
     if kubectl metastore plan example --spec '{"replicas": 4}' 2>"$work/plan"; then return 1; fi
     grep "replicas must be 1, 3, 5 or 7" "$work/plan"
-    is 3 field msc example '{.spec.replicas}'
+    output_is 3 field msc example '{.spec.replicas}'
 }
 step "plan previews a valid change, and rejects an invalid one" preview_scaling
 step_under_load plain-clients "scaling from three to five" scale example 5
@@ -35,14 +35,14 @@ operator_killer=
 drain() { kubectl drain node-2 --ignore-daemonsets --delete-emptydir-data --timeout="${timeout_seconds}s" && eventually "three members are ready on two nodes" has_converged example 3; }
 step_under_load plain-clients "draining a node" drain
 rebalance() {
-    is False condition example MembersSpread
+    output_is False condition example MembersSpread
     kubectl uncordon node-2
     spread_members
 }
 spread_members() {
     kubectl patch msc example --type=merge -p '{"spec":{"scheduling":{"rebalanceAfter":"5s"}}}'
-    eventually "the members are spread" is True condition example MembersSpread
-    eventually "the replacement is complete" is True condition example Ready
+    eventually "the members are spread" output_is True condition example MembersSpread
+    eventually "the replacement is complete" output_is True condition example Ready
     # Disable rebalancing. Later steps put two members on one node again, and rebalancing would interfere with them.
     patch_cluster example 3 '{"spec":{"scheduling":{"rebalanceAfter":"0s"}}}'
 }
@@ -87,7 +87,7 @@ wipe_member() {
 }
 step_under_load plain-clients "wiping the leader" wipe_member
 # The next step needs exactly one member on node 2, but the replacements may have been scheduled elsewhere.
-is 1 eval 'kubectl get pods -l metastore.io/cluster=example --field-selector spec.nodeName=node-2 -o name | wc -l' ||
+output_is 1 eval 'kubectl get pods -l metastore.io/cluster=example --field-selector spec.nodeName=node-2 -o name | wc -l' ||
     step_under_load plain-clients "spreading the members again" spread_members
 # Partitions the node without closing its connections.
 partition_node() {
@@ -100,7 +100,7 @@ partition_node() {
 step_under_load plain-clients "losing a node" partition_node
 heal_partition() {
     reconnect_node 2
-    eventually "no Pod is left over" is 3 eval 'kubectl get pods -l metastore.io/cluster=example,metastore.io/member -o name | wc -l'
+    eventually "no Pod is left over" output_is 3 eval 'kubectl get pods -l metastore.io/cluster=example,metastore.io/member -o name | wc -l'
     eventually "three members serve" has_converged example 3
 }
 step_under_load plain-clients "the node comes back" heal_partition
@@ -108,10 +108,10 @@ step_under_load plain-clients "the node comes back" heal_partition
 expand_volumes() {
     kubectl patch msc example --type=merge -p '{"spec":{"storage":{"size":"2Gi"}}}'
     eventually "the rejection is reported" eval "field msc example '{.status.conditions[?(@.type==\"Accepted\")].message}' | grep 'the API server denied the request'"
-    is "1Gi 1Gi 1Gi" volume_sizes
+    output_is "1Gi 1Gi 1Gi" volume_sizes
     eventually "all members serve" has_converged example 3
     kubectl patch storageclass standard -p '{"allowVolumeExpansion":true}'
-    eventually "all volumes are larger" is "2Gi 2Gi 2Gi" volume_sizes
+    eventually "all volumes are larger" output_is "2Gi 2Gi 2Gi" volume_sizes
     eventually "all members serve" has_converged example 3
     kubectl patch storageclass standard -p '{"allowVolumeExpansion":false}'
 }
@@ -129,7 +129,7 @@ back_up() { kubectl metastore backup example --claim backups --wait; }
 step_under_load plain-clients "a verified backup" back_up
 backup=$(kubectl get msb -o jsonpath='{.items[0].metadata.name}')
 step "a cluster is restored from the backup" timeout "$timeout_seconds" kubectl metastore restore "$backup" --to restored --wait
-is hello value restored greeting || die "the restored cluster has no data"
+output_is hello value restored greeting || die "the restored cluster has no data"
 kubectl delete msc restored --timeout="${timeout_seconds}s" >/dev/null
 
 start_object_store
@@ -148,7 +148,7 @@ YAML
 }
 step_under_load plain-clients "a verified backup into S3" back_up_to_s3
 step "a cluster is restored from S3" timeout "$timeout_seconds" kubectl metastore restore in-s3 --to from-s3 --wait
-is hello value from-s3 greeting || die "the cluster restored from S3 has no data"
+output_is hello value from-s3 greeting || die "the cluster restored from S3 has no data"
 kubectl delete msc from-s3 --timeout="${timeout_seconds}s" >/dev/null
 # The PVCs of the deleted cluster `restored` were retained, so a restore into a cluster of that name must be rejected.
 restore_is_rejected() {
@@ -169,13 +169,13 @@ accepts_plaintext() { curl -sf -m 5 "http://$(field pod "$(leader example)-0" '{
 step_under_load plain-clients "a rolling restart to accept both TLS and plaintext" patch_cluster example 3 \
     '{"spec":{"tls":{"issuer":{"operatorCA":{}},"client":{"mode":"Permissive"}}}}'
 accepts_plaintext >"$work/out" || die "plaintext is rejected too early"
-is hello value example greeting || die "the key cannot be read with TLS"
+output_is hello value example greeting || die "the key cannot be read with TLS"
 step_under_load plain-clients "scaling down to one" scale example 1
 step "the clients' history is checked" stop_clients plain-clients
 show_verdict plain-clients
 step "plaintext is rejected" patch_cluster example 1 '{"spec":{"tls":{"client":{"mode":"Required"}}}}'
 if accepts_plaintext >"$work/out"; then die "plaintext is still accepted"; fi
-is hello value example greeting || die "the key is gone"
+output_is hello value example greeting || die "the key is gone"
 
 # --- exceeding the storage quota
 exceed_quota() {
@@ -219,11 +219,11 @@ lose_quorum() {
         kubectl delete pvc "$member-data" --wait=false
         kubectl delete pod "$member-0" --wait=false
     done
-    eventually "the quorum loss is reported" is False condition full Available
+    eventually "the quorum loss is reported" output_is False condition full Available
     kubectl metastore plan full
     kubectl metastore recover full --survivor "$survivor" --accept-data-loss "$id" --wait
     eventually "three members serve again" has_converged full 3
-    is one value full small
+    output_is one value full small
 }
 step "recovery from quorum loss" lose_quorum
 kubectl delete msc full --timeout="${timeout_seconds}s" >/dev/null
@@ -254,7 +254,7 @@ YAML
     kubectl drain "$node" --pod-selector metastore.io/cluster=pinned --delete-emptydir-data --timeout="${timeout_seconds}s"
     rm -rf "${CLUSTER_DIR:?}/volumes/$node"/*
     wait_for_replacement pinned 1 "$member"
-    is kept value pinned canary
+    output_is kept value pinned canary
     kubectl uncordon "$node"
     kubectl delete msc pinned --timeout="${timeout_seconds}s"
 }
@@ -288,9 +288,9 @@ rotate_certificates() {
     kubectl delete secret secure-server-tls secure-peer-tls secure-client-tls
     for pod in $pods; do eventually "$pod presents its new certificate" is_not "${serials[$pod]}" certificate_serial "$pod"; done
     eventually "three members serve" has_converged secure 3
-    for pod in $pods; do is "${incarnations[$pod]}" incarnation "$pod" || { echo "$pod has restarted"; return 1; }; done
+    for pod in $pods; do output_is "${incarnations[$pod]}" incarnation "$pod" || { echo "$pod has restarted"; return 1; }; done
 }
 step_under_load secure-clients "new certificates" rotate_certificates
-is word value secure secret || die "root cannot read"
+output_is word value secure secret || die "root cannot read"
 step "the clients' history is checked" stop_clients secure-clients
 show_verdict secure-clients

@@ -40,7 +40,7 @@ create_shop() {
     eventually "the cluster serves" has_converged shop 3
     in_shell shop metastorectl put canary kept
     kubectl annotate msbs nightly "metastore.io/run-now=after-the-put"
-    eventually "the put is backed up" is 2 eval 'kubectl get msb -l metastore.io/schedule=nightly -o json | jq "[.items[] | select(.status.phase == \"Succeeded\")] | length"'
+    eventually "the put is backed up" output_is 2 eval 'kubectl get msb -l metastore.io/schedule=nightly -o json | jq "[.items[] | select(.status.phase == \"Succeeded\")] | length"'
 }
 step "a cluster with TLS, users and backups" create_shop
 
@@ -65,8 +65,8 @@ expect_rollback() {
     local before
     before=$(pvc_uids shop)
     kubectl patch msc shop --type=merge -p "$1"
-    eventually "the bad spec is rolled back" is RolledBack field msc shop '{.status.conditions[?(@.type=="Accepted")].reason}'
-    eventually "all members serve again" is 3/3 field msc shop '{.status.ready}'
+    eventually "the bad spec is rolled back" output_is RolledBack field msc shop '{.status.conditions[?(@.type=="Accepted")].reason}'
+    eventually "all members serve again" output_is 3/3 field msc shop '{.status.ready}'
     [ "$before" = "$(pvc_uids shop)" ] || { echo "a PVC was replaced"; return 1; }
     patch_cluster shop 3 "$2"
 }
@@ -78,10 +78,10 @@ step "a Pod that the ResourceQuota rejects is rolled back" expect_rollback '{"sp
 unknown_storage_class() {
     kubectl patch msc shop --type=merge -p '{"spec":{"storage":{"storageClassName":"nowhere"}}}'
     count_invalid_pvcs() { kubectl get pvc -l metastore.io/cluster=shop -o jsonpath='{.items[*].spec.storageClassName}' | grep -c nowhere || true; }
-    eventually "a new member waits for its PVC to be bound" is 1 count_invalid_pvcs
+    eventually "a new member waits for its PVC to be bound" output_is 1 count_invalid_pvcs
     kubectl patch msc shop --type=merge -p '{"spec":{"storage":{"storageClassName":null}}}'
-    eventually "the invalid PVC is gone" is 0 count_invalid_pvcs
-    eventually "the operator has nothing to do" is False condition shop Progressing
+    eventually "the invalid PVC is gone" output_is 0 count_invalid_pvcs
+    eventually "the operator has nothing to do" output_is False condition shop Progressing
 }
 step "a wrong storage class is reverted" unknown_storage_class
 
@@ -94,7 +94,7 @@ prune_ownerless_objects() {
             xargs --no-run-if-empty kubectl delete "$kind" --wait=false
     done
     patch_cluster shop 3 '{"spec":{"config":{"logLevel":"warn"}}}'
-    is kept value shop canary
+    output_is kept value shop canary
 }
 step "GitOps pruning deletes no data" prune_ownerless_objects
 
@@ -108,7 +108,7 @@ recover_from_volumes() {
     manifests default | kubectl apply -f -
     eventually "the cluster serves again" has_converged shop 3
     [ "$before" = "$(pvc_uids shop)" ] || { echo "a PVC was replaced"; return 1; }
-    is kept value shop canary
+    output_is kept value shop canary
 }
 step "a cluster is recovered from its volumes" recover_from_volumes
 
@@ -116,7 +116,7 @@ step "a cluster is recovered from its volumes" recover_from_volumes
 restore_last_backup() {
     timeout $((3 * timeout_seconds)) kubectl metastore restore "$(last_backup default)" --in-place --accept-data-loss "$(field msc shop '{.status.clusterID}')"
     eventually "three members serve the restored data" has_converged shop 3
-    is kept value shop canary
+    output_is kept value shop canary
 }
 deleted_keys() { in_shell shop metastorectl del canary && restore_last_backup; }
 step "deleted keys are restored" deleted_keys

@@ -96,8 +96,8 @@ eventually() {
     return 1
 }
 
-# is VALUE COMMAND…: whether COMMAND succeeds and prints VALUE.
-is() { local actual; actual=$("${@:2}") && [ "$1" = "$actual" ]; }
+# output_is VALUE COMMAND…: whether COMMAND succeeds and prints VALUE.
+output_is() { local actual; actual=$("${@:2}") && [ "$1" = "$actual" ]; }
 is_not() { local actual; actual=$("${@:2}") && [ "$1" != "$actual" ]; }
 field() { kubectl get "$1" "$2" -o jsonpath="$3"; }
 in_shell() { kubectl metastore shell "$1" -- "${@:2}"; }
@@ -177,7 +177,7 @@ disconnect_node() { ip link set "${BRIDGE:-mst0}-n$1" down; }
 reconnect_node() {
     local address
     ip link set "${BRIDGE:-mst0}-n$1" up
-    eventually "the node is back" is True field node "node-$1" '{.status.conditions[?(@.type=="Ready")].status}'
+    eventually "the node is back" output_is True field node "node-$1" '{.status.conditions[?(@.type=="Ready")].status}'
     address=$(kubectl expose -n metastore-system deployment/metastore-operator --name probe -o jsonpath='{.spec.clusterIP}:{.spec.ports[0].port}')
     eventually "the node reaches a new Service" "$here/cluster/node-exec.sh" "$1" curl --silent --show-error --noproxy '*' --max-time 2 "http://$address"
     kubectl delete -n metastore-system service probe
@@ -246,11 +246,11 @@ step "helm installs the operator" install_operator
 step "the namespace is restricted" restrict_namespace default
 step "three members serve" create_first_cluster
 kubectl get metastoreclusters >&2
-is 3/3 field msc example '{.status.ready}' || die "fewer than three members are ready"
+output_is 3/3 field msc example '{.status.ready}' || die "fewer than three members are ready"
 spread=$(kubectl get pods -l metastore.io/cluster=example -o jsonpath='{.items[*].spec.nodeName}' | tr ' ' '\n' | sort -u | wc -l)
 [ "$spread" = 3 ] || die "the members are on $spread nodes instead of three"
 step "a key is put and read" in_shell example metastorectl put greeting hello
-is hello value example greeting || die "the key is not there"
+output_is hello value example greeting || die "the key is not there"
 step "helm test" helm test metastore-operator --namespace metastore-system
 kubectl metastore plan example >"$work/plan" || die "kubectl metastore plan failed"
 grep -q "nothing to do" "$work/plan" || { cat "$work/plan" >&2; die "the operator still has pending actions"; }
@@ -262,7 +262,7 @@ read_from_pod() {
     kubectl logs client
     kubectl delete pod client --wait=false >&2
 }
-is hello read_from_pod || die "a Pod cannot reach the Service"
+output_is hello read_from_pod || die "a Pod cannot reach the Service"
 say "a Pod reaches the Service"
 # The namespace denies all ingress, and the operator's NetworkPolicy opens every port except the peer port.
 reaches_only_client_port() {

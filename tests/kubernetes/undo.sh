@@ -59,9 +59,9 @@ is_healthy() {
     # There is no kubelet to terminate the Pods.
     shop get pods -o jsonpath='{range .items[?(@.metadata.deletionTimestamp)]}{.metadata.name}{"\n"}{end}' |
         xargs --no-run-if-empty "$bin/kubectl" --kubeconfig="$work/kubeconfig" --namespace shop delete pod --grace-period=0 --force
-    is Bound shop get pvc data-db-0 -o jsonpath='{.status.phase}' && is Bound kubectl get pv data -o jsonpath='{.status.phase}' &&
-        is "$(printf open-sesame | base64)" shop get secret password -o jsonpath='{.data.password}' &&
-        is "db front front" shop get pods -o jsonpath='{.items[*].metadata.labels.app}'
+    output_is Bound shop get pvc data-db-0 -o jsonpath='{.status.phase}' && output_is Bound kubectl get pv data -o jsonpath='{.status.phase}' &&
+        output_is "$(printf open-sesame | base64)" shop get secret password -o jsonpath='{.data.password}' &&
+        output_is "db front front" shop get pods -o jsonpath='{.items[*].metadata.labels.app}'
 }
 has_original_uids() { uids | diff "$work/uids" - >&2; }
 # check_restored WHEN
@@ -122,5 +122,5 @@ undo_deletions() {
     [ "$(server_errors)" = "$errors" ] || { say "the API server has had errors: $(error_counts)"; return 1; }
     kubectl delete namespace shop --wait=false
     eventually "the namespace can be deleted like any other" is_gone
-    is "" "$etcd_bin/etcdctl" get --prefix --keys-only /registry/configmaps/shop/
+    output_is "" "$etcd_bin/etcdctl" get --prefix --keys-only /registry/configmaps/shop/
 }

@@ -208,7 +208,7 @@ impl Cluster {
         let (mut state, mut keys) = (State::new(), selection.keys.clone());
         let mut ranges: Vec<_> =
             selection.prefixes.iter().map(|prefix| prefix_range(prefix)).collect();
-        let subject = selection.has_subject.then_some(&selection.subject);
+        let subject = selection.includes_subject.then_some(&selection.subject);
         if let Some(Subject::Range(range)) = subject {
             ranges.push(range.clone());
         }

@@ -236,9 +236,9 @@ impl Detector {
         Self { registry, incidents, anchors, deleted, edits, routinely_edited, releases }
     }
 
-    /// Returns `(incident, is_listed)` pairs, oldest first. Edits of only a few keys are not listed.
+    /// Returns `(incident, is_significant)` pairs, oldest first. Edits of only a few keys are not significant.
     pub fn incidents(self) -> Vec<(Incident, bool)> {
-        let is_listed = |incident: &Incident| {
+        let is_significant = |incident: &Incident| {
             let keys = incident
                 .non_routine_changes()
                 .filter(|(key, _)| !self.routinely_edited.contains(*key));
@@ -247,8 +247,8 @@ impl Detector {
         let incidents = self.incidents.into_iter().flatten();
         let mut incidents: Vec<_> = incidents
             .map(|incident| {
-                let is_listed = is_listed(&incident);
-                (incident, is_listed)
+                let is_significant = is_significant(&incident);
+                (incident, is_significant)
             })
             .collect();
         incidents.sort_by_key(|(incident, _)| (incident.id(), incident.is_edit));

@@ -61,14 +61,14 @@ pub async fn run(
     let coverage =
         reader.revisions(&range, first, |events, when| detector.add(events, when)).await?;
     drop(progress);
-    let is_shown = |(incident, is_listed): &(Incident, bool)| {
+    let is_shown = |(incident, is_significant): &(Incident, bool)| {
         let is_recent = match since {
             Some(RestorePoint::TimeMs(since_ms)) => {
                 incident.last.time_ms.is_none_or(|time_ms| time_ms >= since_ms)
             }
             _ => incident.last.revision >= start,
         };
-        *is_listed
+        *is_significant
             && is_recent
             && incident.non_routine_changes().any(|(key, _)| selection.contains(key))
     };

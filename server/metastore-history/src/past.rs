@@ -330,7 +330,7 @@ impl RestorePointSearch<'_> {
         }
         let is_one_object = matches!(selection.subject, Subject::Objects { name: Some(_), .. });
         // One entry per selected key that the incident changed: whether the key has been recreated.
-        let hits = |incident: &Incident| {
+        let recreated_flags = |incident: &Incident| {
             let changes =
                 incident.changes.iter().filter(|(_, change)| is_one_object || !change.is_routine);
             changes
@@ -342,9 +342,9 @@ impl RestorePointSearch<'_> {
         let (mut candidates, coverage) = loop {
             let start = reader.lookback_start(lookback);
             let (mut incidents, coverage) = self.detect(start).await?;
-            incidents.retain(|(incident, _)| !hits(incident).is_empty());
-            let is_candidate = |(incident, is_listed): &(Incident, bool)| {
-                !incident.is_edit || self.reverts_edits && (*is_listed || is_one_object)
+            incidents.retain(|(incident, _)| !recreated_flags(incident).is_empty());
+            let is_candidate = |(incident, is_significant): &(Incident, bool)| {
+                !incident.is_edit || self.reverts_edits && (*is_significant || is_one_object)
             };
             let (candidates, edits): (Vec<_>, Vec<_>) =
                 incidents.into_iter().partition(is_candidate);
@@ -373,13 +373,17 @@ impl RestorePointSearch<'_> {
         let (last, _) = candidates.pop().context("there is no incident")?;
         let is_alternative = |other: &&Incident| {
             let age_ms = last.first.time_ms.zip(other.last.time_ms).map_or(0, |(a, b)| a - b);
-            !is_one_object && age_ms <= AMBIGUITY_WINDOW_MS && hits(other).contains(&false)
+            !is_one_object
+                && age_ms <= AMBIGUITY_WINDOW_MS
+                && recreated_flags(other).contains(&false)
         };
         let alternatives: Vec<_> =
             candidates.iter().map(|(other, _)| other).rev().filter(is_alternative).collect();
         // Prefer the deletion of the Namespace or CRD itself if it affected more keys than each earlier incident.
         let is_unambiguous = selection.root().is_some_and(|root| last.changes.contains_key(root))
-            && alternatives.iter().all(|other| hits(other).len() < hits(&last).len());
+            && alternatives
+                .iter()
+                .all(|other| recreated_flags(other).len() < recreated_flags(&last).len());
         if !alternatives.is_empty() && !is_unambiguous {
             let summary = |incident: &Incident| {
                 format!("\n  {} (before it: --at={})", self.summary(incident), incident.id() - 1)
@@ -430,7 +434,7 @@ impl RestorePointSearch<'_> {
         }
         let mut chosen = selection.narrowed(keys);
         if self.reverts_edits && !matches!(selection.subject, Subject::Incident(_)) {
-            (chosen.has_subject, chosen.roots) = (true, selection.roots.clone());
+            (chosen.includes_subject, chosen.roots) = (true, selection.roots.clone());
         }
         // A deletion that is still in progress will delete more objects.
         let is_namespace_or_crd = |key: &&Bytes| {

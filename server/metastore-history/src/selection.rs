@@ -55,7 +55,7 @@ pub struct Selection {
     /// The value of `--namespace`.
     pub namespace: Option<String>,
     /// Whether the keys that match `subject` are selected. If false, only `roots`, `keys` and `prefixes` select keys.
-    pub has_subject: bool,
+    pub includes_subject: bool,
     /// Namespaces and CRDs that are selected with all their objects.
     pub roots: BTreeSet<Bytes>,
     pub keys: BTreeSet<Bytes>,
@@ -122,13 +122,13 @@ impl Selection {
             _ => BTreeSet::new(),
         };
         let (keys, prefixes) = Default::default();
-        Self { text, registry, subject, namespace, has_subject: true, roots, keys, prefixes }
+        Self { text, registry, subject, namespace, includes_subject: true, roots, keys, prefixes }
     }
 
     /// Returns a selection of only these keys.
     pub fn narrowed(&self, keys: BTreeSet<Bytes>) -> Self {
         let (roots, prefixes) = Default::default();
-        Self { has_subject: false, roots, keys, prefixes, ..self.clone() }
+        Self { includes_subject: false, roots, keys, prefixes, ..self.clone() }
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {
@@ -136,7 +136,7 @@ impl Selection {
             || self.prefixes.iter().any(|prefix| key.starts_with(prefix))
             || self.roots.contains(key)
             || self.is_in_namespace(key)
-                && (self.has_subject && self.matches_subject(key)
+                && (self.includes_subject && self.matches_subject(key)
                     || !self.roots.is_empty()
                         && self
                             .registry

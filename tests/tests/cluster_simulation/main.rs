@@ -341,7 +341,7 @@ impl Simulation {
             {
                 self.record(format!("{id} restarts to repair its storage"));
                 // A repair recovers the member's Raft vote. Restarting an unfinished repair may lose the vote again.
-                if self.members[&id].health.part_under_repair().is_some() {
+                if self.members[&id].health.kind_under_repair().is_some() {
                     self.invariants.vote_may_be_lost(id);
                 }
                 self.members.get_mut(&id).unwrap().crash(Crash::Killed);

@@ -44,8 +44,9 @@ pub enum CorruptionKind {
 /// Corruption that is not being repaired yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Corruption {
-    /// The corrupt part.
-    pub part: CorruptionKind,
+    /// What is corrupt.
+    #[serde(rename = "part")]
+    pub kind: CorruptionKind,
     /// The error that revealed the corruption.
     pub reason: String,
     /// Whether a repair is scheduled for the next start. If not, the member starts and serves the readable data.
@@ -86,7 +87,8 @@ pub(crate) enum RepairStep {
 /// A repair in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Repair {
-    pub part: CorruptionKind,
+    #[serde(rename = "part")]
+    pub kind: CorruptionKind,
     pub reason: String,
     pub step: RepairStep,
     /// The vote in the quarantined log, or `None` if that log is corrupt.
@@ -150,7 +152,7 @@ impl HealthRecord {
     /// never postponed.
     pub(crate) fn postpone(&mut self) {
         if let Some(corruption) = &mut self.corruption {
-            corruption.is_repair_scheduled = corruption.part == CorruptionKind::Hash;
+            corruption.is_repair_scheduled = corruption.kind == CorruptionKind::Hash;
             // The next start will write to the log, making this summary stale.
             corruption.log = None;
         }
@@ -206,19 +208,19 @@ impl Health {
     }
 
     /// Records corruption, unless equally or more severe corruption is already recorded.
-    pub fn report(&self, part: CorruptionKind, reason: &str) {
+    pub fn report(&self, kind: CorruptionKind, reason: &str) {
         // Strip the generic advice from log and engine errors. `Health::problem` adds more specific advice.
         let reason = reason.split(metastore_raft_log::CORRUPTION_ADVICE).next().unwrap_or(reason);
         let reason = reason.split(engine::CORRUPTION_ADVICE).next().unwrap_or(reason);
         let mut is_new = false;
         self.update_best_effort(|record| {
             let known = record.corruption.as_ref();
-            is_new = known.is_none_or(|known| known.part < part);
+            is_new = known.is_none_or(|known| known.kind < kind);
             if is_new {
-                let is_repair_scheduled = part == CorruptionKind::Hash
+                let is_repair_scheduled = kind == CorruptionKind::Hash
                     || known.is_some_and(|known| known.is_repair_scheduled);
                 record.corruption = Some(Corruption {
-                    part,
+                    kind,
                     reason: reason.to_owned(),
                     is_repair_scheduled,
                     log: None,
@@ -227,7 +229,7 @@ impl Health {
             }
         });
         if is_new {
-            tracing::error!(?part, reason, "detected storage corruption");
+            tracing::error!(?kind, reason, "detected storage corruption");
             event(Level::Error, format!("Storage corruption detected: {reason}"));
         }
     }
@@ -239,9 +241,9 @@ impl Health {
         }
     }
 
-    /// The part that is being repaired.
-    pub fn part_under_repair(&self) -> Option<CorruptionKind> {
-        self.record.lock().repair.as_ref().map(|repair| repair.part)
+    /// The kind of corruption that is being repaired.
+    pub fn kind_under_repair(&self) -> Option<CorruptionKind> {
+        self.record.lock().repair.as_ref().map(|repair| repair.kind)
     }
 
     /// Counts a corrupt snapshot. No repair is needed, because the member builds a new snapshot.
@@ -290,7 +292,7 @@ impl Health {
         let record = self.record();
         let corruption = record.corruption.as_ref()?;
         let can_repair = !record.peer_urls.is_empty() && !record.is_rate_limited();
-        if !corruption.is_repair_scheduled || corruption.part == CorruptionKind::Log || !can_repair
+        if !corruption.is_repair_scheduled || corruption.kind == CorruptionKind::Log || !can_repair
         {
             return None;
         }
@@ -311,7 +313,7 @@ impl Health {
         self.update(|record| {
             record.repair = None;
             record.peer_urls.clear();
-            record.corruption.take_if(|corruption| corruption.part == CorruptionKind::Log);
+            record.corruption.take_if(|corruption| corruption.kind == CorruptionKind::Log);
         })
     }
 
@@ -379,7 +381,7 @@ impl StorageHealth for Health {
         let record = &mut *self.record.lock();
         let Some(recovery) = recovery else {
             if let Some(repair) = record.repair.take() {
-                tracing::info!(part = ?repair.part, "finished storage repair");
+                tracing::info!(kind = ?repair.kind, "finished storage repair");
                 event(Level::Info, "Storage repaired".to_owned());
             }
             return;
@@ -389,7 +391,7 @@ impl StorageHealth for Health {
             record.totals.repairs += 1;
             let reason = "the log lacks entries that this member has acknowledged".to_owned();
             Repair {
-                part: CorruptionKind::Log,
+                kind: CorruptionKind::Log,
                 reason,
                 step: RepairStep::CatchUp,
                 vote: None,
@@ -420,7 +422,7 @@ impl StorageHealth for Health {
             .lock()
             .corruption
             .as_ref()
-            .is_some_and(|recorded| recorded.part >= CorruptionKind::Store)
+            .is_some_and(|recorded| recorded.kind >= CorruptionKind::Store)
     }
 
     fn report_corrupt_store(&self, reason: &str) {

@@ -91,7 +91,7 @@ impl Storage<'_> {
         let health = self.engines.health();
         let record = health.record();
         if let Some(repair) = &record.repair {
-            if self.force_new_cluster && repair.part != CorruptionKind::Log {
+            if self.force_new_cluster && repair.kind != CorruptionKind::Log {
                 return Err(RepairError::Unrepairable {
                     reason: repair.reason.clone(),
                     advice: FORCE_NEW_CLUSTER_ADVICE,
@@ -143,9 +143,9 @@ impl Storage<'_> {
         self.engines.health().update(|record| {
             record.totals.detections += 1;
             record.count_repair();
-            let part = record.repair.as_ref().map_or(CorruptionKind::Log, |repair| repair.part);
+            let kind = record.repair.as_ref().map_or(CorruptionKind::Log, |repair| repair.kind);
             let step = RepairStep::AwaitConfirmation;
-            record.repair = Some(Repair { part, reason, step, vote: None, acknowledged: None });
+            record.repair = Some(Repair { kind, reason, step, vote: None, acknowledged: None });
         })
     }
 
@@ -168,28 +168,28 @@ impl Storage<'_> {
     fn begin_repair(&self, log: Option<RaftLog>) -> Result<RaftLog, RepairError> {
         let health = self.engines.health();
         let record = health.record();
-        let Corruption { part, reason, is_repair_scheduled, log: saved_summary } =
+        let Corruption { kind, reason, is_repair_scheduled, log: saved_summary } =
             record.corruption.expect("the caller has found or recorded corruption");
         let intact_log = log.filter(|log| !log.has_lost_tail());
         if record.peer_urls.is_empty() {
-            return self.rebuild_locally(intact_log, part, &reason);
+            return self.rebuild_locally(intact_log, kind, &reason);
         }
         self.check_repairable(&reason, true)?;
         // Unless a store repair is scheduled, repair only the log: the store must not be quarantined until a leader
         // with intact storage is known.
-        let part = if is_repair_scheduled { part } else { CorruptionKind::Log };
+        let kind = if is_repair_scheduled { kind } else { CorruptionKind::Log };
         let summary = intact_log.map(|log| {
             log.close();
             LogSummary::from(log.state())
         });
         let previous_repair = record.repair;
-        let part = previous_repair.as_ref().map_or(part, |repair| repair.part.max(part));
+        let kind = previous_repair.as_ref().map_or(kind, |repair| repair.kind.max(kind));
         let is_summary_trusted =
             previous_repair.as_ref().is_none_or(|repair| repair.step == RepairStep::CatchUp);
         let summary = summary.or(saved_summary).filter(|_| is_summary_trusted);
         let last = summary.as_ref().and_then(|summary| summary.last);
         let repair = Repair {
-            part,
+            kind,
             reason,
             step: RepairStep::Quarantine,
             vote: summary.map(|summary| summary.vote),
@@ -197,7 +197,7 @@ impl Storage<'_> {
         };
         health.update(|record| {
             record.count_repair();
-            record.corruption.take_if(|corruption| corruption.part <= part);
+            record.corruption.take_if(|corruption| corruption.kind <= kind);
             record.repair = Some(repair);
         })?;
         self.replace_log()
@@ -211,7 +211,7 @@ impl Storage<'_> {
             |step| health.update(|record| record.repair = Some(Repair { step, ..repair.clone() }));
         if repair.step == RepairStep::Quarantine {
             log_repair_start(&repair.reason, &self.quarantine_name());
-            if repair.part != CorruptionKind::Log {
+            if repair.kind != CorruptionKind::Log {
                 self.quarantine_store(&["snapshot", "store"])?;
             }
             quarantine(self.disk, self.log_directory, &self.quarantine_name())?;
@@ -237,13 +237,13 @@ impl Storage<'_> {
     fn rebuild_locally(
         &self,
         log: Option<RaftLog>,
-        part: CorruptionKind,
+        kind: CorruptionKind,
         reason: &str,
     ) -> Result<RaftLog, RepairError> {
         let to_quarantine: Option<&[&str]> = match &log {
             // Opening the log has verified all of it.
-            Some(_) if part == CorruptionKind::Log => Some(&[]),
-            Some(log) if part == CorruptionKind::Store => match log.state().purged {
+            Some(_) if kind == CorruptionKind::Log => Some(&[]),
+            Some(log) if kind == CorruptionKind::Store => match log.state().purged {
                 None => Some(&["snapshot", "store"]),
                 purged => self.has_intact_snapshot(purged).then_some(&["store"]),
             },

@@ -45,7 +45,7 @@ fn collect_storage_health(member: &Member, families: &mut Families) {
     let (health, totals) = (&member.health, member.health.totals());
     for (name, value) in [
         ("metastore_storage_corrupt", to_gauge(health.corruption().is_some())),
-        ("metastore_storage_repairing", to_gauge(health.part_under_repair().is_some())),
+        ("metastore_storage_repairing", to_gauge(health.kind_under_repair().is_some())),
         ("metastore_storage_corruptions_total", totals.detections as f64),
         ("metastore_storage_repairs_total", totals.repairs as f64),
         ("metastore_scrub_last_success_timestamp_seconds", totals.scrubbed_at as f64),

@@ -32,10 +32,10 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
         if replication.is_leader() {
             member.transfer_to_intact_voter().await;
         }
-        let is_due = corruption.part == CorruptionKind::Hash
+        let is_due = corruption.kind == CorruptionKind::Hash
             || (!member.health.is_rate_limited()
-                && member.has_intact_leader(corruption.part).await);
-        if is_due && (member.health.schedule_repair() || corruption.part == CorruptionKind::Hash) {
+                && member.has_intact_leader(corruption.kind).await);
+        if is_due && (member.health.schedule_repair() || corruption.kind == CorruptionKind::Hash) {
             return;
         }
         replication.sleep(RETRY_ELECTION_TIMEOUTS * replication.election_timeout()).await;
@@ -87,9 +87,9 @@ impl Member {
         }
     }
 
-    /// Whether the leader is another member that can repair `part`. Before a store repair, the leader scrubs (verifies)
+    /// Whether the leader is another member that can repair this `kind` of corruption. Before a store repair, it scrubs
     /// its own storage: if the leader is corrupt too, this member's store may be the best copy.
-    pub(crate) async fn has_intact_leader(&self, part: CorruptionKind) -> bool {
+    pub(crate) async fn has_intact_leader(&self, kind: CorruptionKind) -> bool {
         let leader = self.replication.leader().filter(|id| *id != self.replication.member_id);
         let Some(leader) = leader else {
             return false;
@@ -104,7 +104,7 @@ impl Member {
         if !status.is_some_and(|status: StatusResponse| is_intact(&status.errors)) {
             return false;
         }
-        if part == CorruptionKind::Log {
+        if kind == CorruptionKind::Log {
             return true;
         }
         // No timeout, because scrub time grows with the store. A leader whose disk hangs loses its leadership anyway.

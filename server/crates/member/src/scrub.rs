@@ -174,7 +174,7 @@ impl Member {
 
 /// Frees disk space for the repair in progress, and cleans up once it has finished.
 pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
-    let Some(part) = member.health.part_under_repair().filter(|_| member.options.use_os_threads)
+    let Some(kind) = member.health.kind_under_repair().filter(|_| member.options.use_os_threads)
     else {
         return;
     };
@@ -199,7 +199,7 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
         }
     }
     let is_low_on_space =
-        part != CorruptionKind::Hash && member.is_short_of_space(RETENTION_SPACE_FACTOR);
+        kind != CorruptionKind::Hash && member.is_short_of_space(RETENTION_SPACE_FACTOR);
     member.remove_quarantined_files(is_low_on_space).await;
 }
 

@@ -620,7 +620,7 @@ fn an_inbox_overflow_makes_all_watchers_catch_up() {
 }
 
 #[test]
-fn omitted_events_come_from_the_history_and_leave_other_watchers_synced() {
+fn a_large_deletion_is_read_from_the_history_and_leaves_other_watchers_synced() {
     let mut store = Fixture::new();
     store.apply(txn(&[("k1", Some("v")), ("k2", Some("v"))]));
     let mut client = store.client();
