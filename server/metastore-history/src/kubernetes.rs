@@ -125,7 +125,7 @@ impl Registry {
         namespace.into_iter().chain(definition)
     }
 
-    /// Decodes a Kubernetes object. `None` if the pair is not one.
+    /// Decodes a Kubernetes object. `None` if the key-value pair is not one.
     pub fn object<'a>(&self, pair: &'a KeyValue) -> Option<Object<'a>> {
         let name = self.parse_key(&pair.key)?;
         let plain = inflate(&pair.value)?;

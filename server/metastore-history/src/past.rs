@@ -131,7 +131,7 @@ impl RestorePointSearch<'_> {
         };
         past.may_be_other_cluster = reader.may_be_other_cluster() && !past.is_revert();
         if past.may_be_other_cluster {
-            let text = "this cluster does not continue the history in --from: it is a different cluster, it was restored, or you lack permission to check";
+            let text = "the history in --from may not belong to this cluster: it is from another cluster, this cluster was restored, or you lack permission to check";
             past.warnings.insert(0, text.to_owned());
         }
         self.find_reclaimed_volumes(&mut past).await?;

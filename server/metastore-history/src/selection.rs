@@ -15,7 +15,7 @@ use crate::text::printable;
 pub type State = BTreeMap<Bytes, KeyValue>;
 
 pub fn apply(state: &mut State, event: &Event) {
-    // Copy the pair, because a slice would keep the whole decoded archive file in memory.
+    // Copy the key-value pair, because a slice would keep the whole decoded archive file in memory.
     let pair = deep_copy(&event.pair);
     if event.is_deletion {
         state.remove(&pair.key)
@@ -24,7 +24,7 @@ pub fn apply(state: &mut State, event: &Event) {
     };
 }
 
-/// Returns a pair that shares no memory with the buffer from which it was decoded.
+/// Returns a key-value pair that shares no memory with the buffer from which it was decoded.
 pub fn deep_copy(pair: &KeyValue) -> KeyValue {
     let (key, value) = (Bytes::copy_from_slice(&pair.key), Bytes::copy_from_slice(&pair.value));
     KeyValue { key, value, ..*pair }

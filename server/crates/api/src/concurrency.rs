@@ -230,7 +230,7 @@ pub fn delete(key: &Bytes) -> RequestOp {
 /// The first pair returned by the transaction's range operation at `position`.
 ///
 /// # Errors
-/// `Internal` if the pair is malformed.
+/// `Internal` if the key-value pair is malformed.
 pub fn range_result(response: &TxnResponse, position: usize) -> Result<Option<KeyValue>, Status> {
     match response.responses.get(position).and_then(|op| op.response.as_ref()) {
         Some(response_op::Response::ResponseRange(range)) => {

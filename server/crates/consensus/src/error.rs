@@ -11,7 +11,7 @@ pub(crate) enum MessageError {
     Decode(#[from] prost::DecodeError),
     #[error("entry {0}: {1}")]
     Entry(u64, prost::DecodeError),
-    #[error("the {0} has no vote")]
+    #[error("the {0} message lacks the vote field")]
     NoVote(&'static str),
     #[error("no {0}")]
     Missing(&'static str),

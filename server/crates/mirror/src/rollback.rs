@@ -136,7 +136,7 @@ impl<'a> Replay<'a> {
         let alarms = mirror.call_alarm(AlarmAction::Get, 0, AlarmType::None).await?;
         if !alarms.alarms.is_empty() {
             let reason =
-                "the other cluster has an alarm; recreate it from a snapshot of this cluster";
+                "the rollback target has an alarm; recreate it from a snapshot of this cluster";
             return Err(rejected(reason));
         }
         let leases: LeaseLeasesResponse =
@@ -153,7 +153,7 @@ impl<'a> Replay<'a> {
 
     async fn check_auth(&self) -> Result<(), IngestError> {
         if !self.mirror.is_auth_in_sync().await? {
-            let reason = "users and roles have changed since the snapshot that seeded the other cluster; recreate it";
+            let reason = "users and roles have changed since the snapshot that seeded the rollback target; recreate the target";
             return Err(rejected(reason));
         }
         Ok(())
@@ -182,7 +182,7 @@ impl<'a> Replay<'a> {
             min_lag = min_lag.min(lag);
         }
         Err(rejected(format!(
-            "this cluster changes faster than the other one can catch up: the lag never fell below {min_lag} revisions"
+            "this cluster changes faster than the rollback target can catch up: the lag never fell below {min_lag} revisions"
         )))
     }
 
@@ -195,8 +195,7 @@ impl<'a> Replay<'a> {
         let (from, newest) = (self.revision + 1, reader.revision());
         if from > newest + 1 {
             return Err(rejected(format!(
-                "the other cluster is at revision {}, and this one at {newest}: it was not restored from a snapshot of this one, or \
-                 a client has written to it",
+                "the rollback target is at revision {}, ahead of this cluster ({newest}): it was written to, or restored from the wrong snapshot",
                 self.revision
             )));
         }
@@ -206,7 +205,7 @@ impl<'a> Replay<'a> {
         let scan = read.await.map_err(|_| RequestError::from(EtcdError::Stopped))?;
         let scan = scan.map_err(|error| match RequestError::from(error) {
             RequestError::Etcd(EtcdError::Compacted) => rejected(format!(
-                "revision {from} has been compacted here, and the other cluster lacks it; recreate it from a new snapshot"
+                "the rollback target needs revision {from}, which is compacted; recreate the target from a new snapshot"
             )),
             error => error.into(),
         });
@@ -361,7 +360,7 @@ impl<'a> Replay<'a> {
             Ok(target_revision)
         } else {
             Err(rejected(format!(
-                "the other cluster is at revision {target_revision}, and this one at {}",
+                "the rollback target is at revision {target_revision}, and this cluster at {}",
                 self.revision
             )))
         }

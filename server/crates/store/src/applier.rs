@@ -577,7 +577,7 @@ impl Applier {
             lease,
         }
         .encode();
-        // Slice the key from the pair, so that they share one allocation and do not pin the command's buffer.
+        // Slice the key from the key-value pair, so that they share one allocation and do not pin the command's buffer.
         let key = encoding::key(&pair)?;
         self.move_attachment(&key, live.map_or(0, |live| live.lease), lease);
         let previous = Metadata::predecessor(before, revision.main);

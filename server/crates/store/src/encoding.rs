@@ -1,6 +1,6 @@
 //! A hand-written codec for `mvccpb.KeyValue` whose output is byte-identical to etcd's.
 //!
-//! The hot path encodes a pair once, with exact capacity, and all readers share the result.
+//! The hot path encodes a key-value pair once, with exact capacity, and all readers share the result.
 
 use bytes::Bytes;
 use metastore_proto::{EncodedKeyValue, varint_len};

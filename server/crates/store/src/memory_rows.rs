@@ -67,7 +67,7 @@ impl Rows {
         self.revisions.remove(&revision).map(|(_, record)| record)
     }
 
-    /// Sets or deletes a row of `latest`, and returns the change in memory use. The pair's bytes are shared with the
+    /// Sets or deletes a row of `latest`, and returns the change in memory use. The key-value pair's bytes are shared with the
     /// record and counted there.
     pub fn set_latest(&mut self, key: Bytes, row: Option<LatestRow>) -> i64 {
         let Some(row) = row else {
@@ -77,7 +77,7 @@ impl Rows {
             *existing = row;
             return 0;
         }
-        // Copy the key: it is a slice of the pair, and would pin the first value forever.
+        // Copy the key: it is a slice of the key-value pair, and would pin the first value forever.
         let size_delta = latest_bytes(&key);
         self.latest.insert(Bytes::copy_from_slice(&key), row);
         size_delta

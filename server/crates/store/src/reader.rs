@@ -319,7 +319,7 @@ impl Reader {
         Ok(scan)
     }
 
-    /// The pair at [`StoredEvent::previous`], or `None` if it has been compacted.
+    /// The key-value pair at [`StoredEvent::previous`], or `None` if it has been compacted.
     ///
     /// # Errors
     /// [`EngineError`] if the read fails. See its variants for how to recover.

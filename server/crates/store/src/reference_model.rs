@@ -38,7 +38,7 @@ struct ModelRecord {
     revision: (i64, i64),
     /// Whether it is a deletion.
     tombstone: bool,
-    /// The pair. A deletion has only the key.
+    /// The key-value pair. A deletion has only the key.
     pair: KeyValue,
 }
 

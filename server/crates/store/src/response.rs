@@ -65,12 +65,12 @@ pub struct StoredEvent {
     pub tombstone: bool,
     /// Whether the key was created: its version is 1.
     pub created: bool,
-    /// The pair after the change. A deletion has only the key and the mod revision.
+    /// The key-value pair after the change. A deletion has only the key and the mod revision.
     pub key_value: EncodedKeyValue,
     /// The record that a watcher with `prev_kv` gets: the key's state one main revision before.
     /// [`Revision::NONE`] when the key did not exist then. It may have been compacted away since.
     pub previous: Revision,
-    /// The pair at `previous`, if it was already loaded, or requested through [`crate::Reader::set_preload_prev_kv`] or
+    /// The key-value pair at `previous`, if it was already loaded, or requested through [`crate::Reader::set_preload_prev_kv`] or
     /// [`crate::Reader::events`].
     pub previous_key_value: Option<EncodedKeyValue>,
 }

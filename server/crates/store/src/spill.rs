@@ -101,7 +101,7 @@ pub(crate) fn roll_back(engine: &dyn Engine, committed: i64) -> Result<(), Engin
         };
         bytes += deletion_bytes(&key);
         let KeyValueRef { create_revision, version, lease, .. } = encoding::fields(&key_value)?;
-        // Do not inline the pair: the disk may be nearly full, and replaying the Raft log deletes the key again.
+        // Do not inline the key-value pair: the disk may be nearly full, and replaying the Raft log deletes the key again.
         let (tombstone, key_value) = (false, None);
         let row =
             LatestRow { revision, create_revision, version, lease, previous, tombstone, key_value };

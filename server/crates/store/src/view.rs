@@ -181,11 +181,11 @@ impl ScanError {
 pub(crate) enum NeededData {
     /// Only whether the key exists.
     Existence,
-    /// The version, revisions and lease, without the pair.
+    /// The version, revisions and lease, without the key-value pair.
     Metadata,
-    /// Metadata, and a pair without value and lease. This matches etcd, which serves `keys_only` from its index.
+    /// Metadata, and a key-value pair without value and lease. This matches etcd, which serves `keys_only` from its index.
     KeyOnlyPair,
-    /// Metadata, and the pair if it is inlined in `latest`. Fetch a pair that is not inlined with [`load_pairs`].
+    /// Metadata, and the key-value pair if it is inlined in `latest`. Fetch a pair that is not inlined with [`load_pairs`].
     InlinePair,
     /// Metadata and the stored pair.
     Pair,
@@ -200,12 +200,12 @@ pub(crate) struct LiveKey {
     pub version: i64,
     /// Only valid with [`NeededData::Metadata`] and [`NeededData::Pair`].
     pub lease: i64,
-    /// Empty if the pair was not loaded; see [`NeededData`].
+    /// Empty if the key-value pair was not loaded; see [`NeededData`].
     pub key_value: EncodedKeyValue,
 }
 
 impl LiveKey {
-    /// The value. Empty unless the pair was requested.
+    /// The value. Empty unless the key-value pair was requested.
     pub fn value(&self) -> Bytes {
         match encoding::fields(&self.key_value) {
             Ok(fields) => self.key_value.0.slice_ref(fields.value),
@@ -455,7 +455,7 @@ fn undo_overwrites(
     Ok(())
 }
 
-/// Loads the pair for each (index, revision) and passes it to `on_pair` with its index.
+/// Loads the key-value pair for each (index, revision) and passes it to `on_pair` with its index.
 pub(crate) fn load_pairs(
     view: &impl View,
     lookups: &[(usize, Revision)],

@@ -653,7 +653,7 @@ async fn an_undo_from_another_clusters_archive_can_be_reverted() {
             (other.keys("a/").await, format!("--endpoints={}", other.member.endpoint()));
         let report =
             setup.run(&["undo", "prefix=a/", &setup.source_flag(), "--at=4", "--yes", &endpoints]);
-        assert_contains(&report, "this cluster does not continue the history");
+        assert_contains(&report, "may not belong to this cluster");
         let (_, revert_arguments) =
             report.trim_end().split_once("to revert it, run: metastore-history ").unwrap();
         setup.run(&revert_arguments.split(' ').chain(["--yes"]).collect::<Vec<_>>());

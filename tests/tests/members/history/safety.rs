@@ -418,8 +418,8 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
         setup.compact(id + 1).await;
         setup.assert_undo(&format!("incident/{id}"), 1, "use --from");
         let other = ArchiveFixture::with_shop_namespace().await;
-        other.assert_undo(&format!("incident/{id} --dry-run --from={file}"), 3, "does not continue the history");
-        assert!(!setup.undo(&format!("incident/{id} --from={file}"), 0).contains("does not continue"));
+        other.assert_undo(&format!("incident/{id} --dry-run --from={file}"), 3, "may not belong to this cluster");
+        assert!(!setup.undo(&format!("incident/{id} --from={file}"), 0).contains("may not belong to this cluster"));
     })
     .await;
 }

@@ -287,7 +287,7 @@ impl SnapshotService {
             return Err(io::Error::other("too many files"));
         }
         let vote = vote_from_message(
-            start.vote.ok_or_else(|| io::Error::other("the snapshot has no vote"))?,
+            start.vote.ok_or_else(|| io::Error::other("SnapshotStart lacks the vote field"))?,
         );
         let meta = SnapshotMeta {
             last_log_id: start.position.map(log_id_from_message),

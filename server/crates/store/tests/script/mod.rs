@@ -11,7 +11,7 @@
 //! search a/ word+word after                               -> up to two keys with their value sizes /total
 //! ```
 //!
-//! `full` shows a pair as `a=1(create,mod,version,lease)`. An error is shown by its name.
+//! `full` shows a key-value pair as `a=1(create,mod,version,lease)`. An error is shown by its name.
 
 use std::sync::Arc;
 
