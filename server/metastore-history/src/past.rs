@@ -329,20 +329,18 @@ impl RestorePointSearch<'_> {
             return self.before_last_change_of_key().await;
         }
         let is_one_object = matches!(selection.subject, Subject::Objects { name: Some(_), .. });
-        // One entry per selected key that the incident changed: whether the key has been recreated.
-        let recreated_flags = |incident: &Incident| {
-            let changes =
-                incident.changes.iter().filter(|(_, change)| is_one_object || !change.is_routine);
-            changes
-                .filter(|(key, _)| selection.contains(key))
-                .map(|(_, change)| change.is_recreated)
-                .collect::<Vec<_>>()
+        let count_changes = |incident: &Incident, include_recreated: bool| {
+            let selected = incident.changes.iter().filter(|(key, _)| selection.contains(key));
+            let changes = selected.filter(|(_, change)| is_one_object || !change.is_routine);
+            changes.filter(|(_, change)| include_recreated || !change.is_recreated).count()
         };
+        let affected_keys = |incident: &Incident| count_changes(incident, true);
+        let unrestored_keys = |incident: &Incident| count_changes(incident, false);
         let mut lookback = 2 * LOOKBACK_REVISIONS;
         let (mut candidates, coverage) = loop {
             let start = reader.lookback_start(lookback);
             let (mut incidents, coverage) = self.detect(start).await?;
-            incidents.retain(|(incident, _)| !recreated_flags(incident).is_empty());
+            incidents.retain(|(incident, _)| affected_keys(incident) > 0);
             let is_candidate = |(incident, is_significant): &(Incident, bool)| {
                 !incident.is_edit || self.reverts_edits && (*is_significant || is_one_object)
             };
@@ -373,17 +371,13 @@ impl RestorePointSearch<'_> {
         let (last, _) = candidates.pop().context("there is no incident")?;
         let is_alternative = |other: &&Incident| {
             let age_ms = last.first.time_ms.zip(other.last.time_ms).map_or(0, |(a, b)| a - b);
-            !is_one_object
-                && age_ms <= AMBIGUITY_WINDOW_MS
-                && recreated_flags(other).contains(&false)
+            !is_one_object && age_ms <= AMBIGUITY_WINDOW_MS && unrestored_keys(other) > 0
         };
         let alternatives: Vec<_> =
             candidates.iter().map(|(other, _)| other).rev().filter(is_alternative).collect();
         // Prefer the deletion of the Namespace or CRD itself if it affected more keys than each earlier incident.
         let is_unambiguous = selection.root().is_some_and(|root| last.changes.contains_key(root))
-            && alternatives
-                .iter()
-                .all(|other| recreated_flags(other).len() < recreated_flags(&last).len());
+            && alternatives.iter().all(|other| affected_keys(other) < affected_keys(&last));
         if !alternatives.is_empty() && !is_unambiguous {
             let summary = |incident: &Incident| {
                 format!("\n  {} (before it: --at={})", self.summary(incident), incident.id() - 1)
