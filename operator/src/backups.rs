@@ -30,7 +30,7 @@ use crate::identity;
 use crate::job_state::{delete_lingering_job, job_state};
 use crate::kubernetes::{
     apply, child_watch_config, error_text, ignore_not_found, merge_annotations, scoped_api, uid_of,
-    write_status, write_status_at,
+    write_status, write_status_if_unchanged,
 };
 use crate::reconcile::observe_cluster;
 
@@ -123,7 +123,7 @@ pub async fn reconcile_task_once(
         if let Some(new) = new.filter(|new| *new != status) {
             // The cluster controller may have started the task by now. Don't reset it to Pending.
             let version = task.resource_version();
-            write_status_at(&api, &task.name_any(), version, &new).await?;
+            write_status_if_unchanged(&api, &task.name_any(), version, &new).await?;
         }
         return Ok(Requeue::requeue(Duration::from_secs(60)));
     };

@@ -203,11 +203,11 @@ where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
     S: Serialize,
 {
-    write_status_at(api, name, None, status).await
+    write_status_if_unchanged(api, name, None, status).await
 }
 
 /// Like [`write_status`], but fails with a conflict if the object no longer has `resource_version`.
-pub(crate) async fn write_status_at<K, S>(
+pub(crate) async fn write_status_if_unchanged<K, S>(
     api: &Api<K>,
     name: &str,
     resource_version: Option<String>,

@@ -91,7 +91,7 @@ dashboards() {
 step "every query of both dashboards returns data" dashboards
 step "healthy clusters raise no alert" eventually "there is no alert" no_alerts
 
-unselected_monitor() {
+unscraped_members() {
     kubectl patch -n neighbour msc etcd --type=merge -p '{"spec": {"monitoring": {"labels": {"release": "other"}}}}'
     kubectl wait -n neighbour --for=jsonpath='{.metadata.labels.release}'=other podmonitor/etcd --timeout="${timeout_seconds}s"
     reload_prometheus
@@ -99,7 +99,7 @@ unselected_monitor() {
     kubectl delete -n neighbour msc etcd --timeout="${timeout_seconds}s"
     eventually "the deleted cluster has no alert" no_alerts
 }
-step "members that are not scraped raise an alert, which resolves when their cluster is deleted" unselected_monitor
+step "members that are not scraped raise an alert, which resolves when their cluster is deleted" unscraped_members
 absent_operator() {
     kubectl scale -n metastore-system deployment/metastore-operator --replicas=0
     wait_for_alert MetaStoreOperatorAbsent

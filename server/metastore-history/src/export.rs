@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 use crate::bucket::Bucket;
 use crate::format::{History, Lease};
 use crate::progress::ProgressReporter;
-use crate::snapshot::{COMPACT_KEYS, Row, RowVisitor, Snapshot, scratch_file};
+use crate::snapshot::{COMPACT_REVISION_KEYS, Row, RowVisitor, Snapshot, scratch_file};
 use crate::text::RestorePoint;
 use crate::timeline::{Timeline, locate};
 
@@ -263,7 +263,9 @@ impl Store {
             };
             if name == "meta" && self.compact_revision > 0 {
                 let revision = Revision::new(self.compact_revision, 0).to_key(false);
-                rows.extend(COMPACT_KEYS.map(|row| (row.to_vec(), revision.as_bytes().to_vec())));
+                rows.extend(
+                    COMPACT_REVISION_KEYS.map(|row| (row.to_vec(), revision.as_bytes().to_vec())),
+                );
             }
             for (key, value) in &rows {
                 builder.row(key, value)?;

@@ -17,7 +17,7 @@ use crate::format::Event;
 use crate::selection::{Selection, State, apply};
 
 /// The keys in the bbolt bucket `meta` that hold the compact revision.
-pub const COMPACT_KEYS: [&[u8]; 2] = [b"scheduledCompactRev", b"finishedCompactRev"];
+pub const COMPACT_REVISION_KEYS: [&[u8]; 2] = [b"scheduledCompactRev", b"finishedCompactRev"];
 
 /// Creates an unnamed temporary file, so that a killed process leaves no secrets behind.
 pub fn scratch_file(directory: &Path) -> anyhow::Result<File> {
@@ -78,7 +78,8 @@ impl Snapshot {
         if let DigestCheck::Absent = check {
             eprintln!("{} has no digest, so damaged values cannot be detected", path.display());
         }
-        let compacted = file.row("meta", COMPACT_KEYS[0])?.and_then(|row| Revision::from_key(&row));
+        let compacted =
+            file.row("meta", COMPACT_REVISION_KEYS[0])?.and_then(|row| Revision::from_key(&row));
         let compact_revision = compacted.map_or(0, |(revision, _)| revision.main);
         let mut snapshot = Self { file, revision: 0, compact_revision };
         let mut revision = compact_revision.max(1);

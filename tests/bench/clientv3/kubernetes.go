@@ -93,8 +93,8 @@ func compareLargeCluster(servers []server) {
 	}
 }
 
-// object returns a value that begins with the time at which its write was due. It compresses about 3:1.
-func object(bytes int, due time.Time) string {
+// objectValue returns a value that begins with the time at which its write was due. It compresses about 3:1.
+func objectValue(bytes int, due time.Time) string {
 	part := randomValue((bytes - 8) / 3)
 	return string(binary.BigEndian.AppendUint64(nil, uint64(due.UnixNano()))) + part + part + part
 }
@@ -133,7 +133,7 @@ func (l *largeCluster) create(count, bytes int, key func(int) string) []objectSt
 	objects := make([]objectState, count)
 	l.parallel(count, 64, func(i int) {
 		objects[i].key = key(i)
-		objects[i].revision = l.compareAndSwap(l.Client, 0, clientv3.OpPut(key(i), object(bytes, time.Now())))
+		objects[i].revision = l.compareAndSwap(l.Client, 0, clientv3.OpPut(key(i), objectValue(bytes, time.Now())))
 	})
 	return objects
 }
@@ -183,7 +183,7 @@ func (l *largeCluster) run() {
 				lease := &nodeLeases[i%*nodes]
 				lease.Lock()
 				defer lease.Unlock()
-				l.write(i, lease, due, clientv3.OpPut(lease.key, object(leaseBytes, due)))
+				l.write(i, lease, due, clientv3.OpPut(lease.key, objectValue(leaseBytes, due)))
 			})
 		},
 		func() {
@@ -197,7 +197,7 @@ func (l *largeCluster) run() {
 				for range 1 + podUpdates {
 					due = due.Add(100 * time.Millisecond)
 					l.sleepUntil(due)
-					l.write(i, pod, due, clientv3.OpPut(pod.key, object(podBytes, due)))
+					l.write(i, pod, due, clientv3.OpPut(pod.key, objectValue(podBytes, due)))
 				}
 			})
 		},

@@ -42,7 +42,11 @@ async fn migrate_and_roll_back() {
     // to clients that write directly to etcd.
     let cutover = ["cutover", "--accept-direct-writers", "--max-pause=30s"];
     workload
-        .at_full_load(switch_with_leader_kill(&mut cluster, &cutover, "has already cut over"))
+        .at_full_load(switch_authority_and_kill_leader(
+            &mut cluster,
+            &cutover,
+            "has already cut over",
+        ))
         .await;
     drop(etcd);
     workload.fail_leader(&mut cluster, Fault::Kill).await;
@@ -55,7 +59,7 @@ async fn migrate_and_roll_back() {
         member.terminate().await;
         member.restart().await;
     }
-    switch_with_leader_kill(
+    switch_authority_and_kill_leader(
         &mut cluster,
         &["rollback", "--max-pause=30s"],
         "is mirroring another one",
@@ -89,7 +93,11 @@ async fn kill_leader_before_commit(etcd: &mut Cluster, workload: &Workload) {
 
 /// Runs a cutover or rollback, and kills the leader once it has paused writes. Then retries the command until it
 /// succeeds, or fails with the text `already_done`.
-async fn switch_with_leader_kill(cluster: &mut Cluster, arguments: &[&str], already_done: &str) {
+async fn switch_authority_and_kill_leader(
+    cluster: &mut Cluster,
+    arguments: &[&str],
+    already_done: &str,
+) {
     let leader = cluster.leader().await;
     let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
     let spawn =

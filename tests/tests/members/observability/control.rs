@@ -351,7 +351,7 @@ impl Cli {
                 .replace("{dir}", &dir)
                 .replace("{empty}", "")
                 .replace("{space}", " ");
-            OsString::from_vec(expand_ff(&argument))
+            OsString::from_vec(expand_invalid_utf8(&argument))
         });
         let mut child = Command::new(&self.binary)
             .env("ETCDCTL_ENDPOINTS", &self.endpoint)
@@ -366,7 +366,7 @@ impl Cli {
             .unwrap();
         let mut stdin = child.stdin.take().unwrap();
         // A command that does not read stdin may have closed it.
-        let _ = stdin.write_all(&expand_ff(input));
+        let _ = stdin.write_all(&expand_invalid_utf8(input));
         drop(stdin);
         let output = wait(child);
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -471,7 +471,7 @@ impl Cli {
     }
 }
 
-fn expand_ff(text: &str) -> Vec<u8> {
+fn expand_invalid_utf8(text: &str) -> Vec<u8> {
     let parts: Vec<_> = text.split("{ff}").map(str::as_bytes).collect();
     parts.join(&b'\xff')
 }
@@ -551,33 +551,33 @@ async fn metastorectl_output_matches_etcdctl() {
     assert!(report.is_empty(), "{report}");
 }
 
-/// Environment variables and arguments. `{store}` is the member's client address.
+/// Environment variables and arguments. `{endpoint}` is the member's client address.
 const ENVIRONMENTS: &[(&[(&str, &str)], &str)] = &[
-    (&[("ETCDCTL_ENDPOINTS", "{store}")], "get key"),
-    (&[("ETCDCTL_ENDPOINTS", "http://{store}")], "get key"),
-    (&[("ETCDCTL_ENDPOINTS", "127.0.0.1:1,{store}")], "get key"),
-    (&[("ETCDCTL_ENDPOINTS", "\"{store}\"")], "get key"),
-    (&[("ETCDCTL_ENDPOINTS", "HTTP://{store}/x")], "get key"),
-    (&[("ETCDCTL_ENDPOINTS", "127.0.0.1:1")], "--endpoints={store} get key"),
-    (&[("ETCDCTL_ENDPOINTS", "")], "--endpoints={store} get key"),
-    (&[("ETCDCTL_ENDPOINTS", "127.0.0.1:1")], "--endpoints={store} endpoint health"),
-    (&[("ETCDCTL_WRITE_OUT", "json")], "--endpoints={store} get key --write-out=fields"),
+    (&[("ETCDCTL_ENDPOINTS", "{endpoint}")], "get key"),
+    (&[("ETCDCTL_ENDPOINTS", "http://{endpoint}")], "get key"),
+    (&[("ETCDCTL_ENDPOINTS", "127.0.0.1:1,{endpoint}")], "get key"),
+    (&[("ETCDCTL_ENDPOINTS", "\"{endpoint}\"")], "get key"),
+    (&[("ETCDCTL_ENDPOINTS", "HTTP://{endpoint}/x")], "get key"),
+    (&[("ETCDCTL_ENDPOINTS", "127.0.0.1:1")], "--endpoints={endpoint} get key"),
+    (&[("ETCDCTL_ENDPOINTS", "")], "--endpoints={endpoint} get key"),
+    (&[("ETCDCTL_ENDPOINTS", "127.0.0.1:1")], "--endpoints={endpoint} endpoint health"),
+    (&[("ETCDCTL_WRITE_OUT", "json")], "--endpoints={endpoint} get key --write-out=fields"),
     (&[("ETCDCTL_WRITE_OUT", "json")], "version -w fields"),
-    (&[("ETCDCTL_WRITE_OUT", "json")], "--endpoints={store} get key"),
-    (&[("ETCDCTL_WRITE_OUT", "nonsense")], "--endpoints={store} get key"),
-    (&[("ETCDCTL_HEX", "true")], "--endpoints={store} get key"),
-    (&[("ETCDCTL_API", "3")], "--endpoints={store} get key"),
-    (&[("ETCDCTL_API", "2")], "--endpoints={store} get key"),
-    (&[("ETCDCTL_NO_SUCH", "x")], "--endpoints={store} get key"),
-    (&[("ETCDCTL_USER", "a:b")], "--endpoints={store} get key"),
-    (&[("ETCDCTL_USER", "a"), ("ETCDCTL_PASSWORD", "b")], "--endpoints={store} get key"),
-    (&[("ETCDCTL_PASSWORD", "b")], "--endpoints={store} get key"),
-    (&[("ETCDCTL_USER", "a:b")], "--endpoints={store} --user=c:d get key"),
-    (&[("ETCDCTL_COMMAND_TIMEOUT", "20s")], "--endpoints={store} get key"),
-    (&[("ETCDCTL_DEBUG", "false")], "--endpoints={store} get key"),
-    (&[("ETCDCTL_CACERT", "/none")], "--endpoints=https://{store} get key"),
-    (&[("ETCDCTL_INSECURE_TRANSPORT", "true")], "--endpoints={store} get key"),
-    (&[("ETCDCTL_PREFIX", "true")], "--endpoints={store} get ke"),
+    (&[("ETCDCTL_WRITE_OUT", "json")], "--endpoints={endpoint} get key"),
+    (&[("ETCDCTL_WRITE_OUT", "nonsense")], "--endpoints={endpoint} get key"),
+    (&[("ETCDCTL_HEX", "true")], "--endpoints={endpoint} get key"),
+    (&[("ETCDCTL_API", "3")], "--endpoints={endpoint} get key"),
+    (&[("ETCDCTL_API", "2")], "--endpoints={endpoint} get key"),
+    (&[("ETCDCTL_NO_SUCH", "x")], "--endpoints={endpoint} get key"),
+    (&[("ETCDCTL_USER", "a:b")], "--endpoints={endpoint} get key"),
+    (&[("ETCDCTL_USER", "a"), ("ETCDCTL_PASSWORD", "b")], "--endpoints={endpoint} get key"),
+    (&[("ETCDCTL_PASSWORD", "b")], "--endpoints={endpoint} get key"),
+    (&[("ETCDCTL_USER", "a:b")], "--endpoints={endpoint} --user=c:d get key"),
+    (&[("ETCDCTL_COMMAND_TIMEOUT", "20s")], "--endpoints={endpoint} get key"),
+    (&[("ETCDCTL_DEBUG", "false")], "--endpoints={endpoint} get key"),
+    (&[("ETCDCTL_CACERT", "/none")], "--endpoints=https://{endpoint} get key"),
+    (&[("ETCDCTL_INSECURE_TRANSPORT", "true")], "--endpoints={endpoint} get key"),
+    (&[("ETCDCTL_PREFIX", "true")], "--endpoints={endpoint} get ke"),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -588,7 +588,7 @@ async fn environment_variables_match_etcdctl() {
     let mut report = String::new();
     for (variables, line) in ENVIRONMENTS {
         let [expected, got] = [tool("etcdctl"), metastorectl()].map(|binary| {
-            let expand = |text: &str| text.replace("{store}", &member.address());
+            let expand = |text: &str| text.replace("{endpoint}", &member.address());
             let child = Command::new(binary)
                 .envs(variables.iter().map(|(name, value)| (name, expand(value))))
                 .args(line.split(' ').map(expand))

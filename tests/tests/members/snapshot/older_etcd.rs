@@ -311,7 +311,7 @@ async fn a_torn_wal_and_a_pending_snapshot_database_are_imported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_with_unrecorded_promotions_lists_its_voters() {
+async fn promoted_members_are_voters_even_if_etcds_snapshot_marks_them_as_learners() {
     with_test_timeout(async {
         let fixture = Fixture::open("lifecycle-3.5", "rocksdb").await;
         let file = fixture.dir.path("snapshot.db");
