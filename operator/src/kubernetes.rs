@@ -125,8 +125,8 @@ pub(crate) fn short_hash(value: &Value) -> String {
     digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Whether `live` matches the result of [`with_applied_hash`]. Pod templates are compared by hash only: the API
-/// server normalizes quantities and drops empty lists.
+/// Whether `live` matches `desired`, which must come from [`with_applied_hash`]. Pod templates are compared by hash
+/// only: the API server normalizes quantities and drops empty lists.
 pub(crate) fn is_up_to_date(live: &Value, desired: &Value) -> bool {
     let mut desired = desired.clone();
     if let Some(template) = desired.pointer_mut("/spec/template") {

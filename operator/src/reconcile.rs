@@ -49,7 +49,7 @@ pub(crate) async fn reconcile(
     Ok(outcome?)
 }
 
-/// Reconciles a cluster once. The caller must hold the Lease.
+/// Reconciles a cluster once. The caller must hold the leader election Lease.
 ///
 /// # Errors
 /// Fails if the cluster cannot be observed, or if the action or the status update fails. The controller retries.
@@ -310,8 +310,8 @@ async fn publish(
     }
 }
 
-/// Whether a status change that affects only counters is due. Uses the timestamp in `managedFields`, which
-/// survives operator restarts.
+/// Whether it is time to write a status in which only counters have changed. The time of the last write comes from
+/// `managedFields`, so it survives operator restarts.
 pub fn should_write_counters(metadata: &ObjectMeta, now: Timestamp) -> bool {
     let written_at = metadata
         .managed_fields

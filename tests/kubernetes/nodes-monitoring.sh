@@ -35,8 +35,8 @@ configure_prometheus() {
 reload_prometheus() { configure_prometheus && curl -fsS -X POST "http://$prometheus_address/-/reload"; }
 query() { curl -fsS "http://$prometheus_address/api/v1/query" --data-urlencode "query=$1" | jq -c .data.result; }
 has_data() { query "$1" | jq -e 'length > 0' >/dev/null || { echo "no data: $1" && return 1; }; }
-# Also fails on pending alerts, to avoid waiting out their `for` durations. Latency and growth alerts depend on the
-# machine, so they count only when firing.
+# Fails if any alert is firing or pending. Counting pending alerts avoids waiting out their `for` durations.
+# Latency and growth alerts depend on the machine, so they count only when firing.
 no_alerts() {
     has_data 'metastore_operator_leader == 1' || return
     query 'ALERTS unless ALERTS{alertstate="pending", alertname=~".*(Slow|Stalls|Durations|Late|FillingUp|Growth)"}' | jq -e 'debug == []'

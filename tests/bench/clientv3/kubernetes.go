@@ -33,7 +33,7 @@ const (
 	// Each API server watches each resource. The first two API servers ask for prev_kv, as before Kubernetes 1.38.
 	apiServers, apiServersWithPrevKV = 5, 2
 
-	// A run has this many compaction intervals, and each has this many samples.
+	// The number of compaction intervals per run, and of samples per interval.
 	intervals, samplesPerInterval = 6, 30
 
 	latencyLimit, lagLimit = 100 * time.Millisecond, time.Second

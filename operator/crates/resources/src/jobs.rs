@@ -64,7 +64,7 @@ impl JobBuilder<'_> {
         self.build(name, "delete", None, PodAccess::for_source(self.pods, source))
     }
 
-    /// Builds a Job that runs the agent command `purpose`. `cluster` is the cluster that the Job connects to, if any.
+    /// Builds a Job that runs `agent <purpose>`. `cluster` is the cluster that the Job connects to, if any.
     pub(crate) fn build(
         &self,
         name: &str,

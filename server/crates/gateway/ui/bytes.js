@@ -10,7 +10,7 @@ export function fromBase64(text = "") {
 
 export function toBase64(bytes) {
   let binary = "";
-  // Convert in chunks, because engines limit the number of function arguments.
+  // Convert in chunks, because browsers limit the number of function arguments.
   for (let offset = 0; offset < bytes.length; offset += 0x8000) {
     binary += String.fromCharCode(...bytes.subarray(offset, offset + 0x8000));
   }

@@ -5,7 +5,7 @@ use std::task::{Context, Waker};
 
 use hyper::rt::Executor;
 
-/// Polls a request inline and only spawns a task if it is pending.
+/// Polls a request inline and spawns a task only if the request is still pending.
 ///
 /// A read served from memory never waits, and spawning would cost as much as the read itself. A pending request is
 /// polled again by its task, which registers the real waker.

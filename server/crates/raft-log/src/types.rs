@@ -42,7 +42,7 @@ impl fmt::Display for LogPosition {
 
 /// A cheap copy of the log's in-memory state.
 ///
-/// It reflects a request as soon as it is submitted, before it is durable.
+/// It includes all submitted requests, even those that are not yet durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
     /// The last purged entry, if any.
@@ -78,8 +78,8 @@ pub(crate) fn is_valid_next_index(last: Option<LogPosition>, index: u64) -> bool
 /// Called exactly once: with `Ok` when this and all earlier requests are durable, or with `Err` if the request is
 /// invalid or the log has failed.
 ///
-/// It runs on the writer thread, or on the caller's if writes are inline or the request is rejected immediately. It
-/// must be quick. If it panics on the writer thread, all later requests fail.
+/// The callback runs on the writer thread, or on the caller's thread if writes are inline or the request is rejected
+/// immediately. It must be quick. If it panics on the writer thread, all later requests fail.
 pub type Completion = Box<dyn FnOnce(std::io::Result<()>) + Send>;
 
 /// The member that owns a log. Opening another member's log fails.

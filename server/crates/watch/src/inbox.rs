@@ -1,4 +1,4 @@
-//! The handoff from the apply thread to the hub.
+//! The handoff from the apply thread to the hub, which dispatches events to the watchers.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::event::{RevisionEvents, memory_bytes};
 
-/// Pending changes of this size end the batching delay early, so that they still fit into the stream queues.
+/// The batching delay ends early once this many bytes are pending, so that the batch still fits into the stream queues.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
-/// A bounded queue of changes for the hub. On overflow it drops them rather than block the apply thread.
+/// A bounded queue of changes for the hub. On overflow it drops changes rather than block the apply thread.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     state: Mutex<InboxState>,
@@ -20,10 +20,11 @@ pub(crate) struct Inbox {
 
 #[derive(Debug)]
 struct InboxState {
+    /// The latest revision that the apply thread has published.
     published: i64,
     pending: VecDeque<(RevisionEvents, usize)>,
     bytes: usize,
-    /// Without watchers, all changes are dropped.
+    /// The number of watchers. While it is 0, all changes are dropped.
     watchers: usize,
     batched_watchers: usize,
     /// The first revision dropped on overflow. Later ones are dropped until the hub notices, so `pending` has no gaps.

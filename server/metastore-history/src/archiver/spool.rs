@@ -111,7 +111,7 @@ impl Spool {
         }
     }
 
-    /// Returns the content of a file. An unreadable file is returned as empty, and then treated as damaged.
+    /// Returns the content of a file. An unreadable file is returned as empty, which the caller treats as damage.
     pub fn read(&self, file: &SpooledFile) -> Vec<u8> {
         fs::read(self.directory.join(&file.name)).unwrap_or_default()
     }

@@ -355,7 +355,7 @@ impl Cli {
         });
         let mut child = Command::new(&self.binary)
             .env("ETCDCTL_ENDPOINTS", &self.endpoint)
-            // A login counts against the dial timeout, and bcrypt can exceed its default on a busy machine.
+            // A login counts against the dial timeout, and bcrypt can exceed the default timeout on a busy machine.
             .env("ETCDCTL_DIAL_TIMEOUT", "30s")
             .env("ETCDCTL_COMMAND_TIMEOUT", "30s")
             .args(arguments)

@@ -84,7 +84,7 @@ impl Fixture {
             .collect()
     }
 
-    /// Starts MetaStore on one member's directory.
+    /// Starts MetaStore on one member's data directory.
     fn spawn(&self, member: &ListedMember) -> Member {
         let ports = (first_port(&member.client_urls), first_port(&member.peer_urls));
         MemberBuilder::new(Binary::MetaStore)
@@ -98,8 +98,8 @@ impl Fixture {
     /// Starts MetaStore on all directories, and compares the result with real etcd.
     async fn import(&self) -> Vec<Member> {
         let listed = self.members();
-        // Start one member late. Its name and URLs must then come from the imported files, and the others must form a
-        // quorum without it.
+        // Start one member late. The others must then learn its name and URLs from their imported files, and must
+        // form a quorum without it.
         let (late, early) = match listed.len() {
             1 => (None, listed.iter().collect::<Vec<_>>()),
             _ => (listed.last(), listed.iter().take(listed.len() - 1).collect()),

@@ -1,4 +1,4 @@
-//! Checks that a client certificate matches the address it connects from. etcd requires this of peers and metrics
+//! Checks that a client certificate matches the client's IP address. etcd requires this of peers and metrics
 //! clients.
 
 use std::io;
