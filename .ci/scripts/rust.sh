@@ -38,7 +38,7 @@ as_root() {
 apt_has_package() { apt-cache policy "$1" 2>/dev/null | grep -q 'Candidate: [0-9]'; }
 
 give_up() {
-    say "cargo $minimum or newer is needed and was not found; found: $(cargo --version 2>/dev/null || echo none)."
+    say "cargo $minimum or newer is required; found: $(cargo --version 2>/dev/null || echo none)."
     say "Install it from https://rustup.rs, or with your distribution's rustup package, then run make again."
     exit 1
 }

@@ -135,7 +135,7 @@ etcd_errors! {
     RoleEmpty = InvalidArgument, "etcdserver: role name is empty";
     /// There is no such user, or the password is wrong.
     AuthFailed = InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
-    /// A request to grant a permission does not contain one.
+    /// A `RoleGrantPermission` request has no `perm` field.
     PermissionNotGiven = InvalidArgument, "etcdserver: permission not given";
     /// The user lacks the required permission.
     PermissionDenied = PermissionDenied, "etcdserver: permission denied";
@@ -155,7 +155,7 @@ etcd_errors! {
     NoLeader = Unavailable, "etcdserver: no leader";
     /// Only the leader can transfer leadership.
     NotLeader = FailedPrecondition, "etcdserver: not leader";
-    /// The leader changed while the request was waiting for the leader.
+    /// The leader changed while the request was in flight.
     LeaderChanged = Unavailable, "etcdserver: leader changed";
     /// The cluster version is too old for this request.
     NotCapable = FailedPrecondition, "etcdserver: not capable";

@@ -123,7 +123,7 @@ func withAmbiguousDeletes(reports []report.ClientReport) []report.ClientReport {
 			if request := operation.Input.(model.EtcdRequest); request.Type == model.Txn {
 				for _, write := range request.Txn.AllOperations() {
 					if write.Put.LeaseID != 0 {
-						// Add the delete twice. A single one would itself be unique if no client deletes this key.
+						// Add the delete twice, so that it is ambiguous even if no client deletes this key.
 						txn.OperationsOnFailure = append(txn.OperationsOnFailure, deleteKey(write.Put.Key), deleteKey(write.Put.Key))
 					}
 				}
@@ -168,8 +168,8 @@ func TestRevocationBeforeFailedDelete(t *testing.T) {
 	check := func(reports []report.ClientReport) error {
 		return validate.ValidateAndReturnVisualize(zap.NewNop(), validate.Config{}, reports, history, linearizationTimeout).Error()
 	}
-	require.ErrorContains(t, check([]report.ClientReport{{KeyValue: operations}}), "illegal", "the false positive")
+	require.ErrorContains(t, check([]report.ClientReport{{KeyValue: operations}}), "illegal", "without the workaround, the valid history is rejected")
 	require.NoError(t, check(withAmbiguousDeletes([]report.ClientReport{{KeyValue: operations}})))
 	call(get, model.EtcdResponse{Revision: 3, Range: empty}, "")
-	require.ErrorContains(t, check(withAmbiguousDeletes([]report.ClientReport{{KeyValue: operations}})), "illegal", "a stale read")
+	require.ErrorContains(t, check(withAmbiguousDeletes([]report.ClientReport{{KeyValue: operations}})), "illegal", "a stale read must still be rejected")
 }

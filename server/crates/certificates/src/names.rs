@@ -83,7 +83,7 @@ pub(crate) struct ConstraintSubtrees {
 }
 
 impl ConstraintSubtrees {
-    /// Parses the extension. Also returns whether all of it is supported.
+    /// Parses the name constraints extension. Also returns whether every subtree is of a supported kind.
     pub(crate) fn parse(constraints: &NameConstraints<'_>) -> Result<(Self, bool), ParseError> {
         let mut is_supported = true;
         let mut parse = |subtrees: &Option<Vec<_>>| {

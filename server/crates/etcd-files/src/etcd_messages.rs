@@ -90,7 +90,7 @@ impl From<StoredMember> for MemberRecord {
     }
 }
 
-/// The key of a member's row.
+/// A member's key in the `members` bucket.
 pub fn member_key(id: u64) -> String {
     format!("{id:x}")
 }

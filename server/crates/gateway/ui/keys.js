@@ -21,7 +21,7 @@ import { show as watch } from "./watch.js";
 const PAGE_SIZE = 100;
 // Maximum number of prefixes that a member returns.
 const PREFIXES_MAX = 1000;
-// After reading a list, wait this many times as long as the read took, to limit the load on the member.
+// The delay between refreshes, as a multiple of the last refresh's duration. Limits the load on the member.
 const BACKOFF_FACTOR = 50;
 // Display names for prefixes, such as kubectl's "nodes" for "minions".
 const ALIASES = { "/registry/": "Kubernetes", "/registry/minions/": "nodes" };

@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a listener may be blocked before a warning is logged.
 const WARN_AFTER: Duration = Duration::from_secs(1);
 
-/// Who connects to a listener, in ascending priority. Every kind leaves some file descriptors free for storage.
+/// Who connects to a listener, in ascending priority. Even peers must leave some file descriptors for storage.
 #[derive(Clone, Copy, Debug)]
 pub enum ListenerKind {
     /// Clients, which are untrusted.

@@ -45,7 +45,7 @@ pub const APPLY_BACKLOG_ENTRIES_MAX: u64 = 5000;
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
 /// How often to check for a new term while a forwarded proposal's outcome is unknown.
 const TERM_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Election timeouts without a leader before the member counts as leaderless; etcd's `maxNoLeaderCnt`.
+/// The member counts as leaderless after this many election timeouts without a leader; etcd's `maxNoLeaderCnt`.
 pub const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 /// Delay before retrying an unreachable leader.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);

@@ -8,7 +8,7 @@ use crate::history::History;
 use crate::index::RangeIndex;
 use crate::selector::Selector;
 
-/// The number of keys per multi-get. Limited because the engine pins their blocks until it returns.
+/// The number of keys per multi-get. Limited because the engine pins all the blocks it reads during a multi-get.
 const MULTI_GET_KEYS_MAX: usize = 128;
 
 /// Whether encoding the event for the watchers in `index` would read from the store.

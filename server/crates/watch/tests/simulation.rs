@@ -143,7 +143,7 @@ struct Watcher {
     range: KeyRange,
     /// The first revision whose events are still expected.
     cursor: i64,
-    /// Its start revision was already compacted, so it must only get the cancellation.
+    /// Whether the start revision was already compacted. If so, the watcher must receive only a cancellation.
     compacted: bool,
     fragments: Vec<Event>,
 }
@@ -510,7 +510,7 @@ impl Simulation {
         for event in &events {
             let expected = &expected.next().expect("no event is duplicated").event;
             assert_eq!(event.r#type, expected.r#type);
-            assert_eq!(event.kv, expected.kv, "a gap or a wrong pair");
+            assert_eq!(event.kv, expected.kv, "an event is missing or has the wrong key-value");
             if !watcher.request.prev_kv {
                 assert_eq!(event.prev_kv, None);
             } else if event.prev_kv.is_some() || mod_revision(event) > compact_revision {

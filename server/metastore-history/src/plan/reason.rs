@@ -41,9 +41,9 @@ pub const NO_OWNER: Reason =
 pub const NO_NAMESPACE: Reason = omit("the namespace is gone; undo namespace/NAME first");
 pub const NO_CRD: Reason = omit("the CRD is gone; undo crd/NAME first");
 pub const HAS_DEPENDENTS: Reason =
-    omit("owner of objects that stay, which the garbage collector would delete");
+    omit("the garbage collector would also delete dependents that the undo keeps");
 pub const MAY_HAVE_DEPENDENTS: Reason = omit(
-    "may own encrypted objects that stay, which the garbage collector would delete; use --with-unchecked to include",
+    "the garbage collector might also delete encrypted dependents that the undo keeps; use --with-unchecked to include",
 );
 pub const NOT_EMPTY: Reason = omit("not empty: the undo does not delete all of the contents");
 

@@ -185,7 +185,10 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
             "persistentvolumeclaim data: deletion requires --allow-delete=claims",
         );
         assert_contains(&text, "service balancer: may have finalizers");
-        assert_contains(&text, "statefulset db: owner of objects that stay");
+        assert_contains(
+            &text,
+            "statefulset db: the garbage collector would also delete dependents",
+        );
         let text = setup.undo(&format!("{exact} --allow-delete=claims,finalizers"), 3);
         assert_contains(&text, "persistentvolumeclaim data: a controller would delete the data");
         assert_contains(&text, "delete     10  service balancer, configmap new-0");
@@ -731,7 +734,11 @@ async fn a_custom_resource_that_may_own_an_encrypted_object_is_not_deleted() {
         setup.assert_undo(&format!("{exact} --dry-run"), 0, "delete      1");
 
         setup.put("/registry/secrets/shop/newer", encrypted).await;
-        setup.assert_undo(&exact, 3, "widget new: may own encrypted objects");
+        setup.assert_undo(
+            &exact,
+            3,
+            "widget new: the garbage collector might also delete encrypted",
+        );
         assert!(setup.exists(widget).await);
         setup.undo(&format!("{exact} --allow-delete=finalizers"), 0);
         assert!(!setup.exists(widget).await);

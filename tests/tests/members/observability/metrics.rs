@@ -197,7 +197,7 @@ async fn wait_for_watch_close(member: &Member) -> BTreeMap<String, Family> {
             .sum::<f64>();
         match (streams, received) {
             (0.0, 2.0) => Ok(families),
-            other => Err(format!("{other:?} streams and messages")),
+            _ => Err(format!("{streams} open streams, {received} messages received")),
         }
     })
     .await

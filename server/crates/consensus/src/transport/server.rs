@@ -82,7 +82,7 @@ impl PeerServer {
     }
 
     async fn handshake(&self, stream: BoxedStream) -> Option<IdentifiedConnection> {
-        // Traffic is attributed to the sender only after the `Hello`.
+        // Per-peer traffic counters are attached only after the `Hello` has identified the peer.
         let (mut reader, mut writer) = split(stream, Arc::default());
         let hello = reader.read_hello(NEGOTIATION_TIMEOUT).await.ok()?;
         self.respond_to_hello(&hello, &mut writer).await?;

@@ -115,7 +115,7 @@ impl Keyspace {
         }
     }
 
-    /// Resolves a token that another member may have issued, after waiting for this member to apply its log entry.
+    /// Resolves a token that another member may have issued, once this member has applied the entry that created it.
     async fn identify_after_apply(
         &self,
         credentials: &Credentials,
