@@ -12,7 +12,7 @@ use crate::http_response::{HttpResponse, PLAIN_TEXT, not_found, text};
 /// The path prefix of the endpoints.
 pub const PATH: &str = "/debug/pprof/";
 /// The default duration of a CPU profile, as in Go.
-const PROFILE_SECONDS: u64 = 30;
+const DEFAULT_PROFILE_SECONDS: u64 = 30;
 const PROFILE_SECONDS_MAX: u64 = 3600;
 
 /// Starts sampling allocations for the rest of the process's lifetime.
@@ -44,7 +44,7 @@ async fn cpu_profile(query: &str) -> HttpResponse {
         .find(|(name, _)| name == "seconds")
         .and_then(|(_, value)| value.parse().ok())
         .filter(|seconds| *seconds > 0)
-        .unwrap_or(PROFILE_SECONDS)
+        .unwrap_or(DEFAULT_PROFILE_SECONDS)
         .min(PROFILE_SECONDS_MAX);
     match profile::cpu_profile(Duration::from_secs(seconds)).await {
         Ok(encoded) => attachment("profile", encoded),

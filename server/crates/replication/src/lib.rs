@@ -216,7 +216,7 @@ impl Replication {
     }
 
     /// Waits until the current commit index has been applied locally.
-    pub async fn wait_committed(&self) {
+    pub async fn wait_commit_index_applied(&self) {
         self.consensus.wait_applied(self.committed()).await;
     }
 

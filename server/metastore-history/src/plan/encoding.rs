@@ -88,7 +88,8 @@ impl Planner<'_> {
                 live_ids.is_subset(&past_ids)
             };
         let reason = if is_encrypted {
-            (!is_same_process || !usage.since_restore_point.is_empty()).then_some(UNKNOWN_KEY)
+            (!is_same_process || !usage.since_restore_point.is_empty())
+                .then_some(UNKNOWN_ENCRYPTION_KEY)
         } else if usage.encodings.iter().any(|other| !matches!(other, Encoding::Encrypted(_))) {
             None
         } else if !usage.encodings.is_empty() {

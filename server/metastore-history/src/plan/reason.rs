@@ -68,7 +68,7 @@ pub const ADDRESS_TAKEN: Reason = omit(
     "another Service now uses the cluster IP or node port; `show` prints the manifest for kubectl",
 );
 
-pub const UNKNOWN_KEY: Reason = omit(
+pub const UNKNOWN_ENCRYPTION_KEY: Reason = omit(
     "the API server may lack the encryption key, and would then fail to list the resource; check its --encryption-provider-config, and use --trust-encryption-keys",
 );
 pub const NOT_ENCRYPTED: Reason = omit(

@@ -108,7 +108,7 @@ impl Keyspace {
     }
 
     async fn wait_for_apply(&self) -> Result<(), EtcdError> {
-        tokio::time::timeout(APPLY_TIMEOUT, self.replication.wait_committed())
+        tokio::time::timeout(APPLY_TIMEOUT, self.replication.wait_commit_index_applied())
             .await
             .map_err(|_| EtcdError::TimeoutWaitAppliedIndex)
     }
