@@ -156,7 +156,7 @@ pub async fn reconcile_once(
     // Write the status after the action. The status may differ on every reconciliation, so if it were written first, an
     // operator that crashes after each write would never reach the action.
     let should_write_status = match StatusChange::between(&previous, &status) {
-        StatusChange::Nothing => false,
+        StatusChange::Unchanged => false,
         StatusChange::CountersOnly => should_write_counters(&object.metadata, now),
         StatusChange::Significant => true,
     };

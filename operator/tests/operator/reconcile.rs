@@ -695,7 +695,7 @@ fn counter_only_status_changes_are_written_once_a_minute() {
         ..ClusterStatus::default()
     };
     let first = member(1, "a");
-    assert_eq!(StatusChange::between(&first, &first), StatusChange::Nothing);
+    assert_eq!(StatusChange::between(&first, &first), StatusChange::Unchanged);
     assert_eq!(StatusChange::between(&first, &member(2, "a")), StatusChange::CountersOnly);
     assert_eq!(StatusChange::between(&first, &member(1, "b")), StatusChange::Significant);
     // `direct_writes` grows whenever a client writes to the source etcd without going through MetaStore.

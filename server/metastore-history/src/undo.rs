@@ -245,7 +245,7 @@ impl<'a> Undo<'a> {
         let progress = ProgressReporter::with_message("Planning");
         let (mut plan, current) = self.plan(&flags.options).await?;
         drop(progress);
-        let terminating = self.terminating_roots(&plan, &current);
+        let terminating = self.terminating_namespaces_and_crds(&plan, &current);
         let mut conflicts = Vec::new();
         for write in &plan.writes {
             if self.has_changed_since_dry_run(write).await {
@@ -322,7 +322,7 @@ impl<'a> Undo<'a> {
     }
 
     /// Returns the terminating Namespaces and CRDs whose deletion the plan cancels.
-    fn terminating_roots(&self, plan: &Plan, current: &State) -> BTreeSet<Bytes> {
+    fn terminating_namespaces_and_crds(&self, plan: &Plan, current: &State) -> BTreeSet<Bytes> {
         let registry = &self.past.selection.registry;
         let is_terminating = |write: &&Write| {
             write.action == Action::Create
@@ -383,7 +383,7 @@ impl<'a> Undo<'a> {
     }
 
     /// Saves the values that these writes overwrite.
-    fn save(&mut self, writes: &[Write]) -> anyhow::Result<()> {
+    fn save_overwritten(&mut self, writes: &[Write]) -> anyhow::Result<()> {
         if self.flags.command_name.is_some() || writes.is_empty() {
             return Ok(());
         }
@@ -571,7 +571,7 @@ impl<'a> Undo<'a> {
                 // Delete ReplicaSets that no longer replace their Pods. The new plan then recreates them.
                 let current = self.cluster.current_state(&self.past.selection).await?;
                 let stalled = self.stalled_replica_sets(&current, terminating);
-                self.save(&stalled)?;
+                self.save_overwritten(&stalled)?;
                 for batch in stalled.chunks(NESTED_KEYS) {
                     self.send(batch).await?;
                 }
@@ -709,7 +709,7 @@ impl<'a> Undo<'a> {
     ) -> anyhow::Result<()> {
         for deletion in self.stalled_replica_sets(current, terminating) {
             let creation = Write::new(self.past, Action::Create, None, deletion.current.as_ref());
-            self.save(&[deletion.clone(), creation.clone()])?;
+            self.save_overwritten(&[deletion.clone(), creation.clone()])?;
             if self.send(&[deletion]).await? == [true] {
                 let is_restored = self.send(std::slice::from_ref(&creation)).await? == [true];
                 let (verb, reason) = if is_restored {
@@ -840,7 +840,7 @@ impl<'a> Undo<'a> {
 
     /// Applies `writes`, appends the successful ones to `done`, and returns the failures.
     async fn write(&mut self, writes: &[Write], done: &mut Vec<Write>) -> anyhow::Result<Failures> {
-        self.save(writes)?;
+        self.save_overwritten(writes)?;
         let registry = &self.past.selection.registry;
         let objects = writes.iter().filter_map(|write| registry.object(write.target.as_ref()?));
         let services = objects.filter(|object| object.name.resource == SERVICES);

@@ -155,7 +155,7 @@ fn fingerprint(reader: &Reader) -> Vec<String> {
     fingerprint
 }
 
-fn import_into(engine: EngineKind, file: &Path, directory: &Path) -> Vec<String> {
+fn import_and_find_problems(engine: EngineKind, file: &Path, directory: &Path) -> Vec<String> {
     import_member(engine, file, directory, &new_member())
 }
 
@@ -185,11 +185,11 @@ fn export_to_file(engine: Arc<MemoryEngine>, directory: &Path) -> PathBuf {
 }
 
 #[test]
-fn overlay_can_be_read_while_the_original_is_locked() {
+fn a_locked_data_directory_can_be_read_through_an_overlay() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let file = export_to_file(Arc::new(MemoryEngine::new()), temporary.path());
     let path = temporary.path().join("data");
-    import_into(EngineKind::RocksDb, &file, &path);
+    import_and_find_problems(EngineKind::RocksDb, &file, &path);
     let original = OpenDirectory::open(&path, None).expect("an intact directory");
     let overlay = OpenDirectory::open_overlay(&path, None).expect("a readable directory");
     assert!(overlay.applied.position.is_some());
@@ -254,7 +254,7 @@ proptest! {
         let expected = fingerprint(&reader);
         for kind in [EngineKind::Memory, EngineKind::RocksDb] {
             let data = directory.path().join(format!("{kind:?}"));
-            prop_assert_eq!(import_into(kind, &file, &data), Vec::<String>::new());
+            prop_assert_eq!(import_and_find_problems(kind, &file, &data), Vec::<String>::new());
             let imported = OpenDirectory::open(&data, None).expect("an intact directory").reader;
             prop_assert_eq!(fingerprint(&imported), expected.clone());
             prop_assert_eq!(imported.revision(), reader.revision());

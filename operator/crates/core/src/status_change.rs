@@ -6,7 +6,7 @@ use metastore_operator_api::ClusterStatus;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum StatusChange {
     /// No difference.
-    Nothing,
+    Unchanged,
     /// Only sizes and revisions, which change with every client write. Writing each change would load the API server
     /// and retrigger this controller.
     CountersOnly,
@@ -42,7 +42,7 @@ impl StatusChange {
         } else if previous != current {
             Self::CountersOnly
         } else {
-            Self::Nothing
+            Self::Unchanged
         }
     }
 }

@@ -58,7 +58,7 @@ export const link = (parameters) =>
 export const FORBIDDEN_MESSAGE = "You cannot read all of these keys. Enter a prefix that you have access to.";
 
 const ICONS = {
-  well: "M5 12.5l4.5 4.5L19 7.5",
+  ok: "M5 12.5l4.5 4.5L19 7.5",
   warn: "M12 4L2.5 20h19zM12 10v4.5M12 17.2v.3",
   bad: "M8 3h8l5 5v8l-5 5H8l-5-5V8zM12 8v5M12 16v.3",
   copy: "M9 9h11v11H9zM5 15H4V4h11v1",

@@ -277,9 +277,9 @@ export function problems(status) {
 function healthSummary(status, isReadOnly) {
   const { members, mirroring, revisionsBehind } = status;
   const active = problems(status);
-  if (!active.length && status.keys === 0 && !status.is_anonymous) return [icon("well"), gettingStarted(isReadOnly)];
+  if (!active.length && status.keys === 0 && !status.is_anonymous) return [icon("ok"), gettingStarted(isReadOnly)];
   const [level, headline, effect, items] = active[0] ?? [
-    "well",
+    "ok",
     "All is well.",
     mirroring
       ? `This cluster is mirroring a source cluster, which is authoritative. Revisions behind: ${number(Math.max(0, revisionsBehind))}.`

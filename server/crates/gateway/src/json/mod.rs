@@ -40,7 +40,7 @@ pub const BETA_PREFIX: &str = "/v3beta/";
 /// Prefix of HTTP headers that map to and from gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
 const TIMEOUT_HEADER: &str = "grpc-timeout";
-const CALL_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
+const METADATA_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 /// Shorter timeouts fail immediately, because in etcd they expire before the gateway reaches the gRPC server.
 const TIMEOUT_MIN: Duration = Duration::from_micros(50);
 /// The size limit of a JSON body, as a multiple of the protobuf message limit. Base64 alone adds a third.
@@ -327,7 +327,7 @@ fn is_reserved(key: &str) -> bool {
 
 /// Adds the header that grpc-gateway derives from the metadata of a successful call.
 fn add_call_metadata(headers: &mut HeaderMap) {
-    headers.insert(CALL_CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    headers.insert(METADATA_CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
 }
 
 fn json_response(status: StatusCode, json: String) -> Response<ResponseBody> {
