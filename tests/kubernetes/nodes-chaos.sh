@@ -131,7 +131,7 @@ done
 
 kill "$operator_killer"
 operator_killer=
-repair() { apply_spec && eventually "all members serve" all_ready; }
-step_under_load busy-clients "the cluster recovers" repair
+reapply_and_wait() { apply_spec && eventually "all members serve" all_ready; }
+step_under_load busy-clients "the cluster recovers" reapply_and_wait
 step "the clients' history is checked" stop_clients busy-clients
 show_verdict busy-clients

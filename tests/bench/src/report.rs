@@ -81,7 +81,7 @@ impl Results {
     }
 
     /// MetaStore's CPU time by thread, for each row.
-    pub fn threads(&self) -> String {
+    pub fn format_thread_cpu(&self) -> String {
         let mut text = String::new();
         for outcome in self.sides[1].iter().flatten() {
             let Measurement::Load(report) = &outcome.values else {

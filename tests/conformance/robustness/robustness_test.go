@@ -28,7 +28,7 @@ import (
 
 const (
 	// Traffic runs for this long before and after the fault.
-	faultInterval = 2 * time.Second
+	faultFreePeriod = 2 * time.Second
 	// Longer than an election timeout, so that the paused leader is replaced.
 	pauseDuration        = 3 * time.Second
 	trafficTimeout       = 2 * time.Minute
@@ -172,11 +172,11 @@ func record(t *testing.T, cluster *e2e.EtcdProcessCluster, requests traffic.Traf
 	go func() {
 		// If the injection fails, closing the channel stops the traffic.
 		defer close(injected)
-		time.Sleep(faultInterval)
+		time.Sleep(faultFreePeriod)
 		period := report.FailpointInjection{Start: time.Since(start)}
 		inject(ctx, t, cluster)
 		period.End = time.Since(start)
-		time.Sleep(faultInterval)
+		time.Sleep(faultFreePeriod)
 		injected <- period
 	}()
 

@@ -19,7 +19,7 @@
 
 mod apply;
 mod backpressure;
-mod commit_check;
+mod commit_stall;
 pub mod completion;
 mod consensus;
 mod counters;

@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::apply::{AppliedWatermark, FatalReporter, RaftNode, StateMachineAdapter};
-use crate::commit_check::{CommitStallDetector, step_down};
+use crate::commit_stall::{CommitStallDetector, step_down};
 use crate::counters::Counters;
 use crate::entry_log::EntryLog;
 use crate::error::StartError;
@@ -379,7 +379,7 @@ impl Node {
                 last_ping: Instant::now(),
                 quorum_acked_at: (None, None),
                 unacked_heartbeats: 0,
-                commit_check: CommitStallDetector::default(),
+                stall_detector: CommitStallDetector::default(),
             }
             .run(),
         );
@@ -456,7 +456,7 @@ struct PeriodicWork {
     quorum_acked_at: (Option<InstantOf<TypeConfig>>, Option<Instant>),
     /// Heartbeats sent since the last quorum acknowledgement.
     unacked_heartbeats: u64,
-    commit_check: CommitStallDetector,
+    stall_detector: CommitStallDetector,
 }
 
 impl PeriodicWork {
@@ -547,8 +547,8 @@ impl PeriodicWork {
     }
 
     async fn step_down_if_stalled(&mut self) {
-        let Self { options, raft, leadership, contact, counters, commit_check, .. } = self;
-        if let Some(term) = commit_check.tick(options, leadership, counters) {
+        let Self { options, raft, leadership, contact, counters, stall_detector, .. } = self;
+        if let Some(term) = stall_detector.tick(options, leadership, counters) {
             step_down(term, options, raft, leadership, contact).await;
         }
     }

@@ -93,7 +93,7 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
         return Ok(false);
     };
     loop {
-        let read = if plan.is_batch_short() {
+        let read = if plan.can_read_under_lock() {
             plan.read_batch()
         } else {
             MutexGuard::unlocked(&mut core, || plan.read_batch())
@@ -200,7 +200,7 @@ impl CatchUpPlan {
     }
 
     /// Whether the next batch is cheap enough to read under the hub's lock.
-    fn is_batch_short(&self) -> bool {
+    fn can_read_under_lock(&self) -> bool {
         let ChangeSource::Ring { revisions, .. } = &self.source else {
             return false;
         };

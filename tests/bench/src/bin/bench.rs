@@ -159,7 +159,10 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
     let tables = results.tables();
     println!("{tables}");
     if arguments.threads {
-        println!("MetaStore's CPU time by thread, µs per operation:\n{}", results.threads());
+        println!(
+            "MetaStore's CPU time by thread, µs per operation:\n{}",
+            results.format_thread_cpu()
+        );
     }
     let (checked, missed) = results.verdict();
     println!("{} of {checked} requirements missed", missed.len());

@@ -678,7 +678,7 @@ async fn a_stalled_snapshot_does_not_block_the_next_one() {
 
 /// A live but very slow follower must not fill the leader's disk.
 #[tokio::test(start_paused = true)]
-async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
+async fn the_log_stays_bounded_if_a_follower_never_catches_up() {
     const LOG_BYTES_MAX: u64 = 1 << 20;
     let seed = metastore_mutations::seed();
     let options = ConsensusOptions { log_bytes_max: LOG_BYTES_MAX, ..default_options() };
@@ -701,7 +701,7 @@ async fn the_log_does_not_grow_for_a_follower_that_never_catches_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_resume_immediately_after_a_failed_transfer() {
+async fn writes_resume_immediately_after_a_failed_leadership_transfer() {
     let seed = metastore_mutations::seed();
     let (cluster, leader) = start_with_leader(default_options(), seed).await;
     let consensus = &cluster.members[&leader];
@@ -720,7 +720,7 @@ async fn writes_resume_immediately_after_a_failed_transfer() {
 
 /// A firewall rejects one follower's outgoing connections and closes its incoming ones. The leader reconnects.
 #[tokio::test(start_paused = true)]
-async fn a_false_leader_loss_does_not_shorten_the_election_timeout() {
+async fn wrongly_suspecting_a_leader_crash_does_not_shorten_the_election_timeout() {
     let seed = metastore_mutations::seed();
     let (cluster, leader) = start_with_leader(default_options(), seed).await;
     let consensus = &cluster.members[&leader];
