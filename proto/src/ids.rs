@@ -23,7 +23,7 @@ macro_rules! newtype {
 newtype!(Term(u64), "A Raft term of this cluster.");
 newtype!(
     LogIndex(u64),
-    "The index of a Raft log entry. It counts from 0, while etcd's API counts from 1."
+    "The index of a Raft log entry. Indexes start at 0 here, but at 1 in etcd's API."
 );
 newtype!(MemberId(u64), "The id of a cluster member. etcd prints it in hexadecimal: use `{:x}`.");
 newtype!(MemberId: LowerHex);

@@ -21,7 +21,7 @@ YAML
 all_ready() { has_converged busy "$(field msc busy '{.spec.replicas}')"; }
 # one_of NUMBER CHOICE…: prints the choice at index NUMBER, modulo the number of choices.
 one_of() { echo "${@:2 + $1 % ($# - 1):1}"; }
-# Waits for a Pod to exist, because the previous event may have deleted them all.
+# Prints the name of a member's Pod. Waits for one to exist, because the previous event may have deleted all Pods.
 random_pod() {
     local pods
     has_pods() { mapfile -t pods < <(kubectl get pods -l metastore.io/cluster=busy,metastore.io/member -o name) && [ "${#pods[@]}" -gt 0 ]; }

@@ -1,4 +1,4 @@
-//! A history of client operations, and the checks that a correct store could have produced it.
+//! A history of client operations, with checks for whether a correct store could have produced that history.
 //!
 //! A complete history has the operations of all clients, plus all events of the store, read afterwards. Values are
 //! unique, so the events reveal whether a write with a lost response was applied. There are two checks:
@@ -223,7 +223,9 @@ impl History {
             if let Some((before, highest, _)) = highest
                 && (revision < highest || (is_write && revision == highest))
             {
-                return Err(format!("{operation:?} is stale: {before:?} had completed"));
+                return Err(format!(
+                    "{operation:?} is stale: it started after {before:?} had completed"
+                ));
             }
         }
         Ok(())
@@ -335,7 +337,7 @@ impl History {
         for watch in &self.watches {
             self.check_watch(watch).map_err(|violation| {
                 format!(
-                    "watch of {} from {} on {}: {violation}",
+                    "watch of {} from revision {} on {}: {violation}",
                     watch.prefix, watch.start_revision, watch.name
                 )
             })?;
@@ -360,12 +362,12 @@ impl History {
         let mut last = 0;
         for response in &watch.responses {
             if response.changes.is_empty() {
-                // Bookmarkable: a progress notification means that everything up to it was sent.
+                // Bookmarkable: a progress notification means that all events up to its revision were sent.
                 if let Some((missing, _)) = pending.peek()
                     && missing.revision <= response.revision
                 {
                     return Err(format!(
-                        "not bookmarkable: {missing:?} before progress at {}",
+                        "not bookmarkable: {missing:?} was not sent before progress revision {}",
                         response.revision
                     ));
                 }
@@ -374,7 +376,7 @@ impl History {
             }
             for received in &response.changes {
                 if !received.key.starts_with(&watch.prefix) {
-                    return Err(format!("filter: {received:?} is outside the watched range"));
+                    return Err(format!("not filtered: {received:?} is outside the watched range"));
                 }
                 if received.revision < last {
                     return Err(format!("not ordered: {received:?} after {last}"));
@@ -409,7 +411,10 @@ impl History {
                 return Err(format!("not atomic: {missing:?} is missing from its response"));
             }
             if response.revision < last {
-                return Err(format!("header revision {} < event's {last}", response.revision));
+                return Err(format!(
+                    "header revision {} < event revision {last}",
+                    response.revision
+                ));
             }
         }
         Ok(())

@@ -30,9 +30,10 @@ pub const PEER_TLS_ANNOTATION: &str = "metastore.io/requires-peer-tls";
 pub const DEFAULT_CLASS_ANNOTATION: &str = "metastore.io/default-storage-class";
 /// Annotation on a schedule: a new value starts one backup now.
 pub const RUN_NOW_ANNOTATION: &str = "metastore.io/run-now";
-/// Annotation on a backup: `"true"` deletes the artifact, and then the object. Nothing else deletes an artifact.
+/// Annotation on a backup: `"true"` deletes the stored snapshot, and then the backup object. This is the only way in
+/// which the operator deletes a snapshot.
 pub const EXPIRED_ANNOTATION: &str = "metastore.io/expired";
-/// Annotation on a task: the UID of the object when it started. Restoring a namespace preserves annotations, but
+/// Annotation on a task: the UID that the task had when it started. Restoring a namespace preserves annotations, but
 /// neither the status nor the UID, so a different UID reveals a restored copy of a task that has already started.
 pub const ORIGINAL_UID_ANNOTATION: &str = "metastore.io/original-uid";
 /// Annotation on an uploaded or failed backup: a copy of its status, because restoring a namespace does not restore
@@ -126,7 +127,8 @@ pub fn root_secret(cluster: &str) -> String {
 /// The user that the operator and its Jobs authenticate as. It has the `root` role.
 pub const OPERATOR_USER: &str = "metastore-operator";
 
-/// The Secret with the operator's own password, so that changes to `root` cannot lock it out. It also holds the last
+/// The Secret with the operator's own password, so that changes to `root` cannot lock the operator out. The Secret also
+/// holds the last
 /// applied root password, under [`ROOT_PASSWORD_KEY`].
 pub fn operator_secret(cluster: &str) -> String {
     format!("{cluster}-operator")

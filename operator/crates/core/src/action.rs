@@ -10,7 +10,8 @@ use crate::records::{Alarm, BadTemplate, RestoreRecord};
 /// restarted once more, without the flag.
 pub const FORCE_NEW_CLUSTER_HASH: &str = "force-new-cluster";
 
-/// Prefix of the template hash of a member that resets the root password on startup. The Secret's version follows it.
+/// Prefix of the template hash of a member that resets the root password on startup. The rest of the hash is the
+/// Secret's version.
 /// No desired template has such a hash, so the member is restarted once more, without the reset.
 pub const PASSWORD_HASH_PREFIX: &str = "password-";
 
@@ -279,7 +280,8 @@ impl Action {
 /// An update to the identity ConfigMap.
 #[derive(Clone, Debug, PartialEq)]
 pub enum IdentityChange {
-    /// The seed member is serving: record its cluster id, and mark the effective spec as known good.
+    /// The member that bootstrapped the cluster is serving: record its cluster id, and mark the effective spec as known
+    /// good.
     RecordClusterId(u64),
     /// Set or clear the name of the member that is about to be added.
     SetPendingMember(Option<String>),
@@ -341,7 +343,7 @@ pub enum StartMode {
 pub enum TaskStep {
     /// Mark the task as running.
     Begin,
-    /// Defragment a member and record it as done.
+    /// Defragment a member, and record the task's progress.
     Defragment(String),
     /// Compact at this revision; 0 for the current one.
     Compact(i64),

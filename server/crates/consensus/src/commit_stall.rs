@@ -16,7 +16,8 @@ use crate::options::ConsensusOptions;
 use crate::raft_types::{RaftVote, log_id};
 use crate::state_machine::LogPosition;
 
-/// Election timeouts without a commit before the leader steps down. This exceeds the timeout for connecting to a peer,
+/// The leader steps down after this many election timeouts without a commit. This exceeds the timeout for connecting to
+/// a peer,
 /// which is four election timeouts.
 const STALL_ELECTION_TIMEOUTS: u32 = 5;
 /// How many election timeouts a former leader waits before it campaigns again.
@@ -98,7 +99,8 @@ pub(crate) async fn step_down(
     };
     tracing::warn!(term, "stepping down: a quorum responds to heartbeats, but appends fail");
     contact.delay_election(options.election_timeout * ELECTION_DELAY_TIMEOUTS);
-    // Claim a last entry in the next term, because openraft only votes for a candidate whose log is up to date.
+    // Pretend that the candidate's last entry is from the next term, because openraft only votes for a candidate whose
+    // log is up to date.
     let mut request = VoteRequest::new(RaftVote::new(term + 1, other), Some(log_id(term + 1, 0)));
     request.leadership_transfer = true;
     // Fails only when the core has stopped.

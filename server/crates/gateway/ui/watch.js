@@ -19,6 +19,7 @@ const HOVER_PAUSE_MILLISECONDS = 3000;
 const RECENT_MILLISECONDS = 10000;
 const MARKS = { created: "+", changed: "~", deleted: "−", lost: "!" };
 
+// Whether a write changed nothing, or only bookkeeping fields.
 function isHeartbeat({ before, after }) {
   const diff = changes(before?.bytes, after.bytes);
   return diff?.length ? diff.every(isBookkeeping) : diff && bytesEqual(before.bytes, after.bytes);

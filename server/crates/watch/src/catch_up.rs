@@ -20,7 +20,7 @@ use crate::selector::Selector;
 /// changes could arrive during every batch, and the watcher would never become synced.
 const LOCKED_REVISIONS_MAX: usize = 64;
 
-/// Even for few revisions, the lock is released if those revisions need more than this many previous values from the store.
+/// The lock is also released if a batch must load more than this many previous values from the store.
 const LOCKED_LOADS_MAX: usize = 1024;
 
 /// The maximum number of revisions scanned per turn, so that a watcher on rarely changing keys cannot starve others.
@@ -66,6 +66,7 @@ impl ChangeSource {
 
 struct PlanWatcher {
     watcher: WatcherKey,
+    /// The watcher's sequence number in the catch-up queue.
     ticket: u64,
     next: i64,
     group: usize,
@@ -319,7 +320,8 @@ impl CatchUpPlan {
 /// Delivers the scanned events to the watchers that still need them.
 fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
     let scan_end = plan.next;
-    // A turn that exceeds one live response counts against the hub-wide memory budget. Queue limits bound the others.
+    // If the turn read more than fits in one live response, its events count against the hub-wide memory budget.
+    // Smaller turns are bounded by the streams' queue limits.
     let is_large = plan.bytes > core.options.chunk_bytes_max();
     let track = |chunk| if is_large { core.large_chunks.track(chunk) } else { chunk };
     let scanned: Vec<ScanResult> = plan

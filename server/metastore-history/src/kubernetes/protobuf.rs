@@ -17,6 +17,7 @@ struct Field {
     name: &'static str,
     /// The field's type: empty (string), `#` (integer), `?` (bool), `!` (bytes), `~` (float), or a message's full name.
     kind: String,
+    /// Whether a zero value appears in the JSON instead of being omitted.
     keeps_zero: bool,
     /// `*` for a list, `%` for a map.
     collection: Option<char>,
@@ -190,7 +191,7 @@ pub fn without_field(mut message: &[u8], path: &[u32]) -> Option<Vec<u8>> {
     Some(output)
 }
 
-/// `runtime.Unknown`, around a `RangeAllocation`.
+/// A Kubernetes `runtime.Unknown` message that wraps a `RangeAllocation`.
 #[derive(Message)]
 struct Envelope {
     #[prost(bytes = "vec", tag = "1")]
@@ -211,7 +212,7 @@ struct RangeAllocation {
     bitmap: Vec<u8>,
 }
 
-/// Marks `ports` as allocated in a stored bitmap. Returns `None` if it cannot be decoded or would not change.
+/// Marks `ports` as allocated in a stored bitmap. Returns `None` if the bitmap cannot be decoded or would not change.
 pub fn reserve_node_ports(value: &[u8], ports: &[u64]) -> Option<Vec<u8>> {
     let mut envelope =
         Envelope::decode(super::inflate(value)?.strip_prefix(super::PROTOBUF)?).ok()?;

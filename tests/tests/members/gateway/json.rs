@@ -590,7 +590,7 @@ async fn a_snapshot_stream_ends_with_its_digest() {
                 let left = line["result"]["remaining_bytes"].as_str().unwrap_or("0");
                 remaining.push(left.parse::<usize>().unwrap());
             }
-            assert_eq!(lengths.pop(), Some(32), "a SHA-256");
+            assert_eq!(lengths.pop(), Some(32), "the last chunk must be a SHA-256 digest");
             assert_eq!(remaining[0], lengths[1..].iter().sum::<usize>());
             assert_eq!(remaining.last(), Some(&0));
         }

@@ -38,7 +38,7 @@ pub(crate) struct PeerLink {
     matched: Mutex<MatchedEntry>,
     /// Aborts the current append session, so that openraft can purge the entries that the session pins.
     pub(crate) abort_replication: Notify,
-    /// The peer's nonce, if it is waiting for a recovery confirmation.
+    /// The peer's nonce, if it is waiting for the leader to confirm its [recovery](crate::recovery).
     pub(crate) recovery_nonce: Mutex<Option<u64>>,
     /// Consecutive snapshots that the peer has rejected as corrupt.
     pub(crate) rejected_snapshots: AtomicU32,
@@ -168,7 +168,7 @@ impl Peers {
         client.call(method, body, timeout).await
     }
 
-    /// Pings a peer. If this member was removed, the application is notified through its handler.
+    /// Pings a peer. If the peer reports that this member was removed, the application's handler is notified.
     pub(crate) async fn ping(&self, member: u64) {
         let link = self.link(member);
         let timeout = link.progress_timeout();

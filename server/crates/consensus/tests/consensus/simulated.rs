@@ -409,7 +409,7 @@ async fn a_dead_leader_is_replaced_within_a_few_election_timeouts() {
     );
 }
 
-/// A member uses a shorter election timeout at startup, which must no longer apply once it has had a leader. Split
+/// A member uses a shorter election timeout at startup, but only until it first sees a leader. Split
 /// votes may slow down a few runs.
 #[tokio::test(start_paused = true)]
 async fn the_first_failover_after_a_start_takes_one_election_timeout() {
@@ -641,7 +641,7 @@ async fn a_snapshot_needs_no_new_connection() {
     wait_until("a snapshot", || state_machine.installs.load(Ordering::Relaxed) > 0).await;
 }
 
-/// The sender hangs mid-transfer, and the next leader needs the receiver for its quorum.
+/// The leader hangs while sending a snapshot to a follower. The next leader needs that follower for its quorum.
 #[tokio::test(start_paused = true)]
 async fn a_stalled_snapshot_does_not_block_the_next_one() {
     let seed = metastore_mutations::seed();
@@ -793,7 +793,10 @@ async fn a_busy_leader_batches_proposals_only_on_fast_links() {
             tokio::time::sleep(Duration::from_millis(1)).await;
             appends += usize::from(consensus.log_state().last != last);
         }
-        assert!(expected.contains(&appends), "{appends} at {latency:?}; random_seed = {seed}");
+        assert!(
+            expected.contains(&appends),
+            "{appends} appends at {latency:?}; random_seed = {seed}"
+        );
         with_timeout("the writes", writes.join_all()).await;
     }
 }
