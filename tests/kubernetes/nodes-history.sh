@@ -38,7 +38,7 @@ YAML
 }
 step "a cluster archives its history" enable_archiving
 wait_for_verification() {
-    eventually "the archive is verified" is_not "" field msc ledger '{.status.history.lastVerified}'
+    eventually "the archive is verified" output_is_not "" field msc ledger '{.status.history.lastVerified}'
     kubectl logs job/ledger-history-test | grep "matches the live data"
 }
 step "a Job test-restores the archive" wait_for_verification
@@ -129,7 +129,7 @@ spec:
     acceptDataLoss: "$(field msc ledger '{.status.clusterID}')"
     source: {store: $history_store, history: default/ledger, at: "$2"}
 YAML
-    eventually "the task has finished" is_not "" field mst "$1" '{.status.finishedAt}'
+    eventually "the task has finished" output_is_not "" field mst "$1" '{.status.finishedAt}'
     output_is "$3" field mst "$1" '{.status.phase}'
     eventually "three members serve" has_converged ledger 3
 }

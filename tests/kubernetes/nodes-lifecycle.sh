@@ -286,7 +286,7 @@ rotate_certificates() {
     pods=$(kubectl get pods -l metastore.io/cluster=secure,metastore.io/member -o jsonpath='{.items[*].metadata.name}')
     for pod in $pods; do serials[$pod]=$(certificate_serial "$pod") incarnations[$pod]=$(incarnation "$pod"); done
     kubectl delete secret secure-server-tls secure-peer-tls secure-client-tls
-    for pod in $pods; do eventually "$pod presents its new certificate" is_not "${serials[$pod]}" certificate_serial "$pod"; done
+    for pod in $pods; do eventually "$pod presents its new certificate" output_is_not "${serials[$pod]}" certificate_serial "$pod"; done
     eventually "three members serve" has_converged secure 3
     for pod in $pods; do output_is "${incarnations[$pod]}" incarnation "$pod" || { echo "$pod has restarted"; return 1; }; done
 }

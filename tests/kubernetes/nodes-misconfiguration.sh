@@ -134,7 +134,7 @@ delete_namespace() {
     kubectl create namespace team
     restrict_namespace team
     manifests team | kubectl apply -f -
-    eventually "a backup exists" is_not "" last_backup team
+    eventually "a backup exists" output_is_not "" last_backup team
     kubectl delete namespace team --timeout="$((60 * ${TIMEOUT_FACTOR:-1}))s"
 }
 step "a namespace with a cluster and its backups is deleted within a minute" delete_namespace

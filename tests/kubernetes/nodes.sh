@@ -98,7 +98,7 @@ eventually() {
 
 # output_is VALUE COMMAND…: whether COMMAND succeeds and prints VALUE.
 output_is() { local actual; actual=$("${@:2}") && [ "$1" = "$actual" ]; }
-is_not() { local actual; actual=$("${@:2}") && [ "$1" != "$actual" ]; }
+output_is_not() { local actual; actual=$("${@:2}") && [ "$1" != "$actual" ]; }
 field() { kubectl get "$1" "$2" -o jsonpath="$3"; }
 in_shell() { kubectl metastore shell "$1" -- "${@:2}"; }
 value() { in_shell "$1" metastorectl get --print-value-only "$2"; }
@@ -159,7 +159,7 @@ wait_for_replacement() { eventually "$3 is replaced" is_removed "$1" "$3" && eve
 # incarnation POD: prints a value that changes whenever the Pod is recreated or its container restarts.
 incarnation() { kubectl get pod "$1" -o jsonpath='{.metadata.uid} {.status.containerStatuses[0].restartCount}'; }
 # wait_for_restart CLUSTER N POD INCARNATION
-wait_for_restart() { eventually "$3 has restarted" is_not "$4" incarnation "$3" && eventually "$1 has recovered" has_converged "$1" "$2"; }
+wait_for_restart() { eventually "$3 has restarted" output_is_not "$4" incarnation "$3" && eventually "$1 has recovered" has_converged "$1" "$2"; }
 node_of() { local node; node=$(field pod "$1" '{.spec.nodeName}') && echo "${node#node-}"; }
 # signal SIGNAL POD: signals the container's process directly, like the OOM killer.
 signal() {

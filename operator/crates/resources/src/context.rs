@@ -145,7 +145,7 @@ impl Cluster<'_> {
     }
 
     /// Returns the `pod` or `config` part of `good_template`, if set, with this member's name filled in.
-    pub(crate) fn recorded_template<T: DeserializeOwned>(
+    pub(crate) fn good_template_part<T: DeserializeOwned>(
         &self,
         part: &str,
         member: &str,

@@ -132,7 +132,7 @@ pub fn template_hash(cluster: &Cluster<'_>) -> Result<String, InvalidOverlay> {
 }
 
 fn member_pod(cluster: &Cluster<'_>, member: &str) -> Result<PodTemplateSpec, InvalidOverlay> {
-    match cluster.recorded_template("pod", member) {
+    match cluster.good_template_part("pod", member) {
         Some(pod) => Ok(pod),
         None => pod_template_from_spec(cluster, member),
     }

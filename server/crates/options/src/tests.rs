@@ -93,7 +93,7 @@ fn the_default_directory_depends_on_member_and_binary_name() {
 }
 
 #[test]
-fn data_in_the_other_default_directory_is_not_ignored() {
+fn startup_fails_if_data_is_in_the_default_directory_of_the_other_binary_name() {
     for (owner, other) in [("etcd", "metastore"), ("metastore", "etcd")] {
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(directory.path().join(format!("a.{owner}/member"))).unwrap();
@@ -109,7 +109,7 @@ fn data_in_the_other_default_directory_is_not_ignored() {
 }
 
 #[test]
-fn zero_values_are_interpreted_as_in_etcd() {
+fn zero_negative_and_tiny_values_are_interpreted_as_in_etcd() {
     let (config, _) = parse_ok(&["--quota-backend-bytes=-1", "--grpc-keepalive-interval=0"], &[]);
     assert_eq!(config.quota_backend_bytes, None);
     assert_eq!(config.grpc_keepalive_interval, None);
@@ -208,7 +208,7 @@ fn conflicting_or_invalid_variables_are_rejected() {
 }
 
 #[test]
-fn the_file_replaces_flags_and_environment() {
+fn a_config_file_replaces_flags_and_environment() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().join("metastore.yml");
     std::fs::write(&path, "name: file\n").expect("the file can be written");

@@ -50,7 +50,7 @@ fn old_revisions_of_a_long_history_are_read_correctly() {
 }
 
 #[test]
-fn skipping_responses_changes_no_errors_writes_or_counters() {
+fn executing_without_a_response_gives_the_same_errors_writes_and_counters() {
     let store = || {
         let options = StoreOptions::default();
         let (applier, _) = open(Arc::new(MemoryEngine::new()), options.clone()).unwrap();

@@ -91,7 +91,7 @@ fn early_compaction_keeps_the_most_recent_revisions() {
 }
 
 #[test]
-fn failed_compaction_backs_off_across_revisions_without_blocking_replacement() {
+fn failing_compactions_share_one_backoff_and_do_not_block_member_replacement() {
     let (spec, mut observed) = healthy(3);
     observed.alarms = vec![ALARM];
     fail_member(&mut observed, 3);
