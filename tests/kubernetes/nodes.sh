@@ -83,7 +83,7 @@ step_under_load() {
     echo "$begin $(now) $name" >>"$work/$pod.phases"
 }
 
-# eventually WHAT COMMAND…
+# eventually WHAT COMMAND…: retries COMMAND until it succeeds. WHAT describes the condition in the timeout message.
 eventually() {
     local what=$1 end=$((SECONDS + timeout_seconds))
     shift
@@ -99,8 +99,11 @@ eventually() {
 # output_is VALUE COMMAND…: whether COMMAND succeeds and prints VALUE.
 output_is() { local actual; actual=$("${@:2}") && [ "$1" = "$actual" ]; }
 output_is_not() { local actual; actual=$("${@:2}") && [ "$1" != "$actual" ]; }
+# field KIND NAME JSONPATH: prints a field of a Kubernetes object.
 field() { kubectl get "$1" "$2" -o jsonpath="$3"; }
+# in_shell CLUSTER COMMAND…: runs COMMAND with the cluster's endpoints and credentials.
 in_shell() { kubectl metastore shell "$1" -- "${@:2}"; }
+# value CLUSTER KEY: prints the value of a key.
 value() { in_shell "$1" metastorectl get --print-value-only "$2"; }
 # restrict_namespace NAME: admits only restricted Pods with limits, and denies connections that no policy allows.
 restrict_namespace() {
@@ -173,7 +176,8 @@ operator_leader() { kubectl get lease -n metastore-system metastore-operator -o 
 kill_operator() { { kubectl delete pod -n metastore-system --grace-period=0 --force "$(operator_leader)" || true; } >/dev/null 2>&1; }
 # disconnect_node N
 disconnect_node() { ip link set "${BRIDGE:-mst0}-n$1" down; }
-# reconnect_node N: also waits for kube-proxy, whose watches can back off for a minute after the node is ready.
+# reconnect_node N: reconnects node N, and waits for the node and for its kube-proxy, whose watches can back off for a
+# minute after the node is ready.
 reconnect_node() {
     local address
     ip link set "${BRIDGE:-mst0}-n$1" up
@@ -250,7 +254,7 @@ output_is 3/3 field msc example '{.status.ready}' || die "fewer than three membe
 spread=$(kubectl get pods -l metastore.io/cluster=example -o jsonpath='{.items[*].spec.nodeName}' | tr ' ' '\n' | sort -u | wc -l)
 [ "$spread" = 3 ] || die "the members are on $spread nodes instead of three"
 step "a key is put and read" in_shell example metastorectl put greeting hello
-output_is hello value example greeting || die "the key is not there"
+output_is hello value example greeting || die "cannot read back the key that was just written"
 step "helm test" helm test metastore-operator --namespace metastore-system
 kubectl metastore plan example >"$work/plan" || die "kubectl metastore plan failed"
 grep -q "nothing to do" "$work/plan" || { cat "$work/plan" >&2; die "the operator still has pending actions"; }

@@ -92,7 +92,7 @@ pub async fn run(
         && let Some(last) = timelines.pop_if(|last| last.snapshots.is_empty())
     {
         eprintln!(
-            "timeline {} has no snapshot yet, so the newest restore point is before it",
+            "timeline {} has no snapshot yet, so the newest restore point is in an earlier timeline",
             last.number
         );
     }

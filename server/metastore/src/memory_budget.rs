@@ -20,13 +20,13 @@ pub struct MemoryBudget {
     pub engine: usize,
     /// The apply thread's cache of key metadata.
     pub metadata_cache: usize,
-    /// Deletions buffered per apply batch before they spill to disk. Budgeted as in-flight request memory.
+    /// Deletions buffered per apply batch before they spill to disk. Taken from the memory left for requests in flight.
     pub deletions: usize,
-    /// Raft proposals in flight. Budgeted as in-flight request memory.
+    /// Raft proposals in flight. Taken from the memory left for requests in flight.
     pub proposals: usize,
     /// The cache of recent events, for slightly lagging watchers.
     pub recent_events: usize,
-    /// Events between the apply thread and the watch hub. Large catch-up responses have a separate, equal limit.
+    /// Events between the apply thread and the watch hub. Large catch-up responses may use the same amount again.
     pub watch_inbox: usize,
     /// Whether the allocator should spend CPU time to save memory.
     pub is_low_memory: bool,

@@ -68,7 +68,7 @@ pub struct HistoryStatus {
     /// The latest archived revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
-    /// Number of gaps, caused by compaction of unarchived changes or by a restore.
+    /// Number of gaps in the archive. A gap arises when unarchived changes are compacted, or the cluster is restored.
     pub gaps: i64,
     /// When the last gap ended, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -84,7 +84,7 @@ pub struct HistoryStatus {
     pub unknown_since: Option<Time>,
 }
 
-/// Restores deleted keys into the running cluster. The task fails if it cannot start within an hour.
+/// Restores deleted or changed keys in the running cluster. The task fails if it cannot start within an hour.
 #[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.dryRun || has(self.expiresAt)").message("expiresAt must be set, unless dryRun is true").field_path(".expiresAt"))]

@@ -300,7 +300,7 @@ fn authentication_requires_and_protects_root() {
     store.apply_all([role_delete("root"), user_delete("root")]);
 }
 
-/// Lease 1 has a key that alice can write. Lease 2 also has one that she can only read.
+/// Lease 1 has a key that alice can write. Lease 2 has that key, and another that she can only read.
 struct Leases;
 
 impl LeaseKeys for Leases {

@@ -315,7 +315,7 @@ pub(crate) type RaftNode = openraft::Raft<TypeConfig, StateMachineAdapter>;
 /// Adapts a [`StateMachine`] to openraft.
 pub struct StateMachineAdapter {
     state_machine: Arc<dyn StateMachine>,
-    /// The log's first index decides whether the current snapshot is still usable.
+    /// The Raft log. Its first index determines whether the current snapshot is still usable.
     log: Arc<dyn EntryLog>,
     applier: Arc<Applier>,
     executor: ApplyExecutor,

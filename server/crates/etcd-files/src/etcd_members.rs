@@ -1,8 +1,9 @@
 //! Reads the membership of an etcd cluster.
 //!
 //! The membership in etcd's bbolt database cannot be trusted: etcd 3.5.1 to 3.5.19 never update a
-//! member's row there (etcd #19557). The rows miss promotions, names and URL changes, and after a restore by etcd 3.4
-//! they list another cluster's members. So this module recovers the membership as etcd 3.4 and 3.5 do at startup:
+//! member's row there (etcd #19557). The rows do not reflect learner promotions, member names or URL changes, and after
+//! a restore by etcd 3.4 they list another cluster's members. So this module recovers the membership as etcd 3.4 and
+//! 3.5 do at startup:
 //!
 //! ```text
 //! newest .snap file (members in the v2 store)  +  the log entries after it

@@ -136,13 +136,13 @@ fn usage_errors_exit_with_two_and_others_with_one() {
 #[test]
 fn help_and_version_are_printed() {
     let Ok(Parsed::Print { stdout, .. }) = parse_as("metastore", &["--help"], &[]) else {
-        panic!("--help prints")
+        panic!("--help should print and exit")
     };
     // envtest only passes this flag if `--help` lists it.
     assert!(stdout.contains("--unsafe-no-fsync"));
     assert!(stdout.contains("--engine 'rocksdb'"));
     let Ok(Parsed::Print { stdout, .. }) = parse_as("metastore", &["--version"], &[]) else {
-        panic!("--version prints")
+        panic!("--version should print and exit")
     };
     let lines: Vec<_> = stdout.lines().collect();
     assert_eq!(lines[0], "etcd Version: 3.7.5");

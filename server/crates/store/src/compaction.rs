@@ -17,14 +17,14 @@ use crate::garbage::{CompactionWindow, RecentSizes, record_bytes};
 use crate::history_index;
 use crate::shared::{GC_PROGRESS_ROW, GcProgress, Shared};
 
-/// A step's read limit, as a multiple of its delete limit. A read costs about a tenth of a delete, and after a
-/// bulk load most records supersede nothing.
+/// How many records one [`collect_step`] may read for each record that it may delete. A read costs about a tenth of a
+/// delete, and after a bulk load most records supersede nothing.
 const READS_PER_DELETE: usize = 10;
 /// How many dead records are loaded at once. Each can be as large as a request.
 const LOADED_RECORDS_MAX: usize = 16;
 
-/// Deletes up to `batch_revisions` records, for compactions up to `revision_max`. Returns whether any garbage remains,
-/// even above `revision_max`.
+/// Deletes at most `batch_revisions` records that compactions up to `revision_max` have made obsolete. Returns whether
+/// any garbage remains, including that of compactions above `revision_max`.
 pub(crate) fn collect_step(
     shared: &Shared,
     batch_revisions: usize,

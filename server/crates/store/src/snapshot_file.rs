@@ -44,8 +44,9 @@ const FRAME_BYTES_MAX: usize = 1 << 30;
 /// A record with its revision and tombstone flag.
 pub(crate) type Entry = (Revision, bool, RevisionRecord);
 
-/// Writes the file into a new directory and syncs both. `next_entries(bound, entries)` appends the next records after
-/// `bound` to `entries`. It returns the last revision that it read, or `None` when no records remain.
+/// Writes the snapshot file into a new directory, and syncs the file and the directory. `next_entries(bound, entries)`
+/// appends the next records after `bound` to `entries`. It returns the last revision that it read, or `None` when no
+/// records remain.
 pub(crate) fn write(
     directory: &Path,
     tables: &[std::collections::BTreeMap<Bytes, Bytes>],
@@ -104,7 +105,8 @@ pub(crate) fn write(
         .map_err(io_error("sync", directory))
 }
 
-/// Reads the file in `directory`. `before_frame` gets the rows so far and the size of the next frame.
+/// Reads the file in `directory`. Before parsing each frame, calls `before_frame` with the rows read so far and the
+/// frame's size.
 pub(crate) fn read(
     directory: &Path,
     mut before_frame: impl FnMut(&mut Rows, usize),

@@ -1,4 +1,4 @@
-//! The hub's public handle and its threads.
+//! The public handle and the threads of the watch hub, which delivers committed changes to watchers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,8 +56,8 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Creates a hub at the history's revision. Nothing is delivered until threads call [`run`](Self::run) and
-    /// [`run_catch_up`](Self::run_catch_up).
+    /// Creates a hub that starts at the current revision of `history`. Nothing is delivered until threads call
+    /// [`run`](Self::run) and [`run_catch_up`](Self::run_catch_up).
     pub fn new(history: impl History, mut options: HubOptions) -> Self {
         options.progress_interval = options.progress_interval.max(PROGRESS_INTERVAL_MIN);
         let history: Arc<dyn History> = Arc::new(history);

@@ -17,7 +17,7 @@ pub(super) async fn watch(client: &Client) -> tonic::Streaming<pb::WatchResponse
     start_watch(client, create).await
 }
 
-/// After a client reads the prefix that it watches, it gets a progress notification at or above the revision of the
+/// A client that reads the prefix that it watches gets a progress notification at or above the revision of the
 /// read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reading_a_watched_prefix_triggers_progress() {

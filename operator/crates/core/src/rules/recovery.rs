@@ -106,14 +106,14 @@ fn force_new_cluster_on_survivor(observed: &Observation, survivor: &str) -> Step
     };
     let is_single_member = is_single_member(observed);
     if is_single_member && member.phase == MemberPhase::Recovering {
-        // Its next start must not force a new cluster, since there may be other members by then.
+        // The survivor's next start must not force a new cluster, since there may be other members by then.
         let id = member.probe.response().map(|response| response.member_id);
         return Step::act(
             Action::set_start_mode(survivor, StartMode::Run, id),
             "the survivor is serving as the only member",
         );
     }
-    // The phase is written before the template, and the operator may crash in between, so check both.
+    // The operator writes the member's phase before its Pod template and may crash in between, so check both.
     let is_forced =
         member.phase == MemberPhase::Recovering && member.template_hash == FORCE_NEW_CLUSTER_HASH;
     if !is_single_member && !is_forced {
@@ -187,7 +187,7 @@ fn begin_recovery(
     }
     let why = format!("the task {} names a survivor", task.name);
     if let Some(previous) = &context.identity.survivor {
-        let result = format!("{why}, {}, instead", request.survivor);
+        let result = format!("superseded: {why} ({})", request.survivor);
         let action = finish_survivor_task(context.observed, previous, JobPhase::Failed, result);
         if let Some(action) = action {
             return Step::act(action, why);
@@ -228,8 +228,8 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
 }
 
 /// Returns the member with the highest commit index, if the requested survivor is behind it or is not responding.
-/// Recovering from the requested survivor could then lose data. Learners are skipped because they may be incomplete,
-/// and damaged members because no peer would be left to repair them.
+/// Recovering from the requested survivor could then lose data. Learners are skipped because their data may be
+/// incomplete. Damaged members are skipped because no peer would be left to repair them.
 fn better_survivor<'a>(observed: &'a Observation, survivor: &MemberObservation) -> Option<&'a str> {
     let raft_index = |member: &MemberObservation| {
         let response = member.probe.response().filter(|response| !response.is_learner);
