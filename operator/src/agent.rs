@@ -273,7 +273,7 @@ async fn download(settings: &AgentSettings, target: &Path) -> anyhow::Result<Bac
     let store = open_store(&settings.store)?;
     let manifest = match store.get(&manifest_path(&settings.artifact)).await {
         Err(error @ object_store::Error::NotFound { .. }) => {
-            bail!("{} has no manifest, so it is incomplete: {error}", settings.artifact)
+            bail!("{} has no manifest, so the backup is incomplete: {error}", settings.artifact)
         }
         other => {
             other.with_context(|| format!("cannot read the manifest of {}", settings.artifact))?

@@ -96,7 +96,7 @@ pub struct Flags {
     /// revisions instead of a saved file, because the file would be lost when that Pod exits
     #[arg(long, hide = true)]
     command_name: Option<String>,
-    /// The common flags that the "to revert it" line must repeat.
+    /// The global flags, such as `--endpoints`, to include in the printed revert command.
     #[arg(skip)]
     pub revert_flags: Vec<String>,
 }
@@ -129,7 +129,7 @@ pub struct Undo<'a> {
     cluster: &'a Cluster,
     past: &'a PastState,
     flags: &'a Flags,
-    /// The age keys that encrypt the file of overwritten values.
+    /// The `age` encryption keys for the file of overwritten values.
     key: Option<&'a str>,
     print: fn(&str),
     /// The writes so far, with the values that they overwrite.
@@ -287,7 +287,7 @@ impl<'a> Undo<'a> {
         self.print_revert_command();
         let mut created = written?;
         created.retain(|write| write.action == Action::Create);
-        // A controller may still release a PersistentVolume because it saw that the PVC was missing.
+        // A controller that has not seen the restored PVC yet may still release the PersistentVolume.
         let is_at_risk = |write: &Write| write.may_have_owner || self.is_claim(write);
         let needs_recheck = !terminating.is_empty() || created.iter().any(is_at_risk);
         if needs_recheck && !flags.recheck_after.is_zero() {
@@ -413,7 +413,7 @@ impl<'a> Undo<'a> {
         Ok(())
     }
 
-    /// Prints the command that reverts the writes so far, without the flags that allow deleting protected objects.
+    /// Prints the command that reverts the writes so far, deliberately leaving out `--allow-delete`.
     fn print_revert_command(&mut self) {
         let Flags { command_name, revert_flags, source, .. } = self.flags;
         let registry = &self.past.selection.registry.0;
@@ -568,7 +568,8 @@ impl<'a> Undo<'a> {
         for attempt in 1.. {
             if !terminating.is_empty() {
                 self.wait_for_deletion_passes(terminating).await?;
-                // Delete ReplicaSets that no longer replace their Pods. The new plan then recreates them.
+                // Delete the ReplicaSets that have stopped creating Pods, so that the new plan recreates those
+                // ReplicaSets.
                 let current = self.cluster.current_state(&self.past.selection).await?;
                 let stalled = self.stalled_replica_sets(&current, terminating);
                 self.save_overwritten(&stalled)?;
@@ -713,9 +714,9 @@ impl<'a> Undo<'a> {
             if self.send(&[deletion]).await? == [true] {
                 let is_restored = self.send(std::slice::from_ref(&creation)).await? == [true];
                 let (verb, reason) = if is_restored {
-                    ("repair", "it has not replaced its Pods")
+                    ("repair", "its deleted Pods were not recreated")
                 } else {
-                    ("check", "its Deployment has recreated it with a new UID")
+                    ("check", "recreated by its Deployment with a new UID")
                 };
                 self.print_row(verb, &[creation.item], true, reason);
             }

@@ -95,6 +95,7 @@ fn run(applier: &mut Applier, reader: &Reader, step: &Step) {
     execute(applier, request);
 }
 
+/// The bytes received so far, and the announced file size.
 struct FileWriter(Vec<u8>, u64);
 
 impl FileReceiver for FileWriter {

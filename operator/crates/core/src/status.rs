@@ -1,4 +1,4 @@
-//! Derives a cluster's status from an observation. The status is written whether or not the action succeeds.
+//! Derives a cluster's status from an observation. The status is written even if the reconcile step fails.
 
 use std::time::Duration;
 
@@ -275,7 +275,8 @@ fn all_conditions(
     all
 }
 
-/// Summarizes the other conditions. Backups and member spread are excluded: they must not fail a deployment.
+/// Summarizes the other conditions. Backups and member spread are excluded: a problem with either must not make Helm or
+/// a GitOps tool report a failed rollout.
 fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -> Readiness {
     let (spec, observed) = (context.spec, context.observed);
     let not_true = |kind: &str| all.iter().find(|c| c.type_ == kind && c.status != "True");
@@ -464,7 +465,7 @@ fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) ->
     if !down.is_empty() {
         let mut message = down.join("; ");
         if !context.spec.recovery.member_replacement.enabled {
-            message += ". It is not replaced, because recovery.memberReplacement.enabled is false";
+            message += ". Failed members are not replaced, because recovery.memberReplacement.enabled is false";
         }
         return true_condition(worst_damage(status).unwrap_or(reasons::MEMBER_DOWN), message);
     }
@@ -482,7 +483,7 @@ fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) ->
     }
     if let Some(duplicate_operator) = &observed.duplicate_operator {
         let message = format!(
-            "the operator is installed twice: another one has its Lease in the namespace {duplicate_operator}; uninstall one of \
+            "the operator is installed twice: the other installation holds a Lease in the namespace {duplicate_operator}; uninstall one of \
              them"
         );
         return true_condition(reasons::DUPLICATE_OPERATOR, message);
@@ -539,7 +540,7 @@ fn cluster_id_consistent(context: &Context<'_>) -> ConditionDraft {
     match context.health {
         ClusterHealth::SplitBrain => false_condition(
             reasons::SPLIT_BRAIN_SUSPECTED,
-            "members report the id of another cluster; the operator changes nothing until you have removed them",
+            "members report the id of another cluster; the operator changes nothing until you have removed those members",
         ),
         ClusterHealth::Uninitialized | ClusterHealth::Bootstrapping => {
             unknown_condition(reasons::BOOTSTRAPPING, "there is no cluster yet")

@@ -92,7 +92,7 @@ struct LeaderState {
     active_since: BTreeMap<u64, Instant>,
     /// Send time of the latest early heartbeat (see `send_early_heartbeat` in `node.rs`) that a quorum acknowledged.
     acked_at: Option<Instant>,
-    /// Two samples of the last log position. The first is one to two election timeouts old.
+    /// Two samples of the last log position. The first is between one and two election timeouts old.
     log_end_samples: [Option<LogPosition>; 2],
     /// When the second sample was taken.
     log_end_sampled_at: Option<Instant>,
@@ -334,7 +334,7 @@ impl Leadership {
         leader_state.active_since.retain(|member, _| heartbeat.contains_key(member));
     }
 
-    /// Whether a member has everything this leader's log had one to two election timeouts ago. Returns `None` if the
+    /// Whether `member` has replicated the log up to the older of the `log_end_samples`. Returns `None` if the
     /// local member is not the leader or is not replicating to `member`.
     pub(crate) fn is_caught_up(&self, member: MemberId) -> Option<bool> {
         let progress = self.progress().into_iter().find(|peer| peer.id == member)?;

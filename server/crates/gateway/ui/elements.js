@@ -66,6 +66,7 @@ const ICONS = {
 };
 export const icon = (name) =>
   h(`svg.icon.${name}`, { viewBox: "0 0 24 24", "aria-hidden": "true" }, h("path", { d: ICONS[name] }));
+// Returns a row of short summary texts. Empty texts are skipped.
 export const facts = (texts) =>
   h(
     "p.facts",

@@ -37,7 +37,7 @@ impl SettingKey {
             .or_else(|| find(name).map(Self::Option))
     }
 
-    /// The kind of its value.
+    /// The type of value that this setting takes.
     #[must_use]
     pub const fn kind(self) -> Kind {
         match self {
@@ -98,7 +98,7 @@ impl Settings {
         self.values.contains_key(name)
     }
 
-    /// The options that were set, in the order of the table.
+    /// The options that were set, in the order of `OPTIONS`.
     pub fn explicitly_set(&self) -> impl Iterator<Item = (&'static OptionSpec, &Value)> {
         OPTIONS.iter().filter_map(|option| Some((option, self.values.get(option.name)?)))
     }

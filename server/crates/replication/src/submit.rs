@@ -81,8 +81,8 @@ impl Replication {
     /// arrived.
     ///
     /// # Errors
-    /// `NotProposed` if no leader accepted it in time, which is safe to retry. After a timeout error or `Stopped`, the
-    /// outcome is unknown.
+    /// `NotProposed` if no leader accepted the command in time. Retrying is then safe. After a timeout error or
+    /// `Stopped`, the outcome is unknown.
     pub async fn submit<T>(
         &self,
         command: Bytes,
@@ -216,10 +216,10 @@ impl Replication {
 enum Forwarded<T> {
     /// The command was applied locally. `None` means that the server is shutting down.
     Applied(Option<T>),
-    /// The leader accepted and committed it.
+    /// The leader accepted and committed the command.
     Accepted,
-    /// The leader definitely did not accept it.
+    /// The leader definitely did not accept the command.
     Rejected,
-    /// The connection was lost or the call timed out. The leader of this term may have accepted it.
+    /// The connection was lost or the call timed out. The leader of this term may have accepted the command.
     OutcomeUnknown(AppliedTerm),
 }

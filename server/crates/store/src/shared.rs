@@ -34,9 +34,9 @@ pub struct StoreOptions {
     /// disables the cache. In addition to the cache, the log of recent creations and deletions uses a quarter of this
     /// size (at most 8 MiB), and a running compaction uses up to half of this size.
     pub metadata_cache_bytes: usize,
-    /// The memory limit for one batch's deletions, in bytes. Beyond it, deletions are written to the engine before the
-    /// commit (only if the engine is persistent), and their events are [omitted](crate::RevisionEvents::omitted). The
-    /// default of 16 MiB holds about 12,000 deletions.
+    /// The memory limit for one batch's deletions, in bytes. Above this limit, deletions are written to the engine
+    /// before the commit (only if the engine is persistent), and their events are
+    /// [omitted](crate::RevisionEvents::omitted). The default of 16 MiB holds about 12,000 deletions.
     pub deletion_bytes_max: usize,
     /// The operation counters to update. Defaults to a fresh set.
     pub counters: Arc<StoreCounters>,
@@ -80,7 +80,7 @@ pub(crate) struct Shared {
     pub compact_revision: AtomicI64,
     pub finished_compact_revision: AtomicI64,
     /// No key was deleted after this revision. Advanced before the deletion reaches the engine, so that a reader that
-    /// missed a row in `latest` knows to check the history index.
+    /// finds no row in the `latest` table knows to check the history index.
     pub last_deletion: AtomicI64,
     pub preload_prev_kv: AtomicBool,
     pub bytes_added: AtomicI64,
@@ -139,7 +139,7 @@ impl GcProgress {
     }
 
     pub fn decode(stored: &[u8]) -> Result<Self, RecordError> {
-        let [finished, bytes_removed] = decode_varints("collector row", stored)?;
+        let [finished, bytes_removed] = decode_varints("GC progress row", stored)?;
         Ok(Self { finished, bytes_removed })
     }
 }

@@ -41,7 +41,7 @@ impl ChunkBuilder {
         }
     }
 
-    /// Whether an event of `revision` would exceed `revisions_max` revisions.
+    /// Whether adding an event of `revision` would make the chunk span more than `revisions_max` revisions.
     pub(crate) fn is_full_for(&self, revision: i64, revisions_max: usize) -> bool {
         self.revisions == revisions_max && self.is_new_revision(revision)
     }

@@ -167,7 +167,7 @@ async fn a_stalled_replica_set_is_rewritten() {
         setup.put_object("pods/shop/working-new", "Pod", &["working"]).await;
 
         let text = setup.run(&["undo", "namespace/shop", "--yes", "--recheck-after=100ms"]);
-        assert_contains(&text, "ReplicaSet stalled: it has not replaced its Pods");
+        assert_contains(&text, "ReplicaSet stalled: its deleted Pods were not recreated");
         let first = setup.mod_revision("namespaces/shop").await.unwrap();
         assert_eq!(setup.mod_revision("replicasets/shop/working").await, Some(first), "{text}");
         assert_eq!(setup.mod_revision("replicasets/shop/stalled").await, Some(first + 2), "{text}");

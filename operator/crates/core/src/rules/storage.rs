@@ -128,7 +128,7 @@ pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
     expand_full_store(context)
 }
 
-/// Tells the user how to free a full store when no other rule can.
+/// Tells the user how to free space in a full store, when no other rule has helped.
 pub(crate) fn report_full_store(context: &Context<'_>) -> Option<Step> {
     let why = "the store is full: delete keys, or raise storage.size or config.quota";
     context.observed.alarm(AlarmKind::Nospace).map(|_| Step::idle(Scope::Nothing, why))
@@ -136,8 +136,8 @@ pub(crate) fn report_full_store(context: &Context<'_>) -> Option<Step> {
 
 /// Expands one volume of a store that is full of live data.
 ///
-/// `expand_undersized_volume` then expands the others, and `restart_outdated_member` raises the quota. Only then
-/// can the store be expanded again.
+/// `expand_undersized_volume` then expands the others, and `restart_outdated_member` raises the quota. The next
+/// expansion waits until both have finished.
 fn expand_full_store(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let policy = context.spec.storage.auto_grow.as_ref()?;

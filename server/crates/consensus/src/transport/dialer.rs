@@ -1,8 +1,9 @@
 //! Dials peers and performs the handshake.
 //!
 //! A failover needs additional connections, and opening them may be impossible by then: DNS may be down, or a firewall
-//! may pass only established connections. So each member keeps standby connections to every peer. Their first `Hello`
-//! names no channel. A second `Hello` assigns the channel, and the reply proves that the connection still works.
+//! may pass only established connections. So each member keeps standby connections to every peer. A standby
+//! connection's first `Hello` names no channel. A second `Hello` assigns the channel, and the reply proves that the
+//! connection still works.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -261,7 +262,7 @@ impl Dialer {
                     peer = format_args!("{member:x}"),
                     %address,
                     ?rejection,
-                    // etcd's wording, which the entrypoint script of Bitnami's image searches the log for.
+                    // Keep etcd's wording: the entrypoint script of Bitnami's image searches the log for it.
                     error = (rejection == peer::Rejection::Cluster).then_some("cluster ID mismatch"),
                     reason = welcome.reason,
                     our_cluster = format_args!("{:x}", self.identity.cluster_id),
