@@ -203,13 +203,13 @@ free_space() {
     eventually "three members serve" has_converged full 3
 }
 step "writes resume within 30 s after a user frees space" free_space
-tasks() {
+run_maintenance_tasks() {
     local task
     for task in defrag compact move-leader verify; do kubectl metastore "$task" full --wait; done
     kubectl metastore replace full "$(follower full)" --wait
     eventually "three members serve" has_converged full 3
 }
-step "the kubectl plugin runs maintenance tasks" tasks
+step "the kubectl plugin runs maintenance tasks" run_maintenance_tasks
 # Two of three volumes are permanently lost, which needs manual recovery.
 lose_quorum() {
     local survivor others id

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, PersistentVol
 use kube::api::{DeleteParams, ObjectMeta};
 use metastore_operator_api::{QuantityText, TlsMode, names};
 use metastore_operator_core::{
-    FORCE_NEW_CLUSTER_HASH, MemberPhase, PASSWORD_HASH_PREFIX, StartMode,
+    FORCE_NEW_CLUSTER_HASH, MemberPhase, PASSWORD_RESET_TEMPLATE_PREFIX, StartMode,
 };
 use metastore_operator_resources::{
     MemberStart, StringMap, annotate, claim, config_map, mount_root_password, set_template_hash,
@@ -133,7 +133,7 @@ impl Applier<'_> {
         let mut set = stateful_set(self.cluster, name, phase, 1, None)?;
         mount_root_password(self.cluster, &mut set);
         let version = &self.observed.observation.root_secret_version;
-        set_template_hash(&mut set, &format!("{PASSWORD_HASH_PREFIX}{version}"));
+        set_template_hash(&mut set, &format!("{PASSWORD_RESET_TEMPLATE_PREFIX}{version}"));
         apply(client, &set).await?;
         Ok(())
     }

@@ -152,7 +152,7 @@ async fn all_running(members: &Result<Vec<Arc<SourceCluster>>, RunError>) -> boo
 }
 
 /// If this member has no usable source, waits until the cluster starts mirroring and returns an error message.
-pub async fn wait_for_missing_source(keyspace: &Keyspace, source: &Source) -> String {
+pub async fn detect_mirroring_without_source(keyspace: &Keyspace, source: &Source) -> String {
     if let Ok(Some(_)) = source {
         return std::future::pending().await;
     }

@@ -136,7 +136,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     let clients = serve(&config, &running.member, mirror, running.client_sockets, root_password)?;
     let exit_reason = tokio::select! {
         exit_reason = wait_for_exit(&mut signals, running.events) => exit_reason,
-        reason = crate::mirror::wait_for_missing_source(&keyspace, &source) => ExitReason::Failed(reason),
+        reason = crate::mirror::detect_mirroring_without_source(&keyspace, &source) => ExitReason::Failed(reason),
         () = repair::wait_until_repair_is_due(Arc::clone(&running.member)) => ExitReason::Repair,
     };
     let outcome = match exit_reason {

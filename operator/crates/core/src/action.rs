@@ -13,7 +13,7 @@ pub const FORCE_NEW_CLUSTER_HASH: &str = "force-new-cluster";
 /// Prefix of the template hash of a member that resets the root password on startup. The rest of the hash is the
 /// Secret's version.
 /// No desired template has such a hash, so the member is restarted once more, without the reset.
-pub const PASSWORD_HASH_PREFIX: &str = "password-";
+pub const PASSWORD_RESET_TEMPLATE_PREFIX: &str = "password-";
 
 /// A single idempotent step. The variant names appear in metric labels and Event reasons.
 #[derive(Clone, Debug, PartialEq, strum::IntoStaticStr)]

@@ -58,7 +58,7 @@ pub fn hash(password: &str, cost: BcryptCost, salt: [u8; 16]) -> Result<Bytes, R
 ///
 /// # Errors
 /// [`bcrypt::BcryptError`], which indicates a bug, since the cost is constant. Do not retry.
-pub fn hash_with_salt(password: &str, salt: [u8; 16]) -> Result<Bytes, bcrypt::BcryptError> {
+pub fn hash_legacy_plaintext(password: &str, salt: [u8; 16]) -> Result<Bytes, bcrypt::BcryptError> {
     let parts = bcrypt::hash_with_salt(password, COST_DEFAULT, salt)?;
     Ok(parts.format_for_version(bcrypt::Version::TwoA).into())
 }

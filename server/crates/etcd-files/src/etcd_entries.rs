@@ -214,7 +214,8 @@ fn translate_auth_request(
         if hash.is_empty() && !password.is_empty() {
             let salt = Sha256::digest(format!("{index}/{request_id}/{user}"));
             let salt = *salt.first_chunk().expect("a digest has 32 bytes");
-            password::hash_with_salt(password, salt).map_err(|error| damaged_entry(index, error))
+            password::hash_legacy_plaintext(password, salt)
+                .map_err(|error| damaged_entry(index, error))
         } else {
             BASE64.decode(hash).map(Bytes::from).map_err(|error| damaged_entry(index, error))
         }

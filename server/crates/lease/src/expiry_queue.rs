@@ -11,14 +11,14 @@ use crate::limits::{
 };
 
 /// A new leader schedules at most this many expiries per second, leaving the rest of the rate limit for other leases.
-const PROMOTION_REVOKES_PER_SECOND: usize = REVOKES_PER_SECOND as usize * 3 / 4;
+const NEW_LEADER_REVOKES_PER_SECOND: usize = REVOKES_PER_SECOND as usize * 3 / 4;
 
 /// The burst size of the revoke rate limit. Matches etcd, which revokes one batch every 500 ms.
 const REVOKE_BURST: u32 = REVOKES_PER_SECOND / 2;
 
 /// A heap is purged of stale entries when its length exceeds twice the number of leases plus this margin. Without the
 /// purge, granting and revoking a long lease in a loop would leak memory.
-const STALE_ENTRIES_MAX: usize = 4096;
+const STALE_ENTRIES_MARGIN: usize = 4096;
 
 const NANOS_PER_REVOKE: u64 = 1_000_000_000 / REVOKES_PER_SECOND as u64;
 
@@ -30,7 +30,7 @@ pub struct ExpiryOptions {
     /// The timeout after which an in-flight revocation is retried; see [`revoke_retry_interval`]. Default 7 s.
     pub revoke_retry: Duration,
     /// The maximum number of revocations in flight. Default [`PENDING_REVOKES_MAX`].
-    pub pending_revokes: usize,
+    pub pending_revokes_max: usize,
 }
 
 impl Default for ExpiryOptions {
@@ -38,7 +38,7 @@ impl Default for ExpiryOptions {
         Self {
             checkpoints: false,
             revoke_retry: revoke_retry_interval(Duration::from_secs(1)),
-            pending_revokes: PENDING_REVOKES_MAX,
+            pending_revokes_max: PENDING_REVOKES_MAX,
         }
     }
 }
@@ -325,7 +325,7 @@ impl ExpiryQueue {
     }
 
     /// Returns the expired leases to revoke now. Bounded by `limit`, [`REVOKES_PER_SECOND`] and
-    /// [`ExpiryOptions::pending_revokes`]. Call it every 500 ms and whenever a revocation completes.
+    /// [`ExpiryOptions::pending_revokes_max`]. Call it every 500 ms and whenever a revocation completes.
     ///
     /// Report each outcome with [`revoke`](Self::revoke) or [`revoke_failed`](Self::revoke_failed). Unreported leases
     /// are returned again after [`ExpiryOptions::revoke_retry`]. Empty unless primary.
@@ -361,7 +361,8 @@ impl ExpiryQueue {
                 }
                 None => {}
             }
-            if self.pending >= self.options.pending_revokes || self.revoke_credit < NANOS_PER_REVOKE
+            if self.pending >= self.options.pending_revokes_max
+                || self.revoke_credit < NANOS_PER_REVOKE
             {
                 break;
             }
@@ -499,7 +500,7 @@ impl ExpiryQueue {
 
     /// Rebuilds a heap in which most entries belong to leases that are gone.
     fn drop_stale_entries(&mut self) {
-        let bound = 2 * self.leases.len() + STALE_ENTRIES_MAX;
+        let bound = 2 * self.leases.len() + STALE_ENTRIES_MARGIN;
         let leases = &self.leases;
         for heap in [&mut self.expiries, &mut self.checkpoints] {
             if heap.len() > bound {
@@ -511,11 +512,11 @@ impl ExpiryQueue {
     }
 }
 
-/// Postpones sorted deadlines so that no second contains more than [`PROMOTION_REVOKES_PER_SECOND`].
+/// Postpones sorted deadlines so that no second contains more than [`NEW_LEADER_REVOKES_PER_SECOND`].
 fn spread_deadlines(deadlines: &mut [(Duration, LeaseId)]) {
-    let mut last_second = VecDeque::with_capacity(PROMOTION_REVOKES_PER_SECOND);
+    let mut last_second = VecDeque::with_capacity(NEW_LEADER_REVOKES_PER_SECOND);
     for (deadline, _) in deadlines {
-        if last_second.len() == PROMOTION_REVOKES_PER_SECOND {
+        if last_second.len() == NEW_LEADER_REVOKES_PER_SECOND {
             let oldest: Duration = last_second.pop_front().expect("the window is full");
             *deadline = (*deadline).max(oldest + Duration::from_secs(1));
         }
@@ -539,7 +540,7 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
-    const EXTEND: Duration = Duration::from_secs(1);
+    const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
     fn seconds(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
@@ -551,7 +552,7 @@ mod tests {
 
     fn primary(options: ExpiryOptions) -> ExpiryQueue {
         let mut queue = ExpiryQueue::new(options);
-        queue.promote(Duration::ZERO, EXTEND);
+        queue.promote(Duration::ZERO, ELECTION_TIMEOUT);
         queue
     }
 
@@ -591,7 +592,7 @@ mod tests {
         for id in [7, 8].map(LeaseId) {
             assert_eq!(queue.remaining(id, seconds(1)), Err(LeaseError::NotPrimary));
         }
-        queue.promote(seconds(100), EXTEND);
+        queue.promote(seconds(100), ELECTION_TIMEOUT);
         assert_eq!(queue.due(seconds(105), 10), []);
         queue.demote();
         assert_eq!(queue.due(seconds(1000), 10), []);
@@ -604,7 +605,7 @@ mod tests {
             LeaseState { id: LeaseId(1), granted_ttl: 10, remaining_ttl: 0 },
             LeaseState { id: LeaseId(2), granted_ttl: 1000, remaining_ttl: 20 },
         ]);
-        queue.promote(seconds(50), EXTEND);
+        queue.promote(seconds(50), ELECTION_TIMEOUT);
         let remaining = |id| queue.remaining(id, seconds(50)).map(|time| time.remaining);
         assert_eq!(remaining(LeaseId(1)), Ok(seconds(11)));
         assert_eq!(remaining(LeaseId(2)), Ok(seconds(21)));
@@ -616,12 +617,12 @@ mod tests {
     fn a_new_leader_spreads_clustered_deadlines() {
         let mut queue = ExpiryQueue::new(ExpiryOptions::default());
         queue.load((0..10_000).map(|id| stored_lease(id, 60)));
-        queue.promote(Duration::ZERO, EXTEND);
+        queue.promote(Duration::ZERO, ELECTION_TIMEOUT);
         let deadlines: Vec<Duration> =
             queue.ids_by_expiry().into_iter().map(|id| queue.leases[&id].deadline).collect();
         assert_eq!(deadlines[0], seconds(61));
-        for window in deadlines.windows(PROMOTION_REVOKES_PER_SECOND + 1) {
-            assert!(window[PROMOTION_REVOKES_PER_SECOND] - window[0] >= SECOND);
+        for window in deadlines.windows(NEW_LEADER_REVOKES_PER_SECOND + 1) {
+            assert!(window[NEW_LEADER_REVOKES_PER_SECOND] - window[0] >= SECOND);
         }
         // At 750 expiries per second, the last of 10,000 leases expires 13 s after the first.
         assert_eq!(deadlines[9_999], seconds(61 + 13));
@@ -690,7 +691,7 @@ mod tests {
     #[test]
     fn revocations_are_rate_limited() {
         let mut queue =
-            primary(ExpiryOptions { pending_revokes: usize::MAX, ..ExpiryOptions::default() });
+            primary(ExpiryOptions { pending_revokes_max: usize::MAX, ..ExpiryOptions::default() });
         for id in (1..=10_000).map(LeaseId) {
             queue.grant(id, 2, seconds(0));
         }
@@ -708,14 +709,16 @@ mod tests {
     /// `resume` may move an expired lease's deadline into the future. That must not make the lease renewable.
     #[test]
     fn expired_leases_stay_expired_when_deadlines_are_spread() {
-        let mut queue =
-            ExpiryQueue::new(ExpiryOptions { pending_revokes: 10_000, ..ExpiryOptions::default() });
+        let mut queue = ExpiryQueue::new(ExpiryOptions {
+            pending_revokes_max: 10_000,
+            ..ExpiryOptions::default()
+        });
         queue.load((0..10_000).map(|id| stored_lease(id, 60)));
-        queue.promote(Duration::ZERO, EXTEND);
+        queue.promote(Duration::ZERO, ELECTION_TIMEOUT);
         let expired: Vec<LeaseId> =
             (100..105).flat_map(|at| queue.due(seconds(at), 10_000)).collect();
         queue.demote();
-        queue.resume(seconds(105), EXTEND);
+        queue.resume(seconds(105), ELECTION_TIMEOUT);
         for id in expired {
             assert_eq!(queue.renew(id, seconds(105)), Err(LeaseError::Expired));
         }
@@ -745,8 +748,8 @@ mod tests {
             queue.grant(id, 1_000_000, seconds(0));
             queue.revoke(id);
         }
-        assert!(queue.expiries.len() <= STALE_ENTRIES_MAX + 2);
-        assert!(queue.checkpoints.len() <= STALE_ENTRIES_MAX + 2);
+        assert!(queue.expiries.len() <= STALE_ENTRIES_MARGIN + 2);
+        assert!(queue.checkpoints.len() <= STALE_ENTRIES_MARGIN + 2);
     }
 
     #[test]
@@ -763,7 +766,7 @@ mod tests {
     fn the_queue_scales_to_a_million_leases() {
         let mut queue = ExpiryQueue::new(ExpiryOptions::default());
         queue.load((0..1_000_000).map(|id| stored_lease(id, 60 + id % 977)));
-        queue.promote(Duration::ZERO, EXTEND);
+        queue.promote(Duration::ZERO, ELECTION_TIMEOUT);
         for id in (0..1_000_000).map(LeaseId) {
             queue.renew(id, seconds(30)).expect("the lease is active");
         }
@@ -865,11 +868,11 @@ mod tests {
                             is_primary = false;
                         }
                         Step::Promote => {
-                            queue.promote(now, EXTEND);
+                            queue.promote(now, ELECTION_TIMEOUT);
                             is_primary = true;
                             for lease in expected.values_mut() {
                                 let ttl = if lease.remaining > 0 { lease.remaining } else { lease.ttl };
-                                lease.alive_until = now + EXTEND + seconds(ttl as u64);
+                                lease.alive_until = now + ELECTION_TIMEOUT + seconds(ttl as u64);
                             }
                         }
                         Step::Expire(succeeds) => {
@@ -887,7 +890,7 @@ mod tests {
                     }
                     prop_assert_eq!(queue.len(), expected.len());
                 }
-                queue.promote(now, EXTEND);
+                queue.promote(now, ELECTION_TIMEOUT);
                 // 50 s covers the longest TTL, the extension, and all expiry rounds.
                 for _ in 0..100 {
                     now += SECOND / 2;

@@ -3,7 +3,7 @@
 use metastore_operator_api::RetainPolicy;
 use metastore_operator_api::conditions::reasons;
 
-use crate::action::{Action, PASSWORD_HASH_PREFIX};
+use crate::action::{Action, PASSWORD_RESET_TEMPLATE_PREFIX};
 use crate::classify::ClusterHealth;
 use crate::observation::{LoginState, MemberObservation};
 use crate::queries::{is_claim_terminating, is_repairing, prefer_follower};
@@ -70,7 +70,7 @@ pub(crate) fn wait_while_unreachable(context: &Context<'_>) -> Option<Step> {
 /// are lost and the member list cannot be read, so one member is restarted to set the password.
 pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let reset_hash = format!("{PASSWORD_HASH_PREFIX}{}", observed.root_secret_version);
+    let reset_hash = format!("{PASSWORD_RESET_TEMPLATE_PREFIX}{}", observed.root_secret_version);
     let mut members = observed.members.iter();
     let restarted = members.find(|member| member.template_hash == reset_hash);
     // While the only member is restarting, logins only get connection errors, so assume that the operator is still

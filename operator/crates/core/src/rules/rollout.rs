@@ -5,7 +5,9 @@ use std::time::Duration;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::names;
 
-use crate::action::{Action, FORCE_NEW_CLUSTER_HASH, IdentityChange, PASSWORD_HASH_PREFIX};
+use crate::action::{
+    Action, FORCE_NEW_CLUSTER_HASH, IdentityChange, PASSWORD_RESET_TEMPLATE_PREFIX,
+};
 use crate::classify::ClusterHealth;
 use crate::observation::{
     AlarmKind, BadTemplate, MemberObservation, MemberPhase, Observation, PodObservation,
@@ -95,7 +97,7 @@ fn restarting_member<'a>(context: &Context<'a>) -> Option<&'a MemberObservation>
 /// Whether the member has a one-off template that forces a new cluster, restores a backup or resets the password.
 fn has_temporary_template(member: &MemberObservation) -> bool {
     let hash = &member.template_hash;
-    let prefixes = [names::RESTORING_HASH_PREFIX, PASSWORD_HASH_PREFIX];
+    let prefixes = [names::RESTORING_HASH_PREFIX, PASSWORD_RESET_TEMPLATE_PREFIX];
     hash == FORCE_NEW_CLUSTER_HASH || prefixes.iter().any(|prefix| hash.starts_with(prefix))
 }
 

@@ -739,7 +739,7 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
 
 /// Clients cannot write until the alarm is cleared, and the member may be down for hours.
 #[test]
-fn full_store_is_compacted_and_disarmed_while_a_member_is_down() {
+fn nospace_alarm_is_resolved_while_a_member_is_down() {
     let (spec, mut observed) = healthy(3);
     let alarm = Alarm { member_id: 2, kind: AlarmKind::Nospace };
     observed.alarms = vec![alarm];
@@ -914,7 +914,7 @@ fn bad_template_of(decision: &Decision) -> Option<&BadTemplate> {
 }
 
 #[test]
-fn template_with_a_bad_image_is_marked_bad_with_the_reason() {
+fn image_pull_error_marks_the_template_bad_and_is_reported() {
     let image = "ImagePullBackOff: Back-off pulling image \"nowhere/metastore:1.0.0\"";
     let (spec, observed) = with_new_template(image, 100);
     let decision = assert_waits(&spec, &observed);
@@ -1292,7 +1292,7 @@ fn alarms_and_auth_are_left_alone_while_mirroring() {
 }
 
 #[test]
-fn auth_is_enabled_and_disabled_once() {
+fn auth_is_toggled_only_if_it_differs_from_the_spec() {
     let (mut spec, mut observed) = healthy(1);
     spec.auth = AuthSpec { enabled: true, ..AuthSpec::default() };
     observed.is_auth_enabled = Some(false);
@@ -1771,7 +1771,7 @@ fn quota_increase_waits_for_volume_expansion() {
 
 /// Only the volumes are left, and the peer URLs stored on them may be plaintext.
 #[test]
-fn members_without_an_identity_accept_plaintext_and_tls() {
+fn members_accept_plaintext_and_tls_after_the_identity_config_map_is_lost() {
     let mode = |spec_context: &SpecContext| {
         let effective = EffectiveSpec::new(&ClusterSpec::default(), spec_context);
         effective.spec.tls.peer.mode
@@ -1793,7 +1793,7 @@ fn with_learner(members: u64) -> (ClusterSpec, Observation) {
 }
 
 #[test]
-fn full_learner_does_not_block_writes() {
+fn learner_over_its_quota_does_not_block_writes() {
     let (spec, mut observed) = with_learner(3);
     let alarm = Alarm { member_id: 3, kind: AlarmKind::Nospace };
     observed.alarms = vec![alarm];

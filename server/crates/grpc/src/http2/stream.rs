@@ -41,7 +41,7 @@ struct Shared<T> {
     last_stream: u32,
     /// `None` if keepalive enforcement is disabled.
     pings: Option<PingEnforcer>,
-    has_sent_goaway: bool,
+    has_queued_goaway: bool,
 }
 
 impl<T> Clone for FrameStream<T> {
@@ -59,7 +59,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> FrameStream<T> {
             read_budget: 0,
             last_stream: 0,
             pings,
-            has_sent_goaway: false,
+            has_queued_goaway: false,
         })))
     }
 
@@ -76,7 +76,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> FrameStream<T> {
             poll_fn(|context| self.poll_and_flush(connection.as_mut(), context)).await
         };
         // The connection and its requests have been dropped at this point.
-        if self.0.lock().has_sent_goaway {
+        if self.0.lock().has_queued_goaway {
             let _ = poll_fn(|context| self.0.lock().poll_shutdown(context)).await;
         }
         result
@@ -185,7 +185,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
         ]
         .concat();
         self.write(&frames::encode(frames::GOAWAY, 0, 0, &payload));
-        self.has_sent_goaway = true;
+        self.has_queued_goaway = true;
         true
     }
 }
