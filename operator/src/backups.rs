@@ -101,7 +101,8 @@ async fn reconcile_task(
     Ok(reconcile_task_once(&task, &context).await?)
 }
 
-/// Updates the status of a task that is pending or was recreated after it ran. Deletes a finished task after its TTL.
+/// Updates the status of a task that is pending, or that duplicates a task that has already run.
+/// Deletes a finished task after its TTL.
 ///
 /// # Errors
 /// Fails if a Kubernetes API request fails. The controller retries.

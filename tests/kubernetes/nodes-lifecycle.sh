@@ -46,7 +46,7 @@ spread_members() {
     # Disable rebalancing. Later steps put two members on one node again, and rebalancing would interfere with them.
     patch_cluster example 3 '{"spec":{"scheduling":{"rebalanceAfter":"0s"}}}'
 }
-step_under_load plain-clients "moving a member back to that node" rebalance
+step_under_load plain-clients "moving a member back to the uncordoned node" rebalance
 lose_pod() {
     local pod before
     pod=$(follower example)-0
@@ -94,7 +94,7 @@ partition_node() {
     local member
     member=$(kubectl get pods -l metastore.io/cluster=example --field-selector spec.nodeName=node-2 -o jsonpath='{.items[0].metadata.labels.metastore\.io/member}')
     disconnect_node 2
-    eventually "the member of the lost node is replaced" is_removed example "$member"
+    eventually "the member on the lost node is replaced" is_removed example "$member"
     eventually "three members serve without the node" has_converged example 3
 }
 step_under_load plain-clients "losing a node" partition_node
@@ -290,7 +290,7 @@ rotate_certificates() {
     eventually "three members serve" has_converged secure 3
     for pod in $pods; do output_is "${incarnations[$pod]}" incarnation "$pod" || { echo "$pod has restarted"; return 1; }; done
 }
-step_under_load secure-clients "new certificates" rotate_certificates
+step_under_load secure-clients "rotating the certificates" rotate_certificates
 output_is word value secure secret || die "root cannot read"
 step "the clients' history is checked" stop_clients secure-clients
 show_verdict secure-clients

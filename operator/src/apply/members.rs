@@ -119,7 +119,7 @@ impl Applier<'_> {
         self.annotate(name, string_map([(names::PHASE_ANNOTATION, phase)])).await?;
         apply(client, &config_map(self.cluster, name, &MemberStart::ForceNewCluster)).await?;
         let mut set = stateful_set(self.cluster, name, phase, 1, None)?;
-        // Use a different hash, so that the member restarts now, and again later without `force-new-cluster`.
+        // Use a special template hash, so that the member restarts now, and again later without `force-new-cluster`.
         set_template_hash(&mut set, FORCE_NEW_CLUSTER_HASH);
         apply(client, &set).await?;
         Ok(())

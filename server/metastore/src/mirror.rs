@@ -68,9 +68,12 @@ pub fn address_marker(data_directory: &Path, socket: &ClientSocket) -> PathBuf {
 
 /// Serves clients on an address of the source cluster once the source has permanently released it.
 ///
-/// A restarting etcd member frees its addresses only temporarily. So the address counts as released if it is free while
-/// all local source members are up, and either a source member just restarted or [`SHUTDOWN_TIME_MAX`] has passed. The
-/// `marker` file records the takeover, so that later starts do not depend on the source.
+/// A restarting etcd member frees its addresses only temporarily. The address therefore counts as released only if:
+///
+/// * it is free while all local source members are up, and
+/// * a source member has just restarted without binding it, or it has been free for [`SHUTDOWN_TIME_MAX`].
+///
+/// The `marker` file records the release, so that later starts do not depend on the source.
 ///
 /// # Errors
 /// An I/O error if the address cannot be bound or the marker cannot be written. Log it: the other addresses are still served.
@@ -151,7 +154,8 @@ async fn all_running(members: &Result<Vec<Arc<SourceCluster>>, RunError>) -> boo
     join_all(probes).await.into_iter().all(|is_running| is_running)
 }
 
-/// If this member has no usable source, waits until the cluster starts mirroring and returns an error message.
+/// Returns an error message once the cluster is mirroring while this member has no client for the source.
+/// Never returns if the member has such a client.
 pub async fn detect_mirroring_without_source(keyspace: &Keyspace, source: &Source) -> String {
     if let Ok(Some(_)) = source {
         return std::future::pending().await;

@@ -34,7 +34,7 @@ type endurance struct {
 	*cluster
 	// direct has a client for each member that connects only to that member.
 	direct map[*member]*clientv3.Client
-	// random is only for faults, so that the seed determines their order.
+	// random is used only to choose faults, so that the same seed gives the same sequence of faults.
 	random  *rand.Rand
 	begin   time.Time
 	latency histogram
@@ -92,7 +92,7 @@ func (e *endurance) eventually(what string, timeout time.Duration, attempt func(
 	}
 }
 
-// repeat runs a load generator until the end of the run. A step that fails is retried with the same number.
+// repeat runs a load generator until the end of the run. A step that fails is retried with the same i.
 func (e *endurance) repeat(what string, pause, timeout time.Duration, step func(ctx context.Context, i int)) {
 	i := 0
 	for ; e.running(); i++ {

@@ -28,7 +28,7 @@ pub(crate) fn damage_reason(state: MemberState) -> Option<&'static str> {
     }
 }
 
-/// Whether neither the member nor one of its peers has reported the member's storage state in this reconcile pass.
+/// Whether this reconcile pass has no report on the member's storage, either from the member or from a peer.
 pub(crate) fn lacks_storage_report(member: &MemberObservation) -> bool {
     member.storage == StorageState::Unknown && member.probe.response().is_none()
 }

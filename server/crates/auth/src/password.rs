@@ -53,7 +53,7 @@ pub fn hash(password: &str, cost: BcryptCost, salt: [u8; 16]) -> Result<Bytes, R
     Ok(parts.format_for_version(bcrypt::Version::TwoA).into())
 }
 
-/// Hashes a plaintext password from an etcd 3.4 log. The same `salt` gives all members the same hash. Like etcd 3.4,
+/// Hashes a plaintext password from an etcd 3.4 log. All members must pass the same `salt`. Like etcd 3.4,
 /// this truncates the password to 72 bytes.
 ///
 /// # Errors

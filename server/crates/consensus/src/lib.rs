@@ -1,7 +1,7 @@
 //! Raft consensus on opaque commands.
 //!
 //! This crate handles proposals, leadership, read index, membership changes, snapshot transfer and the peer transport.
-//! It never decodes a command: [`StateMachine`] interprets them, and [`EntryLog`] makes them durable. No other crate
+//! It never decodes commands: [`StateMachine`] interprets them, and [`EntryLog`] makes them durable. No other crate
 //! depends on openraft.
 //!
 //! ```text

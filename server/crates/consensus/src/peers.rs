@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use metastore_proto::MemberId;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// The error of a [`PeerHandler`]. The caller receives its message.
+/// The error of a [`PeerHandler`]. The error message is sent to the calling peer.
 pub type HandlerError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Where a member listens for its peers.
@@ -48,7 +48,7 @@ pub trait PeerResolver: Send + Sync + 'static {
     /// A member's peer addresses, tried in order. Empty if unknown.
     fn addresses(&self, member: MemberId) -> Vec<PeerAddress>;
 
-    /// Whether the member was removed from the cluster. If so, its connections are rejected with that reason.
+    /// Whether the member was removed from the cluster. A removed member that connects is rejected and told why.
     fn is_removed(&self, member: MemberId) -> bool;
 }
 

@@ -7,7 +7,7 @@
 //! * [`clean_path`]: path normalisation.
 //!
 //! This crate only translates: every request becomes an in-process call of a
-//! [`LocalService`](metastore_grpc::in_process::LocalService), with the credentials of its client.
+//! [`LocalService`](metastore_grpc::in_process::LocalService), with the HTTP client's credentials.
 
 pub mod access;
 pub mod clean_path;

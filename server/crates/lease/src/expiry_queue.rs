@@ -70,7 +70,7 @@ pub enum Renewal {
 /// Why a renewal or a TTL query failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseError {
-    /// Only the leader knows the deadlines. Forward the request to it.
+    /// Forward the request to the leader, which alone knows the deadlines.
     #[error("not the leader")]
     NotPrimary,
     /// There is no such lease. Respond with TTL 0 to a renewal, and -1 to TimeToLive.
@@ -156,7 +156,7 @@ pub struct ExpiryQueue {
     options: ExpiryOptions,
     is_primary: bool,
     leases: HashMap<LeaseId, Lease>,
-    /// One entry per lease while primary. Updated lazily: a renewal leaves the entry alone, and when it comes due it
+    /// One entry per lease while primary. Updated lazily: a renewal leaves the entry alone, and when the entry is due it
     /// is moved to the new deadline, or dropped if the lease is gone.
     expiries: BinaryHeap<Reverse<Entry>>,
     checkpoints: BinaryHeap<Reverse<Entry>>,
@@ -252,7 +252,7 @@ impl ExpiryQueue {
     }
 
     /// Records an applied checkpoint: a later leader gives the lease `remaining_ttl` seconds instead of its full TTL.
-    /// 0 clears it. The current deadline is unaffected, and unknown ids are ignored.
+    /// A value of 0 clears the checkpoint. The current deadline is unaffected, and unknown ids are ignored.
     pub fn checkpoint(&mut self, id: LeaseId, remaining_ttl: i64, now: Duration) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.remaining_ttl = remaining_ttl;

@@ -39,7 +39,7 @@ impl Shared {
         result
     }
 
-    /// Reports that a stream with paused watchers has drained.
+    /// Reports that a stream's send queue has drained, so that its paused watchers can resume.
     pub(crate) fn notify_drained(&self, stream: StreamId) {
         self.catch_up.lock().drained_streams.push(stream);
         self.catch_up_wake.notify_one();

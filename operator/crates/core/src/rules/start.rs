@@ -17,7 +17,7 @@ pub(crate) fn apply_objects(context: &Context<'_>) -> Option<Step> {
         let why = format!("updating {}", observed.stale_objects.join(", "));
         return Some(Step::act(Action::ApplySharedObjects, why));
     }
-    // A member that starts without its certificate exits immediately; a running one keeps what it has loaded.
+    // A member that starts without its certificate exits immediately; a running member keeps its old one.
     let lacks_certificates = observed.certificates.is_enabled && !observed.certificates.is_ready;
     (lacks_certificates && observed.members.is_empty())
         .then(|| Step::hold(Scope::Cluster, "the certificates have not been issued yet"))
@@ -101,7 +101,7 @@ fn unlabelled_claims_hint(observed: &Observation) -> Option<String> {
     });
     let commands = commands.collect::<Vec<_>>().join(" && ");
     (!commands.is_empty()).then(|| {
-        format!("volume claims have no labels. If they belong to this cluster, run: {commands}. If not, delete them")
+        format!("found volume claims without labels. If they belong to this cluster, run: {commands}. If not, delete them")
     })
 }
 
@@ -118,7 +118,7 @@ fn adopt_identity(context: &Context<'_>) -> Step {
         [id] => {
             return Step::act(
                 Action::AdoptIdentity { cluster_id: *id },
-                "the identity ConfigMap is missing: the members report the cluster id",
+                "the identity ConfigMap is missing: recreating it with the members' cluster id",
             );
         }
         [] => {
@@ -159,7 +159,7 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
         return if is_bootstrapping {
             Step::act(
                 Action::set_start_mode(name, StartMode::Run, Some(response.member_id)),
-                "the first member is serving: it must never start without its data",
+                "the first member is serving: configuring it to start only with existing data",
             )
         } else {
             Step::update_identity(
@@ -210,7 +210,7 @@ pub(crate) fn prevent_rejoin(context: &Context<'_>) -> Option<Step> {
     let name = &member.name;
     Some(Step::act(
         Action::set_start_mode(name, StartMode::Run, Some(id)),
-        format!("{name} is a member: it must never start without its data"),
+        format!("{name} is a member: configuring it to start only with existing data"),
     ))
 }
 

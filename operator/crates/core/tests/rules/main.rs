@@ -380,7 +380,7 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
     assert!(rollouts.may_roll(&b, &spec, &observed, much_later));
 }
 
-/// An operator that was suspended may resume and apply a stale decision.
+/// An operator process that was frozen may resume and apply a stale decision.
 #[test]
 fn stale_restore_step_is_a_no_op() {
     let (_, observed) = healthy(1);
@@ -477,7 +477,7 @@ fn single_member_gets_time_to_reset_the_password() {
     member.template_applied_at = Some(ago(10));
     member.probe = Probe::Failed("no response".into());
     let pod = member.pod.take();
-    assert!(is_wait(&decide(&spec, &observed, now())), "it has no Pod yet");
+    assert!(is_wait(&decide(&spec, &observed, now())), "the member has no Pod yet");
     observed.members[0].pod = pod.map(|pod| PodObservation {
         is_ready: false,
         template_hash: "password-5".into(),
@@ -518,7 +518,7 @@ fn members_are_left_alone_while_the_operator_is_partitioned() {
     observed.member_list = None;
     let decision = assert_waits(&spec, &observed);
     assert_condition(&decision, "Available", "Unknown", "Unreachable");
-    // Nor does the operator restart a member that has an old template and appears to be down.
+    // The operator also does not restart a member that has an old template and appears to be down.
     fail_member(&mut observed, 3);
     let member = &mut observed.members[2];
     set_template_hash(member, "old");
@@ -1056,7 +1056,7 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
     assert_eq!(next_action(&spec, &observed), start_replacement, "the member is lagging");
 }
 
-/// A PVC is obsolete if it has the wrong storage class, which is immutable, or if it is being deleted.
+/// A PVC is obsolete if it is being deleted or has the wrong storage class. A PVC's class cannot be changed.
 #[test]
 fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
     let replacing = |name: Option<&str>| {
@@ -1148,7 +1148,7 @@ fn slow_member_is_kept_unless_it_is_clearly_at_fault() {
 
     let (spec, mut observed) = healthy(3);
     set_state_for(&mut observed, "m3", MemberState::Slow, 2000);
-    let decision = assert_kept(&spec, &observed, "it has caught up");
+    let decision = assert_kept(&spec, &observed, "the member has caught up");
     assert_eq!(condition_of(&decision, "Degraded").0, "False");
 
     let (spec, mut observed) = healthy(1);
@@ -1445,7 +1445,7 @@ fn member_leaves_join_mode_once_it_has_started() {
     // The member responds, but there is no quorum to list members. It could lose its volume before the quorum returns.
     observed.member_list = None;
     assert_eq!(next_action(&spec, &observed), require_data);
-    // The member responds, and its name is not in the list yet.
+    // The member responds, but the member list does not have its name yet.
     let (spec, mut observed) = joining();
     observed.member_list.as_mut().unwrap()[2].name = String::new();
     assert_eq!(next_action(&spec, &observed), require_data);
@@ -1458,7 +1458,7 @@ fn member_leaves_join_mode_once_it_has_started() {
     assert_ne!(next_action(&spec, &observed), require_data);
 }
 
-/// m4 was added and its node is lost: it does not respond, and its Pod status is stale.
+/// A cluster with a newly added learner, m4, that does not respond.
 fn with_new_member(
     has_started: bool,
     node_unresponsive_since: Option<Timestamp>,
@@ -1730,7 +1730,7 @@ fn effective_spec_reflects_existing_volumes_and_versions() {
     assert_eq!(effective.spec.storage.size.units(), Some(20 << 30));
 }
 
-/// Lowering the quota would make members reject writes just when the user is adding space.
+/// The previous quota applies until the volumes have grown. Falling back to a lower one could block writes.
 #[test]
 fn quota_increase_waits_for_volume_expansion() {
     let quota = |good: Option<&str>, desired: Option<&str>, volume_gib: u64| {
