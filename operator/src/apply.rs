@@ -230,7 +230,7 @@ impl Applier<'_> {
             }
             self.write_password(&name, user, password).await?;
         }
-        for name in &self.observed.orphaned_sets {
+        for name in &self.observed.orphaned_stateful_sets {
             let owner_references = Some(vec![self.cluster.owner()]);
             let metadata = ObjectMeta { owner_references, ..Default::default() };
             ignore_not_found(

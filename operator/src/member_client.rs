@@ -427,7 +427,7 @@ impl MemberClient {
     ) -> Result<(), CallError> {
         let role = pb::AuthRoleAddRequest { name: "root".into() };
         let request = self.request(role, CHANGE_TIMEOUT);
-        already_exists(with_timeout(CHANGE_TIMEOUT, self.auth().role_add(request)).await)?;
+        ignore_already_exists(with_timeout(CHANGE_TIMEOUT, self.auth().role_add(request)).await)?;
         let user = names::OPERATOR_USER;
         self.ensure_admin_user(user, operator_password).await?;
         // Continue as the operator's user, because changing root's password invalidates root's tokens.
@@ -451,7 +451,7 @@ impl MemberClient {
 
     /// Creates a user with the root role. If the user already exists, as after a retry or restore, resets its password.
     async fn ensure_admin_user(&self, name: &str, password: &str) -> Result<(), CallError> {
-        if already_exists(self.add_user(name, password).await)? {
+        if ignore_already_exists(self.add_user(name, password).await)? {
             self.set_password(name, password).await?;
         }
         self.grant_role(name, "root").await
@@ -472,7 +472,7 @@ impl MemberClient {
     }
 }
 
-fn already_exists<T>(result: Result<T, CallError>) -> Result<bool, CallError> {
+fn ignore_already_exists<T>(result: Result<T, CallError>) -> Result<bool, CallError> {
     match result {
         Ok(_) => Ok(false),
         Err(error) if error.is(UserAlreadyExist) || error.is(RoleAlreadyExist) => Ok(true),

@@ -43,7 +43,7 @@ pub(crate) struct ClusterView {
     pub(crate) clients: BTreeMap<String, MemberClient>,
     pub(crate) passwords: Passwords,
     /// StatefulSets without an owner reference, which would not be garbage-collected with the cluster.
-    pub(crate) orphaned_sets: Vec<String>,
+    pub(crate) orphaned_stateful_sets: Vec<String>,
     /// The backup from which the first member restores its data.
     pub(crate) restore: Option<SeedRestore>,
 }
@@ -211,11 +211,12 @@ pub(crate) async fn observe(
         is_latest_or_empty: false,
     });
     // StatefulSets lose their owner reference when the MetaStoreCluster is deleted with `--cascade=orphan`.
-    let orphaned_sets = sets.iter().filter(|set| set.owner_references().is_empty());
-    let orphaned_sets: Vec<_> = orphaned_sets.map(ResourceExt::name_any).collect();
+    let orphaned_stateful_sets = sets.iter().filter(|set| set.owner_references().is_empty());
+    let orphaned_stateful_sets: Vec<_> =
+        orphaned_stateful_sets.map(ResourceExt::name_any).collect();
     let (mut stale, missing, foreign) =
         objects::stale_objects(context, cluster, &observation, &passwords).await?;
-    let orphans = orphaned_sets.iter();
+    let orphans = orphaned_stateful_sets.iter();
     stale.extend(orphans.map(|name| format!("StatefulSet/{name} (orphaned)")));
     observation.stale_objects = stale;
     observation.missing_objects = missing;
@@ -224,7 +225,7 @@ pub(crate) async fn observe(
         observation,
         passwords,
         clients,
-        orphaned_sets,
+        orphaned_stateful_sets,
         restore: in_place.or(bootstrap_restore.and_then(Result::ok)),
     })
 }

@@ -6,7 +6,7 @@ use metastore_proto::authpb::{Permission, permission::Type};
 use metastore_proto::error_text::EtcdError::{RoleNotFound, UserNotFound};
 use metastore_proto::etcdserverpb as pb;
 
-use super::{CHANGE_TIMEOUT, CallError, MemberClient, already_exists, with_timeout};
+use super::{CHANGE_TIMEOUT, CallError, MemberClient, ignore_already_exists, with_timeout};
 
 impl MemberClient {
     pub(crate) async fn roles(&self) -> Result<Vec<String>, CallError> {
@@ -44,7 +44,9 @@ impl MemberClient {
             UserChange::AddRole => {
                 let role = pb::AuthRoleAddRequest { name: managed_role };
                 let request = self.request(role, CHANGE_TIMEOUT);
-                already_exists(with_timeout(CHANGE_TIMEOUT, self.auth().role_add(request)).await)?;
+                ignore_already_exists(
+                    with_timeout(CHANGE_TIMEOUT, self.auth().role_add(request)).await,
+                )?;
             }
             UserChange::Grant(range, access) => {
                 let grant = pb::AuthRoleGrantPermissionRequest {

@@ -357,7 +357,7 @@ async fn password_removed_from_its_secret_is_restored() {
     assert_eq!(password(&harness, "c-root"), before);
 }
 
-fn delete_with_data(world: &mut World) {
+fn delete_cluster_with_data(world: &mut World) {
     spec(world)["deletion"] = json!({"policy": "Delete"});
     let metadata = &mut world.object_mut("metastoreclusters/c")["metadata"];
     metadata["finalizers"] = json!(["metastore.io/delete-data"]);
@@ -370,7 +370,7 @@ async fn only_operator_owned_secrets_are_deleted_with_the_data() {
     let harness = cluster_with_auth().await;
     let stored = json!({"metadata": {"name": "c-ca"}, "data": {"tls.key": "eA=="}});
     harness.insert("secrets/c-ca", stored);
-    delete_with_data(&mut harness.world());
+    delete_cluster_with_data(&mut harness.world());
     harness.settle().await;
     assert_eq!(harness.paths("persistentvolumeclaims"), Vec::<String>::new());
     assert!(harness.get("secrets/c-root").is_null());
@@ -383,7 +383,7 @@ async fn cluster_can_be_deleted_after_other_crds_are_removed() {
     for kind in ["/metastoretasks", "/metastorebackup"] {
         let harness = three_member_cluster().await;
         harness.server.faults.lock().always_reject = Some(("GET", kind, 404));
-        delete_with_data(&mut harness.world());
+        delete_cluster_with_data(&mut harness.world());
         harness.settle().await;
         assert_eq!(harness.paths("persistentvolumeclaims"), Vec::<String>::new());
     }
@@ -510,7 +510,7 @@ async fn restore_keeps_the_members_until_its_volume_can_be_created() {
 }
 
 #[tokio::test]
-async fn test_restore_completes_despite_a_sidecar() {
+async fn a_sidecar_does_not_block_the_test_restore_job() {
     for safety_backup in [true, false] {
         let harness = three_member_cluster().await;
         harness.world().has_sidecars = true;
@@ -638,7 +638,7 @@ async fn quota_tracks_actual_volume_capacity() {
 
 /// A new MetaStoreCluster bootstraps from a backup, but the previous cluster's volumes still exist.
 #[tokio::test]
-async fn bootstrap_backup_is_rejected_when_volumes_already_exist() {
+async fn bootstrapping_from_a_backup_is_rejected_when_volumes_already_exist() {
     let harness = three_member_cluster().await;
     harness.spec()["bootstrap"] = json!({"restore": {
         "source": {"store": {"pvc": {"claimName": "backups"}}, "artifact": "n/c/7/old.db"},

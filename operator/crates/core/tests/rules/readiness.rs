@@ -77,7 +77,7 @@ fn kstatus_reflects_the_cluster_state() {
 }
 
 #[test]
-fn an_operation_stalls_at_its_deadline_or_when_it_is_forbidden() {
+fn cluster_is_stalled_after_the_progress_deadline_or_an_admission_denial() {
     let (mut spec, mut observed) = healthy(3);
     spec.replicas = 5;
     let decision = decide(&spec, &observed, now());

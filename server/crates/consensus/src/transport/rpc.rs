@@ -143,13 +143,13 @@ impl Client {
                 Event::Tick => {
                     let waiting = !pending.lock().is_empty();
                     match liveness.tick(waiting, received.load(Ordering::Relaxed)) {
-                        LivenessAction::Alive => {}
+                        LivenessAction::Keep => {}
                         LivenessAction::Ping => writer.put(&peer::CallRequest {
                             id: PING_ID,
                             method: PING,
                             body: Bytes::new(),
                         }),
-                        LivenessAction::Dead => break,
+                        LivenessAction::Close => break,
                     }
                 }
             }
@@ -200,11 +200,11 @@ pub struct Liveness {
 #[derive(Debug, PartialEq, Eq)]
 pub enum LivenessAction {
     /// Keep the connection.
-    Alive,
+    Keep,
     /// Send a ping.
     Ping,
     /// Close the connection.
-    Dead,
+    Close,
 }
 
 impl Liveness {
@@ -214,9 +214,9 @@ impl Liveness {
         self.received = received;
         if !waiting || !silent {
             self.pinged = false;
-            LivenessAction::Alive
+            LivenessAction::Keep
         } else if self.pinged {
-            LivenessAction::Dead
+            LivenessAction::Close
         } else {
             self.pinged = true;
             LivenessAction::Ping

@@ -62,13 +62,13 @@ fn a_length_beyond_the_limit_is_an_error() {
 #[test]
 fn a_connection_is_closed_only_after_a_ping_timeout() {
     let mut liveness = Liveness::default();
-    assert_eq!(liveness.tick(true, 1), LivenessAction::Alive);
+    assert_eq!(liveness.tick(true, 1), LivenessAction::Keep);
     assert_eq!(liveness.tick(true, 1), LivenessAction::Ping);
-    assert_eq!(liveness.tick(true, 2), LivenessAction::Alive);
+    assert_eq!(liveness.tick(true, 2), LivenessAction::Keep);
     assert_eq!(liveness.tick(true, 2), LivenessAction::Ping);
-    assert_eq!(liveness.tick(false, 2), LivenessAction::Alive);
+    assert_eq!(liveness.tick(false, 2), LivenessAction::Keep);
     assert_eq!(liveness.tick(true, 2), LivenessAction::Ping);
-    assert_eq!(liveness.tick(true, 2), LivenessAction::Dead);
+    assert_eq!(liveness.tick(true, 2), LivenessAction::Close);
 }
 
 #[test]
