@@ -39,7 +39,7 @@ pub(crate) const FINALIZER: &str = "metastore.io/delete-data";
 /// The observed state of a cluster, with the clients and credentials needed to act on it.
 pub(crate) struct ClusterView {
     pub(crate) observation: Observation,
-    /// A client for each member that has an IP address, by member name. They carry a token if auth is enabled.
+    /// A client for each member that has an IP address, by member name. The clients carry a token if auth is enabled.
     pub(crate) clients: BTreeMap<String, MemberClient>,
     pub(crate) passwords: Passwords,
     /// StatefulSets without an owner reference, which would not be garbage-collected with the cluster.

@@ -36,7 +36,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const EMPTY_REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between a watch's progress requests.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
-/// Page sizes of scans without and with values. They are large, because each page makes the member count the range.
+/// Page sizes of scans without and with values. They are large, because the member counts all remaining keys for each
+/// page.
 const KEYS_PAGE_SIZE: i64 = 20_000;
 const VALUES_PAGE_SIZE: i64 = 1000;
 /// Above this many keys, a range scan replaces point reads.
@@ -287,7 +288,9 @@ impl Cluster {
                 return Ok(());
             }
         }
-        bail!("cannot reserve node ports: the API server keeps allocating others; try again")
+        bail!(
+            "cannot reserve node ports: the API server keeps changing its port allocations; try again"
+        )
     }
 
     /// Returns a version string that changes with users and roles, and when authentication is enabled or disabled.
@@ -390,7 +393,8 @@ impl Cluster {
         })
     }
 
-    /// Replays `range` from `first_revision` or the compact revision, whichever is later. Returns that start revision.
+    /// Passes the past events in `range` to `visit`, one revision at a time. Starts at `first_revision` or the compact
+    /// revision, whichever is later, and returns that start revision.
     pub async fn replay(
         &self,
         range: &KeyRange,

@@ -63,7 +63,7 @@ fn main() -> ExitCode {
         tracing::warn!(
             requested,
             bytes = memory.total,
-            "adjusted --memory-budget-bytes to the range from 64 MiB to the available memory"
+            "adjusted --memory-budget-bytes: it must be between 64 MiB and the available memory"
         );
     }
     if memory.is_low_memory {

@@ -14,8 +14,8 @@
 //! ```
 //!
 //! The load generator is deliberately minimal. It shares the cores with the servers, so its overhead masks part of the
-//! difference between them. Requests are patched copies of a prepared body, and responses are only decoded as far as
-//! the next request needs.
+//! difference between MetaStore and etcd. Requests are patched copies of a prepared body, and responses are only
+//! decoded as far as the next request needs.
 
 pub mod client;
 pub mod connections;

@@ -1,4 +1,4 @@
-//! Types that the specs of several kinds share.
+//! Types shared by the specs of several custom resources.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

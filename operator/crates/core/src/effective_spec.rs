@@ -89,8 +89,8 @@ impl EffectiveSpec {
     /// Returns the spec to roll back to, with a reason and message. `observed` must be based on this spec. Returns
     /// `None` if this spec is acceptable, or if there is no known good spec.
     ///
-    /// A spec can also be rejected for an external reason, such as a deleted Secret. The rollback then happens even if
-    /// this spec equals the known good spec, because the members are not reconciled while a rejected spec is in effect.
+    /// A spec can also be rejected for an external reason, such as a deleted Secret. The operator does not reconcile
+    /// members under a rejected spec, so it rolls back even if this spec equals the known good spec.
     pub fn roll_back(
         &self,
         observed: &Observation,
@@ -155,7 +155,7 @@ fn oldest_version(image_tags: &[String]) -> Option<String> {
     versions.min().map(|(_, tag)| tag.clone())
 }
 
-/// Returns the next peer TLS mode on the way to `desired`. Each mode is a separate rolling restart, and the next one
+/// Returns the next peer TLS mode on the way to `desired`. Each step takes a rolling restart, and the next one
 /// starts once all members are serving with the previous mode, `good`.
 pub fn next_tls_mode(good: Option<TlsMode>, has_members: bool, desired: TlsMode) -> TlsMode {
     match good {

@@ -53,7 +53,7 @@ impl Schedule {
     }
 }
 
-/// Whether maintenance may run now. Always true without a window. An invalid window fails closed.
+/// Whether maintenance may run now. Always true without a window. Always false for an invalid window.
 pub fn is_window_open(window: &Option<MaintenanceWindow>, now: Timestamp) -> bool {
     let Some(window) = window else {
         return true;

@@ -178,8 +178,8 @@ async fn unmanaged_service_is_not_adopted() {
     assert_eq!(accepted["reason"], "NameConflict", "{accepted}");
 }
 
-/// A redirect would not last: the operator would revert it the next time it reconciled the cluster that owns the
-/// Service.
+/// Pointing the Service at this cluster would not last: the operator would revert it the next time it reconciled the
+/// cluster that owns the Service.
 #[tokio::test]
 async fn service_of_another_managed_cluster_is_not_redirected() {
     let labels =
@@ -406,7 +406,7 @@ async fn orphaned_members_are_adopted() {
     .await;
 }
 
-/// Kubernetes keeps a deleted PVC only while a Pod uses it, so stopping the members would lose their data.
+/// Kubernetes keeps a deleted PVC only while a Pod uses it, so hibernation must wait until the members have new PVCs.
 #[tokio::test]
 async fn deleting_volume_claims_loses_no_data() {
     let harness = three_member_cluster().await;

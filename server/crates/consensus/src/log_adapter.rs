@@ -49,7 +49,7 @@ impl LogAdapter {
                 let payload = Payload::decode(entry.payload).map_err(|error| {
                     io::Error::new(
                         io::ErrorKind::InvalidData,
-                        format!("entry {} of the log: {error}", entry.index),
+                        format!("cannot decode log entry {}: {error}", entry.index),
                     )
                 })?;
                 Ok(Entry::new(log_id(entry.term.0, entry.index.0), payload))

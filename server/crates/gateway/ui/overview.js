@@ -34,7 +34,7 @@ function restartStep({ name, host }) {
     : [`If ${name} is down, restart it${host ? ` on ${host}` : ""}. It catches up automatically.`];
 }
 
-// Links to the web UIs of other members. Their addresses are unknown before a login.
+// Links to the web UIs of other members. Their addresses are hidden until the user logs in.
 export const memberLinks = (members) =>
   members
     .filter(({ address }) => /^https?:/.test(address))
@@ -107,7 +107,7 @@ const RULES = [
     !hasLeader && [
       "warn",
       "This member has no leader.",
-      "Writes through it wait until there is one. An election usually takes a second or two.",
+      "Writes sent to this member wait until a leader is elected. An election usually takes a second or two.",
     ],
   ({ isReady }) =>
     !isReady && ["warn", "This member is catching up.", "It serves clients once it has applied all committed entries."],
@@ -117,7 +117,7 @@ const RULES = [
       "A CORRUPT alarm names no current member.",
       "Writes are rejected. Reads may return outdated or incorrect data.",
       [
-        ["If this cluster was the source of a live migration, keep the alarm, or both clusters accept writes."],
+        ["If this cluster was the source of a live migration, keep the alarm: it prevents a split brain."],
         [
           "If the alarm has no member ID, the members disagree. Save a snapshot of each, and restore one.",
           command("metastorectl alarm list"),

@@ -105,7 +105,7 @@ fn displayed_default(option: &OptionSpec) -> &'static str {
     }
 }
 
-/// Joins the option's help text, unit, empty-value meaning and support status into one line.
+/// Describes an option in one line: its help text, its unit, what an empty value means, and whether it is supported.
 fn description(option: &OptionSpec) -> String {
     let mut text = option.help.to_owned();
     if !option.unit.is_empty() {
@@ -120,7 +120,7 @@ fn description(option: &OptionSpec) -> String {
     text
 }
 
-/// The meaning of 0 or the empty value as a sentence with a leading space, or an empty string if there is none.
+/// Returns a sentence, with a leading space, on what 0 or an empty value means. Returns "" if neither is special.
 fn empty_value_help(option: &OptionSpec) -> String {
     match option.when_empty {
         "" => String::new(),

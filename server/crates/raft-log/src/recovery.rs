@@ -2,9 +2,10 @@
 //!
 //! A *group* is the set of records that one sync covers. Segments must be contiguous, and each must end at the offset
 //! recorded in the next one's header. Only the last group of the last segment may be torn. An invalid record in that
-//! segment is classified by what follows it:
+//! segment is classified by the data after it:
 //!
-//! * nothing valid, or only records of a group that starts at or before it: a torn write, which is truncated;
+//! * nothing valid, or only records of a group that starts no later than the invalid record: a torn write, which is
+//!   discarded;
 //! * a valid record of a later group: acknowledged data is damaged, and opening fails.
 
 use std::collections::BTreeMap;
@@ -32,7 +33,9 @@ enum ReplayError {
     NoPosition,
     #[error("found entry {0} where {1:?} is expected")]
     UnexpectedEntry(u64, Option<u64>),
-    #[error("a truncation to {0:?} does not fit a log that continues at {1:?}")]
+    #[error(
+        "cannot truncate after {0:?}: that position is outside the log, whose next index is {1:?}"
+    )]
     BadTruncation(Option<LogPosition>, Option<u64>),
 }
 
@@ -110,7 +113,8 @@ fn check_no_foreign_files(directory: &LogDirectory, names: &[String]) -> Result<
     }
 }
 
-/// Creates a new log. The first segment is small, so that a new member on a slow disk does not wait long for zeroing.
+/// Creates a new log. The first segment is small, so that a new member on a slow disk does not wait long for the file
+/// to be zero-filled.
 fn create_log(
     directory: &LogDirectory,
     segment_bytes: u64,
@@ -199,7 +203,7 @@ impl Replay {
         successor: Option<&SegmentHeader>,
     ) -> Result<(), LogError> {
         if header.first_index != self.next || header.first_group <= self.group {
-            let reason = "its header does not continue the segment before it";
+            let reason = "the segment is not contiguous with the previous segment";
             return Err(LogError::corrupt(&segment.path, 0, reason));
         }
         self.group = header.first_group;
@@ -228,7 +232,7 @@ impl Replay {
                 &segment.path,
                 self.offset,
                 format!(
-                    "no valid record, but the log continues up to {end} and in the next segment"
+                    "no valid record, but the next segment's header says that this one ends at offset {end}"
                 ),
             )),
             Some(_) => Ok(()),

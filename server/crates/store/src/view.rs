@@ -195,7 +195,7 @@ pub(crate) enum NeededData {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LiveKey {
     pub create_revision: i64,
-    /// The revision of its record.
+    /// The revision at which this version of the key was written.
     pub revision: Revision,
     pub version: i64,
     /// Only valid with [`NeededData::Metadata`] and [`NeededData::Pair`].
@@ -382,7 +382,7 @@ fn existed_at(row: &LatestRow, revision: i64) -> bool {
     !row.tombstone && row.create_revision.min(row.revision.main) <= revision
 }
 
-/// Resolves rows from `revision` or later to their state at `revision`. The keys must have existed then.
+/// Returns each key's state at `revision`, given a row that may be newer. The keys must have existed at `revision`.
 fn resolve(
     view: &impl View,
     mut rows: Vec<(&[u8], LatestRow)>,

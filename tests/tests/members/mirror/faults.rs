@@ -1,4 +1,5 @@
-//! Failures of the source, or of the link to it. A write that the mirror rejects must not have been applied.
+//! Failures of a live migration's source, or of the link to it. A write that the mirror rejects must not have been
+//! applied.
 
 use std::net::{SocketAddr, TcpStream};
 use std::pin::pin;
@@ -85,7 +86,8 @@ async fn a_restored_source_is_detected() {
         let backup = data.with_file_name("backup");
         copy_dir(&data, &backup);
         source.restart().await;
-        // One mirror sees the revision go backwards. The other only sees the new history, at a higher revision.
+        // One mirror sees the revision go backwards. The other is paused until the restored source has passed its old
+        // revision.
         let running = start_mirror(&source).await;
         let mut paused = start_mirror(&source).await;
         for number in 0..10 {

@@ -159,8 +159,9 @@ fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
     assert_eq!(kstatus(&decision.status), "Stalled InvalidSpec");
 }
 
-/// The operator records the names of started tasks, so that a recreated task does not run twice. If it also recorded
-/// unstarted tasks and dry runs, a corrected task with the same name would be reported as ready without having run.
+/// The operator records the names of started tasks, so that a recreated task does not run twice. If the operator also
+/// recorded unstarted tasks and dry runs, a corrected task with the same name would be reported as ready without having
+/// run.
 #[test]
 fn unstarted_tasks_and_dry_runs_are_not_recorded_as_started() {
     let is_recorded = |dry_run, step| {

@@ -24,14 +24,14 @@ use crate::peers::PeerHandler;
 const WRITE_BATCH_BYTES: usize = 256 * 1024;
 /// How long a write may stall before the connection is closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Capacity of the send queue. When it is full, callers wait within their own timeout.
+/// Capacity of the send queue. When it is full, a caller waits until there is room or its call times out.
 const SEND_QUEUE_CAPACITY: usize = 1024;
 /// Request bytes that the server processes concurrently per connection. Beyond this, it stops reading.
 const IN_FLIGHT_BYTES_MAX: u32 = 64 << 20;
 /// Each call counts as at least this many bytes toward [`IN_FLIGHT_BYTES_MAX`], to cover the memory of its task and
 /// response.
 const CALL_BYTES_MIN: u32 = 16 << 10;
-/// A liveness check, handled by the transport itself.
+/// The method number of a ping, which the transport handles itself.
 const PING: u32 = u32::MAX;
 /// The call ID of pings, which have no waiting caller.
 const PING_ID: u64 = 0;
