@@ -46,7 +46,7 @@ const ROTATION_STEP_ANNOTATION: &str = "metastore.io/ca-rotation-step-at";
 const CLOCK_SKEW: Duration = Duration::from_secs(86400);
 
 /// A leaf certificate that a cluster needs.
-pub struct Leaf {
+pub struct LeafCertificate {
     /// Name of its Secret.
     pub secret: String,
     /// Subject alternative names. Empty for client certificates.
@@ -57,7 +57,7 @@ pub struct Leaf {
     pub ca: Option<String>,
 }
 
-impl Leaf {
+impl LeafCertificate {
     /// Whether the certificate must be issued: it is missing, is not valid from `now` to `renewal_horizon`, lacks a
     /// required SAN, or was signed by another CA. Losing the CA's Secret does not by itself cause reissuing.
     pub fn needs_issuing(
@@ -88,22 +88,27 @@ fn ca_spec<'a>(cluster: &Cluster<'a>) -> Option<&'a OperatorCa> {
     issuer.operator_ca.as_ref()
 }
 
-fn leaves(cluster: &Cluster<'_>) -> Vec<Leaf> {
+fn leaves(cluster: &Cluster<'_>) -> Vec<LeafCertificate> {
     let secrets = cluster.tls_secrets();
     let issuer = cluster.spec.tls.issuer.as_ref();
     let ca = ca_spec(cluster).map(|_| names::ca_secret(cluster.name));
     let mut leaves = Vec::new();
     if cluster.spec.tls.client.mode.is_encrypted() {
-        leaves.push(Leaf {
+        leaves.push(LeafCertificate {
             secret: secrets.server,
             dns_names: server_alt_names(cluster),
             is_server: true,
             ca: ca.clone(),
         });
-        leaves.push(Leaf { secret: secrets.client, dns_names: Vec::new(), is_server: false, ca });
+        leaves.push(LeafCertificate {
+            secret: secrets.client,
+            dns_names: Vec::new(),
+            is_server: false,
+            ca,
+        });
     }
     if cluster.spec.tls.peer.mode.is_encrypted() {
-        leaves.push(Leaf {
+        leaves.push(LeafCertificate {
             secret: secrets.peer,
             dns_names: peer_alt_names(cluster),
             is_server: true,
@@ -180,7 +185,7 @@ pub(crate) async fn observe(
 }
 
 /// Returns the Secret names of the built-in CAs that sign these certificates.
-fn ca_secret_names(leaves: &[Leaf]) -> BTreeSet<&String> {
+fn ca_secret_names(leaves: &[LeafCertificate]) -> BTreeSet<&String> {
     let names = leaves.iter().filter_map(|leaf| leaf.ca.as_ref());
     names.collect()
 }
@@ -273,7 +278,7 @@ async fn reconcile_ca(
     client: &Client,
     cluster: &Cluster<'_>,
     ca_name: &str,
-    leaves: &[&Leaf],
+    leaves: &[&LeafCertificate],
     stale: &[String],
     now: Timestamp,
 ) -> anyhow::Result<()> {
@@ -337,7 +342,7 @@ async fn load_or_create_ca(
     api: &Api<Secret>,
     cluster: &Cluster<'_>,
     name: &str,
-    leaves: &[&Leaf],
+    leaves: &[&LeafCertificate],
     now: Timestamp,
 ) -> anyhow::Result<(Secret, CertificateAuthority)> {
     let trust_bundle = current_trust_bundle(api, leaves).await?;
@@ -372,7 +377,10 @@ async fn load_or_create_ca(
 
 /// Returns the CA bundle currently stored with these certificates, which may come from our CA, from cert-manager, or
 /// from a CA whose Secret is lost. `None` if there are no certificates yet.
-async fn current_trust_bundle(api: &Api<Secret>, leaves: &[&Leaf]) -> kube::Result<Option<String>> {
+async fn current_trust_bundle(
+    api: &Api<Secret>,
+    leaves: &[&LeafCertificate],
+) -> kube::Result<Option<String>> {
     for leaf in leaves {
         let secret = api.get_opt(&leaf.secret).await?;
         if let Some(trust_bundle) = secret.and_then(|secret| secret_string(&secret, "ca.crt")) {
@@ -440,15 +448,15 @@ impl CertificateAuthority {
         })
     }
 
-    /// Builds a patch conditional on `read_version`, so that concurrent rotation steps cannot overwrite a CA key.
-    pub fn patch(&self, read_version: Option<&str>, now: Timestamp) -> Value {
+    /// Builds a patch conditional on `resource_version`, so that concurrent rotation steps cannot overwrite a CA key.
+    pub fn patch(&self, resource_version: Option<&str>, now: Timestamp) -> Value {
         let rotation = self.rotation.to_string();
         let annotations = string_map([
             (ROTATION_ANNOTATION, &rotation),
             (ROTATION_STEP_ANNOTATION, &now.to_string()),
         ]);
         let metadata = ObjectMeta {
-            resource_version: read_version.map(str::to_owned),
+            resource_version: resource_version.map(str::to_owned),
             annotations: Some(annotations),
             ..Default::default()
         };
@@ -635,7 +643,7 @@ pub fn new_ca(cluster: &Cluster<'_>) -> anyhow::Result<(String, String)> {
 /// # Errors
 /// Fails if a name is invalid (fix the spec), or if key generation or signing fails (retry).
 pub fn sign(
-    leaf: &Leaf,
+    leaf: &LeafCertificate,
     issuer: &Issuer<'static, KeyPair>,
     duration: Duration,
 ) -> anyhow::Result<(String, String)> {

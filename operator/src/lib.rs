@@ -41,7 +41,8 @@ pub mod testing {
     };
     pub use crate::backups::{reconcile_backup_once, reconcile_schedule_once, reconcile_task_once};
     pub use crate::certificates::{
-        CertificateAuthority, Leaf, RotationStep, new_ca, renew_before, secret_object, sign,
+        CertificateAuthority, LeafCertificate, RotationStep, new_ca, renew_before, secret_object,
+        sign,
     };
     pub use crate::context::Context;
     pub use crate::identity::{data as identity_data, read as read_identity};

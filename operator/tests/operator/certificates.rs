@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use metastore_operator::testing::{
-    CertificateAuthority, Leaf, RotationStep, new_ca, renew_before, secret_object, sign,
+    CertificateAuthority, LeafCertificate, RotationStep, new_ca, renew_before, secret_object, sign,
 };
 use metastore_operator_api::{CertManagerIssuer, ClusterSpec, OperatorCa, TlsIssuer};
 use metastore_operator_resources::{Cluster, PlatformSettings};
@@ -56,8 +56,8 @@ fn test_ca(cluster: &Cluster<'_>) -> CertificateAuthority {
     }
 }
 
-fn leaf(names: &[&str]) -> Leaf {
-    Leaf {
+fn leaf(names: &[&str]) -> LeafCertificate {
+    LeafCertificate {
         secret: "leaf".into(),
         dns_names: names.iter().map(ToString::to_string).collect(),
         is_server: true,

@@ -20,7 +20,7 @@ use metastore_grpc::body::BoxError;
 use metastore_member::peers::transport::{PeerDialer, peer_address};
 use metastore_network::ListenUrl;
 use metastore_options::{
-    ClusterState, Config, ConfigError, DiscoverySettings, InitialCluster, same_addresses,
+    ClusterState, Config, ConfigError, DiscoverySettings, InitialCluster, check_same_addresses,
 };
 use metastore_proto::MemberId;
 use metastore_proto::version::Version;
@@ -310,7 +310,7 @@ fn configured_name<'a>(
     }
     let mut reason = String::new();
     for (name, configured) in &configured.members {
-        match same_addresses(&urls, configured) {
+        match check_same_addresses(&urls, configured) {
             Ok(()) => return Ok(name),
             Err(difference) => reason = difference.to_string(),
         }

@@ -24,9 +24,9 @@ compile() {
   (cd "$dir" && go build -p "$JOBS" -ldflags "-s -w $ldflags" -o "$BIN_DIR/" "$@")
 }
 
-# kubernetes NAME COMMAND ...: k8s.io/kubernetes requires its staging modules at v0.0.0 and relies on replace
+# build_kubernetes NAME COMMAND ...: k8s.io/kubernetes requires its staging modules at v0.0.0 and relies on replace
 # directives, which dependent modules do not inherit. This function recreates the directives from Kubernetes' go.mod.
-kubernetes() {
+build_kubernetes() {
   local name=$1 dir src staging command pkg=() ver=${K8S_VERSION#v} ld=; shift
   dir=$(fresh_module "$name")
   src=$(cd "$dir" && go mod download -json "k8s.io/kubernetes@$K8S_VERSION" | jq -r .Dir)
@@ -58,7 +58,7 @@ missing() {
 build_missing_kubernetes() {
   local name=$1 to_build; shift
   mapfile -t to_build < <(missing "$@")
-  [ ${#to_build[@]} -eq 0 ] || kubernetes "$name" "${to_build[@]}"
+  [ ${#to_build[@]} -eq 0 ] || build_kubernetes "$name" "${to_build[@]}"
 }
 
 kubeadm() { build_missing_kubernetes kubeadm kubeadm; }

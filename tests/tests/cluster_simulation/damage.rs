@@ -13,7 +13,7 @@ use crate::member::{Crash, Member};
 use crate::{Event, FAULTS, IDEAL, PROGRESS_WRITES, SETTLING_TICKS, Simulation, SimulationPlan};
 
 /// How many times one member may be damaged per run. More would exceed the server's limit on storage repairs.
-const DAMAGES_MAX: usize = 2;
+const CORRUPTIONS_PER_MEMBER_MAX: usize = 2;
 const BLOCK_BYTES: usize = 512;
 
 /// Damage to the files of a member that is down.
@@ -24,9 +24,9 @@ pub(crate) enum Damage {
     NewestSegmentDeleted,
     LogDeleted,
     /// Flips a bit in the memory engine's snapshot, or deletes RocksDB's MANIFEST.
-    Store,
+    StoreCorrupted,
     StoreDeleted,
-    Metadata,
+    FlippedBitInMetadata,
 }
 
 impl Damage {
@@ -35,9 +35,9 @@ impl Damage {
         Self::ZeroedEndOfLog,
         Self::NewestSegmentDeleted,
         Self::LogDeleted,
-        Self::Store,
+        Self::StoreCorrupted,
         Self::StoreDeleted,
-        Self::Metadata,
+        Self::FlippedBitInMetadata,
     ];
 
     /// Whether the damage may affect the log's last write. Such damage is never combined with a power failure, because
@@ -109,7 +109,7 @@ impl Member {
             }
             Damage::NewestSegmentDeleted => self.remove_log_files(std::slice::from_ref(newest)),
             Damage::LogDeleted => self.remove_log_files(&self.log_files()),
-            Damage::Store => {
+            Damage::StoreCorrupted => {
                 flip_bit(&member.join("snapshot"), "memory-engine.snapshot", salt);
                 for file in files_recursive(&member.join("store")) {
                     if file.file_name().unwrap().to_string_lossy().starts_with("MANIFEST") {
@@ -122,14 +122,17 @@ impl Member {
                     fs::remove_dir_all(member.join(name)).unwrap();
                 }
             }
-            Damage::Metadata => {
+            Damage::FlippedBitInMetadata => {
                 flip_bit(&member.join("snapshot"), "COMPLETE", salt);
                 flip_bit(&member, ["health.json", "health.json.copy"][salt % 2], salt);
                 flip_bit(&member, ["store/CURRENT", "store/CURRENT.copy"][salt % 2], salt);
             }
         }
         self.store.mark_synced().unwrap();
-        if !matches!(damage, Damage::Store | Damage::StoreDeleted | Damage::Metadata) {
+        if !matches!(
+            damage,
+            Damage::StoreCorrupted | Damage::StoreDeleted | Damage::FlippedBitInMetadata
+        ) {
             self.environment.invariants.vote_may_be_lost(self.id);
         }
     }
@@ -203,7 +206,8 @@ pub(crate) fn damage_with_faults(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, plan);
     let first = simulation.random.random_range(0..initial_members);
     let minority = (first..first + initial_members / 2).map(|number| number % initial_members + 1);
-    simulation.corruption_targets = minority.flat_map(|id| [id; DAMAGES_MAX]).collect();
+    simulation.corruption_targets =
+        minority.flat_map(|id| [id; CORRUPTIONS_PER_MEMBER_MAX]).collect();
     simulation.run()
 }
 

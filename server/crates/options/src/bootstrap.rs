@@ -107,7 +107,7 @@ impl Config {
 
     fn check_advertised(&self, local_urls: &[ListenUrl]) -> Result<(), ConfigError> {
         let advertised = &self.initial_advertise_peer_urls;
-        let Err(reason) = same_addresses(advertised, local_urls) else {
+        let Err(reason) = check_same_addresses(advertised, local_urls) else {
             return Ok(());
         };
         let name = &self.name;
@@ -144,7 +144,10 @@ impl Config {
 ///
 /// # Errors
 /// An [`AddressMismatch`] for the first difference. [`AddressMismatch::Unresolved`] may be temporary.
-pub fn same_addresses(left: &[ListenUrl], right: &[ListenUrl]) -> Result<(), AddressMismatch> {
+pub fn check_same_addresses(
+    left: &[ListenUrl],
+    right: &[ListenUrl],
+) -> Result<(), AddressMismatch> {
     let quoted = |urls: &[ListenUrl]| {
         format!(
             "[{}]",

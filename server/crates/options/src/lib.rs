@@ -32,7 +32,7 @@ use std::path::Path;
 
 use metastore_telemetry::log;
 
-pub use bootstrap::{AddressMismatch, InitialCluster, same_addresses};
+pub use bootstrap::{AddressMismatch, InitialCluster, check_same_addresses};
 pub use discovery::DiscoverySettings;
 pub use feature_gates::{FEATURE_GATES, FeatureGate, FeatureGates, GateError};
 pub use help::{help_text, reference_page};

@@ -164,7 +164,7 @@ impl InternTables {
     }
 
     /// Interns the location of one stack frame, including its inlined functions.
-    fn symbols(&mut self, symbols: &[pprof::Symbol]) -> u64 {
+    fn frame_location(&mut self, symbols: &[pprof::Symbol]) -> u64 {
         let lines = symbols
             .iter()
             .map(|symbol| {
@@ -219,7 +219,11 @@ fn encode(report: &Report, duration: Duration) -> Vec<u8> {
         .map(|(frames, count)| {
             let count = i64::try_from(*count).unwrap_or(i64::MAX);
             messages::Sample {
-                locations: frames.frames.iter().map(|symbols| tables.symbols(symbols)).collect(),
+                locations: frames
+                    .frames
+                    .iter()
+                    .map(|symbols| tables.frame_location(symbols))
+                    .collect(),
                 values: vec![count, count.saturating_mul(period)],
                 labels: vec![messages::Label {
                     key: thread,

@@ -241,7 +241,7 @@ async fn put_many(client: &Client, keys: usize, lease: i64) {
 /// A leader with a long apply backlog rejects a renewal. The follower that forwarded the renewal must not report the
 /// lease as expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_busy_leader_is_not_mistaken_for_an_expired_lease() {
+async fn a_follower_does_not_report_a_lease_as_expired_while_the_leader_is_busy() {
     with_test_timeout(async {
         const TTL: i64 = 600;
         let flags = [
