@@ -202,7 +202,7 @@ fn leaf_lifetime(cluster: &Cluster<'_>) -> Duration {
     tls.duration.or(Duration::from_secs(90 * 86400))
 }
 
-/// How long before expiry a certificate is renewed. Capped at two thirds of its lifetime, or a new certificate could
+/// How long before expiry a certificate is renewed. Capped at two thirds of its lifetime; otherwise a new certificate could
 /// be due immediately and be reissued forever.
 pub fn renew_before(cluster: &Cluster<'_>) -> Duration {
     let tls = &cluster.spec.tls;
@@ -255,7 +255,7 @@ fn normalize_name(name: &str) -> String {
     name.parse::<IpAddr>().map_or_else(|_| name.to_owned(), |address| address.to_string())
 }
 
-/// Writes the stale Secrets, including any CAs that they need.
+/// Reissues the certificates in the `stale` Secrets, and creates or rotates their CAs as needed.
 pub(crate) async fn write(
     client: &Client,
     cluster: &Cluster<'_>,
@@ -404,7 +404,7 @@ pub struct CertificateAuthority {
     pub next: Option<(String, String)>,
     /// The previous CA, which is still trusted.
     pub previous: Option<String>,
-    /// The spec's `rotation` value when the CA was last created or rotated.
+    /// The value of `operatorCA.rotation` in the spec when the CA was last created or rotated.
     pub rotation: i64,
     /// Time of the last rotation step.
     pub last_step_at: Option<Timestamp>,

@@ -49,10 +49,10 @@ can_write() {
     on_node "$1" "$tools/etcdctl" --endpoints https://127.0.0.1:2379 --cacert $pki/etcd/ca.crt \
         --cert $pki/apiserver-etcd-client.crt --key $pki/apiserver-etcd-client.key put "node-$1" serves
 }
-wait_for_all_members() { for node in 1 2 3; do eventually "the store of node $node serves" can_write "$node"; done; }
+wait_for_all_members() { for node in 1 2 3; do eventually "the member on node $node accepts writes" can_write "$node"; done; }
 step "kubeadm creates an etcd on three nodes" create_kubeadm_etcd
 
-# write_manifest NODE STATE MEMBERS
+# write_manifest NODE INITIAL_CLUSTER_STATE INITIAL_CLUSTER: writes MetaStore's static Pod manifest.
 write_manifest() {
     on_node "$1" env node="node-$1" address="$(address "$1")" image=metastore:0.1.0 state="$2" members="$3" etcd="$(urls 2379)" \
         bash -euc "$(guide_commands manifests/metastore.yaml)"

@@ -1,6 +1,8 @@
 //! `metastore-history`: undo and point-in-time recovery for MetaStore and etcd. It restores deleted keys in a running
 //! cluster, and archives the history that compaction removes.
 //!
+//! Data flows through the modules as follows:
+//!
 //! ```text
 //! cluster ─► archiver ─► bucket ─► export ─► snapshot file
 //! cluster, bucket or snapshot file ─► reader ─► incident ─► past ─► plan ─► undo ─► cluster
@@ -69,7 +71,7 @@ const EXAMPLES: &str = "Examples:
   metastore-history undo prefix=/config/ --from=s3://backups/prod --at=2h
   metastore-history export --from=s3://backups/prod --at=2026-12-20T12:00:00Z noon.db
 
-Buckets take their credentials from the usual variables, such as AWS_ACCESS_KEY_ID, AWS_REGION and AWS_ENDPOINT.";
+Bucket credentials come from the usual environment variables, such as AWS_ACCESS_KEY_ID, AWS_REGION and AWS_ENDPOINT.";
 
 #[derive(Parser)]
 #[command(
@@ -136,7 +138,7 @@ enum Command {
     Archive(archiver::Flags),
     /// Shows the time span that an archive covers, and its gaps
     Status {
-        /// Location of the archive (the --to of `archive`)
+        /// Location of the archive (as passed to `archive --to`)
         #[arg(long, value_name = "LOCATION")]
         from: String,
         /// Read every file, to find damaged and missing ones

@@ -13,7 +13,7 @@ use crate::timeline::Timeline;
 /// The flags that choose a source.
 #[derive(Default, clap::Args)]
 pub struct Flags {
-    /// An archive (the --to of `archive`) or a snapshot file, including an operator backup in a bucket [default: the
+    /// An archive (as passed to `archive --to`) or a snapshot file, including an operator backup in a bucket [default: the
     /// revisions that the cluster has not compacted]
     #[arg(long, value_name = "LOCATION")]
     pub from: Option<String>,

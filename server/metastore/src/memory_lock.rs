@@ -6,7 +6,7 @@ use rustix::thread::{CapabilitySet, capabilities};
 
 use crate::run_error::RunError;
 
-const MEMLOCK_HINT: &str = "raise its limit (`ulimit -l unlimited`, LimitMEMLOCK=infinity for systemd, the capability \
+const MEMLOCK_HINT: &str = "raise the memlock limit (`ulimit -l unlimited`, LimitMEMLOCK=infinity for systemd, the capability \
     IPC_LOCK for containers), or remove --memory-mlock";
 
 /// Locks all current and future pages. They are locked on first use, so reserved address space costs no memory.

@@ -73,7 +73,7 @@ fn parse_delay(text: &str) -> anyhow::Result<Duration> {
     }
 }
 
-/// Runs the subcommand. The arguments start with its name.
+/// Runs the subcommand. The first argument is the subcommand's name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let extract_options =
         |line: CommandLine| line.command.map(|GatewayCommand::Start(options)| options);

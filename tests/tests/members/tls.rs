@@ -265,7 +265,10 @@ async fn tls_alerts_match_etcd() {
             Some(issue(&TestCa::new("test CA"), "same-name", request("eve"))),
         ),
         ("expired", Some(issue(trusted_ca, "expired", request("old").expired()))),
-        ("for servers", Some(issue(trusted_ca, "wrong-use", request("server").server_auth_only()))),
+        (
+            "valid only for servers",
+            Some(issue(trusted_ca, "wrong-use", request("server").server_auth_only())),
+        ),
     ];
     let mut transcripts = Vec::new();
     for binary in [Binary::Etcd, server_under_test()] {
@@ -337,7 +340,7 @@ async fn client_cert_allowed_cn_is_enforced() {
     let ca = Some(certificates.ca.as_path());
     for (name, is_allowed) in [("bob", true), ("carol", false), ("bobby", false)] {
         let certificate = certificates.issuer.issue(certificates.path(), name, request(name));
-        // A client whose first write hits the closed connection never reads the alert, so retry.
+        // A client whose first write hits the closed connection never reads the TLS alert, so retry.
         let was_reset = |response: &Output| {
             let text = combined_output(response);
             text.contains("broken pipe") || text.contains("reset by peer")

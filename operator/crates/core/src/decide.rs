@@ -64,7 +64,7 @@ const RULES: &[(Scope, Rule)] = &[
     (Scope::Members, membership::update_peer_url),
     (Scope::Members, membership::finish_replacement),
     (Scope::Members, membership::remove_surplus_voter),
-    // Must run before any rule terminates the member's Pod, because Kubernetes then removes its deleted PVC.
+    // Must run before any rule terminates the member's Pod, because only that Pod keeps the terminating PVC alive.
     (Scope::Members, membership::replace_for_deleted_claim),
     (Scope::Members, membership::replace_for_cordoned_node),
     (Scope::Members, rollout::restart_outdated_member),

@@ -6,7 +6,7 @@ use crate::action::IdentityChange;
 use crate::observation::{AlarmKind, Identity, Observation, RestoreRecord};
 use crate::rules::storage::quota_used_percent;
 
-/// How many replacements are recorded: more than any useful hourly limit.
+/// How many member replacements are recorded: enough to enforce any sensible limit on replacements per hour.
 const MAX_REPLACEMENTS: usize = 100;
 /// How many tasks are recorded. With maximum-length names, the records take a third of a ConfigMap's size limit, or
 /// half of it if all the tasks fail.

@@ -138,7 +138,7 @@ async fn user_is_created_updated_and_deleted() {
     assert_eq!(fixture.log_in("another").await, None);
     let revision = fixture.auth_revision().await;
     fixture.sync().await;
-    assert_eq!(fixture.auth_revision().await, revision, "the role was already deleted");
+    assert_eq!(fixture.auth_revision().await, revision, "a second sync must change nothing");
 }
 
 #[tokio::test]

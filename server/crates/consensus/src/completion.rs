@@ -2,7 +2,7 @@
 //!
 //! Waking a task on another thread costs a system call and a context switch, and tasks woken one at a time also write
 //! to their sockets one at a time. So a sender does not wake the receiver directly. It puts the waker in the
-//! [`Mailbox`] of the receiver's thread, which is woken once per batch and then wakes its own tasks.
+//! [`Mailbox`] of the receiver's thread. That thread is woken once per batch and then wakes its own tasks.
 //!
 //! ```text
 //! apply thread ── Batch: response, response, response ──> Mailbox ── one wake-up ──> client thread ──> tasks
@@ -91,9 +91,9 @@ impl Future for DrainTask {
     }
 }
 
-/// Defers the wakeups of responses sent from this thread until it is dropped.
+/// A guard that defers the wakeups for all responses sent from this thread.
 ///
-/// Do not block while holding a batch: no receiver is woken until it is dropped.
+/// Do not block while holding a batch: no receiver is woken until the batch is dropped.
 pub struct Batch(PhantomData<*const ()>);
 
 impl Batch {

@@ -20,7 +20,7 @@ pub(crate) struct RangeResult {
     pub key_values: Vec<EncodedKeyValue>,
     pub more: bool,
     pub count: i64,
-    /// Positions in `key_values` that are not loaded yet. Values are loaded last, so that only returned ones are read.
+    /// Positions in `key_values` that are not loaded yet. Values are loaded last, and only for the returned keys.
     unloaded: Vec<(usize, Revision)>,
 }
 
@@ -171,7 +171,7 @@ impl<V: View> Query<'_, V> {
         Ok(RangeResult::sorted(entries, more, count))
     }
 
-    /// Sorts all keys by `sort_target`. With a limit, a top-k heap bounds memory by the response rather than the range.
+    /// Sorts all keys by `sort_target`. With a limit, a top-k heap keeps only `limit` keys in memory.
     fn sort_then_limit(&self, sort_direction: Direction) -> Result<RangeResult, ScanError> {
         let Self { view, request, range, revision, needed, limit } = *self;
         let mut count = 0;
