@@ -32,8 +32,8 @@ use tower::ServiceExt;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for membership and auth changes, which need a quorum.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for compaction, defragmentation, hashing and cutover. A member keeps going when the client disconnects, so
-/// a retry would duplicate the work.
+/// Timeout for compaction, defragmentation, hashing and cutover. It is long because these operations continue after the
+/// client disconnects, so a retry would duplicate the work.
 const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// HTTP/2 keepalive interval, to detect connections to dead nodes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);

@@ -99,7 +99,7 @@ fn is_client_port(port: &ServicePort) -> bool {
         || port.name.as_ref().is_some_and(|name| name.contains("client"))
 }
 
-/// Points a client port at our members.
+/// Retargets `port` to the members' client port if it serves etcd clients. Other ports are unchanged.
 fn to_member_port(port: &ServicePort) -> ServicePort {
     let mut port = port.clone();
     if is_client_port(&port) {

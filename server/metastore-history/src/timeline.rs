@@ -24,7 +24,8 @@ const UNCERTAINTY_MAX_MS: i64 = 2 * SECOND_MS;
 /// How many revisions [`Timeline::has_diverged`] compares, and its timeout.
 const COMPARED_REVISIONS: i64 = 256;
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(10);
-const TOO_OLD: &str = "the restore point is older than the archive; `status` shows its start";
+const TOO_OLD: &str =
+    "the restore point is older than the archive; `status` shows where the archive starts";
 
 /// The end of a timeline.
 #[derive(Clone, Copy, Debug)]
@@ -108,13 +109,16 @@ impl Timeline {
     /// Returns timeline `number`, or all timelines if it is `None`. Fails if the result would be empty.
     pub async fn open_selected(bucket: &Bucket, number: Option<u32>) -> anyhow::Result<Vec<Self>> {
         let mut timelines = Self::open_all(bucket).await?;
-        ensure!(!timelines.is_empty(), "--from is not an archive; use the --to of `archive`");
+        ensure!(
+            !timelines.is_empty(),
+            "--from is not an archive; use the location that was passed to `archive --to`"
+        );
         timelines.retain(|timeline| number.is_none_or(|number| timeline.number == number));
         ensure!(!timelines.is_empty(), "there is no such timeline; `status` lists the timelines");
         Ok(timelines)
     }
 
-    /// Returns the revision after which the timeline must have all changes.
+    /// Returns the oldest retained revision. An intact timeline has every change after it.
     pub fn oldest_revision(&self) -> i64 {
         let before_changes = self
             .changes
@@ -297,8 +301,10 @@ impl Timeline {
             last: missing_until,
             cause,
         };
-        let text =
-            format!("{missing}; choose a restore point before them{}", advice.unwrap_or_default());
+        let text = format!(
+            "{missing}; choose a restore point before the gap{}",
+            advice.unwrap_or_default()
+        );
         Err(anyhow::Error::new(missing).context(text))
     }
 
@@ -349,7 +355,7 @@ impl Timeline {
         let Some((after_ms, until_ms)) = next_window else { return read.map(|()| revision) };
         ensure!(
             after_ms >= time_ms || until_ms - after_ms <= UNCERTAINTY_MAX_MS,
-            "the archiver received the changes from {} to {} late, so their times are not known; they begin with revision {}; \
+            "the changes made between {} and {} reached the archiver late, so their times are not known; they begin with revision {}; \
              choose a revision with `log`, and pass it as --at",
             format_time(after_ms),
             format_time(until_ms),
@@ -401,7 +407,9 @@ impl Timeline {
             .await;
             let error = match snapshot {
                 Ok(snapshot) if snapshot.revision == file.revision => return Ok(snapshot),
-                Ok(snapshot) => anyhow!("{} has revision {}", file.name, snapshot.revision),
+                Ok(snapshot) => {
+                    anyhow!("{} is at an unexpected revision: {}", file.name, snapshot.revision)
+                }
                 Err(error) => error,
             };
             let Some(earlier) = files.next().filter(|_| file.name == best.name) else {

@@ -55,7 +55,7 @@ pub(crate) struct Shared {
     pub(crate) operations: Mutex<Vec<RecordedOp>>,
     pub(crate) watches: Mutex<Vec<WatchRecord>>,
     pub(crate) changes: MembershipChanges,
-    /// Whether permissions are still being changed.
+    /// Whether the workload that grants and revokes permissions is still running.
     pub(crate) changing_permissions: AtomicBool,
     /// Keys whose permission was revoked, each with the last revision at which the `guest` user could write it.
     pub(crate) revocations: Mutex<Vec<(String, i64)>>,
@@ -354,7 +354,7 @@ pub(crate) async fn watch_member(
     let _ = tokio::time::timeout(duration, async {
         while let Some(output) = responses.recv().await {
             let response = output.to_response(0, 0, 0);
-            assert!(!response.canceled, "nothing was compacted: {response:?}");
+            assert!(!response.canceled, "watch cancelled without a compaction: {response:?}");
             if response.created {
                 continue;
             }

@@ -32,7 +32,7 @@ use crate::{Services, large_response};
 const REQUIRE_LEADER_KEY: &str = "hasleader";
 const REQUIRE_LEADER_VALUE: &str = "true";
 const CLIENT_API_VERSION_KEY: &str = "client-api-version";
-/// Metadata keys for the token, as sent by gRPC clients and through the JSON gateway.
+/// Metadata keys for the auth token, as sent by gRPC clients and through the JSON gateway.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 /// Metadata key that marks requests from the JSON gateway. The gateway uses the server's certificate, whose common
 /// name must not be taken for the client's.

@@ -209,7 +209,7 @@ fn translate_auth_request(
     index: u64,
 ) -> Result<Option<Request>, ImportError> {
     let request_id = request.header.as_ref().map_or(0, |header| header.id);
-    // etcd logs the password hash in base64, but etcd 3.4 logs the password itself.
+    // Since etcd 3.5, the entry holds the base64-encoded password hash. In 3.4 it holds the plaintext password.
     let password_hash = |user: &str, hash: &str, password: &str| {
         if hash.is_empty() && !password.is_empty() {
             let salt = Sha256::digest(format!("{index}/{request_id}/{user}"));

@@ -161,7 +161,7 @@ pub async fn monitor_leadership(member: Arc<Member>, bootstrap: Option<Bootstrap
     }
 }
 
-/// Records an event for becoming leader. `lost_leader_at` is when the previous leader, if any, was lost.
+/// Records the event that this member became leader. `lost_leader_at` is when the previous leader, if any, was lost.
 fn record_leadership(member: &Member, lost_leader_at: Option<tokio::time::Instant>) {
     let id = member.replication.member_id;
     let gap = lost_leader_at.map_or_else(String::new, |lost| {

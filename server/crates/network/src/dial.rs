@@ -20,7 +20,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 
 /// Connects to a host name or IP address, from `local` if given. The caller applies the timeout.
 ///
-/// Addresses are raced as in RFC 8305 (Happy Eyeballs). hyper's connector only races the two families, so an
+/// Addresses are raced as in RFC 8305 (Happy Eyeballs). hyper's connector only races IPv4 against IPv6, so an
 /// unresponsive address would block the next one of the same family.
 ///
 /// # Errors

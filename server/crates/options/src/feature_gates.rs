@@ -99,8 +99,13 @@ pub const FEATURE_GATES: &[FeatureGate] = &[
         "no effect: defragmentation does not block requests",
     )
     .without_effect(),
-    gate("TxnModeWriteWithSharedBuffer", false, true, "no effect: there is no such buffer")
-        .without_effect(),
+    gate(
+        "TxnModeWriteWithSharedBuffer",
+        false,
+        true,
+        "no effect: this gate controls a buffer in etcd's bbolt backend",
+    )
+    .without_effect(),
 ];
 
 const ALL_ALPHA: &str = "AllAlpha";

@@ -459,7 +459,7 @@ mod tests {
             command_path("--endpoints a:1 -w json endpoint --cluster status"),
             Some(vec!["endpoint", "status"])
         );
-        assert_eq!(command_path("comp 5"), None, "compaction or completion");
+        assert_eq!(command_path("comp 5"), None, "ambiguous: compaction or completion");
         assert_eq!(command_path("compa 5"), Some(vec!["compaction"]));
         assert_eq!(command_path("le gr 5"), Some(vec!["lease", "grant"]));
         assert_eq!(command_path("nonsense"), None);
