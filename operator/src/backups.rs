@@ -230,7 +230,7 @@ pub async fn reconcile_backup_once(
                 platform: &context.platform,
             });
             let pods = match &cluster {
-                Some(cluster) => cluster.job_pods(),
+                Some(cluster) => cluster.job_pod_settings(),
                 None => observed.status.pods.clone().unwrap_or_default(),
             };
             let builder = JobBuilder {
@@ -304,7 +304,7 @@ fn select_source_member(
         member: member.name.clone(),
         version: member.version.clone(),
         cluster_id,
-        pods: spec.job_pods(),
+        pods: spec.job_pod_settings(),
     })
 }
 

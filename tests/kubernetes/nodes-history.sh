@@ -4,7 +4,7 @@
 history_store="{s3: {bucket: backups, prefix: archive, endpoint: \"http://$s3_address\", credentialsSecretRef: {name: history-keys}}}"
 archivers=metastore.io/cluster=ledger,app.kubernetes.io/component=history
 backup_health() { field msc ledger '{.status.conditions[?(@.type=="BackupHealthy")]}' | jq -r '"\(.status) \(.reason): \(.message)"'; }
-health_is() { local health; health=$(backup_health) && echo "$health" && grep -q "$1" <<<"$health"; }
+backup_health_matches() { local health; health=$(backup_health) && echo "$health" && grep -q "$1" <<<"$health"; }
 ledger() { in_shell ledger metastorectl "$@"; }
 # put_marker KEY: writes KEY and prints the revision.
 put_marker() { ledger put "$1" 1 -w json | jq -e .header.revision; }
@@ -14,7 +14,7 @@ archiving_continues() {
     local revision
     revision=$(put_marker "$1")
     eventually "the archive has revision $revision" is_archived "$revision"
-    eventually "the archive is healthy" health_is '^True'
+    eventually "the archive is healthy" backup_health_matches '^True'
     output_is 0 field msc ledger '{.status.history.gaps}'
 }
 archiver_nodes() { kubectl get pods -l "$archivers" -o json | jq -r '.items[] | select(.metadata.deletionTimestamp == null and .status.phase == "Running") | .spec.nodeName'; }
@@ -34,7 +34,7 @@ spec:
   history: {store: $history_store, interval: 1s}
 YAML
     eventually "three members serve" has_converged ledger 3
-    eventually "the history is archived" health_is '^True'
+    eventually "the history is archived" backup_health_matches '^True'
 }
 step "a cluster archives its history" enable_archiving
 wait_for_verification() {
@@ -49,7 +49,7 @@ secure_ledger() {
 }
 step "archiving continues while the cluster enables TLS and authentication" secure_ledger
 
-lose_orders() {
+delete_and_compact_orders() {
     local number
     for number in 1 2 3; do ledger put "orders/$number" "order $number"; done
     sleep 2
@@ -59,7 +59,7 @@ lose_orders() {
     ledger compact "$(put_marker later)"
     sleep 3
 }
-step "keys are deleted, and compacted away" lose_orders
+step "keys are deleted, and compacted away" delete_and_compact_orders
 undo_orders() {
     kubectl metastore log ledger prefix=orders/ --since=1h | tee "$work/log"
     output_is 6 grep -c orders/ "$work/log"
@@ -98,7 +98,7 @@ step "a new cluster is restored to a point in time, and undo works without an ar
 
 kill "$object_store"
 object_store=
-bucket_is_unavailable() { ledger compact "$(put_marker during-outage)" && eventually "BackupHealthy reports the lag" health_is '^False HistoryBehind'; }
+bucket_is_unavailable() { ledger compact "$(put_marker during-outage)" && eventually "BackupHealthy reports the lag" backup_health_matches '^False HistoryBehind'; }
 step "the bucket is unavailable" bucket_is_unavailable
 backup_health >&2
 start_object_store
@@ -141,7 +141,7 @@ restore_to_point_in_time() {
     output_is "order 3" value ledger orders/3
     output_is "" value ledger later
     eventually "writes to the restored cluster are archived" is_archived "$(put_marker restored)"
-    eventually "the restore is reported as a gap" health_is '^False HistoryGap'
+    eventually "the restore is reported as a gap" backup_health_matches '^False HistoryGap'
     kubectl delete job ledger-history-test --ignore-not-found
     kubectl patch msc ledger --subresource=status --type=merge -p '{"status":{"history":{"lastVerified":null}}}'
     wait_for_verification

@@ -171,7 +171,7 @@ impl Applier<'_> {
                 uid: &uid_of(task),
                 namespace: self.cluster.namespace,
             },
-            pods: &self.cluster.job_pods(),
+            pods: &self.cluster.job_pod_settings(),
             platform: &self.context.platform,
         });
         apply(&self.context.client, &job).await?;

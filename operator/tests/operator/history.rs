@@ -98,7 +98,7 @@ impl Node {
         let owner = JobOwner { kind: "MetaStoreTask", name: "t", uid: "2", namespace: "n" };
         json!(make(&JobBuilder {
             owner,
-            pods: &self.cluster().job_pods(),
+            pods: &self.cluster().job_pod_settings(),
             platform: &self.platform
         }))
     }

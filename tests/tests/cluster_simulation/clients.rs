@@ -39,7 +39,7 @@ const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(4);
 const FIRST_STICKY_CLIENT: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// Maximum delay between operations, in milliseconds.
-const DELAY_MAX: u64 = 30;
+const DELAY_MAX_MS: u64 = 30;
 
 /// State that the clients of a simulation share.
 #[derive(Default)]
@@ -202,7 +202,7 @@ pub(crate) async fn client(shared: Arc<Shared>, id: u32, seed: u64) {
     while !client.shared.stop.load(Ordering::Relaxed) {
         client.shared.wait_until_resumed().await;
         client.run_operation().await;
-        let pause = client.random.random_range(1..=DELAY_MAX);
+        let pause = client.random.random_range(1..=DELAY_MAX_MS);
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
 }
@@ -307,7 +307,7 @@ impl Client {
 }
 
 /// Maximum time that a watcher stays with one member, in milliseconds.
-const WATCH_DURATION_MAX: u64 = 3_000;
+const WATCH_DURATION_MAX_MS: u64 = 3_000;
 
 /// Watches all keys until stopped. It switches members at random or after a crash, and resumes after the last revision
 /// it saw.
@@ -316,7 +316,7 @@ pub(crate) async fn watcher(shared: Arc<Shared>, id: u32, seed: u64) {
     let mut next = 1;
     while !shared.stop.load(Ordering::Relaxed) {
         let member = random.random_range(1..=shared.endpoints.len() as u64);
-        let duration = Duration::from_millis(random.random_range(1..=WATCH_DURATION_MAX));
+        let duration = Duration::from_millis(random.random_range(1..=WATCH_DURATION_MAX_MS));
         next = watch_member(shared.clone(), member, next, duration).await;
         // Give another member time to come up.
         tokio::time::sleep(RETRY_DELAY).await;

@@ -54,7 +54,7 @@ pub struct BackupSpec {
 /// Settings for a cluster's backup Pods, derived from its spec.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct JobPods {
+pub struct JobPodSettings {
     /// Service account. Defaults to the cluster's, or to `default` once the cluster is deleted.
     pub service_account_name: String,
     /// Additional labels.
@@ -257,7 +257,7 @@ pub struct BackupStatus {
     pub server_version: Option<String>,
     /// Pod settings copied from the cluster, so that the artifact can still be deleted after the cluster is gone.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub pods: Option<JobPods>,
+    pub pods: Option<JobPodSettings>,
     /// When the backup started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,

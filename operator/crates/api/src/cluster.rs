@@ -11,7 +11,7 @@ use kube_derive::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{BackupStore, JobPods, ScratchSpec};
+use crate::backup::{BackupStore, JobPodSettings, ScratchSpec};
 use crate::cluster_status::ClusterStatus;
 use crate::history::{HistorySpec, RESTORE_POINT_PATTERN};
 use crate::names;
@@ -210,10 +210,10 @@ impl ClusterSpec {
     }
 
     /// Returns the settings for this cluster's backup Pods.
-    pub fn job_pods(&self) -> JobPods {
+    pub fn job_pod_settings(&self) -> JobPodSettings {
         let Self { pods, jobs, scheduling, .. } = self;
         let jobs = jobs.clone();
-        JobPods {
+        JobPodSettings {
             service_account_name: pods.service_account_name.clone(),
             labels: pods.labels.clone(),
             annotations: pods.annotations.clone(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use metastore_operator_api::conditions::{self, reasons};
-use metastore_operator_api::{BackupSpec, BackupStatus, JobPhase, JobPods};
+use metastore_operator_api::{BackupSpec, BackupStatus, JobPhase, JobPodSettings};
 
 use crate::job::{BackupReport, JobPurpose, JobReport, JobState};
 use crate::readiness::{Readiness, condition};
@@ -54,7 +54,7 @@ pub struct BackupSource {
     /// Cluster id in hexadecimal.
     pub cluster_id: String,
     /// Pod settings for the cluster's backup Jobs.
-    pub pods: JobPods,
+    pub pods: JobPodSettings,
 }
 
 /// The next step for a backup. Idempotent.

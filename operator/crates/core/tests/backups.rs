@@ -8,7 +8,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use metastore_operator_api::conditions;
-use metastore_operator_api::{BackupSpec, BackupStatus, JobPhase, JobPods, ScheduleSpec};
+use metastore_operator_api::{BackupSpec, BackupStatus, JobPhase, JobPodSettings, ScheduleSpec};
 use metastore_operator_core::retention::RetentionCandidate;
 use metastore_operator_core::{
     BackupAction, BackupObservation, BackupReport, BackupSource, JobPurpose, JobReport, JobState,
@@ -41,7 +41,7 @@ fn observed() -> BackupObservation {
             member: "c-a".into(),
             version: None,
             cluster_id: "77".into(),
-            pods: JobPods::default(),
+            pods: JobPodSettings::default(),
         }),
         job: JobState::Missing,
     }

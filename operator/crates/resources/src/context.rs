@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{
     EnvVar, EnvVarSource, PodTemplateSpec, ResourceRequirements, SecretKeySelector,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use metastore_operator_api::{ClusterSpec, JobPods, TlsSecrets, names, quantity_units};
+use metastore_operator_api::{ClusterSpec, JobPodSettings, TlsSecrets, names, quantity_units};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -169,8 +169,11 @@ impl Cluster<'_> {
     }
 
     /// Settings for the Pods of backup Jobs.
-    pub fn job_pods(&self) -> JobPods {
-        JobPods { service_account_name: self.service_account().to_owned(), ..self.spec.job_pods() }
+    pub fn job_pod_settings(&self) -> JobPodSettings {
+        JobPodSettings {
+            service_account_name: self.service_account().to_owned(),
+            ..self.spec.job_pod_settings()
+        }
     }
 
     /// Name of the Secret with the password of `root`.

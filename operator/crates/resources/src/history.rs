@@ -60,7 +60,7 @@ pub fn history_secrets(cluster: &Cluster<'_>, history: &HistorySpec) -> Vec<Stri
 pub fn history_test_restore(cluster: &Cluster<'_>, uses_tls: bool) -> Job {
     let Cluster { name, namespace, uid, platform, .. } = *cluster;
     let owner = JobOwner { kind: "MetaStoreCluster", name, uid, namespace };
-    let builder = JobBuilder { owner, pods: &cluster.job_pods(), platform };
+    let builder = JobBuilder { owner, pods: &cluster.job_pod_settings(), platform };
     let access = history_access(cluster, "--from", uses_tls);
     builder.build(&names::history_test_restore(name), "verify-history", Some(name), access)
 }
@@ -88,7 +88,7 @@ impl JobBuilder<'_> {
 /// Gives `metastore-history` access to the cluster and its archive, if any. `flag` is `--from` or `--to`.
 fn history_access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> PodAccess {
     let store = cluster.spec.history.as_ref().map(|history| &history.store);
-    let mut access = PodAccess::new(&cluster.job_pods(), store);
+    let mut access = PodAccess::new(&cluster.job_pod_settings(), store);
     if let Some(store) = store {
         access.add_history(flag, store, &format!("{}/{}", cluster.namespace, cluster.name));
     }
@@ -133,7 +133,7 @@ fn deployment(
         format!("--listen=0.0.0.0:{}", names::METRICS_PORT),
         "--log-format=json".to_owned(),
     ];
-    let (pods, labels) = (cluster.job_pods(), labels(cluster));
+    let (pods, labels) = (cluster.job_pod_settings(), labels(cluster));
     let small_limit =
         pods.resources.as_ref().and_then(memory_limit).filter(|bytes| *bytes < LOW_MEMORY_BYTES);
     let cache_bytes = history.cache_size.as_ref().and_then(|size| size.units());

@@ -3,7 +3,7 @@
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use metastore_operator_api::{JobPods, RestoreSource, names};
+use metastore_operator_api::{JobPodSettings, RestoreSource, names};
 
 use crate::context::{Cluster, PlatformSettings};
 use crate::parts::{controller_reference, string_map, strings};
@@ -35,7 +35,7 @@ pub struct JobBuilder<'a> {
     /// The object that owns the Job.
     pub owner: JobOwner<'a>,
     /// Settings for the Job's Pods.
-    pub pods: &'a JobPods,
+    pub pods: &'a JobPodSettings,
     /// Images and user IDs.
     pub platform: &'a PlatformSettings,
 }

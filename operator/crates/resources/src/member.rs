@@ -299,7 +299,7 @@ fn add_anti_affinity(cluster: &Cluster<'_>, affinity: &mut Affinity) {
 /// backups. It needs the scratch volume because the member's volume may be too small for both the downloaded snapshot
 /// and the restored data.
 fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: &mut PodSpec) {
-    let job_pods = cluster.job_pods();
+    let job_pods = cluster.job_pod_settings();
     let mut access = PodAccess::for_source(&job_pods, &restore.source);
     for (key, value) in [
         ("dataDirectory", json!(DATA_DIR)),

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{
     SecretEnvSource, SecurityContext, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use metastore_operator_api::{BackupStore, JobPods, PullPolicy, RestoreSource, ScratchSpec};
+use metastore_operator_api::{BackupStore, JobPodSettings, PullPolicy, RestoreSource, ScratchSpec};
 use serde_json::{Value, json};
 
 use crate::config_file::CLIENT_TLS_DIR;
@@ -99,7 +99,7 @@ pub(crate) struct PodAccess {
 
 impl PodAccess {
     /// Grants access to scratch space and, if given, a backup store.
-    pub(crate) fn new(pods: &JobPods, store: Option<&BackupStore>) -> Self {
+    pub(crate) fn new(pods: &JobPodSettings, store: Option<&BackupStore>) -> Self {
         let mut access = Self {
             settings: json!({"scratchDirectory": SCRATCH_DIR}),
             history_flags: Vec::new(),
@@ -117,7 +117,7 @@ impl PodAccess {
     }
 
     /// Grants access to a backup's snapshot file (the artifact), or to a point in time in a history archive.
-    pub(crate) fn for_source(pods: &JobPods, source: &RestoreSource) -> Self {
+    pub(crate) fn for_source(pods: &JobPodSettings, source: &RestoreSource) -> Self {
         let mut access = Self::new(pods, Some(&source.store));
         access.settings["artifact"] = source.display_name().into();
         if let Some(history) = &source.history {
@@ -205,7 +205,7 @@ impl PodAccess {
     /// the fields that differ between Jobs and Deployments.
     pub(crate) fn into_template(
         self,
-        pods: &JobPods,
+        pods: &JobPodSettings,
         platform: &PlatformSettings,
         own_labels: StringMap,
         container: Container,

@@ -219,7 +219,8 @@ fn backup_jobs() {
     let store = json!({"pvc": {"claimName": "backups"}});
     let cluster = &test_cluster(&spec);
     let owner = JobOwner { kind: "MetaStoreBackup", name: "first", uid: "2222", namespace: "data" };
-    let builder = JobBuilder { owner, pods: &cluster.job_pods(), platform: cluster.platform };
+    let builder =
+        JobBuilder { owner, pods: &cluster.job_pod_settings(), platform: cluster.platform };
     let artifact = source(store, "data/prod/1/first.db.zst");
     let jobs = [
         builder.backup("first-backup", &artifact, cluster, "prod-abcde"),
@@ -253,7 +254,8 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
         let cluster = &test_cluster(&spec);
         let owner =
             JobOwner { kind: "MetaStoreTask", name: "back", uid: "2222", namespace: "data" };
-        let builder = JobBuilder { owner, pods: &cluster.job_pods(), platform: cluster.platform };
+        let builder =
+            JobBuilder { owner, pods: &cluster.job_pod_settings(), platform: cluster.platform };
         let set = to_json(stateful_set(cluster, "a", "bootstrapping", 1, Some(&restore)).unwrap());
         let [member, backup, test_restore] = [
             set,
@@ -291,7 +293,7 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
 /// A node often has room for one member, but not for a second Pod of that size.
 #[test]
 fn job_has_the_member_limits_and_small_requests() {
-    let resources = |value: Value| json!(test_cluster(&spec(value)).job_pods().resources);
+    let resources = |value: Value| json!(test_cluster(&spec(value)).job_pod_settings().resources);
     let member = json!({"requests": {"cpu": "4", "memory": "16Gi"}, "limits": {"memory": "16Gi"}});
     let small = json!({"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "16Gi"}});
     assert_eq!(resources(json!({"resources": member})), small);

@@ -31,7 +31,7 @@ const LEASE_TICK: Duration = Duration::from_millis(500);
 /// Maximum revocations per tick, for a rate limit of 1000 per second.
 const REVOKES_PER_TICK: usize = 500;
 /// How often expired tokens are removed. A token is rejected as soon as it expires, even before its removal.
-const TOKEN_TICK: Duration = Duration::from_secs(1);
+const TOKEN_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How many times per progress interval the watch hub checks for due notifications.
 const PROGRESS_TICKS: u32 = 10;
 /// How often open file descriptors are counted, as in etcd.
@@ -342,7 +342,7 @@ pub async fn expire_leases(member: Arc<Member>) {
 
 /// Removes expired tokens.
 pub async fn expire_tokens(member: Arc<Member>) {
-    let mut ticks = tokio::time::interval(TOKEN_TICK);
+    let mut ticks = tokio::time::interval(TOKEN_SWEEP_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !member.replication.is_stopping() {
         ticks.tick().await;
