@@ -53,26 +53,26 @@ install_chart() {
 }
 
 # Prints the UID and the main fields of all user-created objects.
-state() {
+print_state() {
     kubectl get -A namespaces,crds,pv,pvc,configmaps,secrets,services,deployments"$(kubectl get crds -o jsonpath='{range .items[*]},{.metadata.name}{end}')" \
         -o jsonpath='{range .items[*]}{.kind} {.metadata.namespace}/{.metadata.name} {.metadata.uid} {.metadata.deletionTimestamp} {.data} {.spec.selector} {.spec.ports} {.spec.clusterIP} {.spec.minReadySeconds} {.spec.claimRef.uid}{"\n"}{end}' |
         grep -vE '/(kube-[a-z-]*|default|kubernetes|kube-root-ca.crt) |kube-system/'
 }
-has_state() { state | diff "$work/state" - >&2; }
-are_bound() { local phases && phases=$(kubectl get -n "$1" pvc -o jsonpath='{.items[*].status.phase}') && [[ $phases =~ ^(Bound ?)*$ ]]; }
+matches_recorded_state() { print_state | diff "$work/state" - >&2; }
+pvcs_are_bound() { local phases && phases=$(kubectl get -n "$1" pvc -o jsonpath='{.items[*].status.phase}') && [[ $phases =~ ^(Bound ?)*$ ]]; }
 is_missing() { [[ $(kubectl get "$@" 2>&1) == *NotFound* ]]; }
 # There is no kubelet to terminate the Pods.
-is_deleted() { kubectl -n "$1" delete pods --all --grace-period=0 --force && is_missing namespace "$1"; }
-files() { find "$disks" -type f | sort; }
+finish_namespace_deletion() { kubectl -n "$1" delete pods --all --grace-period=0 --force && is_missing namespace "$1"; }
+list_volume_files() { find "$disks" -type f | sort; }
 # record_state NAMESPACE: records the state that the undo must restore.
 # Pauses first, so that `metastore-history incidents` does not count the setup as part of the incident.
 record_state() {
-    eventually "the PVCs are bound" are_bound "$1"
+    eventually "the PVCs are bound" pvcs_are_bound "$1"
     sleep 7
-    state >"$work/state"
-    files >"$work/files"
+    print_state >"$work/state"
+    list_volume_files >"$work/files"
 }
-has_files() { ! files | comm -13 - "$work/files" | grep . >&2; }
+no_file_is_lost() { ! list_volume_files | comm -13 - "$work/files" | grep . >&2; }
 # newest_incident [FLAG…]: prints the ID of the newest incident.
 newest_incident() { "$history" incidents "$@" | tee "$work/incidents" | awk 'NR == 2 { print $1 }'; }
 
@@ -85,16 +85,16 @@ recover() {
     head -n 4 "$work/incidents"
     sed -n 2p "$work/incidents" | grep -qE "$2"
     "$history" undo "incident/$id" --from="$work/history" --yes
-    eventually "all objects are as before" "${3:-has_state}"
-    eventually "the PVCs are bound" are_bound "$1"
-    has_files
+    eventually "all objects are as before" "${3:-matches_recorded_state}"
+    eventually "the PVCs are bound" pvcs_are_bound "$1"
+    no_file_is_lost
 }
 
 incident_namespace() {
     { object v1/Namespace "" first && volume first-data Retain && claim first data && application first production; } | apply_stdin
     record_state first
     kubectl delete namespace first --wait=false
-    eventually "the namespace is gone" is_deleted first
+    eventually "the namespace is gone" finish_namespace_deletion first
     recover first "deleted .* in first: Namespace"
 }
 
@@ -104,7 +104,7 @@ incident_helm() {
     { object v1/Namespace "" second && claim second data && application second production; } | install_chart second
     record_state second
     helm uninstall second
-    eventually "the namespace is gone" is_deleted second
+    eventually "the namespace is gone" finish_namespace_deletion second
     recover second "deleted .* Namespace.* helm"
     helm status second | grep 'STATUS: deployed'
 }
@@ -161,14 +161,14 @@ incident_apply() {
     sleep 2
     application sixth staging | apply_stdin
     { volume sixth-orders Delete && claim sixth orders; } | apply_stdin
-    eventually "the newer PVC is bound" are_bound sixth
+    eventually "the newer PVC is bound" pvcs_are_bound sixth
     "$history" undo "incident/$(newest_incident)" --diff --dry-run | tee "$work/diff"
     grep -q '+ .data.stage: "production"' "$work/diff"
     if grep secret-of "$work/diff"; then return 1; fi
-    state | grep -vE '(ConfigMap|Secret|Service|Deployment) sixth/' >"$work/others"
-    files >"$work/files"
+    print_state | grep -vE '(ConfigMap|Secret|Service|Deployment) sixth/' >"$work/others"
+    list_volume_files >"$work/files"
     is_restored() {
-        state | grep -vE '(ConfigMap|Secret|Service|Deployment) sixth/' | diff "$work/others" - >&2 &&
+        print_state | grep -vE '(ConfigMap|Secret|Service|Deployment) sixth/' | diff "$work/others" - >&2 &&
             application sixth production | kubectl diff -f - >&2
     }
     recover sixth "changed 6 objects in sixth.* kubectl" is_restored
@@ -189,14 +189,14 @@ random_incident() {
         [ $name = b ] || picked=Delete
         { volume "$namespace-$name" "$picked" && claim "$namespace" "$name"; } | apply_stdin
     done
-    eventually "the PVCs are bound" are_bound "$namespace"
+    eventually "the PVCs are bound" pvcs_are_bound "$namespace"
     port=$(kubectl -n "$namespace" get service front -o jsonpath='{.spec.ports[0].nodePort}')
     before=$(etcdctl get / -w fields | sed -n 's/^"Revision" : //p')
 
     pick namespace objects wipe wipe apply
     scenario=$picked
     case $picked in
-        namespace) kubectl delete namespace "$namespace" --wait=false && eventually "the namespace is gone" is_deleted "$namespace" ;;
+        namespace) kubectl delete namespace "$namespace" --wait=false && eventually "the namespace is gone" finish_namespace_deletion "$namespace" ;;
         objects) kubectl -n "$namespace" delete "services,secrets,pvc,${kind,}s" --all ;;
         apply) application "$namespace" staging | apply_stdin ;;
         wipe) { echo && etcdctl get --prefix --keys-only /registry/ | grep -E "/$namespace([/-]|$)" | sed 's/^/del /' && echo && echo; } | etcdctl txn ;;
@@ -216,8 +216,8 @@ random_incident() {
     is_settled() { ! kubectl get pv -o jsonpath='{range .items[*]}{.status.phase}{.spec.persistentVolumeReclaimPolicy}{"\n"}{end}' | grep ReleasedDelete; }
     sleep 2
     eventually "the controller has reclaimed the PVs of deleted PVCs" is_settled
-    state >"$work/state"
-    files >"$work/files"
+    print_state >"$work/state"
+    list_volume_files >"$work/files"
 
     # Cycle through the kinds of undo.
     set -- "$1" "incident/$(newest_incident "namespace/$namespace")" "namespace/$namespace --at=$before" "namespace/$namespace --at=$before --exact" \
@@ -234,13 +234,13 @@ random_incident() {
         "$history" undo "$name" --yes --recheck-after=0s --allow-delete=claims,volumes,namespaces,finalizers || [ $? = 3 ]
         check_invariants
     fi
-    has_state
+    matches_recorded_state
 }
 
 # No file is lost, every kind can be listed, and no two Services share an address.
 check_invariants() {
     sleep 4
-    has_files
+    no_file_is_lost
     # Each PV with the reclaim policy Delete must still have its PVC, or its files would be deleted later.
     kubectl get -A pvc -o jsonpath='{range .items[*]}{.metadata.uid}{"\n"}{end}' | sort >"$work/claims"
     kubectl get pv -o jsonpath='{range .items[?(@.spec.persistentVolumeReclaimPolicy=="Delete")]}{.spec.claimRef.uid}{"\n"}{end}' | sed '/^$/d' | sort >"$work/claimed"

@@ -112,7 +112,7 @@ pub fn bootstrap_command(identity: &Identity) -> Option<Bootstrap> {
 ///
 /// # Errors
 /// An I/O error if the record and its copy are both corrupt or unreadable. Treat it as fatal.
-pub fn health(config: &Config, identity: &Identity) -> io::Result<Arc<Health>> {
+pub fn open_health(config: &Config, identity: &Identity) -> io::Result<Arc<Health>> {
     let others = identity.seeds.iter().filter(|seed| seed.id != identity.member_id);
     let peer_urls = others.flat_map(|seed| seed.peer_urls.clone()).collect();
     Health::open(&config.member_dir(), peer_urls).map(Arc::new)
@@ -127,7 +127,7 @@ pub fn log_directory(config: &Config) -> PathBuf {
 ///
 /// # Errors
 /// An [`EngineError`] if the directory cannot be created. Treat it as fatal.
-pub fn engines(config: &Config, health: &Arc<Health>) -> Result<EngineDirectory, EngineError> {
+pub fn open_engines(config: &Config, health: &Arc<Health>) -> Result<EngineDirectory, EngineError> {
     let engines = EngineDirectory::new(engine_kind(config), &config.member_dir())?;
     Ok(engines.with_health(Arc::clone(health)))
 }

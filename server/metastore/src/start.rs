@@ -102,7 +102,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     let Some(identity) = identity.await? else {
         return Ok(());
     };
-    let health = assemble::health(&config, &identity)?;
+    let health = assemble::open_health(&config, &identity)?;
     // Start the repair only after a peer reports intact storage. If all members are corrupt (through a bug or a shared
     // disk), there is no copy to repair from, so their files must stay in place.
     if !config.force_new_cluster
@@ -326,7 +326,7 @@ impl MemberData {
             engine = ?config.engine,
             "starting member"
         );
-        let engines = assemble::engines(config, health).map_err(RepairError::from)?;
+        let engines = assemble::open_engines(config, health).map_err(RepairError::from)?;
         let log = open_log(config, &engines, &identity)?;
         let last_index = log.state().last.map(|last| last.index);
         let is_restart = identity.log_exists;

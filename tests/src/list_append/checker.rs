@@ -228,11 +228,11 @@ mod tests {
         history.check().err().map(|(anomaly, _)| anomaly)
     }
 
-    fn with_final_list(list: &[(i64, u64)]) -> Option<Anomaly> {
+    fn anomaly_with_final_list(list: &[(i64, u64)]) -> Option<Anomaly> {
         anomaly_after(|history| drop(history.lists.insert(1, list.to_vec())))
     }
 
-    fn with_last_read(elements: &[u64], revision: i64) -> Option<Anomaly> {
+    fn anomaly_with_last_read(elements: &[u64], revision: i64) -> Option<Anomaly> {
         anomaly_after(|history| {
             history.transactions[5].operations = vec![Read(1, elements.to_vec())];
             history.transactions[5].outcome = Acknowledged(revision);
@@ -243,17 +243,17 @@ mod tests {
     fn accepts_a_correct_history() {
         assert_eq!(valid_history().check(), Ok(()));
         // An indeterminate write may be applied after later ones.
-        assert_eq!(with_final_list(&[(3, 4), (4, 7), (5, 6)]), None);
+        assert_eq!(anomaly_with_final_list(&[(3, 4), (4, 7), (5, 6)]), None);
     }
 
     #[test]
     fn rejects_wrong_final_lists() {
-        assert_eq!(with_final_list(&[(3, 4), (4, 7), (5, 7)]), Some(Anomaly::Duplicate));
-        assert_eq!(with_final_list(&[(3, 4), (4, 7), (5, 8)]), Some(Anomaly::Garbage));
-        assert_eq!(with_final_list(&[(3, 4), (4, 7), (5, 5)]), Some(Anomaly::AbortedRead));
-        assert_eq!(with_final_list(&[(3, 4)]), Some(Anomaly::Lost));
-        assert_eq!(with_final_list(&[(4, 7)]), Some(Anomaly::NotAtomic));
-        assert_eq!(with_final_list(&[(3, 4), (5, 7)]), Some(Anomaly::NotAtomic));
+        assert_eq!(anomaly_with_final_list(&[(3, 4), (4, 7), (5, 7)]), Some(Anomaly::Duplicate));
+        assert_eq!(anomaly_with_final_list(&[(3, 4), (4, 7), (5, 8)]), Some(Anomaly::Garbage));
+        assert_eq!(anomaly_with_final_list(&[(3, 4), (4, 7), (5, 5)]), Some(Anomaly::AbortedRead));
+        assert_eq!(anomaly_with_final_list(&[(3, 4)]), Some(Anomaly::Lost));
+        assert_eq!(anomaly_with_final_list(&[(4, 7)]), Some(Anomaly::NotAtomic));
+        assert_eq!(anomaly_with_final_list(&[(3, 4), (5, 7)]), Some(Anomaly::NotAtomic));
     }
 
     #[test]
@@ -268,10 +268,14 @@ mod tests {
     #[test]
     fn rejects_wrong_reads() {
         for read in [&[7, 4][..], &[4, 4, 7], &[4, 5], &[4, 7, 6]] {
-            assert_eq!(with_last_read(read, 4), Some(Anomaly::IncompatibleOrder), "{read:?}");
+            assert_eq!(
+                anomaly_with_last_read(read, 4),
+                Some(Anomaly::IncompatibleOrder),
+                "{read:?}"
+            );
         }
-        assert_eq!(with_last_read(&[4], 4), Some(Anomaly::Dependency));
-        assert_eq!(with_last_read(&[4, 7], 3), Some(Anomaly::Dependency));
+        assert_eq!(anomaly_with_last_read(&[4], 4), Some(Anomaly::Dependency));
+        assert_eq!(anomaly_with_last_read(&[4, 7], 3), Some(Anomaly::Dependency));
         let misses_own_append =
             anomaly_after(|history| history.transactions[0].operations[1] = Read(0, vec![]));
         assert_eq!(misses_own_append, Some(Anomaly::Dependency));
@@ -285,7 +289,7 @@ mod tests {
 
     #[test]
     fn rejects_a_real_time_violation() {
-        let stale_read = with_last_read(&[4], 3);
+        let stale_read = anomaly_with_last_read(&[4], 3);
         assert_eq!(stale_read, Some(Anomaly::RealTime));
         let applied_before_its_start =
             anomaly_after(|history| history.transactions[1].start = Duration::from_secs(100));

@@ -275,7 +275,7 @@ impl Member {
             JOINER_SNAPSHOT_ENTRIES
         };
         let config = config(&self.store.directory(), self.environment.engine, snapshot_entries);
-        let health = assemble::health(&config, &identity).unwrap();
+        let health = assemble::open_health(&config, &identity).unwrap();
         self.health = health.clone();
         let needs_repair = self.needs_repair.clone();
         let process = Process {
@@ -355,7 +355,8 @@ impl Process {
         };
         let log_identity = LogIdentity { cluster_id: CLUSTER, member_id: id };
         let (disk, path) = (Arc::new(self.disk.clone()), Path::new(LOG_DIRECTORY));
-        let engines = assemble::engines(&config, &health).map_err(|error| error.to_string())?;
+        let engines =
+            assemble::open_engines(&config, &health).map_err(|error| error.to_string())?;
         let storage = Storage {
             engines: &engines,
             member_directory: &config.member_dir(),

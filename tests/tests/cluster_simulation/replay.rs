@@ -22,7 +22,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 
 /// The environment variable that passes the seed to the child process.
-const CHILD_SEED: &str = "METASTORE_SIMULATION_SEED";
+const SEED_VARIABLE: &str = "METASTORE_SIMULATION_SEED";
 /// Wall-clock timeout that detects a hung run. A normal run takes seconds.
 const RUN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
@@ -90,7 +90,7 @@ pub(crate) fn run_all(
 
 /// Returns the name of the running test. In a child process, runs the scenario instead and exits.
 fn test_name_or_run_scenario(scenario: Scenario) -> String {
-    match env::var(CHILD_SEED) {
+    match env::var(SEED_VARIABLE) {
         Ok(seed) => run_in_process(seed.parse().unwrap(), scenario),
         Err(_) => thread::current().name().expect("test threads are named").to_owned(),
     }
@@ -101,7 +101,7 @@ fn run_in_child(test: &str, seed: u64) -> Run {
     let disks = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     let mut child = Command::new(env::current_exe().unwrap());
     child.args([test, "--exact", "--include-ignored", "--nocapture", "--quiet"]);
-    child.env(CHILD_SEED, seed.to_string()).env("TMPDIR", disks.path());
+    child.env(SEED_VARIABLE, seed.to_string()).env("TMPDIR", disks.path());
     let output = child.output().unwrap();
     let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
     let mut run = Run { seed, passed: false, output: text };

@@ -71,7 +71,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Returns the index of a workload among s, m, l and xl.
-fn load_index(load: &str) -> Result<usize, Failure> {
+fn workload_index(load: &str) -> Result<usize, Failure> {
     match load {
         "s" | "small" => Ok(0),
         "m" | "medium" => Ok(1),
@@ -186,7 +186,7 @@ async fn write_all(clients: &[Client], value_bytes: usize, queue: mpsc::Receiver
 
 async fn perf(context: Context) -> Result<(), Failure> {
     const LOADS: [(u32, usize); 4] = [(150, 50), (1000, 200), (8000, 500), (15_000, 1000)];
-    let (target_rate, client_count) = LOADS[load_index(context.arguments.text("load"))?];
+    let (target_rate, client_count) = LOADS[workload_index(context.arguments.text("load"))?];
     let prefix = context.arguments.key("prefix");
     let clients = connect_all(&context.options, client_count).await?;
     check_prefix_is_empty(&clients[0], &prefix).await?;
@@ -289,7 +289,7 @@ async fn datascale(context: Context) -> Result<(), Failure> {
         [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)];
     const PAIR_BYTES: usize = 1024;
     const HALF_PAIR_BYTES: usize = 512;
-    let (key_count, client_count) = LOADS[load_index(context.arguments.text("load"))?];
+    let (key_count, client_count) = LOADS[workload_index(context.arguments.text("load"))?];
     let prefix = context.arguments.key("prefix");
     let clients = connect_all(&context.options, client_count).await?;
     check_prefix_is_empty(&clients[0], &prefix).await?;

@@ -184,7 +184,7 @@ async fn move_leader(context: Context) -> Result<(), Failure> {
         let response = client.with_timeout(client.maintenance().move_leader(request)).await?;
         let json = json::response(response.header.as_ref()).end();
         let summary = format!("Leadership transferred from {member:x} to {target_id:x}");
-        return context.printer.plain(&summary, &response, json);
+        return context.printer.summary_or_json(&summary, &response, json);
     }
     Err(Failure::bad_args(format!(
         "no leader endpoint given at [{}]",
@@ -298,5 +298,5 @@ async fn downgrade(
     };
     let json = json::response(response.header.as_ref()).text("version", &response.version).end();
     let summary = format!("Downgrade {name} success, cluster version {}", response.version);
-    context.printer.plain(&summary, &response, json)
+    context.printer.summary_or_json(&summary, &response, json)
 }

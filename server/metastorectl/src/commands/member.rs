@@ -107,7 +107,7 @@ async fn add(context: Context) -> Result<(), Failure> {
         &response.members,
         context.printer.hex,
     );
-    context.printer.plain(&summary, &response, json)?;
+    context.printer.summary_or_json(&summary, &response, json)?;
     if context.printer.format == Format::Simple {
         let cluster: Vec<_> = response
             .members
@@ -138,7 +138,7 @@ async fn remove(context: Context) -> Result<(), Failure> {
     let summary = format!("Member {id:16x} removed from cluster {cluster:16x}");
     let json =
         json::members(response.header.as_ref(), None, &response.members, context.printer.hex);
-    context.printer.plain(&summary, &response, json)
+    context.printer.summary_or_json(&summary, &response, json)
 }
 
 async fn update(context: Context) -> Result<(), Failure> {
@@ -151,7 +151,7 @@ async fn update(context: Context) -> Result<(), Failure> {
     let summary = format!("Member {id:16x} updated in cluster {cluster:16x}");
     let json =
         json::members(response.header.as_ref(), None, &response.members, context.printer.hex);
-    context.printer.plain(&summary, &response, json)
+    context.printer.summary_or_json(&summary, &response, json)
 }
 
 async fn promote(context: Context) -> Result<(), Failure> {
@@ -163,7 +163,7 @@ async fn promote(context: Context) -> Result<(), Failure> {
     let summary = format!("Member {id:16x} promoted in cluster {cluster:16x}");
     let json =
         json::members(response.header.as_ref(), None, &response.members, context.printer.hex);
-    context.printer.plain(&summary, &response, json)
+    context.printer.summary_or_json(&summary, &response, json)
 }
 
 async fn list(context: Context) -> Result<(), Failure> {

@@ -115,7 +115,7 @@ async fn status(context: Context) -> Result<(), Failure> {
         .number("directWriteSecondsAgo", response.direct_write_seconds_ago)
         .list("blockers", &blockers)
         .end();
-    context.printer.plain(&text, &response, json)
+    context.printer.summary_or_json(&text, &response, json)
 }
 
 async fn cutover(context: Context) -> Result<(), Failure> {
@@ -129,7 +129,7 @@ async fn cutover(context: Context) -> Result<(), Failure> {
             return Err(Failure::error(response.blockers.join("; ")));
         }
         let json = json::response(response.header.as_ref()).end();
-        return context.printer.plain("ready to cut over", &response, json);
+        return context.printer.summary_or_json("ready to cut over", &response, json);
     }
     let request = CutoverRequest {
         max_pause_milliseconds: max_pause_milliseconds(&context),
@@ -146,7 +146,7 @@ async fn cutover(context: Context) -> Result<(), Failure> {
         "this cluster is authoritative from revision {} on; writes were paused for {pause}",
         response.last_revision + 1
     );
-    context.printer.plain(&text, &response, json)
+    context.printer.summary_or_json(&text, &response, json)
 }
 
 async fn rollback(context: Context) -> Result<(), Failure> {
@@ -175,7 +175,7 @@ async fn rollback(context: Context) -> Result<(), Failure> {
         "the other cluster is authoritative from revision {} on, and this one mirrors it; writes were paused for {pause}",
         response.last_revision + 1
     );
-    context.printer.plain(&text, &response, json)
+    context.printer.summary_or_json(&text, &response, json)
 }
 
 /// Waits until a member can reach the etcd cluster to roll back to. After the rollback, the member needs that cluster

@@ -269,7 +269,7 @@ impl Printer {
     /// Prints the result of `member list`.
     pub fn member_list(&self, response: &pb::MemberListResponse) -> PrintResult {
         let header = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
-        self.rows(
+        self.print_rows(
             &header,
             || simple::member_rows(&response.members),
             || fields::member_list(self, response),
@@ -279,7 +279,7 @@ impl Printer {
     }
 
     /// Prints a response that supports the table format.
-    fn rows(
+    fn print_rows(
         &self,
         header: &[&str],
         rows: impl FnOnce() -> Vec<Vec<String>>,
@@ -333,7 +333,7 @@ impl Printer {
                     .end()
             })
             .collect();
-        self.rows(
+        self.print_rows(
             &["endpoint", "health", "took", "error"],
             || {
                 endpoints
@@ -374,7 +374,7 @@ impl Printer {
             "downgrade target version",
             "downgrade enabled",
         ];
-        self.rows(
+        self.print_rows(
             &header,
             || simple::status_rows(endpoints),
             || fields::endpoint_status(self, endpoints),
@@ -385,7 +385,7 @@ impl Printer {
 
     /// Prints the result of `endpoint hashkv`.
     pub fn endpoint_hash_kv(&self, endpoints: &[(String, pb::HashKvResponse)]) -> PrintResult {
-        self.rows(
+        self.print_rows(
             &["endpoint", "hash", "hash revision"],
             || {
                 endpoints
@@ -431,7 +431,12 @@ impl Printer {
     }
 
     /// Prints a response that supports only the simple, JSON and protobuf formats.
-    pub fn plain(&self, summary: &str, response: &impl Message, json: String) -> PrintResult {
+    pub fn summary_or_json(
+        &self,
+        summary: &str,
+        response: &impl Message,
+        json: String,
+    ) -> PrintResult {
         match self.format {
             Format::Simple => print_line(summary),
             Format::Json => print_line(json),
@@ -477,7 +482,7 @@ impl Printer {
         let texts: Vec<_> = response.roles.iter().map(|role| string(role)).collect();
         let json = json::response(response.header.as_ref()).list("roles", &texts).end();
         let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
-        self.plain(&format!("User: {name}\nRoles:{roles}"), response, json)
+        self.summary_or_json(&format!("User: {name}\nRoles:{roles}"), response, json)
     }
 
     /// Prints the result of `auth status`.
@@ -490,7 +495,7 @@ impl Printer {
             .boolean("enabled", response.enabled)
             .number("authRevision", response.auth_revision)
             .end();
-        self.plain(&summary, response, json)
+        self.summary_or_json(&summary, response, json)
     }
 }
 

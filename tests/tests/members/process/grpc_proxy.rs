@@ -725,7 +725,7 @@ async fn the_proxy_fails_over_between_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unresponsive_member_blocks_no_call() {
+async fn an_unresponsive_member_does_not_block_calls() {
     with_test_timeout(async {
         let healthy = Member::start(server_under_test()).await;
         let mut paused = Member::start(server_under_test()).await;
@@ -1037,7 +1037,7 @@ fn every_flag_of_etcds_proxy_is_known() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn metastorectl_keeps_a_lock_through_both_proxies() {
+async fn metastorectl_holds_a_lock_through_our_proxy_and_etcds() {
     with_test_timeout(async {
         for (proxy, _member) in start_both(&[]).await {
             let output = tokio::process::Command::new(metastore_tests::binaries::metastorectl())

@@ -27,7 +27,7 @@ fn trace_on_panic(label: &str, world: &mut World, run: impl FnOnce(&mut World)) 
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(world)));
     if let Err(panic) = outcome {
         let from = world.trace.len().saturating_sub(60);
-        eprintln!("{}\nlist: {:?}\n{label}", world.trace[from..].join("\n"), world.list);
+        eprintln!("{}\nlist: {:?}\n{label}", world.trace[from..].join("\n"), world.member_list);
         std::panic::resume_unwind(panic);
     }
 }
@@ -344,7 +344,7 @@ fn peer_tls_is_enabled_without_an_outage() {
             }
             assert_eq!(restarts, 2 * replicas, "each member restarts twice");
             world.converge();
-            let mut list = world.list.iter();
+            let mut list = world.member_list.iter();
             assert!(list.all(|listed| listed.peer_urls[0].starts_with("https://")));
         });
     }

@@ -34,7 +34,7 @@ pub struct StatefulSet {
     pod_hash: String,
     phase: MemberPhase,
     id: Option<u64>,
-    join: Vec<(String, String)>,
+    join_list: Vec<(String, String)>,
     start: StartMode,
     /// Whether the member is configured to force a new cluster on startup.
     force_new_cluster: bool,
@@ -73,7 +73,7 @@ pub struct World {
     pub identity: Option<Identity>,
     pub sets: BTreeMap<String, StatefulSet>,
     pub volumes: BTreeMap<String, Volume>,
-    pub list: Vec<ListedMember>,
+    pub member_list: Vec<ListedMember>,
     pub leader: Option<u64>,
     pub bootstraps: u32,
     next_id: u64,
@@ -231,15 +231,17 @@ impl World {
         let is_tls = |listed: &ListedMember| listed.peer_urls[0].starts_with("https");
         let schemes = set.pod_hash.rsplit('-').next().unwrap();
         let accepts = |scheme| schemes.split('+').any(|accepted| accepted == scheme);
-        let is_single_member = self.list.len() == 1 || set.pod_hash == FORCE_NEW_CLUSTER_HASH;
-        let mut entries = self.list.iter().filter(|listed| listed.id == id);
+        let is_single_member =
+            self.member_list.len() == 1 || set.pod_hash == FORCE_NEW_CLUSTER_HASH;
+        let mut entries = self.member_list.iter().filter(|listed| listed.id == id);
         let is_reachable =
             entries.all(|entry| accepts(if is_tls(entry) { "https" } else { "http" }));
-        is_single_member || (is_reachable && (accepts("https") || !self.list.iter().any(is_tls)))
+        is_single_member
+            || (is_reachable && (accepts("https") || !self.member_list.iter().any(is_tls)))
     }
 
     pub fn voters(&self) -> Vec<u64> {
-        self.list.iter().filter(|m| !m.is_learner).map(|m| m.id).collect()
+        self.member_list.iter().filter(|m| !m.is_learner).map(|m| m.id).collect()
     }
 
     pub fn has_quorum(&self) -> bool {
@@ -289,8 +291,8 @@ impl World {
             };
             let survivor = self.identity.as_ref().and_then(|i| i.survivor.as_ref());
             assert_eq!(survivor, Some(name), "forced a new cluster without a recovery task");
-            self.list.retain(|listed| listed.id == id);
-            self.list[0].is_learner = false;
+            self.member_list.retain(|listed| listed.id == id);
+            self.member_list[0].is_learner = false;
         }
         if !self.leader.is_some_and(|id| self.is_up(id) && self.voters().contains(&id)) {
             self.leader = self.voters().into_iter().find(|id| self.is_up(*id));
@@ -304,7 +306,7 @@ impl World {
     fn add_member(&mut self, name: &str, peer_url: String, is_learner: bool) -> u64 {
         let (id, name) = (self.next_id, name.to_owned());
         self.next_id += 1;
-        self.list.push(ListedMember { id, name, peer_urls: vec![peer_url], is_learner });
+        self.member_list.push(ListedMember { id, name, peer_urls: vec![peer_url], is_learner });
         id
     }
 
@@ -315,11 +317,12 @@ impl World {
                 self.bootstraps += 1;
                 let peer_url =
                     format!("{}://{}", self.effective_spec().1.schemes()[0], address(name));
-                self.list.clear();
+                self.member_list.clear();
                 self.add_member(name, peer_url, false)
             }
             StartMode::Join(initial_cluster) => {
-                let mut urls: Vec<_> = self.list.iter().map(|m| m.peer_urls[0].clone()).collect();
+                let mut urls: Vec<_> =
+                    self.member_list.iter().map(|m| m.peer_urls[0].clone()).collect();
                 let mut initial_cluster: Vec<_> =
                     initial_cluster.iter().map(|(_, url)| url.clone()).collect();
                 urls.sort();
@@ -327,7 +330,7 @@ impl World {
                 if urls != initial_cluster || !self.has_quorum() {
                     return;
                 }
-                let mut list = self.list.iter_mut();
+                let mut list = self.member_list.iter_mut();
                 let Some(entry) = list.find(|m| m.peer_urls[0].ends_with(&address(name))) else {
                     return;
                 };
@@ -344,14 +347,14 @@ impl World {
     fn observe_member(&self, name: &str, has_quorum: bool) -> MemberObservation {
         let set = &self.sets[name];
         let id = self.serving_id(name);
-        let is_listed = id.is_some_and(|id| self.list.iter().any(|m| m.id == id));
+        let is_listed = id.is_some_and(|id| self.member_list.iter().any(|m| m.id == id));
         let is_up = id.is_some_and(|id| self.is_up(id));
         let probe = match id {
             Some(id) if is_listed => Probe::Responded(ProbeResponse {
                 member_id: id,
                 cluster_id: 7,
                 leader_id: self.leader.filter(|_| is_up).unwrap_or(0),
-                is_learner: self.list.iter().any(|m| m.id == id && m.is_learner),
+                is_learner: self.member_list.iter().any(|m| m.id == id && m.is_learner),
                 version: "1.0.0".into(),
                 ..ProbeResponse::default()
             }),
@@ -369,7 +372,7 @@ impl World {
             template_hash: set.hash.clone(),
             phase: set.phase,
             recorded_id: set.id,
-            join_list: set.join.clone(),
+            join_list: set.join_list.clone(),
             pod: (set.replicas == 1 || set.node_lost_at.is_some()).then(|| PodObservation {
                 is_ready: is_listed && is_up && has_quorum,
                 is_terminating: set.node_lost_at.is_some(),
@@ -407,7 +410,7 @@ impl World {
                 .filter(|(name, volume)| !volume.retired && !self.sets.contains_key(*name))
                 .map(|(name, _)| name.clone())
                 .collect(),
-            member_list: has_quorum.then(|| self.list.clone()),
+            member_list: has_quorum.then(|| self.member_list.clone()),
             desired_template_hash: self.hash(),
             serialized_template: self.hash(),
             serialized_spec: self.serialized_spec(),
@@ -458,7 +461,7 @@ impl World {
                 }
                 let set = self.sets.get_mut(name).unwrap();
                 if let StartMode::Join(initial_cluster) = start {
-                    set.join = initial_cluster.clone();
+                    set.join_list = initial_cluster.clone();
                 } else {
                     set.phase = MemberPhase::Running;
                     set.id = *member_id;
@@ -484,18 +487,18 @@ impl World {
             Action::AddLearner { peer_url, .. } => {
                 let all_up = self.voters().iter().all(|id| self.is_up(*id));
                 if self.has_quorum() && all_up {
-                    assert!(!self.list.iter().any(|m| m.is_learner), "two learners");
+                    assert!(!self.member_list.iter().any(|m| m.is_learner), "two learners");
                     self.add_member("", peer_url.clone(), true);
                 }
             }
             Action::Promote { id, .. } => {
                 if self.has_quorum() && self.is_up(*id) {
-                    self.list.iter_mut().find(|m| m.id == *id).unwrap().is_learner = false;
+                    self.member_list.iter_mut().find(|m| m.id == *id).unwrap().is_learner = false;
                 }
             }
             Action::UpdatePeerUrl { id, peer_url, .. } => {
                 if self.has_quorum() {
-                    let mut list = self.list.iter_mut();
+                    let mut list = self.member_list.iter_mut();
                     let listed = list.find(|listed| listed.id == *id).unwrap();
                     listed.peer_urls = vec![peer_url.clone()];
                 }
@@ -589,7 +592,7 @@ impl World {
                 pod_hash: String::new(),
                 phase,
                 id: None,
-                join: match start {
+                join_list: match start {
                     StartMode::Join(initial_cluster) => initial_cluster.clone(),
                     _ => Vec::new(),
                 },
@@ -646,7 +649,7 @@ impl World {
                 "a removal broke the quorum"
             );
         }
-        self.list.retain(|m| m.id != id);
+        self.member_list.retain(|m| m.id != id);
     }
 
     /// Asserts that the volume does not belong to a current member. Quorum recovery and in-place restores may retire a
@@ -662,7 +665,7 @@ impl World {
             return;
         };
         assert!(
-            !self.list.iter().any(|m| m.id == id),
+            !self.member_list.iter().any(|m| m.id == id),
             "the volume of current member {name} was released"
         );
     }
@@ -793,7 +796,7 @@ impl World {
         assert_eq!(classify(&observed), ClusterHealth::Healthy, "the cluster did not converge");
         let desired = usize::try_from(self.spec.replicas).unwrap();
         assert_eq!(self.voters().len(), desired, "wrong number of voters");
-        assert_eq!(self.list.len(), desired);
+        assert_eq!(self.member_list.len(), desired);
         assert_eq!(self.sets.len(), desired);
         assert!(self.sets.values().all(|set| set.hash == self.hash()));
         assert!(self.is_rolled_back() || self.effective_spec().1 == self.tls);
