@@ -8,7 +8,7 @@
 
 # kube-controller-manager only deletes hostPath directories that are below /tmp.
 disks=$work/disks
-[[ $disks == /tmp/* ]] || { say "unset TMPDIR" && exit 1; }
+[[ $disks == /tmp/* ]] || { say "the work directory must be below /tmp: unset TMPDIR" && exit 1; }
 mkdir "$disks"
 # Compact rarely, because the random incidents are undone from the store's MVCC history, not from the history archive.
 compaction_interval=2m
@@ -61,7 +61,7 @@ print_state() {
 matches_recorded_state() { print_state | diff "$work/state" - >&2; }
 pvcs_are_bound() { local phases && phases=$(kubectl get -n "$1" pvc -o jsonpath='{.items[*].status.phase}') && [[ $phases =~ ^(Bound ?)*$ ]]; }
 is_missing() { [[ $(kubectl get "$@" 2>&1) == *NotFound* ]]; }
-# There is no kubelet to terminate the Pods.
+# Force-deletes the Pods, because there is no kubelet to terminate them. Succeeds once the namespace is gone.
 finish_namespace_deletion() { kubectl -n "$1" delete pods --all --grace-period=0 --force && is_missing namespace "$1"; }
 list_volume_files() { find "$disks" -type f | sort; }
 # record_state NAMESPACE: records the state that the undo must restore.

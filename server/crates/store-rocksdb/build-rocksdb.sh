@@ -6,16 +6,16 @@
 #
 # A second argument, such as `aarch64`, cross-compiles with Debian's toolchain for that architecture.
 #
-# `dev` takes a quarter of the time to build. `make run` and the tests use it. Release binaries
+# `dev` builds four times as fast as `release`. `make run` and the tests use `dev`. Release binaries
 # (`make build`, `make bench`) use `release`.
 #
 # Why: librocksdb-sys compiles 343 C++ files one by one, 37 CPU-minutes for each cargo profile. A library outside
-# target/ serves every checkout and survives `cargo clean`. Without it a plain `cargo build` still works; it is
+# target/ serves every checkout and survives `cargo clean`. Without this script, a plain `cargo build` still works; it is
 # only slow.
 #
 # What makes it faster:
 #   - A unity build: with 343 files, most of the time went into parsing the same headers.
-#   - clang is a quarter faster than g++ here. bindgen needs libclang anyway.
+#   - clang is 25% faster than g++ here. bindgen needs libclang anyway.
 #   - `rarely_run` matches code off the read and write paths. It gets its own translation unit.
 #   - `never_called` matches code that is only reachable from C API functions that MetaStore does not use.
 #     The linker drops those functions, so their callees are not needed. If an update of the rocksdb crate
@@ -24,8 +24,8 @@
 # The source files and compiler flags come from the librocksdb-sys version in Cargo.lock, plus
 # SSE4.2 and PCLMUL on x86_64, without which the checksum of every block is computed in software.
 #
-# ROCKSDB_BUILD_JOBS limits how many units are compiled at once (default: cores, and not more than
-# fit into the free memory at 3 GiB each).
+# ROCKSDB_BUILD_JOBS limits how many units are compiled at once (default: one per core, limited to
+# one per 3 GiB of free memory).
 set -euo pipefail
 
 readonly units=2
@@ -194,7 +194,7 @@ mkdir -p "$cache"
 if [ ! -f "$target/lib/librocksdb.a" ]; then
     exec 9>"$cache/rocksdb.lock"
     flock 9
-    # Another build may have finished it while this one waited for the lock.
+    # Another build may have built the library while this one waited for the lock.
     [ -f "$target/lib/librocksdb.a" ] || build
 fi
 

@@ -28,7 +28,7 @@ impl Operation {
 pub enum Outcome {
     /// Holds the revision of the response.
     Acknowledged(i64),
-    /// Holds the reason. The transaction must have no effect.
+    /// Holds the error message. The transaction must have had no effect.
     Failed(String),
     /// The transaction may take effect once, at any time after its start.
     Indeterminate,
@@ -140,7 +140,10 @@ impl History {
             committed.push((revision, transaction));
         }
         if !revisions.is_empty() {
-            return Err((Anomaly::Garbage, format!("(list, element): revision {revisions:?}")));
+            return Err((
+                Anomaly::Garbage,
+                format!("elements that nobody appended: {revisions:?}"),
+            ));
         }
         Ok(committed)
     }

@@ -1,4 +1,4 @@
-//! Objects for point-in-time recovery: the archiver Deployment, and the test restore and undo Jobs.
+//! Objects for point-in-time recovery: the archiver Deployment, and the Jobs for test restores and undos.
 
 use k8s_openapi::api::apps::v1::{
     Deployment, DeploymentSpec, DeploymentStrategy, RollingUpdateDeployment,

@@ -49,7 +49,7 @@ pub(crate) enum SignatureError {
         "x509: the signature algorithm is insecure or unknown (SHA-1 and MD5 are not accepted)"
     )]
     Algorithm,
-    #[error("x509: it was not signed by this CA")]
+    #[error("x509: the certificate was not signed by this CA")]
     Mismatch,
     #[error("x509: certificate is not authorized to sign other certificates")]
     NotCa,

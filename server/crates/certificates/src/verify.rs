@@ -300,7 +300,7 @@ mod tests {
         for issuer in [untrusted, same_name] {
             let (_, leaf) = new_ca("client", Some(&issuer));
             let message = verify(&trusted, &leaf, std::slice::from_ref(&issuer_der));
-            let message = message.expect_err("it is not trusted");
+            let message = message.expect_err("the issuer is not trusted");
             // This hint appears only after a signature check has failed.
             assert!(!message.contains("possibly because"), "{message}");
         }

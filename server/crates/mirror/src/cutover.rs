@@ -110,7 +110,7 @@ impl Mirror {
         let full_quota = |(used, quota): (u64, Option<u64>)| quota.filter(|quota| used >= *quota);
         if let Some(quota) = quotas.into_iter().filter_map(full_quota).min() {
             blockers.push(format!(
-                "the mirror has {} bytes, and would reject writes: raise --quota-backend-bytes, which is {quota}, on all members",
+                "this cluster stores {} bytes and would reject writes after the cutover: raise --quota-backend-bytes, which is {quota}, on all members",
                 space.used_bytes(),
             ));
         }
@@ -149,7 +149,7 @@ impl Mirror {
         }
         match self.resync_auth().await {
             Ok(true) => {}
-            Ok(false) => blockers.push("users and roles have just changed".to_owned()),
+            Ok(false) => blockers.push("users or roles have just changed, try again".to_owned()),
             Err(error) => blockers.push(format!("cannot read users and roles: {error}")),
         }
         if let Err(error) = self.keyspace.linearize().await {
@@ -258,7 +258,7 @@ impl Mirror {
             .await
             .map_err(|error| comparison_error(&error))?;
         if remote.compact_revision != local.compact_revision {
-            return Err(comparison_error(&"one of them was just compacted, try again"));
+            return Err(comparison_error(&"one cluster was just compacted, try again"));
         }
         if remote.hash == local.hash {
             *self.last_comparison.lock() = Some((local.hash_revision, Instant::now()));
@@ -268,7 +268,7 @@ impl Mirror {
         }
     }
 
-    /// Makes this cluster authoritative instead of the source.
+    /// Cuts over: this cluster replaces the source as the authoritative cluster.
     ///
     /// # Errors
     /// After [`CutoverError::OutcomeUnknown`] or [`CutoverError::InProgress`], poll the status. After any other
@@ -305,7 +305,8 @@ impl Mirror {
         self.switch_authority(begin, options.max_pause, steps).await
     }
 
-    /// Proposes `begin`, then runs the `steps` that switch authority. Aborts if they fail or exceed `max_pause`.
+    /// Proposes `begin`, then runs the `steps` that change which cluster is authoritative. Aborts if they fail or
+    /// exceed `max_pause`.
     pub(crate) async fn switch_authority(
         &self,
         begin: CutoverStep,
@@ -371,7 +372,7 @@ impl Mirror {
         }
         // Checked last, because the alarm does not block auth changes.
         if self.has_replayed_auth_changes() || !self.is_auth_in_sync().await? {
-            let reason = "users and roles have just changed".to_owned();
+            let reason = "users or roles have just changed, try again".to_owned();
             return Err(IngestError::Rejected(reason));
         }
         if !self.step(Step::End, cutover_id, last_revision).await? {
@@ -420,6 +421,7 @@ impl Mirror {
         self.abort(record.cutover_id).await.map(drop)
     }
 
+    /// Shorthand for [`Self::propose_step`].
     pub(crate) async fn step(
         &self,
         step: Step,

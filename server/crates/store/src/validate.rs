@@ -304,7 +304,7 @@ mod tests {
             vec![nested(vec![put_op("a")], vec![]), nested(vec![], vec![put_op("a")])],
             duplicate,
         );
-        // etcd does not detect a delete that follows a sibling's put.
+        // etcd misses the overlap if one nested transaction puts a key and a later one deletes it.
         check(
             vec![nested(vec![put_op("a")], vec![]), nested(vec![delete_op("a", "")], vec![])],
             Ok(()),

@@ -108,7 +108,7 @@ async fn start_both(flags: &[&str]) -> [(Proxy, Member); 2] {
         let proxy = Proxy::start(binary, &member.address(), flags).await;
         started.push((proxy, member));
     }
-    started.try_into().unwrap_or_else(|_| panic!("two proxies"))
+    started.try_into().unwrap_or_else(|_| panic!("expected two proxies"))
 }
 
 /// Commands with deterministic output.
@@ -481,7 +481,11 @@ async fn proxies_with_the_same_resolver_prefix_discover_each_other() {
             let members = client.members().await.map_err(|error| error.to_string())?;
             let addresses = members.iter().map(|member| member.client_ur_ls[0].clone());
             let names: BTreeSet<_> = members.iter().map(|member| member.name.clone()).collect();
-            assert_eq!(names.len(), 1, "both are on this machine: {members:?}");
+            assert_eq!(
+                names.len(),
+                1,
+                "both proxies should report the same host name: {members:?}"
+            );
             Ok::<_, String>(addresses.collect::<BTreeSet<_>>())
         };
         let both: BTreeSet<_> = [&etcd, &ours].map(|proxy| proxy.address.clone()).into();

@@ -19,9 +19,9 @@ use metastore_operator_core::{
 
 /// The number of steps within which the world must converge.
 pub const CONVERGENCE_STEPS: usize = 600;
-/// A repair that takes longer than `unhealthyAfter`.
+/// The duration of a repair that takes longer than `unhealthyAfter`.
 pub const LONG_REPAIR_STEPS: u32 = 15;
-/// A repair that never finishes.
+/// The duration of a repair that never finishes.
 pub const ENDLESS_REPAIR_STEPS: u32 = u32::MAX;
 /// The number of consecutive idle steps that count as convergence.
 const IDLE_STEPS: usize = 4;
@@ -48,7 +48,7 @@ pub struct StatefulSet {
 /// A PVC.
 #[derive(Clone, Debug, Default)]
 pub struct Volume {
-    /// The ID of the member whose data it holds, or `None` if it is empty.
+    /// The ID of the member whose data is on this volume, or `None` if the volume is empty.
     pub member_id: Option<u64>,
     retired: bool,
     /// Steps left in the storage repair. Until the repair finishes, the member neither serves clients nor counts toward
@@ -83,7 +83,7 @@ pub struct World {
     restores: u32,
     test_restore: JobState,
     safety_backup: Option<JobPhase>,
-    /// The zero-based index of the API call after which the operator crashes, unless that call completes the action.
+    /// The operator crashes after the API call with this zero-based index. It never crashes after an action's last call.
     pub crash_after: Option<u32>,
     operator_crashes: u32,
     /// Members whose local volumes are on cordoned nodes.
