@@ -94,7 +94,7 @@ impl PastState {
 /// The source has no change that an undo would revert.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct NoDeletion(String);
+pub struct NothingToUndo(String);
 
 pub struct RestorePointSearch<'a> {
     pub reader: &'a Reader<'a>,
@@ -190,7 +190,7 @@ impl RestorePointSearch<'_> {
         };
         let hint = format!("--at={newest} selects the snapshot's newest revision");
         match (Self { reverts_edits, ..*self }).before_last_incident().await {
-            Err(error) if error.is::<NoDeletion>() => Ok(past),
+            Err(error) if error.is::<NothingToUndo>() => Ok(past),
             before if is_deleted => before,
             Err(error) => bail!("{}; {hint}", crate::text::error_chain(&error)),
             Ok(before) if before.edited.is_empty() && !before.state.keys().any(is_missing) => {
@@ -252,7 +252,7 @@ impl RestorePointSearch<'_> {
             hint.or(coverage.gaps.last().cloned()).unwrap_or_else(|| self.advice().to_owned());
         let (what, oldest) = (&self.selection.text, coverage.oldest);
         let routine = if self.selection.is_single_key() { "" } else { " (ignoring routine churn)" };
-        NoDeletion(format!("{what} has no {change} since revision {oldest}{routine}; {advice}"))
+        NothingToUndo(format!("{what} has no {change} since revision {oldest}{routine}; {advice}"))
             .into()
     }
 
@@ -322,7 +322,7 @@ impl RestorePointSearch<'_> {
     /// Reads the state just before the incident that affected the selection.
     ///
     /// # Errors
-    /// [`NoDeletion`] if there is no such incident. If there are several, it lists them and fails: the user must choose.
+    /// [`NothingToUndo`] if there is no such incident. If there are several, it lists them and fails: the user must choose.
     async fn before_last_incident(&self) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
         if selection.is_single_key() {

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::cluster::{Cluster, RpcError, is_etcd_error, mod_revision_equals};
 use crate::format::{Changes, Event, History, Position};
 use crate::kubernetes::{NAMESPACES, SERVICES};
-use crate::past::{NoDeletion, PastState, RestorePointSearch};
+use crate::past::{NothingToUndo, PastState, RestorePointSearch};
 use crate::plan::reason::{
     DIFFERS, FILTERED_OUT, MAYBE_RECLAIMED, RECLAIMED, RECREATED, REPLACED, Reason, TRANSIENT,
 };
@@ -150,7 +150,7 @@ pub async fn preview(
     let search =
         RestorePointSearch { reader, selection, reverts_edits: false, planned_at: None, key: None };
     let mut past = match search.last_change_of_key().await {
-        Err(error) if error.is::<NoDeletion>() => return Ok(ReportRequest::default()),
+        Err(error) if error.is::<NothingToUndo>() => return Ok(ReportRequest::default()),
         past => past?,
     };
     // Planning for a Kubernetes object needs the full past state, not only the key's last value.

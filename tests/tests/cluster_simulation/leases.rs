@@ -16,7 +16,7 @@ use crate::clients::{Shared, invoke, root};
 const TTL_SECONDS_MAX: i64 = 3;
 const RENEWALS_MAX: u32 = 20;
 /// Maximum delay between renewals, in milliseconds.
-const RENEW_DELAY_MAX: u64 = 600;
+const RENEW_DELAY_MAX_MS: u64 = 600;
 const DELAY_BETWEEN_LEASES: Duration = Duration::from_millis(50);
 
 /// When leases expired, in simulation ticks (milliseconds).
@@ -88,7 +88,7 @@ pub(crate) async fn lease_client(shared: Arc<Shared>, number: u32, seed: u64) {
         id += 1;
         if grant(&shared, &mut random, id).await {
             for _ in 0..random.random_range(0..=RENEWALS_MAX) {
-                let delay = random.random_range(1..=RENEW_DELAY_MAX);
+                let delay = random.random_range(1..=RENEW_DELAY_MAX_MS);
                 tokio::time::sleep(Duration::from_millis(delay)).await;
                 if shared.stop.load(Ordering::Relaxed) || !renew(&shared, &mut random, id).await {
                     break;

@@ -505,7 +505,7 @@ impl Simulation {
             }
             7 => {
                 self.record(format!("{id} is upgraded and proposes a new command"));
-                self.propose_new_command(id);
+                self.propose_newer_version_command(id);
             }
             8 => {
                 // Slow down the disks first, so that many writes are in flight when the power fails.
@@ -527,7 +527,7 @@ impl Simulation {
     }
 
     /// Upgrades a member. If it is the leader, it appends a command that older members cannot apply.
-    fn propose_new_command(&self, id: u64) {
+    fn propose_newer_version_command(&self, id: u64) {
         let Member { version, crash_pending, .. } = &self.members[&id];
         if crash_pending.load(Ordering::Relaxed) {
             return;
@@ -1129,7 +1129,7 @@ fn a_leadership_transfer_during_a_snapshot_stalls_no_member() {
 }
 
 #[test]
-fn a_member_that_lost_a_write_does_not_vote_for_a_leader_without_it() {
+fn a_member_that_lost_a_write_does_not_vote_for_a_candidate_that_lacks_the_write() {
     let first = metastore_tests::seed();
     check(first..first + 3, |seed| {
         let damages = [Some(Damage::ZeroedEndOfLog), Some(Damage::StoreDeleted), None];
@@ -1189,11 +1189,11 @@ fn election_succeeds_with_high_latency_over_new_connections() {
 }
 
 #[test]
-fn older_members_stop_at_a_new_command_and_resume_after_an_upgrade() {
+fn older_members_stop_at_an_unknown_command_and_resume_after_an_upgrade() {
     check([metastore_tests::seed()], |seed| {
         let mut simulation = Simulation::new(seed, SLOW_DISKS);
         let leader = simulation.wait_for_leader()?;
-        simulation.propose_new_command(leader);
+        simulation.propose_newer_version_command(leader);
         let summary = simulation.run()?;
         assert_eq!(simulation.upgrades, 2);
         Ok(summary)

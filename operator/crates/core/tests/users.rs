@@ -96,7 +96,7 @@ fn user_reports_why_it_is_pending() {
 }
 
 #[test]
-fn name_conflict_stalls_a_user_but_a_failed_sync_does_not() {
+fn name_conflict_sets_the_stalled_condition_but_a_failed_sync_does_not() {
     let user = MetaStoreUser::new("orders", UserSpec::default());
     for (reason, expected) in
         [(reasons::NAME_CONFLICT, "Stalled"), (reasons::RECONCILE_FAILED, "Reconciling")]

@@ -29,7 +29,7 @@ pub enum SeedError {
     Source(RequestError),
     /// The source requires authentication, but no credentials are configured.
     #[error("the source requires authentication: pass --mirror-user and --mirror-password-file")]
-    UserMissing,
+    CredentialsMissing,
     /// The source has the CORRUPT alarm, which stays raised forever after a cutover.
     #[error(
         "the cluster at --mirror-endpoints has a CORRUPT alarm: its members differ, or another cluster has cut \
@@ -50,7 +50,7 @@ pub enum SeedError {
 impl From<RequestError> for SeedError {
     fn from(error: RequestError) -> Self {
         match error {
-            RequestError::Etcd(EtcdError::UserEmpty) => Self::UserMissing,
+            RequestError::Etcd(EtcdError::UserEmpty) => Self::CredentialsMissing,
             error => Self::Source(error),
         }
     }
@@ -72,7 +72,7 @@ pub struct Seed<'a> {
 /// Creates the member's data directory from a snapshot of the source, keeping the source's cluster id.
 ///
 /// # Errors
-/// [`SeedError::UserMissing`] and [`SeedError::Corrupt`] need a configuration change. Other errors may be
+/// [`SeedError::CredentialsMissing`] and [`SeedError::Corrupt`] need a configuration change. Other errors may be
 /// transient.
 pub async fn seed(source: &SourceCluster, seed: Seed<'_>) -> Result<(), SeedError> {
     let started = Instant::now();

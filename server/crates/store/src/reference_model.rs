@@ -472,12 +472,12 @@ fn compare_holds(before: &BTreeMap<Bytes, KeyValue>, compare: &Compare) -> bool 
     let pairs = in_range(before, &compare.key, &compare.range_end);
     if pairs.is_empty() {
         return compare.target != CompareTarget::Value as i32
-            && pair_holds(&KeyValue::default(), compare);
+            && compare_holds_for_pair(&KeyValue::default(), compare);
     }
-    pairs.iter().all(|pair| pair_holds(pair, compare))
+    pairs.iter().all(|pair| compare_holds_for_pair(pair, compare))
 }
 
-fn pair_holds(pair: &KeyValue, compare: &Compare) -> bool {
+fn compare_holds_for_pair(pair: &KeyValue, compare: &Compare) -> bool {
     let union = compare.target_union.clone();
     let order = match (compare.target, union) {
         (0, Some(TargetUnion::Version(operand))) => pair.version.cmp(&operand),
