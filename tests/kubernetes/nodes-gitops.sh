@@ -9,12 +9,12 @@ deploy_git_chart() {
         --set spec.recovery.memberReplacement.unhealthyAfter=45s \
         --set-json "spec.resources=$resources" --set-json "spec.bootstrap.restore.latestOrEmpty.store=$git_store" "$@"
 }
-bootstrap_event() { kubectl get events --field-selector involvedObject.name=git,reason=Bootstrapped | grep "$1"; }
+has_bootstrap_event() { kubectl get events --field-selector involvedObject.name=git,reason=Bootstrapped | grep "$1"; }
 helm_waits() {
     kubectl create secret generic git-s3 --from-literal=AWS_ACCESS_KEY_ID=access --from-literal=AWS_SECRET_ACCESS_KEY=secret-secret
     deploy_git_chart
     output_is "$git_replicas/$git_replicas" field msc git '{.status.ready}'
-    bootstrap_event "default/git has no backup: the cluster starts empty"
+    has_bootstrap_event "default/git has no backup: the cluster starts empty"
 }
 step "helm waits for a cluster, which finds no backup and starts empty" helm_waits
 helm_rolls_back() {
@@ -34,14 +34,14 @@ spec: {clusterRef: {name: git}, undo: {target: prefix=orders/, exact: true, expi
 YAML
     kubectl wait --for=condition=Ready mst/git-undo --timeout="${timeout_seconds}s"
 }
-undo_once() {
+undo_then_write() {
     in_shell git metastorectl put orders/1 old
     in_shell git metastorectl del --prefix orders/
     apply_undo_task
     output_is old value git orders/1
     in_shell git metastorectl put orders/1 new
 }
-step "an undo runs, and a client writes afterwards" undo_once
+step "an undo runs, and a client writes afterwards" undo_then_write
 undo_did_not_run() {
     eventually "the task is reported as already started" output_is AlreadyStarted field mst git-undo '{.status.conditions[?(@.type=="Ready")].reason}'
     output_is new value git orders/1
@@ -61,8 +61,8 @@ restore_namespace() {
     undo_did_not_run
 }
 step "a restored namespace becomes ready, and its undo does not run again" restore_namespace
-apply_again() { kubectl delete mst git-undo && apply_undo_task && undo_did_not_run; }
-step "an undo that is reapplied from Git does not run again" apply_again
+reapply_undo_task() { kubectl delete mst git-undo && apply_undo_task && undo_did_not_run; }
+step "an undo that is reapplied from Git does not run again" reapply_undo_task
 
 recover_from_total_loss() {
     kubectl apply -f - <<YAML
@@ -77,7 +77,7 @@ YAML
     kubectl delete pvc,configmap,secret -l metastore.io/cluster=git --timeout="${timeout_seconds}s"
     deploy_git_chart
     output_is new value git orders/1
-    bootstrap_event "restored revision"
+    has_bootstrap_event "restored revision"
     helm uninstall git --wait --timeout "${timeout_seconds}s"
 }
 step "after a total loss, the same manifest restores the newest backup" recover_from_total_loss

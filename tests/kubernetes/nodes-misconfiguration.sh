@@ -75,7 +75,7 @@ step "a wrong option is rolled back" expect_rollback '{"spec":{"config":{"extraC
 step "too little memory is rolled back" expect_rollback '{"spec":{"resources":{"limits":{"memory":"32Mi"}}}}' '{"spec":{"resources":{"limits":{"memory":"1Gi"}}}}'
 step "a Pod that the ResourceQuota rejects is rolled back" expect_rollback '{"spec":{"resources":{"limits":{"memory":"30Gi"}}}}' '{"spec":{"resources":{"limits":{"memory":"1Gi"}}}}'
 
-unknown_storage_class() {
+revert_unknown_storage_class() {
     kubectl patch msc shop --type=merge -p '{"spec":{"storage":{"storageClassName":"nowhere"}}}'
     count_invalid_pvcs() { kubectl get pvc -l metastore.io/cluster=shop -o jsonpath='{.items[*].spec.storageClassName}' | grep -c nowhere || true; }
     eventually "a new member waits for its PVC to be bound" output_is 1 count_invalid_pvcs
@@ -83,7 +83,7 @@ unknown_storage_class() {
     eventually "the invalid PVC is gone" output_is 0 count_invalid_pvcs
     eventually "the operator has nothing to do" output_is False condition shop Progressing
 }
-step "a wrong storage class is reverted" unknown_storage_class
+step "a wrong storage class is reverted" revert_unknown_storage_class
 
 # A GitOps tool prunes ownerless objects that carry its application label, and the members restart.
 prune_ownerless_objects() {
@@ -118,9 +118,9 @@ restore_last_backup() {
     eventually "three members serve the restored data" has_converged shop 3
     output_is kept value shop canary
 }
-deleted_keys() { in_shell shop metastorectl del canary && restore_last_backup; }
-step "deleted keys are restored" deleted_keys
-lost_volumes() {
+restore_deleted_keys() { in_shell shop metastorectl del canary && restore_last_backup; }
+step "deleted keys are restored" restore_deleted_keys
+restore_after_volume_loss() {
     local member
     for member in $(members shop); do
         kubectl delete pvc "$member-data" --wait=false
@@ -128,7 +128,7 @@ lost_volumes() {
     done
     restore_last_backup
 }
-step "the data is restored after all volumes are lost" lost_volumes
+step "the data is restored after all volumes are lost" restore_after_volume_loss
 
 delete_namespace() {
     kubectl create namespace team

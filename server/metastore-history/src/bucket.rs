@@ -94,7 +94,7 @@ impl Bucket {
     }
 
     /// Returns a fingerprint of the set of `age` encryption keys, which reveals nothing about them.
-    pub fn keys_version(&self) -> String {
+    pub fn age_keys_fingerprint(&self) -> String {
         let lines = self.key.iter().flat_map(|key| key.lines()).map(str::trim);
         let keys: BTreeSet<_> =
             lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
@@ -102,7 +102,7 @@ impl Bucket {
         format!("keys-{:02x}{:02x}{:02x}{:02x}", digest[0], digest[1], digest[2], digest[3])
     }
 
-    pub fn changes_name(&self, timeline: u32, is_merged: bool, first_revision: i64) -> String {
+    pub fn change_file_name(&self, timeline: u32, is_merged: bool, first_revision: i64) -> String {
         let directory = if is_merged { "hours" } else { "changes" };
         format!("{timeline:06}/{directory}/{first_revision:019}{}", self.extension())
     }

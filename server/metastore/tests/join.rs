@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::process::Command;
 
 #[test]
-fn joining_member_retries_after_a_timeout_but_not_after_a_refusal() -> io::Result<()> {
+fn joining_member_retries_after_a_timeout_but_not_after_a_refused_connection() -> io::Result<()> {
     let peer = TcpListener::bind("127.0.0.1:0")?;
     let cluster = format!("default=http://localhost:2380,peer=http://{}", peer.local_addr()?);
     // Leaves the first connection open without a response, and refuses later ones.

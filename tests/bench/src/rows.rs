@@ -714,7 +714,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_flag_matches_names_and_prefixes() {
+    fn row_filter_matches_names_and_prefixes() {
         let plan = |only: &[&str]| Plan {
             only: only.iter().map(ToString::to_string).collect(),
             quick: false,

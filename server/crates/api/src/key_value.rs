@@ -35,7 +35,7 @@ const FIRST_CHUNK_KEYS: usize = 10;
 const INLINE_KEYS_MAX: i64 = 1000;
 
 /// Learner policy: learners serve only serializable reads.
-pub fn serializable_on_learner(request: &RangeRequest) -> bool {
+pub fn is_allowed_on_learner(request: &RangeRequest) -> bool {
     request.serializable
 }
 

@@ -57,7 +57,7 @@ macro_rules! methods {
 // Columns: call kind, RPC, learner policy, allowed clients, handler. A `custom` handler does its own admission. The
 // table is searched linearly, so the hottest RPCs come first.
 methods! {
-    unary RANGE key_value::serializable_on_learner, All => key_value::range;
+    unary RANGE key_value::is_allowed_on_learner, All => key_value::range;
     unary PUT voters_only, All => key_value::put;
     unary TXN voters_only, All => key_value::txn;
     unary DELETE_RANGE voters_only, All => key_value::delete_range;

@@ -203,7 +203,7 @@ impl Member {
                 );
                 Ok(Some(revision))
             }
-            HashComparison::Unknown { checked_peers } => {
+            HashComparison::Inconclusive { checked_peers } => {
                 tracing::warn!(
                     "number-of-peers-checked" = checked_peers,
                     "number-of-peers" = peers.len(),
@@ -281,7 +281,7 @@ enum HashComparison {
     /// All members have the same data.
     Equal,
     /// No mismatch, but some members could not be checked.
-    Unknown { checked_peers: usize },
+    Inconclusive { checked_peers: usize },
     /// These members differ from a quorum. Member 0 means that no quorum agrees.
     Corrupt(Vec<MemberId>),
 }
@@ -301,7 +301,7 @@ fn compare_hashes(leader: MemberId, local: &HashKv, peers: &[PeerHash]) -> HashC
         return if checked_peers == peers.len() {
             HashComparison::Equal
         } else {
-            HashComparison::Unknown { checked_peers }
+            HashComparison::Inconclusive { checked_peers }
         };
     }
     let members = peers.len() + 1;
@@ -332,9 +332,9 @@ enum SelfCheck {
     /// A quorum has the same hash.
     Equal,
     /// Too few hashes were comparable.
-    Unknown,
+    Inconclusive,
     /// The members differ, and no quorum agrees.
-    NoQuorum,
+    NoQuorumAgrees,
     /// A quorum agrees on different data. Describes the difference.
     Differs(String),
 }
@@ -374,8 +374,8 @@ fn evaluate_self_check(
             "the data of this member differs from a quorum of the others, which {difference}"
         )),
         None if is_quorum(matching_voters) => SelfCheck::Equal,
-        None if differences.is_empty() => SelfCheck::Unknown,
-        None => SelfCheck::NoQuorum,
+        None if differences.is_empty() => SelfCheck::Inconclusive,
+        None => SelfCheck::NoQuorumAgrees,
     }
 }
 
@@ -408,7 +408,7 @@ pub async fn check_self_periodically(member: Arc<Member>) {
                 saw_mismatch = true;
                 Duration::ZERO
             }
-            Ok(SelfCheck::NoQuorum) => {
+            Ok(SelfCheck::NoQuorumAgrees) => {
                 METRICS.hash_mismatches.inc();
                 tracing::error!(
                     "the members have diverged, and no quorum agrees: compare them with `endpoint hashkv \
@@ -416,7 +416,7 @@ pub async fn check_self_periodically(member: Arc<Member>) {
                 );
                 long_delay
             }
-            Ok(SelfCheck::Unknown) | Err(_) => SELF_CHECK_DELAY.max(long_delay / 20),
+            Ok(SelfCheck::Inconclusive) | Err(_) => SELF_CHECK_DELAY.max(long_delay / 20),
         };
     }
 }
@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn members_outside_the_quorum_are_reported() {
+    fn members_that_differ_from_a_quorum_are_reported() {
         let (local, other) = (hash(1, 5), hash(9, 5));
         let compare = |peers: &[PeerHash]| compare_hashes(LEADER, &local, peers);
         let corrupt = |member| HashComparison::Corrupt(vec![member]);
@@ -498,9 +498,9 @@ mod tests {
     fn an_unresponsive_or_differently_compacted_peer_is_inconclusive() {
         let local = hash(1, 5);
         let outcome = compare_hashes(LEADER, &local, &[unresponsive(2), peer(3, local)]);
-        assert_eq!(outcome, HashComparison::Unknown { checked_peers: 1 });
+        assert_eq!(outcome, HashComparison::Inconclusive { checked_peers: 1 });
         let outcome = compare_hashes(LEADER, &local, &[peer(2, hash(9, 4)), peer(3, local)]);
-        assert_eq!(outcome, HashComparison::Unknown { checked_peers: 1 });
+        assert_eq!(outcome, HashComparison::Inconclusive { checked_peers: 1 });
         assert_eq!(compare_hashes(LEADER, &local, &[]), HashComparison::Equal, "a single member");
     }
 
@@ -517,10 +517,10 @@ mod tests {
         assert!(differs(evaluate(&[Ok(ahead), Ok(ahead)], 3)));
         assert!(differs(evaluate(&[Ok(other)], 1)), "a learner");
         assert_eq!(evaluate(&[Ok(local), Ok(other)], 3), SelfCheck::Equal);
-        assert_eq!(evaluate(&[Ok(other)], 2), SelfCheck::NoQuorum);
-        assert_eq!(evaluate(&[Ok(other), Ok(hash(8, 5))], 3), SelfCheck::NoQuorum);
-        assert_eq!(evaluate(&[Ok(other), error(EtcdError::Timeout)], 3), SelfCheck::NoQuorum);
-        assert_eq!(evaluate(&[Ok(hash(9, 4)), Ok(hash(9, 4))], 3), SelfCheck::Unknown);
+        assert_eq!(evaluate(&[Ok(other)], 2), SelfCheck::NoQuorumAgrees);
+        assert_eq!(evaluate(&[Ok(other), Ok(hash(8, 5))], 3), SelfCheck::NoQuorumAgrees);
+        assert_eq!(evaluate(&[Ok(other), error(EtcdError::Timeout)], 3), SelfCheck::NoQuorumAgrees);
+        assert_eq!(evaluate(&[Ok(hash(9, 4)), Ok(hash(9, 4))], 3), SelfCheck::Inconclusive);
     }
 
     #[test]

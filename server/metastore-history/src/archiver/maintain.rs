@@ -60,7 +60,7 @@ pub async fn run(archiver: &Archiver) {
             let access_version = format!(
                 "{}-{}",
                 archiver.cluster.auth_version().await?,
-                archiver.bucket.keys_version()
+                archiver.bucket.age_keys_fingerprint()
             );
             let is_due = |(timeline, uploaded_bytes): &(Timeline, u64)| {
                 let newer_bytes = archiver.progress.lock().uploaded_bytes - uploaded_bytes;
@@ -306,7 +306,7 @@ async fn replace_small_files(
 ) -> anyhow::Result<()> {
     let bucket = &timeline.bucket;
     if let Some(merged) = merged {
-        let name = bucket.changes_name(timeline.number, true, merged.base.revision + 1);
+        let name = bucket.change_file_name(timeline.number, true, merged.base.revision + 1);
         bucket.create(&name, bucket.encode(&merged)?).await?;
         ensure!(bucket.read(&name).await? == Some(merged), "another archiver has written {name}");
     }

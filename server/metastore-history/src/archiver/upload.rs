@@ -279,7 +279,7 @@ impl<'a> Uploader<'a> {
         encoded: Bytes,
     ) -> anyhow::Result<TimelineEnd> {
         let Archiver { bucket, progress, .. } = self.archiver;
-        let name = bucket.changes_name(timeline, false, file.base.revision + 1);
+        let name = bucket.change_file_name(timeline, false, file.base.revision + 1);
         let is_standby = progress.lock().is_standby;
         let mut existing = if is_standby { bucket.fetch(&name).await? } else { None };
         if existing.is_none() && !bucket.create(&name, encoded.clone()).await? {

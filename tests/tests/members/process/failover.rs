@@ -34,7 +34,7 @@ async fn block_new_connections(relays: &[Relay]) {
     }
 }
 
-async fn write_through(member: &Member, bytes: usize) {
+async fn put_via(member: &Member, bytes: usize) {
     let client = Client::with_timeout(&member.endpoint(), TIMEOUT);
     retry("a write succeeds", TIMEOUT, || client.put("key", vec![b'x'; bytes])).await;
 }
@@ -58,13 +58,13 @@ async fn a_failover_needs_no_new_connection() {
         for round in 0..9 {
             move_leader(&cluster, round % 3).await;
             for member in &cluster.members {
-                write_through(member, LARGE_BYTES).await;
+                put_via(member, LARGE_BYTES).await;
             }
         }
         let leader = cluster.leader().await;
         cluster.members[leader].kill();
         for offset in [1, 2] {
-            write_through(&cluster.members[(leader + offset) % 3], LARGE_BYTES).await;
+            put_via(&cluster.members[(leader + offset) % 3], LARGE_BYTES).await;
         }
     })
     .await;
@@ -117,7 +117,7 @@ async fn a_leader_whose_entries_reach_no_follower_steps_down() {
         client.put("large", vec![b'x'; LARGE_BYTES]).await.unwrap_err();
         // These small writes succeed only if the leader steps down. Until then, they queue behind the large write.
         for member in &cluster.members {
-            write_through(member, 1).await;
+            put_via(member, 1).await;
         }
         assert!(cluster.leader_except(None).await.1 > term);
         assert!(cluster.members[leader].log().contains("stepping down"));
