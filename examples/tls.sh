@@ -63,7 +63,7 @@ echo "== a client with a certificate"
 "$metastorectl" put greeting hello
 "$metastorectl" get greeting
 
-echo "== a client without one is rejected, and the server logs why"
+echo "== a client without a certificate is rejected, and the server logs why"
 if ETCDCTL_CERT='' ETCDCTL_KEY='' "$metastorectl" --command-timeout=2s get greeting 2>/dev/null; then
   echo "the request should have been rejected" >&2
   exit 1

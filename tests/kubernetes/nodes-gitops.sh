@@ -23,7 +23,7 @@ helm_rolls_back() {
     output_is "" field msc git '{.spec.image.repository}'
     output_is True condition git Ready
 }
-step "helm rolls back an image that does not exist" helm_rolls_back
+step "helm rolls back an upgrade to a nonexistent image" helm_rolls_back
 
 apply_undo_task() {
     kubectl apply -f - <<YAML

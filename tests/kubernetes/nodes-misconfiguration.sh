@@ -72,7 +72,7 @@ expect_rollback() {
 }
 step "a wrong image is rolled back" expect_rollback '{"spec":{"image":{"repository":"nowhere"}}}' '{"spec":{"image":{"repository":""}}}'
 step "a wrong option is rolled back" expect_rollback '{"spec":{"config":{"extraConfig":{"max-txn-ops":"many"}}}}' '{"spec":{"config":{"extraConfig":null}}}'
-step "too little memory is rolled back" expect_rollback '{"spec":{"resources":{"limits":{"memory":"32Mi"}}}}' '{"spec":{"resources":{"limits":{"memory":"1Gi"}}}}'
+step "a memory limit that is too low is rolled back" expect_rollback '{"spec":{"resources":{"limits":{"memory":"32Mi"}}}}' '{"spec":{"resources":{"limits":{"memory":"1Gi"}}}}'
 step "a Pod that the ResourceQuota rejects is rolled back" expect_rollback '{"spec":{"resources":{"limits":{"memory":"30Gi"}}}}' '{"spec":{"resources":{"limits":{"memory":"1Gi"}}}}'
 
 revert_unknown_storage_class() {

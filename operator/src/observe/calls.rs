@@ -134,7 +134,7 @@ async fn probe_through_peers(
 }
 
 /// Fetches the member list and alarms from the first member that can serve them. If the alarms cannot be fetched,
-/// takes them from the most up-to-date status: a lagging member may still report an alarm that was disarmed.
+/// takes them from the status of the most up-to-date member: a lagging member may still report an alarm that was disarmed.
 pub(crate) async fn list_members_and_alarms(
     members: &[MemberObservation],
     clients: &BTreeMap<String, MemberClient>,

@@ -38,7 +38,7 @@ pub struct TimelineStart {
 pub struct Heartbeat {
     pub revision: i64,
     pub time_ms: i64,
-    /// The archiver's id: a random number that is stored in its spool.
+    /// The archiver's id: a random number that is stored in its local spool directory.
     pub archiver: u32,
     /// After this time, that archiver is considered dead.
     pub expires_ms: i64,
@@ -50,7 +50,7 @@ struct Retention {
     milliseconds: i64,
 }
 
-/// A change file in the bucket.
+/// A change file in the bucket. A *merged* file combines several smaller ones, and is stored under `hours/`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeFile {
     pub first_revision: i64,
@@ -205,6 +205,7 @@ impl Bucket {
     pub async fn has_conditional_create(&self) -> anyhow::Result<bool> {
         let content = Bytes::from_static(b"metastore-history archive writes here\n");
         let create = || self.create("README", content.clone());
+        // Creating a file that already exists must fail. The first call may be the one that creates it.
         Ok(!create().await? || !create().await?)
     }
 
@@ -249,7 +250,8 @@ pub fn encode(history: &History, key: Option<&str>) -> anyhow::Result<Bytes> {
 /// Decrypts and decompresses a file.
 ///
 /// # Errors
-/// [`UnreadableFile`] if the file is damaged or the key is wrong; callers may skip it. Any other error means that no key was given.
+/// [`UnreadableFile`] if the file is damaged or the key is wrong; callers may skip the file.
+/// Any other error means that no key was given.
 pub fn decode(name: &str, encoded: &[u8], key: Option<&str>) -> anyhow::Result<History> {
     if name.ends_with(ENCRYPTED_SUFFIX) && key.is_none() {
         bail!("the archive is encrypted; use --age-key-file");
@@ -258,7 +260,7 @@ pub fn decode(name: &str, encoded: &[u8], key: Option<&str>) -> anyhow::Result<H
         let mut plain = Vec::new();
         artifact::read(encoded, name, key, &mut plain)?;
         let history = History::decode(Bytes::from(plain))?;
-        anyhow::ensure!(history.base.revision > 0, "it is empty");
+        anyhow::ensure!(history.base.revision > 0, "the file is empty");
         Ok(history)
     });
     Ok(history.map_err(|error| UnreadableFile {

@@ -1,4 +1,4 @@
-//! Defines each benchmark, called a row as in the results table: what it measures, and the threshold it must meet.
+//! Defines what each benchmark measures, and the threshold it must meet. A benchmark is one *row* of the results table.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -269,10 +269,10 @@ const OBJECT_ROWS: &[(&str, &str)] = &[
 const HUGE_ROWS: &[(&str, &str)] = &[
     ("huge-load", "loading the Pods in transactions of 100 puts"),
     ("huge-disk", "disk space"),
-    ("huge-put", "puts of Pods, 64 clients, compared with 1 GB"),
-    ("huge-get", "gets, 64 clients, compared with 1 GB"),
-    ("huge-page", "500 Pods starting at a random key, 4 clients, compared with 1 GB"),
-    ("huge-watch", "events to 100 watchers, compared with 1 GB"),
+    ("huge-put", "puts of Pods, 64 clients, relative to a 1 GB store"),
+    ("huge-get", "gets, 64 clients, relative to a 1 GB store"),
+    ("huge-page", "500 Pods starting at a random key, 4 clients, relative to a 1 GB store"),
+    ("huge-watch", "events to 100 watchers, relative to a 1 GB store"),
     ("huge-restart", "restart after SIGKILL until ready"),
     ("huge-join", "a learner catches up and is promoted"),
     ("huge-join-before", "put p99 before the join, at 1000 puts per second"),
@@ -308,7 +308,7 @@ pub struct Plan {
     pub only: Vec<String>,
     /// Whether to measure only the `--quick` subset.
     pub quick: bool,
-    /// Measured time of each load.
+    /// How long each workload is measured.
     pub duration: Duration,
     /// The number of keys in the large group.
     pub large_keys: u64,

@@ -26,9 +26,10 @@ pub const PAUSED: &str = "Paused";
 pub const COMPLETE: &str = "Complete";
 /// Backups: a test restore produced the same hash as the live data. In-place restores: the test restore succeeded.
 pub const VERIFIED: &str = "Verified";
-/// Expired backups only: False while the artifact cannot be deleted. Never True, because the object is deleted next.
+/// Expired backups only: False while the artifact cannot be deleted. Never True: once the artifact is gone,
+/// the `MetaStoreBackup` is deleted too.
 pub const DELETED: &str = "Deleted";
-/// No node or zone holds a quorum.
+/// No single node or zone hosts a quorum of the members.
 pub const MEMBERS_SPREAD: &str = "MembersSpread";
 /// On every custom resource: the object matches its spec.
 pub const READY: &str = "Ready";
@@ -116,7 +117,7 @@ pub mod reasons {
     pub const PROGRESS_DEADLINE_EXCEEDED: &str = "ProgressDeadlineExceeded";
     /// The current step failed in Kubernetes or on a member, and will be retried.
     pub const RECONCILE_FAILED: &str = "ReconcileFailed";
-    /// A read from the Kubernetes API failed, so no action is taken. It will be retried.
+    /// A read from the Kubernetes API failed, so no action is taken. The read will be retried.
     pub const OBSERVATION_FAILED: &str = "ObservationFailed";
     /// There is nothing to do.
     pub const IDLE: &str = "Idle";

@@ -3,7 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Fault rates per 1,000 requests. A pass makes a few dozen requests, so about half of all passes hit a fault.
+/// Fault rates per 1,000 requests. A reconcile pass makes a few dozen requests, so about half of all passes hit a fault.
 const RESTART_RATE: u32 = 2;
 const REJECTION_RATE: u32 = 8;
 const DISCONNECT_RATE: u32 = 4;
@@ -16,7 +16,7 @@ pub(super) enum Fault {
     Reject(u16),
     /// Drops the connection without processing the request.
     Disconnect,
-    /// Processes the request, then responds with this status code, or drops the connection if it is 0.
+    /// Processes the request, then responds with this status code, or drops the connection if the code is 0.
     FailAfterCommit(u16),
     /// Neither processes the request nor responds.
     Hang,

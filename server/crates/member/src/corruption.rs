@@ -99,7 +99,7 @@ impl Member {
         }
     }
 
-    /// Compares this member's hash at startup with its peers'. Skips peers that do not respond or have a different
+    /// At startup, compares the local hash with each peer's hash. Skips peers that do not respond or have a different
     /// compact revision.
     ///
     /// # Errors
@@ -162,7 +162,7 @@ impl Member {
         Ok(())
     }
 
-    /// Compares this member's hash with the other voters'. Sets `hash_time` to how long the local hash took.
+    /// Compares this member's hash with each other voter's. Sets `hash_time` to how long the local hash took.
     async fn check_self(&self, hash_time: &mut Duration) -> Result<SelfCheck, RequestError> {
         self.replication.catch_up_with_leader().await?;
         let started = tokio::time::Instant::now();
@@ -335,7 +335,7 @@ enum SelfCheck {
     Inconclusive,
     /// The members differ, and no quorum agrees.
     NoQuorumAgrees,
-    /// A quorum agrees on different data. Describes the difference.
+    /// A quorum agrees on different data. The string describes the difference.
     Differs(String),
 }
 
@@ -530,7 +530,7 @@ mod tests {
         assert_eq!(corrupt(peer(2, local)), None);
         assert_eq!(corrupt(unresponsive(2)), None);
         assert_eq!(corrupt(peer(2, hash(9, 5))), Some(MemberId(2)));
-        assert_eq!(corrupt(peer(2, hash(9, 4))), None, "its compaction is pending");
+        assert_eq!(corrupt(peer(2, hash(9, 4))), None, "the peer has not compacted yet");
         assert_eq!(corrupt(peer(2, hash(1, 6))), Some(MemberId(2)));
         let ahead = HashKv { revision: 11, ..local };
         assert_eq!(corrupt(peer(2, ahead)), Some(MemberId(2)));

@@ -62,7 +62,8 @@ pub(crate) fn verify_segment(
     while offset < end {
         let record = reader.record(offset).map_err(LogError::io("read", &segment.path))?;
         let Some((record, _)) = record else {
-            let reason = format!("no valid record, but the log continues up to {end}");
+            let reason =
+                format!("no valid record, but the segment should have records up to offset {end}");
             return Err(LogError::corrupt(&segment.path, offset, reason));
         };
         offset += record.record_bytes();

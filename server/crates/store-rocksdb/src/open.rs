@@ -27,7 +27,7 @@ const FILES_BEFORE_CURRENT: [&str; 5] = ["LOCK", "LOG", "IDENTITY", "MANIFEST-",
 const LOST_AND_FOUND: &str = "lost+found";
 /// Verification reads one file per level at a time, and each open file holds its index in memory.
 const VERIFY_OPEN_FILES_MAX: i32 = 64;
-/// The read size for verification. An fsync of the Raft log waits for at most one read.
+/// The read size for verification. It is small, because an fsync of the Raft log may queue behind one read.
 const VERIFY_READ_BYTES: usize = 128 * 1024;
 
 /// Opens the database in `directory`, or creates one if there is none.
@@ -264,7 +264,7 @@ fn check_format(format: u32, directory: &Path) -> Result<(), EngineError> {
     )))
 }
 
-/// Whether nothing was ever flushed to an SST file.
+/// Whether the database has no SST files.
 fn is_empty(db: &DB, directory: &Path) -> Result<bool, EngineError> {
     db.live_files().map(|files| files.is_empty()).map_err(|error| open_error(directory, &error))
 }

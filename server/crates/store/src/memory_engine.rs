@@ -56,7 +56,8 @@ impl MemoryEngine {
         Ok(Self { rows: RwLock::new(rows), bytes: AtomicI64::new(bytes) })
     }
 
-    /// Verifies all checksums of the checkpoint in `directory` and returns one of its rows. `throttle` is called with
+    /// Verifies all checksums of the checkpoint in `directory` and returns the value of `key` in `table`.
+    /// `throttle` is called with
     /// the size of each read.
     ///
     /// # Errors
@@ -129,7 +130,7 @@ impl MemoryEngine {
         }
     }
 
-    /// Visits the records up to `to` that the view with this sequence number sees, copying them in chunks.
+    /// Visits the records in a revision range that are visible to `view` (a sequence number), copying them in chunks.
     fn scan_history(
         &self,
         view: u64,

@@ -37,7 +37,7 @@ pub struct Committed {
     pub events: Vec<RevisionEvents>,
     /// The lease changes, in command order.
     pub lease_changes: Vec<LeaseChange>,
-    /// The stored key counts disagreed with the keys and were rebuilt. No data was lost, but the caller should log it:
+    /// The stored key counts disagreed with the keys and were rebuilt. No data was lost, but the caller should log the rebuild:
     /// it indicates a failing disk or a bug.
     pub counts_rebuilt: bool,
 }
@@ -68,7 +68,7 @@ pub struct StoredEvent {
     /// The key-value pair after the change. A deletion has only the key and the mod revision.
     pub key_value: EncodedKeyValue,
     /// The record that a watcher with `prev_kv` gets: the key's state one main revision before.
-    /// [`Revision::NONE`] when the key did not exist then. It may have been compacted away since.
+    /// [`Revision::NONE`] when the key did not exist then. The record may have been compacted since.
     pub previous: Revision,
     /// The key-value pair at `previous`, if it was already loaded, or requested through [`crate::Reader::set_preload_prev_kv`] or
     /// [`crate::Reader::events`].

@@ -43,7 +43,7 @@ async fn new_fixtures_can_be_written() {
 }
 
 impl Fixtures {
-    /// Writes a data directory with each kind of change twice: in a Raft snapshot, and in log entries that the engine
+    /// Writes a data directory that has each kind of change twice: in a Raft snapshot, and in log entries that the engine
     /// has not flushed. The RocksDB member is also the source of the snapshot file and the archive.
     async fn write(&self, engine: &str) {
         let has_archive = engine == "rocksdb";

@@ -54,7 +54,7 @@ async fn a_failover_needs_no_new_connection() {
     with_test_timeout(async {
         let mut cluster = start_behind_relays(server_under_test(), &[]).await;
         block_new_connections(&cluster.relays).await;
-        // Make more leadership transfers than there are standby connections, to show that these are reused.
+        // Make more leadership transfers than there are standby connections, to show that connections are reused.
         for round in 0..9 {
             move_leader(&cluster, round % 3).await;
             for member in &cluster.members {
