@@ -34,7 +34,7 @@ eventually() {
 }
 ctl() { timeout 60 kubectl metastore shell example -- metastorectl "$@"; }
 has_value() { [ "$(ctl get --print-value-only "$1")" = "$2" ]; }
-is_replaced() { kubectl get pod "$1" -o jsonpath='{.metadata.uid} {.status.containerStatuses[0].ready}' | grep -v "$2" | grep -q true; }
+is_pod_recreated_and_ready() { kubectl get pod "$1" -o jsonpath='{.metadata.uid} {.status.containerStatuses[0].ready}' | grep -v "$2" | grep -q true; }
 
 load_release() {
     local image
@@ -77,7 +77,7 @@ leader=$(kubectl get metastorecluster example -o jsonpath='{.status.leader}')-0
 uid=$(kubectl get pod "$leader" -o jsonpath='{.metadata.uid}')
 kubectl delete pod "$leader" --grace-period=0 --force
 eventually ctl put after 2
-eventually is_replaced "$leader" "$uid"
+eventually is_pod_recreated_and_ready "$leader" "$uid"
 eventually has_value before 1
 eventually has_value after 2
 kubectl wait --for=condition=AllMembersReady metastorecluster/example --timeout=5m

@@ -16,7 +16,7 @@ async fn cluster_with_history() -> Harness {
 }
 
 #[tokio::test]
-async fn archiver_rolls_on_secret_change_and_is_deleted_when_disabled() {
+async fn archiver_restarts_when_its_secret_changes_and_is_deleted_when_disabled() {
     let harness = cluster_with_history().await;
     let template = || harness.get("deployments/c-history")["spec"]["template"].clone();
     // The API server drops empty lists.
@@ -172,7 +172,7 @@ async fn recreated_failed_task_is_stalled() {
 }
 
 #[tokio::test]
-async fn recreated_backup_keeps_its_artifact_unless_it_is_foreign() {
+async fn recreated_backup_keeps_its_artifact_only_if_namespace_and_name_match() {
     let harness = three_member_cluster().await;
     for (artifact, phase) in [
         ("n/c/7777/b-1.db", "Succeeded"),

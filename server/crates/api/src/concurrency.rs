@@ -43,7 +43,7 @@ pub struct Session {
 /// Converts an error to what etcd would return. etcd's Lock and Election services call the store through clientv3,
 /// which drops the gRPC code of each error that it recognizes, so the caller gets `Unknown`. Unlike in etcd, `Stopped`
 /// keeps its code, so that clients fail over.
-pub fn client_status(status: Status) -> Status {
+pub fn to_clientv3_status(status: Status) -> Status {
     let known = EtcdError::from_text(status.message());
     if known
         .is_some_and(|error| error != EtcdError::Stopped && !UNKNOWN_TO_CLIENTV3.contains(&error))
@@ -68,25 +68,28 @@ impl Session {
             return Ok(lease);
         }
         let request = LeaseGrantRequest { ttl: SESSION_TTL_SECONDS, id: 0 };
-        let granted: LeaseGrantResponse =
-            self.caller.unary(rpc::LEASE_GRANT.path(), &request).await.map_err(client_status)?;
+        let granted: LeaseGrantResponse = self
+            .caller
+            .unary(rpc::LEASE_GRANT.path(), &request)
+            .await
+            .map_err(to_clientv3_status)?;
         Ok(granted.id)
     }
 
-    /// Calls Range. Errors are converted by [`client_status`].
+    /// Calls Range. Errors are converted by [`to_clientv3_status`].
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        self.caller.unary(rpc::RANGE.path(), &request).await.map_err(client_status)
+        self.caller.unary(rpc::RANGE.path(), &request).await.map_err(to_clientv3_status)
     }
 
-    /// Calls Txn. Errors are converted by [`client_status`].
+    /// Calls Txn. Errors are converted by [`to_clientv3_status`].
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        self.caller.unary(rpc::TXN.path(), &request).await.map_err(client_status)
+        self.caller.unary(rpc::TXN.path(), &request).await.map_err(to_clientv3_status)
     }
 
-    /// Deletes one key. Errors are converted by [`client_status`].
+    /// Deletes one key. Errors are converted by [`to_clientv3_status`].
     pub async fn delete(&self, key: Bytes) -> Result<DeleteRangeResponse, Status> {
         let request = DeleteRangeRequest { key, ..Default::default() };
-        self.caller.unary(rpc::DELETE_RANGE.path(), &request).await.map_err(client_status)
+        self.caller.unary(rpc::DELETE_RANGE.path(), &request).await.map_err(to_clientv3_status)
     }
 
     /// Waits until no key under `prefix` was created at or before `max_create_revision`.
@@ -136,13 +139,14 @@ impl Watch {
     /// The error that clientv3 would report if the watch fails or is cancelled.
     pub async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         while let Some(message) = self.responses.next_message().await {
-            let response = WatchResponse::decode(message.map_err(client_status)?)
+            let response = WatchResponse::decode(message.map_err(to_clientv3_status)?)
                 .map_err(|error| Status::internal(error.to_string()))?;
             if response.compact_revision != 0 {
                 return Err(Status::unknown(EtcdError::Compacted.text()));
             }
             if response.canceled {
-                let reason = client_status(Status::failed_precondition(response.cancel_reason));
+                let reason =
+                    to_clientv3_status(Status::failed_precondition(response.cancel_reason));
                 return Err(reason);
             }
             if !response.events.is_empty() {
@@ -231,7 +235,10 @@ pub fn delete(key: &Bytes) -> RequestOp {
 ///
 /// # Errors
 /// `Internal` if the key-value pair is malformed.
-pub fn range_result(response: &TxnResponse, position: usize) -> Result<Option<KeyValue>, Status> {
+pub fn first_pair_of_range_op(
+    response: &TxnResponse,
+    position: usize,
+) -> Result<Option<KeyValue>, Status> {
     match response.responses.get(position).and_then(|op| op.response.as_ref()) {
         Some(response_op::Response::ResponseRange(range)) => {
             range.kvs.first().map(decode).transpose()

@@ -61,7 +61,7 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
         })
         .await?;
     let mut create_revision = response.header.as_ref().map_or(0, |header| header.revision);
-    if let Some(existing) = concurrency::range_result(&response, 0)? {
+    if let Some(existing) = concurrency::first_pair_of_range_op(&response, 0)? {
         // A candidate with this lease is already campaigning.
         create_revision = existing.create_revision;
         if existing.value != request.value

@@ -37,7 +37,7 @@ pub use services::{Services, ServicesOptions};
 #[doc(hidden)]
 pub mod testing {
     pub use crate::admission::credentials;
-    pub use crate::concurrency::{client_status, waiter_key};
+    pub use crate::concurrency::{to_clientv3_status, waiter_key};
     pub use crate::key_value::{put, range, txn};
     pub use crate::methods::handled_paths;
 }

@@ -29,9 +29,10 @@ pub async fn lock(call: &Call, request: LockRequest) -> Result<LockResponse, Sta
         response.header.as_ref().map_or(0, |header| header.revision)
     } else {
         // A key with this lease is already queued for the lock.
-        concurrency::range_result(&response, 0)?.map_or(0, |waiter| waiter.create_revision)
+        concurrency::first_pair_of_range_op(&response, 0)?
+            .map_or(0, |waiter| waiter.create_revision)
     };
-    let is_owner = concurrency::range_result(&response, 1)?
+    let is_owner = concurrency::first_pair_of_range_op(&response, 1)?
         .is_none_or(|owner| owner.create_revision == create_revision);
     let header = if is_owner {
         response.header

@@ -8,7 +8,7 @@ mod fuzzing;
 use bytes::Bytes;
 use http::{Extensions, HeaderMap, HeaderValue};
 use metastore_api::testing::{
-    client_status, credentials, handled_paths, put, range, txn, waiter_key,
+    credentials, handled_paths, put, range, to_clientv3_status, txn, waiter_key,
 };
 use metastore_grpc::rpc;
 use metastore_keyspace::auth::Credentials;
@@ -57,10 +57,10 @@ fn waiter_keys_match_the_go_concurrency_package() {
 
 #[test]
 fn known_errors_lose_their_code_as_in_etcd() {
-    let converted = client_status(EtcdError::LeaseNotFound.into());
+    let converted = to_clientv3_status(EtcdError::LeaseNotFound.into());
     assert_eq!(converted.code(), Code::Unknown);
     assert_eq!(converted.message(), EtcdError::LeaseNotFound.text());
-    let unchanged = client_status(EtcdError::PermissionNotGiven.into());
+    let unchanged = to_clientv3_status(EtcdError::PermissionNotGiven.into());
     assert_eq!(unchanged.code(), Code::InvalidArgument);
 }
 

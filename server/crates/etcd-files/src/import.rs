@@ -255,7 +255,7 @@ fn copy_buckets(
     compact_revision = compact_revision.max(bumped_revision.unwrap_or(compact_revision));
     let mut importer = Importer::new(engine.clone(), compact_revision);
     copy_leases(database, member, &mut importer)?;
-    copy_small_buckets(database, member, &mut importer)?;
+    copy_alarms_auth_and_downgrade(database, member, &mut importer)?;
     for (key, value) in members::rows(&member.member_list) {
         importer.row(Table::Members, key, value);
     }
@@ -363,7 +363,7 @@ fn copy_leases(
     })
 }
 
-fn copy_small_buckets(
+fn copy_alarms_auth_and_downgrade(
     database: &BoltFile,
     member: &NewMember,
     importer: &mut Importer,

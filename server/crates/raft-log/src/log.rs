@@ -102,7 +102,7 @@ impl RaftLog {
         identity: LogIdentity,
         options: LogOptions,
     ) -> Result<Self, LogError> {
-        let (shared, writer) = open_parts(disk, directory, identity, options, true)?;
+        let (shared, writer) = open_shared_and_writer(disk, directory, identity, options, true)?;
         let writer = Arc::new(Mutex::new(Some(writer)));
         let thread = {
             let (shared, writer) = (shared.clone(), writer.clone());
@@ -132,7 +132,7 @@ impl RaftLog {
         identity: LogIdentity,
         options: LogOptions,
     ) -> Result<Self, LogError> {
-        let (shared, writer) = open_parts(disk, directory, identity, options, false)?;
+        let (shared, writer) = open_shared_and_writer(disk, directory, identity, options, false)?;
         Ok(Self::new(shared, WriterMode::Caller(Mutex::new(Some(writer)))))
     }
 
@@ -146,7 +146,7 @@ impl RaftLog {
         identity: LogIdentity,
         options: LogOptions,
     ) -> Result<Self, LogError> {
-        let (shared, writer) = open_parts(disk, directory, identity, options, false)?;
+        let (shared, writer) = open_shared_and_writer(disk, directory, identity, options, false)?;
         Ok(Self::new(shared, WriterMode::Step(Mutex::new(Some(writer)))))
     }
 
@@ -539,7 +539,7 @@ impl Drop for Handle {
     }
 }
 
-fn open_parts(
+fn open_shared_and_writer(
     disk: Arc<dyn Disk>,
     path: &Path,
     identity: LogIdentity,

@@ -670,7 +670,7 @@ async fn a_slow_command_shows_progress() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retained_volume_that_was_reclaimed_under_a_later_policy_is_omitted() {
+async fn a_volume_reclaimed_after_its_policy_changed_to_delete_is_omitted() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
         let before = setup.store_pvc_and_pv("Retain").await;
@@ -686,7 +686,7 @@ async fn a_retained_volume_that_was_reclaimed_under_a_later_policy_is_omitted() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_volume_whose_deletion_is_not_in_the_history_needs_a_flag() {
+async fn a_volume_whose_deletion_is_not_in_the_history_is_omitted_by_default() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
         let before = setup.store_pvc_and_pv("Delete").await;
@@ -707,7 +707,7 @@ async fn a_volume_whose_deletion_is_not_in_the_history_needs_a_flag() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_omitted_pod_owned_claim_fails_the_undo_unless_it_is_ephemeral() {
+async fn omitting_a_pod_owned_claim_makes_the_undo_incomplete_unless_the_claim_is_ephemeral() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
         let pod = json!({"kind": "Pod", "name": "db-1", "uid": "pod"});

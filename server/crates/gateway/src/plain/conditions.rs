@@ -106,18 +106,21 @@ impl Conditions {
     pub fn compares(&self, key: &Bytes, read_revision: Option<i64>) -> Vec<Compare> {
         let mut compares = Vec::new();
         match (&self.if_match, read_revision) {
-            (Some(_), Some(revision)) => compares.push(compare_mod(key, revision, true)),
-            (Some(EntityTags::Any), None) => compares.push(compare_mod(key, 0, false)),
+            (Some(_), Some(revision)) => compares.push(compare_mod_revision(key, revision, true)),
+            (Some(EntityTags::Any), None) => compares.push(compare_mod_revision(key, 0, false)),
             (Some(EntityTags::Revisions(revisions)), None) => {
-                compares.extend(revisions.iter().map(|revision| compare_mod(key, *revision, true)));
+                compares.extend(
+                    revisions.iter().map(|revision| compare_mod_revision(key, *revision, true)),
+                );
             }
             (None, _) => {}
         }
         match &self.if_none_match {
-            Some(EntityTags::Any) => compares.push(compare_mod(key, 0, true)),
+            Some(EntityTags::Any) => compares.push(compare_mod_revision(key, 0, true)),
             Some(EntityTags::Revisions(revisions)) => {
-                compares
-                    .extend(revisions.iter().map(|revision| compare_mod(key, *revision, false)));
+                compares.extend(
+                    revisions.iter().map(|revision| compare_mod_revision(key, *revision, false)),
+                );
             }
             None => {}
         }
@@ -126,7 +129,7 @@ impl Conditions {
 }
 
 /// Returns a comparison of the key's mod revision, which is 0 for a missing key.
-pub fn compare_mod(key: &Bytes, revision: i64, equal: bool) -> Compare {
+pub fn compare_mod_revision(key: &Bytes, revision: i64, equal: bool) -> Compare {
     let result =
         if equal { compare::CompareResult::Equal } else { compare::CompareResult::NotEqual };
     Compare {

@@ -15,7 +15,7 @@ use metastore_proto::etcdserverpb::{
 use metastore_revision_model::key_encoding;
 use tonic::Code;
 
-use super::conditions::{Conditions, compare_mod, entity_tag};
+use super::conditions::{Conditions, compare_mod_revision, entity_tag};
 use super::problem::Problem;
 use super::query::Query;
 use super::{HandlerResult, RequestContext, decode_pair, empty_response, set_revision};
@@ -256,7 +256,7 @@ impl<S: LocalService> RequestContext<S> {
             prev_revision = Some(current_revision);
         }
         let compare = conditions.compares(key, prev_revision);
-        let is_new = compare.contains(&compare_mod(key, 0, true));
+        let is_new = compare.contains(&compare_mod_revision(key, 0, true));
         let request = TxnRequest {
             compare,
             success: vec![change],

@@ -43,7 +43,7 @@ impl PingEnforcer {
     }
 
     pub(super) fn record_ping(&mut self, now: Instant) {
-        if self.is_exceeded() {
+        if self.has_too_many_strikes() {
             return;
         }
         let last_ping = self.last_ping.replace(now);
@@ -59,7 +59,7 @@ impl PingEnforcer {
     }
 
     /// Whether the connection must be closed.
-    pub(super) fn is_exceeded(&self) -> bool {
+    pub(super) fn has_too_many_strikes(&self) -> bool {
         self.strikes > PING_STRIKES_MAX
     }
 }
@@ -75,7 +75,7 @@ mod tests {
         let start = Instant::now();
         (1..=10).find(|number| {
             enforcer.record_ping(start + interval * *number);
-            enforcer.is_exceeded()
+            enforcer.has_too_many_strikes()
         })
     }
 
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_request_allows_more_pings() {
+    fn an_open_request_lowers_the_minimum_ping_interval() {
         let mut enforcer = PingEnforcer::new(INTERVAL);
         let request = enforcer.open_requests().upgrade();
         assert!(request.is_some());
@@ -104,7 +104,7 @@ mod tests {
         assert!(pings_until_closed(&mut enforcer, Duration::ZERO).is_some());
         enforcer.record_response();
         enforcer.record_ping(Instant::now());
-        assert!(enforcer.is_exceeded());
+        assert!(enforcer.has_too_many_strikes());
     }
 
     #[test]
@@ -116,6 +116,6 @@ mod tests {
             enforcer.record_ping(now);
             enforcer.record_response();
         }
-        assert!(!enforcer.is_exceeded());
+        assert!(!enforcer.has_too_many_strikes());
     }
 }

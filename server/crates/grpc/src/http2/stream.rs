@@ -171,7 +171,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Shared<T> {
 
     /// Queues GOAWAY if the client has pinged too often. Returns whether GOAWAY was queued.
     fn enforce_ping_limit(&mut self) -> bool {
-        if !self.pings.as_ref().is_some_and(PingEnforcer::is_exceeded) {
+        if !self.pings.as_ref().is_some_and(PingEnforcer::has_too_many_strikes) {
             return false;
         }
         // GOAWAY cannot interrupt a partly queued frame. Retry when the socket becomes writable.
