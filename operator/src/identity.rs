@@ -1,4 +1,4 @@
-//! Parses and serializes the identity ConfigMap (`<cluster>-identity`). The operator stores in it the state that must
+//! Parses and serializes the identity ConfigMap (`<cluster>-identity`). It holds the state that must
 //! survive an operator restart, such as the cluster ID and the member replacement in progress.
 
 use std::collections::BTreeMap;

@@ -37,7 +37,7 @@ func (t *test) id() string { return t.suite.name + "/" + t.name }
 
 type runner struct {
 	bin, results, test2json, fixtures, sampleConfig string
-	// The command prefix that runs a test in a new network namespace; empty if that is not permitted.
+	// The command prefix that runs a test in a new network namespace. Empty if this user cannot create namespaces.
 	isolationCommand []string
 }
 
@@ -136,8 +136,8 @@ func (r *runner) run(ctx context.Context, t *test) {
 	t.elapsed = time.Since(start)
 	t.aborted = err != nil && command.ProcessState.ExitCode() != 1
 	t.outcomes = r.readOutcomes(t.suite, logFile.Name())
-	// Exit status 1 alone is not a failure. etcd's suites return it if a goroutine outlives the last test, and some tests do not
-	// wait for their server to exit.
+	// Exit status 1 alone is not a failure. etcd's suites exit with 1 if a goroutine outlives the last test, and some
+	// tests do not wait for their server to exit.
 	if t.aborted || t.outcomes[t.id()] == "" {
 		t.outcomes[t.id()] = fail
 	}

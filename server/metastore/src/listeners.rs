@@ -26,7 +26,8 @@ use crate::run_error::RunError;
 
 /// Timeout for the headers of an HTTP request on the peer port.
 const PEER_HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Limits HTTP connections to the peer port, which use file descriptors reserved for peers. The oldest is closed first.
+/// Limits HTTP connections to the peer port, which use file descriptors reserved for peers. At the limit, the oldest
+/// connection is closed.
 const PEER_HTTP_CONNECTIONS_MAX: usize = 16;
 
 /// Generates the certificates for `--auto-tls` and `--peer-auto-tls` in the data directory, or reuses existing ones.
@@ -109,7 +110,7 @@ pub fn bind_peers(config: &Config) -> Result<Vec<PeerSocket>, RunError> {
     );
     log_tls("peer", config, settings);
     let tls = server_tls(settings)?;
-    // URLs with one address share its socket.
+    // URLs with the same address share one socket.
     let mut addresses: BTreeMap<_, (Option<_>, bool)> = BTreeMap::new();
     for url in &config.listen_peer_urls {
         warn_if_plaintext(url, settings, "HTTP", "peer-url");
@@ -203,8 +204,8 @@ pub fn bind_clients(config: &Config) -> Result<Vec<ClientSocket>, RunError> {
         .collect()
 }
 
-/// Whether this member takes over the address from the source cluster during a live migration. That applies to client
-/// addresses that are not advertised, because an advertised address must be bound at startup.
+/// Whether this member takes over the address from the source cluster during a live migration. Only unadvertised client
+/// addresses are taken over, because an advertised address must be bound at startup.
 fn is_inherited_from_source(config: &Config, plan: &EndpointPlan) -> bool {
     let advertised = &config.advertise_client_urls;
     let is_advertised = |url: &ListenUrl| advertised.iter().any(|other| other.port == url.port);

@@ -60,7 +60,7 @@ pub struct StateMachineError(pub String);
 /// A state machine of opaque commands.
 ///
 /// [`StateMachine::apply`] is never called concurrently. It receives every committed entry after
-/// [`StateMachine::applied`] exactly once and in order. Snapshots are built concurrently with it.
+/// [`StateMachine::applied`] exactly once and in order. Snapshots may be built while entries are being applied.
 pub trait StateMachine: Send + Sync + 'static {
     /// The last applied position and membership. Must not read from disk.
     fn applied(&self) -> AppliedState;

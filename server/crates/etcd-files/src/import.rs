@@ -145,7 +145,7 @@ pub fn import(
     Ok(revisions)
 }
 
-/// Fails if the target has MetaStore data even though its identity is missing.
+/// Fails if the target already has a MetaStore store or Raft log, even one without `identity.json`.
 fn check_no_existing_store(
     database: &BoltFile,
     target: &ImportTarget<'_>,
@@ -168,7 +168,7 @@ pub(super) fn is_unfinished(member_directory: &Path) -> bool {
     member_directory.join(STAGING).exists()
 }
 
-/// The idempotent steps that follow writing the identity.
+/// Completes an import whose `identity.json` has been written. Idempotent.
 pub(super) fn finish(target: &ImportTarget<'_>) -> Result<(), ImportError> {
     let &ImportTarget { member_directory, wal_directory, .. } = target;
     move_etcd_files_aside(member_directory, wal_directory)?;
@@ -423,8 +423,9 @@ pub fn auth_rows(
         Ok(())
     })?;
     if let RestoredAuth::Enabled { root_password_hash } = auth {
-        let mut user = authpb::User::decode(root.unwrap_or_default())
-            .map_err(|error| invalid_database(database, &format!("the user root ({error})")))?;
+        let mut user = authpb::User::decode(root.unwrap_or_default()).map_err(|error| {
+            invalid_database(database, &format!("cannot decode the root user ({error})"))
+        })?;
         user.name = ROOT.into();
         user.password = root_password_hash.clone();
         // Clear `no_password`, in case root was created with it.
@@ -437,9 +438,10 @@ pub fn auth_rows(
     // Reject undecodable rows now, because they would make the member exit at startup.
     let is_damaged = |row: &&(Bytes, Bytes)| AuthState::load([Clone::clone(*row)]).is_err();
     match rows.iter().find(is_damaged) {
-        Some((key, _)) => {
-            Err(invalid_database(database, &format!("{:?}", String::from_utf8_lossy(key))))
-        }
+        Some((key, _)) => Err(invalid_database(
+            database,
+            &format!("cannot decode the auth row {:?}", String::from_utf8_lossy(key)),
+        )),
         None => Ok(rows),
     }
 }

@@ -298,7 +298,7 @@ impl EtcdLog {
         Ok(())
     }
 
-    /// Tracks the contiguous index range. The log has a gap after a snapshot received from another member.
+    /// Tracks the contiguous index range. The indexes jump where the member installed a snapshot from the leader.
     fn track_index(&mut self, index: u64) {
         if self.first_index == 0
             || index < self.first_index
@@ -459,7 +459,7 @@ impl LogFile {
         let stored = record.checksum.unwrap_or_default();
         if record.kind == Some(CHECKSUM) {
             if self.checksum != 0 && stored != self.checksum {
-                return Err(self.damaged("its checksum does not match the previous file"));
+                return Err(self.damaged("this segment's initial checksum differs from the previous segment's final checksum"));
             }
             self.checksum = stored;
         } else {
@@ -496,7 +496,7 @@ pub struct NewEtcdLog {
     pub member_id: u64,
     /// Its cluster.
     pub cluster_id: u64,
-    /// All voters with their JSON form. The log gets one ConfChange for each.
+    /// Each voter's ID and its etcd `Member` as JSON. The log gets one ConfChange for each.
     pub members: Vec<(u64, Vec<u8>)>,
     /// The v2 store for etcd's snapshot file.
     pub v2_store: Vec<u8>,

@@ -87,8 +87,8 @@ impl Member {
         }
     }
 
-    /// Whether the leader is another member that can repair this `kind` of corruption. Before a store repair, it scrubs
-    /// its own storage: if the leader is corrupt too, this member's store may be the best copy.
+    /// Whether the leader is another member that can repair this `kind` of corruption. Before a store repair, asks the
+    /// leader to run a scrub: if the leader is corrupt too, this member's store may be the best copy.
     pub(crate) async fn has_intact_leader(&self, kind: CorruptionKind) -> bool {
         let leader = self.replication.leader().filter(|id| *id != self.replication.member_id);
         let Some(leader) = leader else {

@@ -57,7 +57,7 @@ impl Deref for Config {
 pub enum AutoCompaction {
     /// Disabled.
     Off,
-    /// Retain the history of this period.
+    /// Retain revisions for this long.
     Periodic(Duration),
     /// Retain this many revisions.
     Revision(i64),

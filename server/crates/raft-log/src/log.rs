@@ -66,8 +66,8 @@ enum WriteTiming {
 
 /// A handle to an open log. Clones share the log.
 ///
-/// Dropping the last handle flushes the queue and closes the log. Without a writer thread, it discards the queue, like
-/// a killed process.
+/// Dropping the last handle flushes the queue and closes the log. If the log has no writer thread, the queue is
+/// discarded instead, as if the process had been killed.
 ///
 /// # Examples
 /// ```no_run
@@ -281,7 +281,7 @@ impl RaftLog {
             }
             let first_removed = next.unwrap_or(0);
             if first_removed < inner.state.first_index() {
-                return Err(invalid("a truncation must not remove purged entries"));
+                return Err(invalid("cannot truncate to a position before the last purged entry"));
             }
             if let Some(kept) = last_kept
                 && let Some(entry) = inner.cache.get(kept.index.0)
@@ -600,7 +600,7 @@ fn check_append(state: &LogState, entries: &[LogEntry]) -> io::Result<()> {
     for entry in entries {
         if !is_valid_next_index(last, entry.index.0) {
             return Err(invalid(&format!(
-                "entry {} does not continue a log that ends at {last:?}",
+                "entry {} is not contiguous with the log, which ends at {last:?}",
                 entry.index
             )));
         }

@@ -149,7 +149,8 @@ pub(crate) fn run(shared: &Shared, writer: &Mutex<Option<Writer>>) {
     } else {
         writer.fail(Failure {
             kind: io::ErrorKind::Other,
-            message: "raft log: the writer thread panicked, probably in a completion".to_owned(),
+            message: "raft log: the writer thread panicked, probably in a completion callback"
+                .to_owned(),
         });
     }
 }
@@ -522,8 +523,8 @@ impl Writer {
         records
     }
 
-    /// Removes fully purged segments, oldest first, and recycles one as the spare. Deferred to a later write if the
-    /// previous removal is not durable yet.
+    /// Removes fully purged segments, oldest first, and recycles one as the spare. Postpones this work to a later write
+    /// if the previous removal is not durable yet.
     fn retire_segments(&mut self) -> Result<(), LogError> {
         if !self.finish_removal(false)? {
             self.must_retire = true;
@@ -575,7 +576,7 @@ impl Writer {
                 Ok(())
             }
             Err(error) => {
-                tracing::warn!(%error, "raft log: cannot start a thread");
+                tracing::warn!(%error, "raft log: cannot start the segment removal thread");
                 self.directory.sync()
             }
         }
@@ -621,7 +622,9 @@ impl Writer {
         match thread {
             Ok(thread) => self.spare_thread = Some(SpareSegmentThread { stop, thread }),
             // The next segment is then zeroed when it is needed.
-            Err(error) => tracing::warn!(%error, "raft log: cannot start a thread"),
+            Err(error) => {
+                tracing::warn!(%error, "raft log: cannot start the segment preallocation thread")
+            }
         }
     }
 

@@ -115,7 +115,7 @@ fn a_corrupt_snapshot_is_rejected_with_advice() {
         std::fs::write(&file, bytes).expect("the disk works");
         let error = MemoryEngine::open_checkpoint(&path)
             .err()
-            .unwrap_or_else(|| panic!("opened although {reason}"));
+            .unwrap_or_else(|| panic!("a corrupt snapshot was accepted: {reason}"));
         let text = error.to_string();
         assert!(text.contains("replace this member"), "{reason}: {text}");
     };
@@ -169,7 +169,11 @@ fn views_are_isolated_from_writes_and_garbage_collection() {
             Ok(())
         })
         .expect("the engine works");
-    assert_eq!(second_view.len(), 3, "two live keys and the new one: {second_view:?}");
+    assert_eq!(
+        second_view.len(),
+        3,
+        "expected two records that survived the compaction, and one new record: {second_view:?}"
+    );
     assert!(
         size(&reader) < full_size,
         "collected records are freed when the last view of them is dropped"

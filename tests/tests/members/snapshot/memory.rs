@@ -113,7 +113,7 @@ async fn a_snapshot_uses_little_memory_and_does_not_block_writes() {
         peak = peak.max(resident_bytes(&member));
         let growth = peak - before;
         println!(
-            "snapshot of {received} bytes in {:?}: {before} bytes of memory, grew by {growth}",
+            "snapshot of {received} bytes in {:?}: memory use grew by {growth} bytes from {before}",
             started.elapsed()
         );
         assert!(received > bytes, "the snapshot contains all data");
