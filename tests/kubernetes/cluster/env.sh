@@ -55,8 +55,8 @@ PROVISIONER=test.metastore.io/directory   # the storage class's provisioner: see
 PKI=$CLUSTER_DIR/pki
 KUBECONFIG_ADMIN=$CLUSTER_DIR/admin.kubeconfig
 
-# certificate NAME SUBJECT [SAN]: creates a key and a certificate signed by the cluster CA, unless they exist.
-certificate() {
+# ensure_certificate NAME SUBJECT [SAN]: creates a key and a certificate signed by the cluster CA, unless they exist.
+ensure_certificate() {
   local name=$1 subject=$2 san=${3:-}
   [ -e "$PKI/$name.crt" ] && return 0
   mkdir -p "$PKI"
@@ -75,8 +75,8 @@ certificate() {
   rm "$PKI/$name.csr"
 }
 
-# kubeconfig NAME ADDRESS: writes $CLUSTER_DIR/NAME.kubeconfig, which embeds the client certificate NAME.
-kubeconfig() {
+# write_kubeconfig NAME ADDRESS: writes $CLUSTER_DIR/NAME.kubeconfig, which embeds the client certificate NAME.
+write_kubeconfig() {
   local b64="base64 -w0"
   cat > "$CLUSTER_DIR/$1.kubeconfig" <<YAML
 apiVersion: v1

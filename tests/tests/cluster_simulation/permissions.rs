@@ -48,9 +48,9 @@ pub(crate) async fn change_permissions(shared: Arc<Shared>, seed: u64) {
     for name in ["root", GUEST].map(str::to_owned) {
         let options = Some(UserAddOptions { no_password: true });
         let user = UserAddCommand { name: name.clone(), options, ..Default::default() };
-        this.retry(Request::AuthUserAdd(user), EtcdError::UserAlreadyExist).await;
+        this.propose_until_applied(Request::AuthUserAdd(user), EtcdError::UserAlreadyExist).await;
         let role = pb::AuthRoleAddRequest { name: name.clone() };
-        this.retry(Request::AuthRoleAdd(role), EtcdError::RoleAlreadyExist).await;
+        this.propose_until_applied(Request::AuthRoleAdd(role), EtcdError::RoleAlreadyExist).await;
         let grant = pb::AuthUserGrantRoleRequest { user: name.clone(), role: name };
         while this
             .propose(Request::AuthUserGrantRole(grant.clone()))
@@ -87,7 +87,7 @@ impl Permissions {
             ..Default::default()
         });
         let (revision, ()) = tokio::join!(
-            self.retry(revoke, EtcdError::PermissionNotGranted),
+            self.propose_until_applied(revoke, EtcdError::PermissionNotGranted),
             self.probe(key, Access::BeingRevoked)
         );
         self.shared.revocations.lock().push((key.to_owned(), revision.unwrap_or(i64::MAX)));
@@ -105,7 +105,11 @@ impl Permissions {
     }
 
     /// Retries a change until it succeeds or fails with `already_done`. Returns its revision, if known.
-    async fn retry(&self, request: Request, already_done: EtcdError) -> Option<i64> {
+    async fn propose_until_applied(
+        &self,
+        request: Request,
+        already_done: EtcdError,
+    ) -> Option<i64> {
         let mut is_first = true;
         loop {
             match self.propose(request.clone()).await {

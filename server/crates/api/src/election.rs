@@ -27,7 +27,7 @@ fn resign_txn(key: &Bytes, create_revision: i64) -> TxnRequest {
     }
 }
 
-async fn write_value(
+async fn update_candidate_value(
     session: &Session,
     key: &Bytes,
     create_revision: i64,
@@ -66,7 +66,7 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
         create_revision = existing.create_revision;
         if existing.value != request.value
             && let Err(status) =
-                write_value(session, &key, create_revision, lease, request.value).await
+                update_candidate_value(session, &key, create_revision, lease, request.value).await
         {
             let _ = session.txn(resign_txn(&key, create_revision)).await;
             return Err(status);
@@ -140,7 +140,8 @@ pub async fn proclaim(call: &Call, request: ProclaimRequest) -> Result<ProclaimR
     let session = session(call);
     let leader = request.leader.ok_or_else(|| Status::unknown(MISSING_LEADER_KEY))?;
     let lease = session.lease(leader.lease).await?;
-    let header = write_value(&session, &leader.key, leader.rev, lease, request.value).await?;
+    let header =
+        update_candidate_value(&session, &leader.key, leader.rev, lease, request.value).await?;
     Ok(ProclaimResponse { header })
 }
 

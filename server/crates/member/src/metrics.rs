@@ -173,13 +173,13 @@ fn collect_consensus(counters: &CounterValues, families: &mut Families) {
                 round_trip.as_secs_f64(),
             );
         }
-        collect_transfers("send", &peer.snapshots_sent, &to, families);
-        collect_transfers("receive", &peer.snapshots_received, &from, families);
+        collect_snapshot_transfers("send", &peer.snapshots_sent, &to, families);
+        collect_snapshot_transfers("receive", &peer.snapshots_received, &from, families);
     }
 }
 
 /// Adds the snapshot metrics for one direction. They are absent until the first transfer.
-fn collect_transfers(
+fn collect_snapshot_transfers(
     direction: &str,
     transfers: &SnapshotTransferStats,
     labels: &dyn Fn() -> Labels,

@@ -287,7 +287,7 @@ fn short_caller(caller: &str) -> &str {
 }
 
 /// The target prefix of our own crates.
-const OWN_TARGETS: &str = "metastore";
+const OWN_TARGET_PREFIX: &str = "metastore";
 
 /// The third-party events written in the current interval. openraft repeats a warning for each unreachable peer in
 /// every election.
@@ -329,7 +329,11 @@ impl ZapLayer {
             tracing::Level::INFO => Level::Info,
             tracing::Level::DEBUG | tracing::Level::TRACE => Level::Debug,
         };
-        if metadata.target().starts_with(OWN_TARGETS) { level } else { level.min(Level::Warn) }
+        if metadata.target().starts_with(OWN_TARGET_PREFIX) {
+            level
+        } else {
+            level.min(Level::Warn)
+        }
     }
 
     fn is_enabled(&self, metadata: &Metadata<'_>) -> bool {
@@ -337,7 +341,7 @@ impl ZapLayer {
             return false;
         }
         let level = Self::level(metadata);
-        if metadata.target().starts_with(OWN_TARGETS) {
+        if metadata.target().starts_with(OWN_TARGET_PREFIX) {
             return level >= self.sink.threshold;
         }
         let demoted = match level {
@@ -363,7 +367,7 @@ impl<S: Subscriber> Layer<S> for ZapLayer {
         let metadata = event.metadata();
         let mut fields = FieldCollector::default();
         event.record(&mut fields);
-        if !metadata.target().starts_with(OWN_TARGETS) && self.sink.threshold > Level::Debug {
+        if !metadata.target().starts_with(OWN_TARGET_PREFIX) && self.sink.threshold > Level::Debug {
             let event = format!("{} {:?}", fields.message, fields.fields);
             let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
             if !recent.insert(event, Instant::now()) {
