@@ -59,7 +59,7 @@ func main() {
 	check(lock.Unlock(ctx))
 	check(session.Close())
 
-	fmt.Println("== a watch from a compacted revision lists the keys and resumes")
+	fmt.Println("== after a compaction, list the keys again and resume the watch")
 	last, err := client.Put(ctx, colour, "red")
 	check(err)
 	_, err = client.Compact(ctx, last.Header.Revision)

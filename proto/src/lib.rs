@@ -37,7 +37,7 @@ pub use encoded_key_value::{EncodedKeyValue, KeyValue, encoded_field_bytes, vari
 /// Maximum size of a command in the Raft log. A command must fit in a peer message, which is limited to 256 MiB.
 pub const COMMAND_BYTES_MAX: usize = 255 << 20;
 
-/// Watch stream metadata key that lets the member delay responses briefly to batch them into fewer writes.
+/// A gRPC metadata key for watch streams. It lets the member delay responses briefly, to send them in batches.
 /// The value is irrelevant. etcd ignores the key.
 pub const WATCH_BATCH_EVENTS_KEY: &str = "metastore-batch-events";
 

@@ -40,7 +40,7 @@ async fn main() -> Result<(), Error> {
     client.unlock(lock.key()).await?;
     client.lease_revoke(lease).await?;
 
-    println!("== a watch from a compacted revision lists the keys and resumes");
+    println!("== after a compaction, list the keys again and resume the watch");
     let too_old = 1;
     for value in ["red", "yellow"] {
         client.put(colour.as_str(), value, None).await?;
@@ -64,7 +64,8 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-/// Prints events starting at `revision` until a value is white. Returns the compact revision if `revision` has been
+/// Prints events starting at `revision` until a key is set to `white`. Returns the compact revision if `revision` has
+/// been
 /// compacted.
 async fn watch_from(client: &mut Client, revision: i64) -> Result<Option<i64>, Error> {
     let options = WatchOptions::new().with_prefix().with_start_revision(revision);

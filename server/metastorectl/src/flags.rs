@@ -143,7 +143,9 @@ impl Arguments {
                     flags.iter().find(|flag| flag.name.as_bytes() == name).ok_or_else(|| {
                         let name = String::from_utf8_lossy(name);
                         let hint = match &*name {
-                            "data-dir" => Some("metastoreutl works on data directories".to_owned()),
+                            "data-dir" => {
+                                Some("use metastoreutl to work on a data directory".to_owned())
+                            }
                             _ => most_similar(&name, flags.iter().map(|flag| flag.name))
                                 .map(|similar| format!("did you mean --{similar}?")),
                         };

@@ -130,7 +130,8 @@ pub fn split_arguments(line: &[u8]) -> Result<Vec<OsString>, Failure> {
             }
         };
         let Some((argument, tail)) = argument else {
-            let text = format!("bad quoting: {}", String::from_utf8_lossy(rest));
+            let text =
+                format!("unterminated quote or invalid escape: {}", String::from_utf8_lossy(rest));
             return Err(Failure::new(ExitCode::InvalidInput, text));
         };
         arguments.push(OsString::from_vec(argument));

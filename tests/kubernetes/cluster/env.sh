@@ -95,6 +95,7 @@ YAML
   chmod 600 "$CLUSTER_DIR/$1.kubeconfig"
 }
 
+# admin ARGUMENT ...: runs kubectl as the cluster administrator.
 admin() { "$BIN_DIR/kubectl" --kubeconfig "$KUBECONFIG_ADMIN" "$@"; }
 
 # api PATH [FLAG ...]: prints the API server's response.

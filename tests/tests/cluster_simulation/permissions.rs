@@ -115,7 +115,10 @@ impl Permissions {
             match self.propose(request.clone()).await {
                 Some(Ok(revision)) => return Some(revision),
                 Some(Err(RequestError::Etcd(error))) if error == already_done => {
-                    assert!(!is_first, "{request:?} was sent once, but rejected: {error}");
+                    assert!(
+                        !is_first,
+                        "{request:?} was rejected as already done on its first attempt: {error}"
+                    );
                     return None;
                 }
                 Some(Err(_)) | None => is_first = false,
@@ -155,7 +158,10 @@ impl Permissions {
                 Some(action)
             }
             Some(Err(RequestError::Etcd(EtcdError::PermissionDenied))) => {
-                assert!(access != Access::Granted, "the guest was denied {key}, which was granted");
+                assert!(
+                    access != Access::Granted,
+                    "the guest was denied {key} despite having permission"
+                );
                 None
             }
             Some(Err(RequestError::Etcd(EtcdError::AuthOldRevision | EtcdError::UserEmpty))) => {

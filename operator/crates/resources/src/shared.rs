@@ -32,8 +32,8 @@ pub fn shared_objects(
 ) -> Vec<Value> {
     let spec = cluster.spec;
     let mut objects = Vec::new();
-    // If the spec later names a custom ServiceAccount, the ServiceAccount created here is not deleted: members use it
-    // until they restart.
+    // If the spec later names a custom ServiceAccount, the ServiceAccount created here is not deleted: members keep
+    // using the old one until they restart.
     if spec.pods.service_account_name.is_empty() {
         objects.push(to_json(service_account(cluster)));
     }

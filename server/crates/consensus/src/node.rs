@@ -90,7 +90,8 @@ pub(crate) struct Node {
 
 /// Maps etcd's heartbeat interval and election timeout (E) to openraft's configuration.
 ///
-/// A voter must sync its vote and respond within `election_timeout_min`. We use 6/5 E, or elections would fail on slow
+/// A voter must sync its vote and respond within `election_timeout_min`. We use 6/5 E, because with a shorter timeout
+/// elections would fail on slow
 /// disks and high-latency links (etcd allows E to 2E). The leader lease is `election_timeout_max` = 5/4 E. openraft's
 /// tick would poll every few milliseconds, so it is disabled in favour of [`PeriodicWork::send_heartbeat`] and
 /// [`run_election_timer`].
@@ -414,7 +415,7 @@ fn check_for_gap(
         return Ok(());
     }
     let reason = format!(
-        "files of the store are missing: the store ends at entry {stored}, and the log begins after entry {purged}"
+        "store files are missing: the store ends at entry {stored}, and the log begins after entry {purged}"
     );
     health.report_corrupt_store(&reason);
     Err(StartError::Storage(reason))
@@ -430,7 +431,8 @@ fn timeouts(options: &ConsensusOptions) -> Timeouts {
     }
 }
 
-/// Periodic work: sends heartbeats, publishes the status, triggers snapshots, and detects that the core has exited or
+/// Periodic work: sends heartbeats, publishes the status, triggers snapshots, and detects that openraft's core task has
+/// exited or
 /// that this member was removed.
 struct PeriodicWork {
     options: ConsensusOptions,
@@ -606,7 +608,7 @@ impl PeriodicWork {
         }
     }
 
-    /// Reports that the core has exited. This is fatal except during shutdown.
+    /// Reports that openraft's core task has exited. This is fatal except during shutdown.
     fn report_exit(&self) {
         let state = self.raft.metrics().borrow_watched().running_state.clone();
         let reason = match state {
@@ -625,7 +627,7 @@ impl PeriodicWork {
             || self.log_needs_snapshot()
             || self.leadership.snapshot_requested.load(Ordering::Relaxed);
         // A new snapshot purges the log, but a follower receiving the previous snapshot needs the entries after it. If
-        // the store is corrupt, the previous snapshot and the log may also be the only intact copy.
+        // the store is corrupt, the previous snapshot and the log may also be the only intact copy of the data.
         let is_pinned = (self.counters.is_sending_snapshot() || self.recovery.is_store_corrupt())
             && !self.log_exceeds_catch_up_limit();
         if is_due && !is_pinned && !self.building_snapshot.load(Ordering::Acquire) {
@@ -636,7 +638,8 @@ impl PeriodicWork {
         }
     }
 
-    /// Minimum command bytes between snapshots. Grows with the snapshot's size, to limit write amplification.
+    /// How many bytes of commands must be applied between two snapshots. Grows with the snapshot's size, to limit write
+    /// amplification.
     fn snapshot_threshold_bytes(&self) -> u64 {
         match self.options.snapshot_log_bytes {
             0 => 0,

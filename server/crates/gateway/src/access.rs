@@ -130,7 +130,7 @@ fn unknown_host_message(host: &str) -> String {
         "This member does not accept requests for the host {host:?}.\n\n\
          A malicious web page can point its own host name at this member, and then read and write the\n\
          store from the browser of a visitor (\"DNS rebinding\", CVE-2018-5702). Without TLS only the names in\n\
-         --host-whitelist are accepted. Use one of them, or add this one, or use TLS.\n"
+         --host-whitelist are accepted. Use a listed name, add this host to the list, or use TLS.\n"
     )
 }
 

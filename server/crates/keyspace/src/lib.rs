@@ -55,7 +55,8 @@ use self::read_latency::ReadLatency;
 use self::space::QuotaUsage;
 pub use self::state::{Batch, State, StateOptions, WrittenBatch};
 
-/// With the `PriorityRequest` feature gate, lease revocations are accepted until this many entries await apply.
+/// With the `PriorityRequest` feature gate, lease revocations are accepted until the apply backlog reaches this many
+/// entries.
 const PRIORITY_BACKLOG_ENTRIES_MAX: u64 = 2 * APPLY_BACKLOG_ENTRIES_MAX;
 
 /// The result of applying a command.
@@ -322,7 +323,7 @@ impl Keyspace {
     /// is full.
     ///
     /// The alarm blocks writes on the whole cluster, and a member that is replaying old entries may be over quota only
-    /// temporarily. So this first catches up and finishes any pending compaction.
+    /// temporarily. So the member first catches up and finishes any pending compaction.
     ///
     /// # Errors
     /// `request timed out` while the member is catching up, or a proposal error. Retrying is safe.

@@ -23,8 +23,8 @@
 //!
 //! # Limits
 //!
-//! The queue of requests is bounded by [`LogOptions::queue_bytes_max`], the memory for entries by
-//! [`LogOptions::cache_bytes`] plus the queue, and one group commit by 8 MiB (or a single larger record).
+//! The request queue holds up to [`LogOptions::queue_bytes_max`], and the entry cache up to
+//! [`LogOptions::cache_bytes`]. One group commit writes up to 8 MiB, or a single larger record.
 //!
 //! The file format is described in [`segment`] and [`record`].
 

@@ -69,7 +69,7 @@ fn put_bytes(encoded: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
     }
 }
 
-/// Decodes a stored pair without copying.
+/// Decodes a stored key-value pair without copying.
 pub(crate) fn fields(encoded: &EncodedKeyValue) -> Result<KeyValueRef<'_>, RecordError> {
     let error = || RecordError { what: "key-value pair", bytes: encoded.0.len() };
     let mut fields = KeyValueRef::default();
@@ -98,7 +98,7 @@ pub(crate) fn fields(encoded: &EncodedKeyValue) -> Result<KeyValueRef<'_>, Recor
     Ok(fields)
 }
 
-/// The key of a stored pair, as a slice that shares its memory.
+/// The key of a stored key-value pair, as a slice that shares its memory.
 pub(crate) fn key(encoded: &EncodedKeyValue) -> Result<Bytes, RecordError> {
     let key = fields(encoded)?.key;
     Ok(encoded.0.slice_ref(key))

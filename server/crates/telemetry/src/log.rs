@@ -97,7 +97,7 @@ impl Format {
 /// One element of `--log-outputs`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogOutput {
-    /// Standard error. Also used for `default` and `systemd/journal`, since systemd forwards it to the journal.
+    /// Standard error. Also used for `default` and `systemd/journal`, since systemd forwards stderr to the journal.
     Stderr,
     /// The standard output.
     Stdout,

@@ -1,6 +1,6 @@
 //! Checks that the running API server can decode a value. One undecodable value fails every LIST of its resource.
 //!
-//! The API server's configuration is not in the store, so the current values serve as evidence of it.
+//! The API server's configuration is not in the store, so it is inferred from the values that are stored now.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 

@@ -52,7 +52,8 @@ impl UpstreamKv {
     /// Reads a range. `message` is the encoded `request`.
     ///
     /// # Errors
-    /// The cluster's status, `Unavailable` if it is unreachable, or `Unknown` if no member has reached the highest
+    /// The cluster's status, `Unavailable` if the cluster is unreachable, or `Unknown` if no member has reached the
+    /// highest
     /// revision returned so far. Return the status to the client.
     pub async fn range(
         &self,
@@ -73,7 +74,8 @@ impl UpstreamKv {
     /// Forwards a write, applying the namespace with `add_prefix` and `strip_prefix`. `message` is the encoded `request`.
     ///
     /// # Errors
-    /// The cluster's status, or `Unavailable` if it is unreachable. Do not retry: the write may have been applied.
+    /// The cluster's status, or `Unavailable` if the cluster is unreachable. Do not retry: the write may have been
+    /// applied.
     pub async fn write<Request: Message, Response: Message + Default>(
         &self,
         path: &str,

@@ -145,11 +145,12 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
     let is_authoritative = mirror.phase == MirrorPhase::Authoritative;
     if let Some(request) = &spec.redirect_service {
         if let Some(problem) = mirror.message.as_ref().filter(|_| !is_authoritative) {
-            let why = format!("clients could not use this cluster: {problem}");
+            let why = format!("cannot redirect clients to this cluster: {problem}");
             return Some(finish(task, JobPhase::Failed, why));
         }
         if !is_authoritative && mirror.lag_revisions.is_none() {
-            let why = "clients could not use this cluster: the source cluster is not responding";
+            let why =
+                "cannot redirect clients to this cluster: the source cluster is not responding";
             return Some(finish(task, JobPhase::Failed, why));
         }
         let redirect = TaskStep::RedirectService(request.service.clone());
@@ -169,7 +170,7 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
         return Some(finish(task, JobPhase::Succeeded, result));
     }
     if context.spec.auth.enabled && observed.is_auth_enabled == Some(false) {
-        let why = "auth.enabled is set, but the source cluster has no users: its clients could not log in afterwards";
+        let why = "auth.enabled is set, but the source cluster has no users: its clients would be locked out after the cutover";
         return Some(finish(task, JobPhase::Failed, why));
     }
     Some(step(task, TaskStep::CutOver, "cutting over"))
@@ -185,7 +186,7 @@ fn finish(task: &TaskObservation, phase: JobPhase, result: impl Into<String>) ->
     step(task, TaskStep::Finish { phase, result }, "finished")
 }
 
-/// Finishes a recovery task once there is a quorum. Until then, `recover_quorum` handles it.
+/// Finishes a recovery task once there is a quorum. Until then, `recover_quorum` handles the task.
 pub(crate) fn finish_recovery_task(context: &Context<'_>) -> Option<Step> {
     if !context.health.has_quorum() {
         return None;
@@ -245,7 +246,7 @@ fn move_leader(context: &Context<'_>, task: &TaskObservation, to: &str) -> Optio
     })
 }
 
-/// Marks a member for replacement by `add_voter` and `remove_surplus_voter`. Succeeds once the member is gone.
+/// Marks a member, so that `add_voter` and `remove_surplus_voter` replace it. Succeeds once the member is gone.
 fn replace_member(context: &Context<'_>, task: &TaskObservation, member: &str) -> Option<Step> {
     if context.observed.member(member).is_none() {
         let result = format!("{member} was replaced");

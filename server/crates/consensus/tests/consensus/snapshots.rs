@@ -150,7 +150,7 @@ async fn a_gap_between_store_and_log_is_rejected() {
     let store = cluster.directory.path().join("1/state_machine");
     std::fs::remove_dir_all(store).unwrap();
     let error = cluster.try_start(1).unwrap_err().to_string();
-    assert!(error.contains("files of the store are missing"), "{error}");
+    assert!(error.contains("store files are missing"), "{error}");
 }
 
 /// The kernel must not time out the connection before the sender does.
