@@ -84,7 +84,7 @@ pub(crate) fn health_problem(
         let mut errors =
             observed.reports.iter().map(|report| &report.error).chain([&observed.problem]);
         let cause = errors.find(|error| !error.is_empty());
-        let cause = cause.map_or("its Pod reports no error", String::as_str);
+        let cause = cause.map_or("the archiver Pod reports no error", String::as_str);
         let message = match &status.until {
             Some(until) => format!("the history ends at {}: {cause}", until.0),
             None => format!("archiving has not started: {cause}"),

@@ -16,7 +16,7 @@ pub(crate) fn spec_rejection(
     if let Some(message) = &observed.template_error {
         return reject(reasons::INVALID_OVERLAY, message.clone());
     }
-    // After a rollback, `spec` is the last known good spec and needs no further checks.
+    // After a failed rollout was rolled back, `spec` is the last known good spec and needs no further checks.
     if observed.rollback.is_some() {
         return None;
     }
@@ -113,7 +113,7 @@ fn version_change_error(spec: &ClusterSpec, observed: &Observation) -> Option<St
         let problem = if is_version_change_allowed(running, desired, true) {
             "is a downgrade. To allow it, set upgrade.allowDowngrade"
         } else {
-            "is neither the same minor version nor the next"
+            "is not supported: an upgrade must stay on the same minor version or move to the next one"
         };
         format!("members run {running}, and {desired} {problem}")
     })

@@ -584,7 +584,7 @@ fn metrics_port_is_open_unless_the_spec_restricts_it() {
     assert_eq!(sources(json!({"clientPodLabels": {"app": "shop"}}), 2381), [None, None]);
     let policy = json!({"clientPodLabels": {"app": "shop"}, "metricsNamespaces": ["monitoring"]});
     let [Some(clients)] = &sources(policy.clone(), 2379)[..] else {
-        panic!("the client port is open")
+        panic!("expected one rule that restricts the client port")
     };
     let prometheus = json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}});
     assert!(!clients.contains(&prometheus));

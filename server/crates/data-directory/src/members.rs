@@ -121,7 +121,7 @@ impl MemberList {
         (binary < cluster).then(|| {
             format!(
                 "invalid downgrade; server version is lower than determined cluster version \
-                 (server {}, cluster {}): run the newer version, or use it to enable a downgrade \
+                 (server {}, cluster {}): run the newer version, or run `downgrade enable` on that version \
                  first",
                 version::ETCD_VERSION,
                 cluster.major_minor()

@@ -100,7 +100,7 @@ impl EtcdDirectory {
         Ok((database, member))
     }
 
-    /// Whether etcd was killed so soon after its first start that it has neither an entry nor a vote.
+    /// Whether etcd was killed so soon after its first start that it has persisted neither a log entry nor a vote.
     fn is_pristine(&self) -> Result<bool, ImportError> {
         if consistent_index(&BoltFile::open(&self.database())?)? > 0 {
             return Ok(false);

@@ -1,7 +1,7 @@
 //! gRPC call metrics, compatible with go-grpc-prometheus.
 //!
-//! Each RPC has counters at a fixed address, so counting a call takes a few relaxed additions. Labels are only built
-//! during a scrape. Messages of unary calls are not counted separately: a scrape reports one received message per
+//! Each RPC has counters at a fixed address, so counting a call takes a few relaxed atomic additions. Labels are only
+//! built during a scrape. Messages of unary calls are not counted separately: a scrape reports one received message per
 //! started call, and one sent message per handled call.
 
 use std::pin::{Pin, pin};

@@ -21,7 +21,7 @@ const HASHES_MAX: usize = 10;
 /// a few hundred milliseconds.
 const HASHED_BYTES_MAX: u64 = 64 << 20;
 
-/// State shared with the compaction thread: pending work, progress, and the hashes that etcd would have computed.
+/// State shared with the compaction thread: pending work, progress, and etcd-compatible compaction hashes.
 #[derive(Default)]
 pub struct Compaction {
     work: Mutex<WorkQueue>,

@@ -119,7 +119,7 @@ impl Member {
     ) -> Result<Value, EngineError> {
         let id = self.replication.member_id;
         let mut members = self.member_list.list();
-        // Until it has joined, a member is not in its own list.
+        // Until it has joined, a member is missing from its own copy of the member list.
         if members.iter().all(|record| record.id() != id) {
             members.push(MemberRecord { id: id.0, ..MemberRecord::default() });
         }

@@ -78,7 +78,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let syncs = totals.syncs.load(Ordering::Relaxed);
     let sync_time = Duration::from_nanos(totals.sync_nanoseconds.load(Ordering::Relaxed));
     println!(
-        "{entries} entries in {elapsed:?}: {:.0}/s, {:.2} µs of CPU time each, {syncs} syncs of {:.1} entries and {:?}, {} bytes",
+        "{entries} entries in {elapsed:?}: {:.0}/s, {:.2} µs of CPU time each, {syncs} syncs (mean: {:.1} entries, {:?}), {} bytes written",
         entries as f64 / elapsed.as_secs_f64(),
         cpu.as_secs_f64() * 1e6 / entries as f64,
         entries as f64 / syncs as f64,

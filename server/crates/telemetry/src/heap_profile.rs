@@ -28,8 +28,8 @@ const STACKS_MAX: usize = 16 << 10;
 const FILTER_SLOTS: usize = 1 << 18;
 
 static ENABLED: AtomicBool = AtomicBool::new(false);
-/// A counting filter of live sample addresses. With it, freeing an unsampled address rarely takes the lock. A saturated
-/// count stays saturated.
+/// A counting filter of live sample addresses. Thanks to the filter, freeing an unsampled address rarely locks
+/// [`SAMPLES`]. A count that reaches `u8::MAX` is never decremented.
 static FILTER: [AtomicU8; FILTER_SLOTS] = [const { AtomicU8::new(0) }; FILTER_SLOTS];
 /// Uses the standard library's mutex, which does not allocate.
 static SAMPLES: Mutex<Option<Samples>> = Mutex::new(None);

@@ -151,7 +151,7 @@ async fn cluster_bootstraps_with_dns_discovery() {
         return;
     };
     if !may_mount {
-        eprintln!("skipped: this user cannot mount");
+        eprintln!("skipped: this user cannot create a mount namespace");
         return;
     }
     let dir = tempfile::tempdir().unwrap();

@@ -94,14 +94,13 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
         );
         Step::hold(Scope::Cluster, why)
     } else if observed.members.iter().any(|member| is_repairing(context, member)) {
-        let why =
-            "the members reject all logins: one will restart once the storage repair has finished";
+        let why = "the members reject all logins: a member will restart once the storage repair has finished";
         Step::hold(Scope::Cluster, why)
     } else {
         let is_ready = |m: &&MemberObservation| m.pod.as_ref().is_some_and(|pod| pod.is_ready);
         let name =
             prefer_follower(observed, observed.members.iter().filter(is_ready))?.name.clone();
-        let why = "the members reject all logins: restarting one to reset the root password from its Secret";
+        let why = "the members reject all logins: restarting a member to reset the root password from its Secret";
         Step::act(Action::ResetRootPassword { name }, why)
     };
     Some(step.degraded(reasons::PASSWORD_REJECTED))
