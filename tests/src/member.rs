@@ -324,7 +324,7 @@ pub struct Member {
     builder: MemberBuilder,
     child: Option<Child>,
     start_count: usize,
-    /// Whether the most recent process started without a data directory.
+    /// Whether the data directory did not exist yet at the most recent start.
     is_new: bool,
     expected_to_fail: bool,
 }

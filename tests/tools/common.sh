@@ -16,8 +16,8 @@ apt_install() {
   apt_get install -y --no-install-recommends "$@"
 }
 
-# find_or_unpack PACKAGE FILE: prints the directory of a binary such as /usr/sbin/nginx. If it is not installed, unpacks
-# it into the cache directory, because installing the package would also start its service.
+# find_or_unpack PACKAGE FILE: prints the directory of a binary such as /usr/sbin/nginx. If the binary is not installed,
+# unpacks it from PACKAGE into the cache directory, because installing the package would also start its service.
 find_or_unpack() {
   local package=$1 file=$2 found
   local cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/${file##*/}

@@ -17,13 +17,14 @@ pub struct History {
     pub leases: Vec<Lease>,
     #[prost(message, required, tag = "3")]
     pub base: Position,
+    /// The archive is complete up to this time.
     #[prost(int64, tag = "4")]
     pub complete_ms: i64,
     #[prost(bool, tag = "5")]
     pub is_restart: bool,
 }
 
-/// Revisions that the archiver received together.
+/// Revisions that were committed after `after_ms`, and that the archiver received together at `until_ms`.
 #[derive(Clone, PartialEq, Message)]
 pub struct Changes {
     #[prost(int64, tag = "1")]

@@ -390,7 +390,7 @@ impl Object<'_> {
         json.filter(Value::is_object).unwrap_or_default()
     }
 
-    /// Returns the fields that users set: no status, and of the metadata only labels and annotations.
+    /// Returns the fields that users set: labels, annotations, and everything outside `metadata` and `status`.
     pub fn user_fields(&self) -> Value {
         let Value::Object(mut fields) = self.json() else { return Value::Null };
         fields.remove("status");
@@ -415,7 +415,8 @@ impl Object<'_> {
     }
 }
 
-/// The outer encoding of a value. Whether the API server can decode it depends on its version and its configuration.
+/// The outer encoding of a value. Whether the API server can decode it depends on the API server's version and
+/// configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Encoding {
     Plain,

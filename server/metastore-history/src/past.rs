@@ -103,7 +103,7 @@ pub struct RestorePointSearch<'a> {
     pub reverts_edits: bool,
     /// The revision at which the confirmed plan was made. Later incidents are ignored.
     pub planned_at: Option<i64>,
-    /// The age keys that decrypt `revert=FILE`.
+    /// The `age` encryption keys that decrypt `revert=FILE`.
     pub key: Option<&'a str>,
 }
 
@@ -197,7 +197,7 @@ impl RestorePointSearch<'_> {
                 Ok(past)
             }
             Ok(PastState { revision, cause, .. }) => bail!(
-                "the snapshot may be from after the incident, so nothing was written: {}. --at={revision} selects the state before it; {hint}",
+                "the snapshot may be from after the incident, so nothing was written: {}. --at={revision} selects the state before the incident; {hint}",
                 cause.unwrap_or_default()
             ),
         }
@@ -239,7 +239,7 @@ impl RestorePointSearch<'_> {
     fn advice(&self) -> &'static str {
         match self.reader.source {
             Source::Archive(timelines) if timelines.len() > 1 => {
-                "there is a gap before that; choose an older timeline with --timeline"
+                "the archive has a gap before that revision; choose an older timeline with --timeline"
             }
             Source::Archive(_) => "`log` shows the changes, and --at accepts any restore point",
             _ => FROM_FLAG_HINT,
@@ -256,7 +256,8 @@ impl RestorePointSearch<'_> {
             .into()
     }
 
-    /// Finds a key's last deletion (or any write, with `reverts_edits`). Returns only the key's value before that.
+    /// Finds a key's last deletion (or any write, with `reverts_edits`). The returned state has only the key's value
+    /// before that change.
     pub async fn last_change_of_key(&self) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
         let mut lookback = LOOKBACK_REVISIONS;
@@ -300,7 +301,7 @@ impl RestorePointSearch<'_> {
         }
     }
 
-    /// Reads the state just before the last deletion of one key or object, even if that was routine.
+    /// Reads the state just before the last deletion of one key or object, even if that deletion was routine churn.
     async fn before_last_change_of_key(&self) -> anyhow::Result<PastState> {
         let selection = self.selection;
         let last_change = self.last_change_of_key().await?;
@@ -322,7 +323,8 @@ impl RestorePointSearch<'_> {
     /// Reads the state just before the incident that affected the selection.
     ///
     /// # Errors
-    /// [`NothingToUndo`] if there is no such incident. If there are several, it lists them and fails: the user must choose.
+    /// [`NothingToUndo`] if there is no such incident. If there are several incidents, prints them and fails, so that
+    /// the user can choose one.
     async fn before_last_incident(&self) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
         if selection.is_single_key() {

@@ -8,7 +8,7 @@
 //! member's functions directly. Each member has its own runtime, so that it can be killed or paused at any time.
 //!
 //! Logs are purged early, so that new and lagging members need snapshots. Those members are then made leader, so that
-//! they have to send the snapshot that they received to other members.
+//! they must forward a received snapshot to other members.
 //!
 //! A seed replays exactly, and a failure prints the command that replays it. Add `RUST_LOG=info` for the members' logs.
 //! `make simulate` explores fresh seeds.
@@ -504,7 +504,9 @@ impl Simulation {
                 self.members.get_mut(&id).unwrap().paused_until = until;
             }
             7 => {
-                self.record(format!("{id} is upgraded and proposes a new command"));
+                self.record(format!(
+                    "{id} is upgraded and proposes a command that older versions cannot apply"
+                ));
                 self.propose_newer_version_command(id);
             }
             8 => {
@@ -896,7 +898,9 @@ impl Simulation {
         let revocations = std::mem::take(&mut *self.shared.revocations.lock());
         for (key, revision) in &revocations {
             if let Some(late) = events.iter().find(|e| e.key == *key && e.revision > *revision) {
-                return Err(format!("{late:?} came after the revocation at revision {revision}"));
+                return Err(format!(
+                    "{late:?} was written after the permission was revoked at revision {revision}"
+                ));
             }
         }
         let summary = format!(
@@ -992,7 +996,7 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
         let elapsed = simulation.tick - started;
         if caught_up[0].is_err() || elapsed > TRANSFER_RECOVERY_TICKS {
             return Err(format!(
-                "{elapsed} ms after a transfer, member {lagging} catch-up result: {caught_up:?}"
+                "{elapsed} ms after a leadership transfer, the catch-up of member {lagging} returned {caught_up:?}"
             ));
         }
     }
@@ -1021,7 +1025,8 @@ fn failed_transfer(seed: u64) -> Result<String, String> {
     simulation.run()
 }
 
-/// A follower forwards a write and misses the response. A later leader sends it a snapshot that includes the write.
+/// A follower forwards a write and misses the response. A later leader sends the follower a snapshot that includes the
+/// write.
 fn snapshot_includes_unacknowledged_write(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, IDEAL);
     let leader = simulation.wait_for_leader()?;
@@ -1159,7 +1164,7 @@ fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
         })?;
         assert!(
             sent.iter().all(|sent| *sent > 0),
-            "members {leaders:?} sent {sent:?} snapshots to the next one"
+            "members {leaders:?} sent {sent:?} snapshots, each to the member added after it"
         );
         let forwarded = simulation.snapshots.forwarded.load(Ordering::Relaxed);
         assert!(forwarded > 0, "no leader forwarded an installed snapshot");

@@ -94,7 +94,7 @@ impl Display for IdentityChange {
             Self::TaskFailed(name) => write!(f, "record the failure of the task {name}"),
             Self::TaskStarted { name, .. } => write!(f, "record the start of the task {name}"),
             Self::Rebalance(Some(name)) => write!(f, "move {name} to another node or zone"),
-            Self::Rebalance(None) => f.write_str("record that the members are spread"),
+            Self::Rebalance(None) => f.write_str("record that rebalancing has finished"),
             Self::ReclaimFinished => f.write_str("record that space has been reclaimed"),
             Self::RecordGoodSpec => f.write_str("record this spec as the one to roll back to"),
             Self::BadTemplate(bad) => write!(f, "roll back, because {}", bad.message),

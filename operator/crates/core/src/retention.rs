@@ -9,7 +9,7 @@ use metastore_operator_api::RetentionSpec;
 /// The fields of a backup that retention needs.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RetentionCandidate {
-    /// Its name.
+    /// The backup's name.
     pub name: String,
     /// When it was taken.
     pub taken_at: Timestamp,

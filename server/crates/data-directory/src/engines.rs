@@ -248,7 +248,7 @@ impl EngineDirectory {
         if let Some(applied) = fs::read(&marker).ok().and_then(|bytes| decode_marker(&bytes)) {
             return Ok(applied);
         }
-        tracing::warn!(file = %marker.display(), "restoring a damaged marker from its snapshot");
+        tracing::warn!(file = %marker.display(), "rebuilding a snapshot's damaged COMPLETE file");
         let applied = self.verify(directory, &mut |_| {})?;
         write_marker(directory, &applied)?;
         Ok(applied)
@@ -273,7 +273,7 @@ impl EngineDirectory {
         }
     }
 
-    /// Returns the newest complete snapshot and deletes all others. Call it only at startup.
+    /// Returns the newest complete snapshot and deletes all others. Call this only at startup.
     ///
     /// # Errors
     /// [`EngineError::Io`] if the disk fails, [`EngineError::Corrupt`] if both a snapshot and its marker are damaged, or
@@ -443,6 +443,6 @@ fn remove_when_unused<T: ?Sized + Send + Sync + 'static>(
     };
     let thread = thread::Builder::new().name("old-files".into());
     if let Err(error) = thread.spawn(remove) {
-        tracing::warn!(%error, "cannot remove replaced files before the next start");
+        tracing::warn!(%error, "cannot spawn the cleanup thread; replaced files stay until the next startup");
     }
 }

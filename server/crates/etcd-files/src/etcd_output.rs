@@ -23,9 +23,9 @@ const EVENT_HISTORY_CAPACITY: usize = 1000;
 /// The identity and members of the restored etcd.
 #[derive(Clone, Debug)]
 pub struct EtcdRestore {
-    /// The member.
+    /// The ID of the restored member.
     pub member_id: MemberId,
-    /// The cluster.
+    /// The ID of the restored cluster.
     pub cluster_id: u64,
     /// All members, sorted by id.
     pub members: Vec<StoredMember>,

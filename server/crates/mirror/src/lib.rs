@@ -32,7 +32,7 @@ pub use self::source::{SnapshotFile, SourceCluster};
 
 /// Concurrency limit for lease calls to the source, which may have very many leases.
 const LEASE_CONCURRENCY: usize = 100;
-/// How often a member checks whether the mirror is keeping up and which source endpoint is busy.
+/// How often a member checks whether the mirror is keeping up, and which source endpoint is busy computing a hash.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a member reports the writes it has forwarded.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Mirror {
     keyspace: Arc<Keyspace>,
     source: Arc<SourceCluster>,
-    /// The cutover that this member started, while it is in progress.
+    /// The ID of the cutover that this member started, while it is in progress.
     active_cutover: Mutex<Option<u64>>,
     /// The number of watch responses received from the source.
     responses_received: AtomicU64,

@@ -33,7 +33,7 @@ pub enum SeedError {
     /// The source has the CORRUPT alarm, which stays raised forever after a cutover.
     #[error(
         "the cluster at --mirror-endpoints has a CORRUPT alarm: its members differ, or another cluster has cut \
-         over from it; to join that one, set --initial-cluster-state=existing"
+         over from it; to join that other cluster, set --initial-cluster-state=existing"
     )]
     Corrupt,
     /// The snapshot's checksum does not match.

@@ -28,9 +28,10 @@ impl Metadata {
         Self { revision, create_revision: 0, version: 0, lease: 0, tombstone: true }
     }
 
-    /// The `previous` link for a change at `main` to a key in state `before`. The link must be the same on every
-    /// member, so it points to a tombstone only within the same main revision. An older tombstone has no row in
-    /// `latest`, and only some members may still have it cached.
+    /// Returns the revision that a new record links to as its `previous`. `main` is the record's main revision, and
+    /// `before` is the key's prior state. The link must be the same on every member, so it points to a tombstone only
+    /// within the same main revision. An older tombstone has no row in `latest`, and only some members may still have
+    /// it cached.
     pub fn predecessor(before: Option<Self>, main: i64) -> Revision {
         let linkable = before.filter(|before| !before.tombstone || before.revision.main == main);
         linkable.map_or(Revision::NONE, |before| before.revision)

@@ -95,7 +95,7 @@ impl ReferenceModel {
         self.records.iter().filter(is_in_range)
     }
 
-    /// The previous pair that a watcher with `prev_kv` gets with a change at `main`.
+    /// The previous pair that a watcher with `prev_kv` receives when `key` changes at the revision `main`.
     fn previous_pair(&self, key: &Bytes, main: i64) -> Option<KeyValue> {
         if main <= self.compacted {
             return None;

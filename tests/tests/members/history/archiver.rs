@@ -382,7 +382,7 @@ async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
         );
         setup.assert_export_fails(&lost.to_string(), &reason);
         assert_eq!(setup.export_at(&archived.to_string()), Ok(archived));
-        setup.assert_fails(&["undo", "prefix=a/", &from], "there is a gap before that");
+        setup.assert_fails(&["undo", "prefix=a/", &from], "the archive has a gap before that");
         setup.run(&["undo", "prefix=a/", &from, "--yes", &format!("--at={archived}")]);
         assert_eq!(setup.keys("a/").await, expected);
         wait_until("the archiver reports the gap", || archiver.status()["gaps"] == 1).await;
