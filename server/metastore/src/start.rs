@@ -346,7 +346,7 @@ impl MemberData {
             let voters: BTreeSet<MemberId> = identity.seeds.iter().map(|seed| seed.id).collect();
             metastore_consensus::bootstrap_cluster(&log, identity.member_id, voters)?;
         }
-        if let Some(reason) = state_machine.member_list.current().check_binary_version() {
+        if let Some(reason) = state_machine.member_list.current().binary_version_error() {
             return Err(RunError::Fatal(reason));
         }
         let needs_hash = is_restart && config.feature_gates.is_enabled("InitialCorruptCheck");

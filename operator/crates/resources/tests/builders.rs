@@ -292,7 +292,7 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
 
 /// A node often has room for one member, but not for a second Pod of that size.
 #[test]
-fn job_has_the_member_limits_and_small_requests() {
+fn jobs_inherit_member_resource_limits_but_not_requests() {
     let resources = |value: Value| json!(test_cluster(&spec(value)).job_pod_settings().resources);
     let member = json!({"requests": {"cpu": "4", "memory": "16Gi"}, "limits": {"memory": "16Gi"}});
     let small = json!({"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "16Gi"}});

@@ -115,7 +115,7 @@ impl MemberList {
     }
 
     /// Returns an error message if this binary is older than the cluster version.
-    pub fn check_binary_version(&self) -> Option<String> {
+    pub fn binary_version_error(&self) -> Option<String> {
         let binary = Version::local();
         let cluster = self.version()?;
         (binary < cluster).then(|| {
@@ -200,11 +200,11 @@ mod tests {
     #[test]
     fn a_binary_older_than_the_cluster_is_rejected() {
         let mut member_list = MemberList::default();
-        assert_eq!(member_list.check_binary_version(), None);
+        assert_eq!(member_list.binary_version_error(), None);
         member_list.cluster_version = Some("3.7.0".to_owned());
-        assert_eq!(member_list.check_binary_version(), None);
+        assert_eq!(member_list.binary_version_error(), None);
         member_list.cluster_version = Some("3.8.0".to_owned());
-        let text = member_list.check_binary_version().expect("an error");
+        let text = member_list.binary_version_error().expect("an error");
         assert!(text.starts_with("invalid downgrade; server version is lower"));
     }
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use metastore_mutations::{seed, seeds};
 use metastore_store::reference_model::{
-    KeyDistribution, check_engine, check_historical_reads, check_read_before_publication,
-    check_wrong_key_counts,
+    KeyDistribution, check_engine, check_historical_reads, check_key_count_rebuild,
+    check_read_before_publication,
 };
 
 fn check(distribution: KeyDistribution, runs: u64, steps: usize) {
@@ -37,7 +37,7 @@ fn a_read_between_write_and_publication_sees_the_previous_revision() {
 #[test]
 fn wrong_key_counts_are_rebuilt() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    check_wrong_key_counts(Arc::new(common::open(directory.path())));
+    check_key_count_rebuild(Arc::new(common::open(directory.path())));
 }
 
 #[test]

@@ -26,7 +26,7 @@ use metastore_proto::{EncodedKeyValue, KeyValue, Term};
 use crate::response::{CommandResponse, CommandResult};
 
 pub use check_engine::{
-    check_engine, check_historical_reads, check_read_before_publication, check_wrong_key_counts,
+    check_engine, check_historical_reads, check_key_count_rebuild, check_read_before_publication,
     execute,
 };
 pub use random_commands::{KeyDistribution, RandomCommands};

@@ -7,8 +7,8 @@ use metastore_mutations::{seed, seeds};
 use metastore_proto::Term;
 use metastore_proto::etcdserverpb::response_op::Response;
 use metastore_store::reference_model::{
-    KeyDistribution, RandomCommands, check_engine, check_historical_reads,
-    check_read_before_publication, check_wrong_key_counts,
+    KeyDistribution, RandomCommands, check_engine, check_historical_reads, check_key_count_rebuild,
+    check_read_before_publication,
 };
 use metastore_store::{CommandResponse, MemoryEngine, StoreOptions, open};
 
@@ -41,7 +41,7 @@ fn unpublished_writes_are_invisible() {
 
 #[test]
 fn wrong_key_counts_are_rebuilt() {
-    check_wrong_key_counts(Arc::new(MemoryEngine::new()));
+    check_key_count_rebuild(Arc::new(MemoryEngine::new()));
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn assert_placeholders(data: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_is_private_and_has_placeholders_that_cannot_be_copied() {
+async fn a_data_directory_is_owner_only_and_has_placeholders_that_cannot_be_copied() {
     with_test_timeout(async {
         let dir = TestDir::new();
         let file = dir.path("s.db");

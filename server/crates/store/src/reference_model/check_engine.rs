@@ -87,7 +87,7 @@ pub fn check_read_before_publication(engine: SharedEngine) {
 ///
 /// # Panics
 /// If a count stays wrong, or the rebuild is not reported.
-pub fn check_wrong_key_counts(engine: SharedEngine) {
+pub fn check_key_count_rebuild(engine: SharedEngine) {
     const KEYS: usize = 3000;
     let key = |number: usize| format!("key-{number:05}");
     let (mut applier, _) =
