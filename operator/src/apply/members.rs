@@ -87,9 +87,10 @@ impl Applier<'_> {
             MemberPhase::Bootstrapping => {
                 (self.member_start(&StartMode::Bootstrap)?, self.observed.restore.as_ref())
             }
-            MemberPhase::Joining => {
-                (self.member_start(&StartMode::Join(member.join_list.clone()))?, None)
-            }
+            MemberPhase::Joining => (
+                self.member_start(&StartMode::Join(member.initial_cluster_for_new_member.clone()))?,
+                None,
+            ),
             MemberPhase::Running => (MemberStart::Run, None),
             MemberPhase::Recovering => (MemberStart::ForceNewCluster, None),
         };

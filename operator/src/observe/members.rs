@@ -11,7 +11,9 @@ use metastore_operator_api::names;
 use metastore_operator_core::{
     MemberObservation, MemberPhase, PodObservation, Probe, StorageState,
 };
-use metastore_operator_resources::{CONFIG_FILE, Cluster, MemberStart, config_file, join_list};
+use metastore_operator_resources::{
+    CONFIG_FILE, Cluster, MemberStart, config_file, initial_cluster_for_new_member,
+};
 
 use super::Children;
 use super::calls::serves_tls;
@@ -32,11 +34,11 @@ pub(crate) fn member(
     let annotation = |key: &str| set.annotations().get(key).cloned();
     let phase = annotation(names::PHASE_ANNOTATION)
         .map_or(MemberPhase::Running, |text| MemberPhase::parse(&text));
-    let join_list = match phase {
+    let initial_cluster_for_new_member = match phase {
         MemberPhase::Joining => maps
             .get(&name)
             .and_then(|map| map.data.as_ref()?.get(CONFIG_FILE))
-            .map(|file| join_list(file))
+            .map(|file| initial_cluster_for_new_member(file))
             .unwrap_or_default(),
         _ => Vec::new(),
     };
@@ -51,7 +53,7 @@ pub(crate) fn member(
         is_deleting: set.metadata.deletion_timestamp.is_some()
             || (!set.owner_references().is_empty()
                 && !set.owner_references().iter().any(|owner| owner.uid == cluster.uid)),
-        join_list,
+        initial_cluster_for_new_member,
         has_config_drift: false,
         lacks_tls: serves_tls(&name, maps) == Some(false),
         pod_error: None,

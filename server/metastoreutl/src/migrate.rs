@@ -9,7 +9,7 @@ use metastore_etcd_files::etcd_output::{EtcdRestore, create_directory};
 use metastore_etcd_files::import::{ImportTarget, import};
 
 use super::progress;
-use super::restore::{RestoredCluster, open_snapshot, reject_existing};
+use super::restore::{RestoredCluster, open_snapshot, reject_existing_directories};
 use super::{Failure, MigrateArguments};
 
 /// etcd's defaults, which determine the minimum lease TTL.
@@ -17,7 +17,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn run(arguments: &MigrateArguments) -> Result<(), Failure> {
-    reject_existing(&arguments.data_dir, arguments.wal_dir.as_deref())?;
+    reject_existing_directories(&arguments.data_dir, arguments.wal_dir.as_deref())?;
     match (&arguments.from_etcd, &arguments.from_snapshot) {
         (Some(etcd), _) => from_etcd(arguments, etcd),
         (None, Some(snapshot)) => to_etcd(arguments, snapshot),

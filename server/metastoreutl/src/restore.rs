@@ -40,7 +40,7 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
         default_data_dir(&member.name, program.ends_with("etcdutl")).into()
     });
-    reject_existing(&data_directory, wal_dir.as_deref())?;
+    reject_existing_directories(&data_directory, wal_dir.as_deref())?;
     tracing::info!(
         path = %filename.display(),
         "data-dir" = %data_directory.display(),
@@ -108,7 +108,7 @@ pub(super) fn open_snapshot(path: &Path, skip_hash_check: bool) -> Result<BoltFi
 }
 
 /// Rejects existing directories, with etcdutl's errors.
-pub(super) fn reject_existing(
+pub(super) fn reject_existing_directories(
     data_directory: &Path,
     wal_directory: Option<&Path>,
 ) -> Result<(), Failure> {

@@ -288,7 +288,7 @@ pub struct MemberObservation {
     /// The StatefulSet is being deleted.
     pub is_deleting: bool,
     /// Names and peer URLs of its initial cluster. Empty unless it is joining.
-    pub join_list: Vec<(String, String)>,
+    pub initial_cluster_for_new_member: Vec<(String, String)>,
     /// The member's ConfigMap is missing or was modified externally.
     pub has_config_drift: bool,
     /// The member is configured without client TLS.

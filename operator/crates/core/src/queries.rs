@@ -118,7 +118,7 @@ pub(crate) fn peer_url(context: &Context<'_>, name: &str) -> String {
 }
 
 /// Returns the initial cluster for a new member: the names and peer URLs of all members, including itself.
-pub(crate) fn join_list(observed: &Observation) -> Vec<(String, String)> {
+pub(crate) fn initial_cluster_for_new_member(observed: &Observation) -> Vec<(String, String)> {
     let list = observed.member_list.iter().flatten();
     let mut members: Vec<_> = list
         .filter_map(|listed| {
@@ -416,7 +416,7 @@ fn recent_replacements<'a>(context: &'a Context<'_>) -> impl Iterator<Item = &'a
 }
 
 /// Whether this member's replacement has already been counted against the rate limit.
-pub(crate) fn is_being_replaced(context: &Context<'_>, name: &str) -> bool {
+pub(crate) fn is_replacement_counted(context: &Context<'_>, name: &str) -> bool {
     recent_replacements(context).any(|replaced| replaced == name)
 }
 
@@ -426,6 +426,6 @@ pub(crate) fn is_under_replacement_limit(context: &Context<'_>) -> bool {
 }
 
 /// Whether the volumes of removed members are deleted.
-pub(crate) fn deletes_claims(context: &Context<'_>) -> bool {
+pub(crate) fn should_delete_claims(context: &Context<'_>) -> bool {
     context.spec.storage.retain.when_replaced == RetainPolicy::Delete
 }

@@ -201,7 +201,7 @@ pub fn config_file(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> 
 }
 
 /// Parses the member names and peer URLs from a joining member's config file.
-pub fn join_list(file: &str) -> Vec<(String, String)> {
+pub fn initial_cluster_for_new_member(file: &str) -> Vec<(String, String)> {
     let line = file
         .lines()
         .find_map(|line| line.strip_prefix("initial-cluster: "))

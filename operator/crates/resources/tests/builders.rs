@@ -11,8 +11,8 @@ use k8s_openapi::api::core::v1::Pod;
 use metastore_operator_api::{ClusterSpec, DurationText, RestoreSource};
 use metastore_operator_resources::{
     Capabilities, Cluster, JobBuilder, JobOwner, MemberStart, PlatformSettings, SeedRestore, claim,
-    config_map, history_objects, history_secrets, join_list, member_template, obsolete_objects,
-    shared_objects, stateful_set, string_map, template_hash, to_json,
+    config_map, history_objects, history_secrets, initial_cluster_for_new_member, member_template,
+    obsolete_objects, shared_objects, stateful_set, string_map, template_hash, to_json,
 };
 use serde_json::{Value, json};
 
@@ -497,7 +497,7 @@ fn join_list_round_trips_through_the_config_file() {
     let spec = spec(json!({}));
     let start = MemberStart::Join { token: "t".into(), members: members.clone() };
     let file = config_file(&test_cluster(&spec), "b", &start);
-    assert_eq!(join_list(&file), members);
+    assert_eq!(initial_cluster_for_new_member(&file), members);
 }
 
 fn with_history(mut spec: ClusterSpec, store: Value) -> ClusterSpec {

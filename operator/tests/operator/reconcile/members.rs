@@ -232,7 +232,7 @@ impl World {
             state.members = vec![pb::Member {
                 id,
                 name: name.to_owned(),
-                peer_ur_ls: metastore_operator_resources::join_list(config)
+                peer_ur_ls: metastore_operator_resources::initial_cluster_for_new_member(config)
                     .into_iter()
                     .map(|(_, url)| url)
                     .collect(),
@@ -244,7 +244,7 @@ impl World {
             state.volumes.insert(claim.to_owned(), id);
             return Some(id);
         }
-        let initial_cluster = metastore_operator_resources::join_list(config);
+        let initial_cluster = metastore_operator_resources::initial_cluster_for_new_member(config);
         if initial_cluster.len() != state.members.len() {
             return None;
         }

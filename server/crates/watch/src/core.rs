@@ -774,7 +774,7 @@ impl Core {
     /// The current size limit for a catch-up response.
     pub(crate) fn history_bytes_max(&self) -> usize {
         let live_limit = self.options.chunk_bytes_max();
-        if self.large_chunks.bytes() < self.options.large_chunk_bytes_max() {
+        if self.large_chunks.bytes() < self.options.catch_up_budget_bytes() {
             live_limit.max(self.options.history_bytes_max)
         } else {
             live_limit

@@ -51,7 +51,7 @@ impl HubOptions {
 
     /// The memory budget for large catch-up responses that clients have not read yet. While it is exceeded, catch-up
     /// uses the smaller size limit of live responses, so that stalled clients cannot exhaust memory.
-    pub(crate) fn large_chunk_bytes_max(&self) -> usize {
+    pub(crate) fn catch_up_budget_bytes(&self) -> usize {
         self.inbox_bytes_max
     }
 }

@@ -112,7 +112,7 @@ async fn a_namespace_is_restored_with_owners_first_and_without_orphans() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn recreated_objects_are_kept_and_objects_deleted_again_are_repaired() {
+async fn undo_keeps_recreated_objects_and_rewrites_those_deleted_again() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
         setup.put_object("namespaces/shop", "Namespace", &[]).await;
@@ -176,7 +176,7 @@ async fn a_stalled_replica_set_is_rewritten() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_crd_is_restored_with_its_objects_in_existing_namespaces() {
+async fn a_crd_is_restored_with_the_objects_whose_namespace_still_exists() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
         setup.put_object(CRD, "CustomResourceDefinition", &[]).await;
@@ -204,7 +204,7 @@ async fn a_crd_is_restored_with_its_objects_in_existing_namespaces() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_encrypted_value_is_restored_only_if_the_cluster_still_uses_its_key() {
+async fn an_encrypted_value_is_restored_only_if_its_encryption_key_is_still_in_use() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
         setup.put_object("namespaces/shop", "Namespace", &[]).await;

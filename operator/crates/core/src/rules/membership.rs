@@ -11,11 +11,12 @@ use crate::classify::{ClusterHealth, is_healthy, list_entry_of, listed_name, obs
 use crate::damage::damage;
 use crate::observation::{ListedMember, MemberObservation, MemberPhase, Observation};
 use crate::queries::{
-    corruption_blocks_removal, deletes_claims, desired_voters, entered_state_at, failure_reason,
-    has_lost_volume, is_being_replaced, is_catching_up, is_claim_terminating, is_learner_stuck,
-    is_on_lost_node, is_pending_on_old_storage_class, is_under_replacement_limit, join_list,
-    list_entry_by_name, may_remove, member_add_reason, peer_url, prefer_follower, slow_reason,
-    transfer_leadership, voters, with_down_reason,
+    corruption_blocks_removal, desired_voters, entered_state_at, failure_reason, has_lost_volume,
+    initial_cluster_for_new_member, is_catching_up, is_claim_terminating, is_learner_stuck,
+    is_on_lost_node, is_pending_on_old_storage_class, is_replacement_counted,
+    is_under_replacement_limit, list_entry_by_name, may_remove, member_add_reason, peer_url,
+    prefer_follower, should_delete_claims, slow_reason, transfer_leadership, voters,
+    with_down_reason,
 };
 use crate::schedule::is_window_open;
 use crate::step::{Context, Scope, Step};
@@ -63,7 +64,7 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
         }
         (None, _) => clear_pending("the new member is no longer needed"),
         (Some(listed), None) if listed.name.is_empty() => {
-            let members = join_list(observed);
+            let members = initial_cluster_for_new_member(observed);
             let remove = |why| Step::act(Action::remove_member(listed.id, name), why);
             // Creating the StatefulSet may keep failing, say on a ResourceQuota, and must not block other changes.
             if members.len() > desired_voters(context) {
@@ -95,7 +96,7 @@ fn wait_for_first_start(
 ) -> Option<Step> {
     let observed = context.observed;
     let name = &member.name;
-    let members = join_list(observed);
+    let members = initial_cluster_for_new_member(observed);
     let remove = |why| Step::act(Action::remove_member(listed.id, name), why);
     Some(if members.len() > desired_voters(context) {
         remove("the new member is no longer needed")
@@ -103,7 +104,9 @@ fn wait_for_first_start(
         remove(
             "the new member is waiting for a volume whose storage class is no longer in the spec",
         )
-    } else if member.phase == MemberPhase::Joining && member.join_list != members {
+    } else if member.phase == MemberPhase::Joining
+        && member.initial_cluster_for_new_member != members
+    {
         Step::act(
             Action::set_start_mode(name, StartMode::Join(members), None),
             "the members have changed since the new one was added",
@@ -135,8 +138,10 @@ pub(crate) fn delete_orphans(context: &Context<'_>) -> Option<Step> {
     let mut members = observed.members.iter();
     if let Some(member) = members.find(|m| !m.is_deleting && list_entry_of(observed, m).is_none()) {
         let name = &member.name;
-        let action =
-            Action::DeleteMember { name: name.clone(), deletes_claim: deletes_claims(context) };
+        let action = Action::DeleteMember {
+            name: name.clone(),
+            deletes_claim: should_delete_claims(context),
+        };
         let why = format!("{name} is no longer a member");
         return Some(Step::act(action, why).member_operation(reasons::SCALING_IN, name));
     }
@@ -225,7 +230,7 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
     let is_drained = policy.max_per_hour > 0
         && observed_member(observed, voter)
             .is_some_and(|member| is_volume_stranded(observed, member));
-    let step = if is_drained || is_being_replaced(context, name) {
+    let step = if is_drained || is_replacement_counted(context, name) {
         Step::act(Action::remove_member(voter.id, name), why)
     } else if is_under_replacement_limit(context) {
         let change = IdentityChange::ReplacementStarted(name.to_owned());
@@ -367,7 +372,7 @@ pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
     if !context.has_elapsed(since, limit) {
         return None;
     }
-    let change = if is_being_replaced(context, name) {
+    let change = if is_replacement_counted(context, name) {
         IdentityChange::SetMemberToReplace(Some(name.clone()))
     } else if is_under_replacement_limit(context) {
         IdentityChange::ReplacementStarted(name.clone())

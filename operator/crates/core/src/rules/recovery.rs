@@ -8,7 +8,8 @@ use crate::classify::{ClusterHealth, observed_member};
 use crate::damage::damage;
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation, TaskObservation};
 use crate::queries::{
-    deletes_claims, is_pod_current, is_under_replacement_limit, list_entry_by_name, may_remove,
+    is_pod_current, is_under_replacement_limit, list_entry_by_name, may_remove,
+    should_delete_claims,
 };
 use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Scope, Step};
@@ -152,7 +153,8 @@ pub(crate) fn recreate_stateful_set(context: &Context<'_>) -> Option<Step> {
             format!("{name} has a volume but no StatefulSet"),
         ));
     }
-    let action = Action::RetireClaim { name: name.clone(), deletes_claim: deletes_claims(context) };
+    let action =
+        Action::RetireClaim { name: name.clone(), deletes_claim: should_delete_claims(context) };
     Some(Step::act(action, format!("{name} is no longer a member")))
 }
 

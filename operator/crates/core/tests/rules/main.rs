@@ -1474,7 +1474,7 @@ fn with_new_member(
     if !has_started {
         new.phase = MemberPhase::Joining;
         new.recorded_id = None;
-        new.join_list =
+        new.initial_cluster_for_new_member =
             (1..=4).map(|id| (format!("m{id}"), listed(id).peer_urls[0].clone())).collect();
         entry.name = String::new();
         observed.identity.as_mut().unwrap().pending_member = Some("m4".into());

@@ -34,7 +34,7 @@ pub struct StatefulSet {
     pod_hash: String,
     phase: MemberPhase,
     id: Option<u64>,
-    join_list: Vec<(String, String)>,
+    initial_cluster_for_new_member: Vec<(String, String)>,
     start: StartMode,
     /// Whether the member is configured to force a new cluster on startup.
     force_new_cluster: bool,
@@ -372,7 +372,7 @@ impl World {
             template_hash: set.hash.clone(),
             phase: set.phase,
             recorded_id: set.id,
-            join_list: set.join_list.clone(),
+            initial_cluster_for_new_member: set.initial_cluster_for_new_member.clone(),
             pod: (set.replicas == 1 || set.node_lost_at.is_some()).then(|| PodObservation {
                 is_ready: is_listed && is_up && has_quorum,
                 is_terminating: set.node_lost_at.is_some(),
@@ -461,7 +461,7 @@ impl World {
                 }
                 let set = self.sets.get_mut(name).unwrap();
                 if let StartMode::Join(initial_cluster) = start {
-                    set.join_list = initial_cluster.clone();
+                    set.initial_cluster_for_new_member = initial_cluster.clone();
                 } else {
                     set.phase = MemberPhase::Running;
                     set.id = *member_id;
@@ -592,7 +592,7 @@ impl World {
                 pod_hash: String::new(),
                 phase,
                 id: None,
-                join_list: match start {
+                initial_cluster_for_new_member: match start {
                     StartMode::Join(initial_cluster) => initial_cluster.clone(),
                     _ => Vec::new(),
                 },
