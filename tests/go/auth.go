@@ -89,11 +89,11 @@ func authentication(ctx context.Context, c *check) {
 		_, err = root.UserChangePassword(ctx, "alice", "alicepw")
 		c.ok("change password", err)
 		_, err = alice.Get(ctx, c.prefix+"r1")
-		c.ok("get after the token expired", err)
+		c.ok("get after the password change invalidated the token", err)
 		_, err = root.UserChangePassword(ctx, "root", "rootpw")
 		c.ok("change own password", err)
 		_, err = root.Put(ctx, c.prefix+"r1", "4")
-		c.ok("put after its own token expired", err)
+		c.ok("put after root's password change invalidated its token", err)
 	}
 
 	granted, err := alice.Grant(ctx, 60)

@@ -34,7 +34,7 @@ const EXPIRED_TTL_SECONDS: i64 = 1;
 pub struct Flags {
     /// The snapshot file to write. An existing one is replaced
     file: PathBuf,
-    /// Location of the archive (the --to of `archive`)
+    /// Location of the archive (as passed to `archive --to`)
     #[arg(long, value_name = "LOCATION")]
     pub from: String,
     /// A revision, a time such as 2026-12-20T12:00:00Z, or an age such as 2h [default: the newest restore point]

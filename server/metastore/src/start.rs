@@ -57,14 +57,14 @@ use crate::routes::Routes;
 use crate::run_error::RunError;
 use crate::{assemble, memory_lock};
 
-/// HTTP connections on the peer port that may be queued.
+/// The maximum number of queued HTTP connections on the peer port.
 const PEER_HTTP_BACKLOG: usize = 256;
 /// How long a new member waits for the cluster version before serving clients. If a member is unreachable, the leader
 /// sets the version after one second.
 const CLUSTER_VERSION_WAIT_MAX: Duration = Duration::from_secs(2);
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Timeout for flushing the storage engine at shutdown, which only speeds up the next start. Any unused part of the
-/// leadership transfer's timeout is added to this timeout.
+/// Timeout for flushing the storage engine at shutdown. The flush only speeds up the next start. Any unused
+/// part of the leadership transfer's timeout is added to this timeout.
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a member until it is stopped.
@@ -222,8 +222,8 @@ fn prepare_data_directory(config: &Config) -> std::io::Result<PathBuf> {
     Ok(directory)
 }
 
-/// Marks the directory so that etcd rejects it and copies are detected. Best effort: a full disk must not prevent
-/// startup.
+/// Writes marker files, so that etcd refuses to start on this directory and MetaStore can detect a copy of it.
+/// Best effort: a full disk must not prevent startup.
 fn mark_directory(config: &Config, directory: &Path) {
     if let Err(error) = placeholders::create(directory, config.wal_dir.as_deref()) {
         tracing::warn!(%error, "failed to protect the data directory from etcd");
@@ -280,7 +280,7 @@ async fn resolve_identity(
         }
         return Ok(Some(identity));
     }
-    // A joining member only needs the source while the cluster is mirroring.
+    // A joining member needs the source etcd only while the cluster is mirroring.
     if !matches!(source, Ok(None))
         && let Some(member) = first_start::mirror_seed_member(config).await?
         && let Some(source) = source.as_ref().map_err(|error| RunError::Fatal(error.to_string()))?

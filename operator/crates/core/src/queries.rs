@@ -84,7 +84,7 @@ pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
         && !corruption_blocks_removal(context, listed)
 }
 
-/// Whether this member must stay because another voter is corrupt. If this member is failing too, its removal is
+/// Whether `listed` must not be removed because another voter is corrupt. If `listed` is failing too, its removal is
 /// blocked only while the corrupt voter can still be expected to repair itself. Otherwise, two failing disks would
 /// block each other's replacement.
 pub(crate) fn corruption_blocks_removal(context: &Context<'_>, listed: &ListedMember) -> bool {
@@ -139,8 +139,8 @@ pub(crate) fn prefer_follower<'a>(
     members.min_by_key(|member| leader.is_some() && member.recorded_id == leader)
 }
 
-/// Picks a healthy voter to take over leadership from `from`, preferring the desired template, then the highest
-/// applied index.
+/// Picks a healthy voter to take over leadership from `from`, preferring voters that run the desired Pod template,
+/// then the highest applied index.
 pub(crate) fn pick_transferee(context: &Context<'_>, from: u64) -> Option<u64> {
     let observed = context.observed;
     voters(observed)

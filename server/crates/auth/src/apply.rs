@@ -274,8 +274,8 @@ impl AuthState {
         let role = self.role(&request.name).ok_or(EtcdError::RoleNotFound)?;
         let mut role = role.clone();
         let permissions = &mut role.key_permission;
-        // Permissions are sorted by key. As in etcd, a repeated grant only updates the first permission with that key,
-        // so regranting another range with the same start key adds a duplicate.
+        // Permissions are sorted by key. As in etcd, a grant is compared only with the first permission with that key.
+        // If two ranges share a start key, granting the second range again therefore adds a duplicate.
         let first = permissions.partition_point(|permission| permission.key < granted.key);
         match permissions.get_mut(first) {
             Some(entry) if entry.key == granted.key && entry.range_end == granted.range_end => {

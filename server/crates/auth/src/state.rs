@@ -32,9 +32,9 @@ pub struct Permissions {
 pub struct User {
     /// The stored record. `password` is a bcrypt hash; if it is empty, no password matches.
     pub record: authpb::User,
-    /// The permissions of its roles.
+    /// The permissions of the user's roles.
     pub permissions: Permissions,
-    /// Whether it has the role `root`.
+    /// Whether the user has the role `root`.
     pub is_root: bool,
 }
 
@@ -66,7 +66,7 @@ impl std::fmt::Debug for User {
 pub struct AuthState {
     /// Whether authentication is enabled.
     pub enabled: bool,
-    /// The auth revision, incremented by each change. Identities from an older revision are rejected.
+    /// The auth revision, incremented by each change. Requests authenticated at an older revision are rejected.
     pub revision: u64,
     pub(crate) users: BTreeMap<String, Arc<User>>,
     pub(crate) roles: BTreeMap<String, Arc<authpb::Role>>,

@@ -260,7 +260,7 @@ impl<'a> RecordReader<'a> {
         Ok(Some((header, &record[RECORD_HEADER_BYTES..payload_end])))
     }
 
-    /// The first valid record at or after an offset whose group number is in the range.
+    /// Searches from `offset` for the first valid record whose group number is in `groups`.
     pub fn find(
         &mut self,
         mut offset: u64,

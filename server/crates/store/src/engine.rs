@@ -72,7 +72,7 @@ impl Table {
 }
 
 /// The generic advice that ends the message of [`EngineError::Corrupt`].
-pub const CORRUPTION_ADVICE: &str = "; unless it repairs itself, replace this member, or restore a snapshot; keep its data \
+pub const CORRUPTION_ADVICE: &str = "; unless this member repairs itself, replace it or restore a snapshot; keep its data \
     directory until then";
 
 /// A storage engine error. After a failed write the on-disk state is unknown, so the member must stop.
@@ -264,7 +264,7 @@ pub trait Engine: Send + Sync + 'static {
     ) -> Result<(), EngineError>;
 
     /// Like [`Engine::scan_latest`], but gives up and returns false rather than skip more than `skipped_max` deleted
-    /// rows. The default suits engines that delete rows immediately.
+    /// rows. The default implementation suits engines that delete rows immediately.
     fn try_scan_latest(
         &self,
         range: &KeyRange,
@@ -336,7 +336,7 @@ pub trait Engine: Send + Sync + 'static {
     fn flush(&self) -> Result<(), EngineError>;
 
     /// Writes a durable, consistent copy of the state into the new directory `into`, without blocking writers. Returns
-    /// the copy's row at `key` in `table`, from which the caller can read the copy's applied position.
+    /// the value that `key` in `table` has in the copy. Callers use this to learn the copy's applied position.
     fn checkpoint(
         &self,
         into: &Path,

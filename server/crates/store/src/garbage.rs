@@ -32,7 +32,7 @@ pub(crate) struct CompactionWindow {
 }
 
 /// The logical sizes of the puts that a compaction scanned recently. Most records are superseded soon after they were
-/// written, so this saves reading them a second time.
+/// written, so the compaction can usually subtract a superseded record's size without reading the record again.
 pub(crate) struct RecentSizes {
     sizes: VecDeque<(Revision, i64)>,
     len_max: usize,

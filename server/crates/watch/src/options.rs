@@ -1,4 +1,4 @@
-//! The hub's limits.
+//! The limits of the hub, which dispatches events to watchers.
 
 use std::time::Duration;
 
@@ -43,8 +43,8 @@ impl Default for HubOptions {
 }
 
 impl HubOptions {
-    /// The size limit of a live response, unless a single revision is larger. Half a stream's queue, so that the next
-    /// response fits while one is being sent.
+    /// The size limit of a live response (one for a synced watcher), unless a single revision is larger. Half a
+    /// stream's queue, so that the next response fits while one is being sent.
     pub(crate) fn chunk_bytes_max(&self) -> usize {
         self.stream_queue_bytes_max / 2
     }

@@ -1,4 +1,4 @@
-//! Orders the writes of a plan so that the garbage collector and the volume controllers delete nothing.
+//! Orders the writes of a plan so that Kubernetes' garbage collector and volume controllers delete no restored object.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
