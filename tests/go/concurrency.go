@@ -33,11 +33,11 @@ func session(ctx context.Context, c *check) {
 	}
 	got, err := c.client.Get(ctx, c.prefix+"a")
 	c.ok("get", err)
-	c.equal("key of a live session", got.Count, 1)
+	c.equal("keys attached to a live session's lease", got.Count, 1)
 	c.ok("close", session.Close())
 	got, err = c.client.Get(ctx, c.prefix+"a")
 	c.ok("get", err)
-	c.equal("key of a closed session", got.Count, 0)
+	c.equal("keys left after the session closed", got.Count, 0)
 }
 
 func mutex(ctx context.Context, c *check) {
@@ -58,7 +58,7 @@ func mutex(ctx context.Context, c *check) {
 			// The OpGet makes the transaction linearizable. Without it, etcd would use local state, which may be stale.
 			owned, err := c.client.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpGet(mutex.Key())).Commit()
 			if err != nil || !owned.Succeeded {
-				fail("the holder is not the owner: %v", err)
+				fail("Lock succeeded, but the IsOwner transaction failed: %v", err)
 			}
 			lock.Lock()
 			holders--

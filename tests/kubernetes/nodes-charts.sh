@@ -87,7 +87,8 @@ spec:
 YAML
     eventually "the operator requests certificates" output_is 2 eval 'kubectl get certificates.cert-manager.io -o name | wc -l'
     eventually "the PodMonitor exists" kubectl get podmonitor managed
-    # If the operator set a field that the CRD lacks, the API server would prune it, and the plan would list an update.
+    # If the operator set a field that the CRD lacks, the API server would prune it, and `kubectl metastore plan` would
+    # list an update.
     eventually "the operator is only waiting for cert-manager" eval 'kubectl metastore plan managed | grep "the certificates have not been issued yet"'
     kubectl delete msc managed --timeout="${timeout_seconds}s"
 }

@@ -70,7 +70,7 @@ pub struct TaskSpec {
     /// authoritative.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cutover: Option<CutoverTask>,
-    /// Restores deleted keys into the running cluster. Without `spec.history`, only uncompacted changes can be undone.
+    /// Restores deleted or changed keys in the running cluster. Without `spec.history`, only uncompacted changes can be undone.
     /// Requires a quorum, but does not wait for other tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undo: Option<UndoTask>,

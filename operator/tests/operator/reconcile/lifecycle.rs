@@ -6,9 +6,9 @@ use super::*;
 use futures::StreamExt;
 use metastore_proto::etcdserverpb as pb;
 
-/// A scenario must converge within this many passes, including those that crash or hit a fault.
+/// A scenario must converge within this many reconciliation passes, including those that crash or hit a fault.
 const MAX_SCENARIO_PASSES: usize = 400;
-/// Testing every crash point takes minutes, so they are split into this many shards. The seed picks one per run.
+/// Testing all crash points takes minutes, so they are split into this many shards. The seed picks one shard per run.
 const SHARDS: u64 = 24;
 
 /// The number of clusters simulated concurrently. They mostly wait for I/O.

@@ -177,7 +177,7 @@ function renderDiff(before, after) {
         ? "Only hidden data differs. Full YAML shows it."
         : bytesEqual(before.bytes, after.bytes)
           ? "The same value was written again."
-          : "They differ in a part that the web UI does not show.",
+          : "The two versions differ in a part that the web UI does not show.",
     );
   const lines = diffLines(...texts);
   const isNearChange = (index) =>
@@ -296,7 +296,7 @@ function editor({ signal }, key, entry, object) {
     const { name, namespace } = object.metadata;
     return h(
       "p",
-      "The API server owns this object. Change it there: ",
+      "The API server owns this object. Edit it with kubectl: ",
       h(
         "code",
         `kubectl edit ${object.kind.toLowerCase()} ${name}${namespace && typeof namespace === "string" ? ` -n ${namespace}` : ""}`,

@@ -155,7 +155,7 @@ impl SourceCluster {
         self.cluster.endpoint_count()
     }
 
-    /// Tries this endpoint last. An empty name restores round robin.
+    /// Makes later calls try this endpoint last. An empty name restores round robin.
     pub fn deprioritize(&self, endpoint: &str) {
         self.cluster.deprioritize(endpoint);
     }
@@ -464,7 +464,7 @@ fn to_request_error(status: &Status) -> RequestError {
         )),
         // Return the error that an etcd member returns when it loses the connection to its leader.
         None if is_member_unavailable(status) => {
-            tracing::debug!(%status, "a call to the source cluster was lost");
+            tracing::debug!(%status, "the connection to the source cluster was lost during a call");
             EtcdError::TimeoutDueToConnectionLost.into()
         }
         None => RequestError::Unknown(status.message().to_owned()),

@@ -43,7 +43,8 @@ const BACKPRESSURE_BYTES_PER_SECOND: f64 = (16 << 20) as f64;
 /// The backoff after a compaction that freed little, for example because an export still pins the rows.
 const BACKOFF: Duration = Duration::from_secs(30);
 
-/// The number of entries that this thread's iterators have skipped: tombstones, old versions, and one per visited row.
+/// The number of tombstones and old versions that this thread's iterators have skipped. RocksDB also counts each
+/// visited row as one skipped entry.
 pub(crate) fn skipped_entries() -> u64 {
     let context = PerfContext::default();
     context.metric(PerfMetric::InternalKeySkippedCount)
@@ -108,7 +109,7 @@ impl SpaceUsage {
     /// Whether a table with files of this size should be compacted now.
     fn needs_compaction(self, file_bytes: u64) -> bool {
         let Self { logical, free, slack, .. } = self;
-        // Tolerate garbage up to the logical size, or less on a nearly full disk. The minimum is a quarter of the
+        // Tolerate as much garbage as the logical size, or less on a nearly full disk. Always tolerate a quarter of the
         // logical size, to bound write amplification.
         let garbage_max = (free / 4).clamp(logical / 4, logical);
         file_bytes > logical + garbage_max + slack
@@ -356,7 +357,8 @@ impl State {
         Ok(bytes.unwrap_or_default())
     }
 
-    /// Sets the budget of unthrottled writes. It must last until the next call, which a long compaction can delay.
+    /// Sets how many more bytes may be written unthrottled. That budget applies until this function runs again, which
+    /// may be only after a long compaction.
     fn update_backpressure(&self) -> Result<(), rocksdb::Error> {
         let Some(space) = self.space_usage() else { return Ok(()) };
         let mut largest = 0;
@@ -444,7 +446,7 @@ mod tests {
         assert!(extended.subtract_compacted(&compacted) && extended.waste() >= FLUSH_COST);
         assert!(
             !range(b"m", FLUSH_COST, 100_000).subtract_compacted(&compacted),
-            "no new deletions"
+            "without new deletions, the range needs no second compaction"
         );
     }
 

@@ -14,7 +14,8 @@ const BUCKETS: usize = 40;
 /// Upper bound of the first bucket. Each bound is √2 times the previous one, so the last bucket starts at 26 s.
 const FIRST_BOUND_SECONDS: f64 = 50e-6;
 
-/// A histogram of durations since the last [`Latencies::take`], fine enough to show a median.
+/// A histogram of the durations recorded since the last [`Latencies::take`], with buckets narrow enough to estimate a
+/// median.
 #[derive(Debug)]
 pub struct Latencies([AtomicU64; BUCKETS]);
 
@@ -89,7 +90,7 @@ pub fn now() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
 }
 
-/// Records an event. Call it where the same event is logged.
+/// Records an event. This does not log it: the caller should do that too.
 pub fn event(level: Level, text: String) {
     let mut events = EVENTS.lock();
     if events.len() == EVENTS_MAX {

@@ -36,11 +36,11 @@ pub(super) const COMMANDS: &[Command] = &[
             MAX_PAUSE_FLAG,
             boolean_flag(
                 "accept-data-loss",
-                "The source cluster is lost: continue without the writes that were not mirrored",
+                "Use if the source cluster is lost: continue without the writes that were not mirrored",
             ),
             boolean_flag(
                 "accept-direct-writers",
-                "Continue although clients still write to the source cluster directly. They will get errors",
+                "Continue even if clients still write to the source cluster directly. They will get errors",
             ),
         ],
         |context| Box::pin(cutover(context)),

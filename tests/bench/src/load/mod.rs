@@ -176,7 +176,7 @@ pub struct LoadReport {
 /// Runs for `duration` after the warm-up. [`Operation::Fill`] runs to completion instead.
 ///
 /// # Errors
-/// [`CallError`] if connecting or setup fails. Failed calls are only counted.
+/// [`CallError`] if connecting or setup fails. A failed call is counted in the report, and is not an error here.
 pub async fn run_for(options: &LoadOptions, duration: Duration) -> Result<LoadReport, CallError> {
     if options.operation == Operation::Fill {
         run_until(options, std::future::pending()).await
@@ -189,7 +189,7 @@ pub async fn run_for(options: &LoadOptions, duration: Duration) -> Result<LoadRe
 /// Runs until `end` resolves or the work is done. `end` is first polled after the warm-up.
 ///
 /// # Errors
-/// [`CallError`] if connecting or setup fails. Failed calls are only counted.
+/// [`CallError`] if connecting or setup fails. A failed call is counted in the report, and is not an error here.
 pub async fn run_until(
     options: &LoadOptions,
     end: impl Future<Output = ()>,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-/// How long a member has to report the writes that it forwarded. Members report every second.
+/// How long a member has to report the writes that it forwarded. Members send a report once per second.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 /// A direct write is forgotten after this long.
 const RETENTION: Duration = Duration::from_secs(60);
@@ -98,8 +98,8 @@ mod tests {
         assert_eq!(direct_writers.last(at_second(60)), None);
         direct_writers.record(&mirrored(4), &[], at_second(60));
         direct_writers.record(&mirrored(5), &[], at_second(61));
-        assert_eq!(direct_writers.last(at_second(62)), None, "a member may still claim it");
-        let last = direct_writers.last(at_second(70)).expect("no member reported it");
+        assert_eq!(direct_writers.last(at_second(62)), None, "the claim timeout has not expired");
+        let last = direct_writers.last(at_second(70)).expect("no member claimed revisions 4 and 5");
         assert_eq!((last.key.as_str(), last.count), ("key5", 2));
         assert_eq!(direct_writers.last(at_second(61 + 60)), None);
     }
