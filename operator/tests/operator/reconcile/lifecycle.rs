@@ -356,7 +356,7 @@ async fn lifecycle_survives_api_server_faults() {
 }
 
 #[tokio::test]
-async fn alarms_are_reported_when_they_cannot_be_listed() {
+async fn alarms_are_reported_even_if_the_alarm_or_member_list_rpc_fails() {
     for method in ["Alarm", "MemberList"] {
         let harness = three_member_cluster().await;
         harness.world().failing_rpc = Some(method);

@@ -147,12 +147,12 @@ struct State {
     peak_bytes: AtomicU64,
     written_bytes: AtomicU64,
     /// The value of `written_bytes` at which writes are throttled.
-    backpressure_from: AtomicU64,
+    throttle_threshold: AtomicU64,
     failure: OnceLock<rocksdb::Error>,
     closed: AtomicBool,
     /// Scans have wasted so much work that the thread should not wait for its next poll.
     has_slow_scans: AtomicBool,
-    /// Notified on a write burst, and when `backpressure_from`, `has_slow_scans` or `closed` changes.
+    /// Notified on a write burst, and when `throttle_threshold`, `has_slow_scans` or `closed` changes.
     changed: (Mutex<()>, Condvar),
 }
 
@@ -172,7 +172,7 @@ impl Reclaimer {
             logical_bytes: OnceLock::new(),
             peak_bytes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
-            backpressure_from: AtomicU64::new(u64::MAX),
+            throttle_threshold: AtomicU64::new(u64::MAX),
             failure: OnceLock::new(),
             closed: AtomicBool::new(false),
             has_slow_scans: AtomicBool::new(false),
@@ -263,9 +263,9 @@ impl Reclaimer {
         if written / state.slack_bytes != (written + bytes) / state.slack_bytes {
             state.notify();
         }
-        // While we wait, `backpressure_from` may be recomputed from a `written_bytes` that already includes this write.
+        // While we wait, `throttle_threshold` may be recomputed from a `written_bytes` that already includes this write.
         // So the total that we compare must include this write too.
-        let is_throttled = || written + bytes >= state.backpressure_from.load(Ordering::Relaxed);
+        let is_throttled = || written + bytes >= state.throttle_threshold.load(Ordering::Relaxed);
         if is_throttled() {
             let delay = Duration::from_secs_f64(bytes as f64 / BACKPRESSURE_BYTES_PER_SECOND);
             state.wait_while(delay, is_throttled);
@@ -366,7 +366,7 @@ impl State {
             largest = self.file_bytes(family)?.max(largest);
         }
         let written = self.written_bytes.load(Ordering::Relaxed);
-        self.backpressure_from.store(written + space.headroom(largest), Ordering::Relaxed);
+        self.throttle_threshold.store(written + space.headroom(largest), Ordering::Relaxed);
         self.notify();
         Ok(())
     }
@@ -433,7 +433,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deletions_during_a_compaction_need_another_one() {
+    fn rows_deleted_during_a_compaction_need_a_second_compaction() {
         let range = |upper: &[u8], skipped, deleted| SlowRange {
             family: "latest",
             lower: b"a".to_vec(),
@@ -482,7 +482,7 @@ mod tests {
         let reclaimer = Reclaimer::start(db, directory.path(), 1).unwrap();
         reclaimer.set_logical_bytes(0);
         assert_eq!(reclaimer.state.compact_oversized_table().unwrap(), Some(false));
-        assert_eq!(reclaimer.state.backpressure_from.load(Ordering::Relaxed), 0);
+        assert_eq!(reclaimer.state.throttle_threshold.load(Ordering::Relaxed), 0);
     }
 
     #[test]
@@ -505,13 +505,13 @@ mod tests {
         let reclaimer = Reclaimer::start(db, directory.path(), 1 << 20).unwrap();
         let state = &reclaimer.state;
         // At the throttled rate, each of these writes would take a minute.
-        state.backpressure_from.store((1 << 30) + 1, Ordering::Relaxed);
+        state.throttle_threshold.store((1 << 30) + 1, Ordering::Relaxed);
         reclaimer.admit_write(1 << 30).unwrap();
         thread::scope(|scope| {
             let write = scope.spawn(|| reclaimer.admit_write(1 << 30));
             thread::sleep(Duration::from_millis(50));
             assert!(!write.is_finished());
-            state.backpressure_from.store(u64::MAX, Ordering::Relaxed);
+            state.throttle_threshold.store(u64::MAX, Ordering::Relaxed);
             state.notify();
             write.join().unwrap().unwrap();
         });

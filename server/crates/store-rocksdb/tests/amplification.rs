@@ -282,7 +282,7 @@ fn reads_do_not_visit_deleted_keys_even_before_a_compaction() {
 }
 
 #[test]
-fn a_read_at_an_old_revision_does_not_depend_on_the_number_of_later_versions() {
+fn the_cost_of_a_historical_read_does_not_grow_with_later_versions() {
     const KEYS: usize = 100;
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..KEYS, &[0; 500]);

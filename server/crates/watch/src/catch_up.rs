@@ -160,7 +160,7 @@ fn plan(core: &mut Core) -> Option<CatchUpPlan> {
         index: RangeIndex::new(),
     };
     let mut plan_groups = HashMap::new();
-    core.catch_up.end_turn();
+    core.catch_up.alternate_priority();
     for key in core.catch_up.watchers_between(from, to + 1) {
         let Watcher { state, group, .. } = core.watchers[key];
         let WatcherState::Queued { next, ticket } = state else {

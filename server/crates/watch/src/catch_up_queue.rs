@@ -11,7 +11,7 @@ const WATCHERS_PER_SCAN_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(crate) struct CatchUpQueue {
     order: BTreeMap<u64, WatcherKey>,
-    by_next: BTreeSet<(i64, u64)>,
+    by_next_revision: BTreeSet<(i64, u64)>,
     next_ticket: u64,
     /// Whether the next scan starts at the watcher that is furthest behind.
     furthest_behind_first: bool,
@@ -32,7 +32,7 @@ impl CatchUpQueue {
 
     pub(crate) fn remove(&mut self, next: i64, ticket: u64) {
         self.order.remove(&ticket);
-        self.by_next.remove(&(next, ticket));
+        self.by_next_revision.remove(&(next, ticket));
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -42,25 +42,25 @@ impl CatchUpQueue {
     /// Requeues a watcher at its old position.
     pub(crate) fn reinsert(&mut self, watcher: WatcherKey, next: i64, ticket: u64) {
         self.order.insert(ticket, watcher);
-        self.by_next.insert((next, ticket));
+        self.by_next_revision.insert((next, ticket));
     }
 
     /// The watcher at whose revision the next scan starts. Alternates between the longest-waiting watcher, which
     /// prevents starvation, and the watcher furthest behind, whose scan can be shared by the most watchers.
     pub(crate) fn first(&self) -> Option<WatcherKey> {
         if self.furthest_behind_first {
-            return self.by_next.first().map(|(_, ticket)| self.order[ticket]);
+            return self.by_next_revision.first().map(|(_, ticket)| self.order[ticket]);
         }
         self.order.first_key_value().map(|(_, key)| *key)
     }
 
-    pub(crate) fn end_turn(&mut self) {
+    pub(crate) fn alternate_priority(&mut self) {
         self.furthest_behind_first = !self.furthest_behind_first;
     }
 
     /// Watchers whose next revision is in `from..to`, by revision.
     pub(crate) fn watchers_between(&self, from: i64, to: i64) -> Vec<WatcherKey> {
-        self.by_next
+        self.by_next_revision
             .range((from, 0)..(to, 0))
             .take(WATCHERS_PER_SCAN_MAX)
             .map(|(_, ticket)| self.order[ticket])
