@@ -20,7 +20,7 @@ eventually() {
         sleep 0.5
     done
 }
-# expect VALUE COMMAND…
+# expect VALUE COMMAND…: fails the test unless COMMAND prints VALUE.
 expect() {
     local actual
     actual=$("${@:2}") || true
@@ -62,7 +62,7 @@ for machine in a:1 b:2; do
 done
 
 container=(systemd-nspawn --quiet --register=no --keep-unit --link-journal=no --resolv-conf=off --timezone=off --console=pipe)
-# on MACHINE COMMAND…
+# on MACHINE COMMAND…: runs COMMAND inside the container of machine a or b.
 on() {
     nsenter --all --target "$(pgrep --newest --parent "${pids[$1]}")" env --chdir=/srv - HOME=/srv \
         PATH=/usr/local/bin:/usr/sbin:/usr/bin "${@:2}"

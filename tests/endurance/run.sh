@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # `make e2e-endurance`: three members under a mixed load with random faults. The load and the faults are in
-# tests/bench/clientv3 (endurance.go, faults.go). `run.sh check` only repeats the plot and the checks of the output.
+# tests/bench/clientv3 (endurance.go, faults.go). `run.sh check` skips the run, and only plots and checks the output of
+# an earlier one.
 #
 #   DURATION=90m         the last third has no restarts, so that the plot shows leaks
 #   SEED=N               determines the order of the faults (default: random)
@@ -55,6 +56,6 @@ timeout 1h "$checker" history.jsonl faults.txt 2>&1 | tee verdict.md || status=1
 ! grep --ignore-case panic clientv3-bench-*/*.log || die "a member panicked"
 # Failed operations are always linearizable, so also require that no client goes three minutes without a success.
 awk -F '[:,]' '/"operation"/ { if (!/"error"/ || !($4 in success)) success[$4] = $8; if ($8 - success[$4] > 180e9) exit 1 }' history.jsonl ||
-    die "a client of the history recorder made no progress"
+    die "a client in history.jsonl had no successful operation for three minutes"
 [ $status = 0 ] || die "failed; see $output"
 echo "endurance: passed; check $output/plot.svg for leaks"

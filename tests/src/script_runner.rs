@@ -82,7 +82,7 @@ pub async fn compare(stores: &mut [Store], script: &str) -> Result<(), Box<Diffe
         "(reset)",
         &bases.iter().map(|base| format!("{base:?}")).collect::<Vec<_>>(),
     )?;
-    let base = base.expect("the oracle can be reset");
+    let base = base.expect("the first store can be reset");
 
     let mut executed = String::new();
     for text in split(script) {
@@ -770,7 +770,11 @@ fn describe_members(
         .iter()
         .map(|member| {
             let urls = if member.id == member_id {
-                format!("own, {} and {} URLs", member.peer_ur_ls.len(), member.client_ur_ls.len())
+                format!(
+                    "self, {} peer and {} client URLs",
+                    member.peer_ur_ls.len(),
+                    member.client_ur_ls.len()
+                )
             } else {
                 format!("{:?} {:?}", member.peer_ur_ls, member.client_ur_ls)
             };

@@ -471,7 +471,7 @@ impl World {
             self.state.violations.push(format!("the leader {:x} was removed", request.id));
         }
         if !self.has_quorum() {
-            self.state.violations.push(format!("no quorum without {:x}", request.id));
+            self.state.violations.push(format!("removing {:x} broke the quorum", request.id));
         }
         Ok(pb::MemberRemoveResponse::default().encode_to_vec())
     }

@@ -1,7 +1,8 @@
 //! Reserved disk space, so that a member with a full disk can still restart, delete and compact.
 //!
-//! The reserve is a preallocated file that is deleted at startup if the disk is full. Clients must not use up the
-//! freed space until the reserve can be recreated. See docs/decisions/2026-12-26-disk-reserve.md.
+//! The reserve is a preallocated file that is deleted at startup if the disk is full. Until the reserve can be
+//! recreated, puts may be rejected so that clients do not use up the freed space. See
+//! docs/decisions/2026-12-26-disk-reserve.md.
 
 use std::fs::{self, File};
 use std::io;

@@ -190,7 +190,10 @@ mod tests {
         fs::write(&table, "x").unwrap();
         for _ in 0..2 {
             drop(PinnedSstFiles::pin(root.path()).unwrap());
-            assert!(root.path().join(LINKS_DIRECTORY).exists(), "links must remain");
+            assert!(
+                root.path().join(LINKS_DIRECTORY).exists(),
+                "dropping the pin must leave the links, as a crash would"
+            );
         }
         PinnedSstFiles::remove_leftovers(root.path()).unwrap();
         assert!(!root.path().join(LINKS_DIRECTORY).exists());

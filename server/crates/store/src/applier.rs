@@ -42,7 +42,7 @@ use crate::view::{ScanError, count_live};
 /// How many bytes of `prev_kv` a command preloads for watchers. Limited because the keys may not be watched at all. The
 /// watch hub loads the rest on demand.
 const PREV_KV_BYTES_PER_COMMAND: usize = 1 << 20;
-/// The `prev_kv` preload limit for a whole batch. A smaller `deletion_bytes_max` lowers it.
+/// How many bytes of `prev_kv` a whole batch preloads, unless `deletion_bytes_max` is smaller.
 const PREV_KV_BYTES_PER_BATCH: usize = 8 << 20;
 /// The size limit of the in-memory log of recent key creations and deletions. A count query may scan that whole log
 /// under a lock, which takes about 1 ms.
@@ -356,7 +356,7 @@ impl Applier {
             None => {
                 self.rebuild_key_counts()?;
                 self.block_changes()?.ok_or_else(|| {
-                    EngineError::Corrupt("a deleted key is not in the store".to_owned())
+                    EngineError::Corrupt("the key counts are inconsistent even after a rebuild: a key being deleted is not in the store".to_owned())
                 })?
             }
         };
@@ -418,8 +418,8 @@ impl Applier {
         }
     }
 
-    /// Rebuilds key counts that disagree with the keys. They are only an index, so no data is lost and other members
-    /// are unaffected.
+    /// Rebuilds key counts that disagree with the keys. The counts are only an index, so no data is lost and other
+    /// members are unaffected.
     ///
     /// Readers switch to the new counts atomically. The rows are written with the next batch; after a crash before
     /// then, the rebuild is repeated.

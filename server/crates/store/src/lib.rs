@@ -7,7 +7,7 @@
 //! Command ─► Applier::execute ─► overlay (uncommitted rows) ─► Applier::commit ─► Engine::write
 //!                 ▲                                                  │ publishes the revision
 //!                 └── metadata cache ◄── Engine                      ▼
-//! request ─► Reader::range ─► rows of `latest` ≤ R, else the history index ─► response at R
+//! read at revision R ─► Reader::range ─► `latest`, or the history index for keys changed after R
 //! ```
 //!
 //! A *pair* is an `mvccpb.KeyValue`. The `revisions` table has one *record* per change, and `latest` has the newest

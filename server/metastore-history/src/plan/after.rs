@@ -1,4 +1,5 @@
-//! Checks the state after a plan: no controller may delete data, and the API server's invariants must hold.
+//! Checks the state that an undo plan would leave: no controller may delete data, and the API server's invariants must
+//! hold.
 
 use std::collections::HashMap;
 
@@ -16,9 +17,9 @@ use crate::selection::{State, deep_copy, prefix_range};
 pub struct OwnershipIndex {
     /// The keys and the UIDs of dependents, by the UID of their owner.
     dependents: HashMap<String, Vec<(Bytes, String)>>,
-    /// The objects of each Namespace or CRD, as `(key, is_regenerated)`.
+    /// The objects of each Namespace or CRD, each as its key and whether a controller would recreate it.
     contents: HashMap<Bytes, Vec<(Bytes, bool)>>,
-    /// The keys and the mod revisions of the objects whose owners are unknown.
+    /// The keys and the mod revisions of the objects that cannot be decoded, so that their owners are unknown.
     unreadable: Vec<(Bytes, i64)>,
 }
 

@@ -1,4 +1,4 @@
-//! Undo Jobs and the daily test restore of the history archive. Membership changes and restarts never block them.
+//! Undo Jobs and the daily test restore of the history archive. Neither waits for membership changes or restarts.
 
 use std::time::Duration;
 
@@ -27,8 +27,9 @@ fn undo_step(
     task: &TaskObservation,
     undo: &UndoTask,
 ) -> Option<(TaskStep, &'static str)> {
-    let fail =
-        |result| Some((TaskStep::Finish { phase: JobPhase::Failed, result }, "it has failed"));
+    let fail = |result| {
+        Some((TaskStep::Finish { phase: JobPhase::Failed, result }, "the undo has failed"))
+    };
     let is_pending = task.status.phase == JobPhase::Pending;
     let report_progress = |result: Option<String>| {
         let has_changed = is_pending || task.status.result != result;
@@ -38,10 +39,10 @@ fn undo_step(
     let is_expired = undo.expires_at.as_ref().is_some_and(|time| context.now >= time.0);
     match &task.job {
         JobState::Missing if is_pending && is_expired => {
-            fail("it expired before it could start, and has written nothing".into())
+            fail("the undo expired before it could start, and has written nothing".into())
         }
         JobState::Missing if is_pending && is_overdue => {
-            fail("it could not start within an hour, and has written nothing".into())
+            fail("the undo could not start within an hour, and has written nothing".into())
         }
         JobState::Missing if is_pending => {
             let has_quorum = context.health.has_quorum();
@@ -50,7 +51,7 @@ fn undo_step(
         }
         // A second Job could resurrect keys that clients have deleted since the first Job ran.
         JobState::Missing => fail(
-            "its Job is gone, and may have written keys; check with a dry run that sets `at`"
+            "the undo Job is gone, and may have written keys; check with a dry run that sets `at`"
                 .into(),
         ),
         JobState::Running => report_progress(None),
@@ -60,7 +61,7 @@ fn undo_step(
             Some((finish_step(undo, report), "finished"))
         }
         JobState::Succeeded(_) => {
-            fail("its Job succeeded, but the report was lost; check with a dry run".into())
+            fail("the undo Job succeeded, but the report was lost; check with a dry run".into())
         }
     }
 }

@@ -94,7 +94,8 @@ impl LeaderLossDetector {
             tokio::time::sleep(CAMPAIGN_STAGGER).await;
             let started = Instant::now();
             let is_confirmed = self.quorum_confirms_leader_loss(&voters, leader, term).await;
-            // Allow twice this member's polling time, because the member whose turn is earlier may have to reconnect.
+            // A turn allows twice the time that this member took to poll the voters, because a member with an earlier
+            // turn may have to reconnect to them first.
             let turn = CAMPAIGN_STAGGER + 2 * started.elapsed();
             tokio::time::sleep(turn * rank as u32).await;
             if is_resolved() {

@@ -11,6 +11,7 @@
 //! search a/ word+word after                               -> up to two keys with their value sizes /total
 //! ```
 //!
+//! In a response, `@N` is the header's revision and `/N` is the count.
 //! `full` shows a key-value pair as `a=1(create,mod,version,lease)`. An error is shown by its name.
 
 use std::sync::Arc;
