@@ -659,7 +659,7 @@ fn troubleshooting_lists_every_error_with_its_code() {
 }
 
 #[test]
-fn supported_options_are_read() {
+fn the_server_reads_every_supported_option() {
     let sources: Vec<_> = files_with_extension("server", "rs")
         .iter()
         .filter(|path| !path.ends_with("options/src/options.rs"))

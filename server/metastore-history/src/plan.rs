@@ -296,7 +296,7 @@ pub async fn plan(
                 .extend(writes.remove(&key).map(|write| write.item));
         }
     }
-    planner.empty_deleted_namespaces(&mut writes).await?;
+    planner.delete_contents_of_deleted_namespaces(&mut writes).await?;
     plan.warnings = planner.warnings(&writes).await?;
     plan.writes = planner.sort_writes(writes).await?;
     for word in options.with.iter().chain(&options.without).chain(&options.only) {

@@ -579,7 +579,7 @@ impl Applier {
         .encode();
         // Slice the key from the key-value pair, so that they share one allocation and do not pin the command's buffer.
         let key = encoding::key(&pair)?;
-        self.move_attachment(&key, live.map_or(0, |live| live.lease), lease);
+        self.change_lease(&key, live.map_or(0, |live| live.lease), lease);
         let previous = Metadata::predecessor(before, revision.main);
         let row = LatestRow {
             revision,
@@ -598,7 +598,7 @@ impl Applier {
             key_value: pair.clone(),
             previous: match version {
                 1 => Revision::NONE,
-                _ => self.visible_previous(previous, revision.main)?,
+                _ => self.prev_kv_revision(previous, revision.main)?,
             },
             previous_key_value: None,
         };
@@ -656,7 +656,7 @@ impl Applier {
                 }
                 None => None,
             };
-            self.move_attachment(&key, live.lease, 0);
+            self.change_lease(&key, live.lease, 0);
             let is_committed = live.revision.main <= self.overlay.committed_revision;
             if may_spill && is_committed && self.deletion_bytes >= self.deletion_bytes_max {
                 let revision = write.next();
@@ -700,7 +700,7 @@ impl Applier {
             tombstone: true,
             key_value: None,
         };
-        let previous = self.visible_previous(live.revision, revision.main)?;
+        let previous = self.prev_kv_revision(live.revision, revision.main)?;
         let event = StoredEvent::deletion(&key, revision, previous)?;
         self.record(write, key, row, stored, event, previous_pair, Some(live))
     }
@@ -763,7 +763,7 @@ impl Applier {
 
     /// The revision of a watch's `prev_kv`: the key's state at `main` - 1. This is not the immediate predecessor if a
     /// transaction changed the key twice.
-    fn visible_previous(&self, mut previous: Revision, main: i64) -> Result<Revision, EngineError> {
+    fn prev_kv_revision(&self, mut previous: Revision, main: i64) -> Result<Revision, EngineError> {
         if previous.main != main {
             // The common case. The caller has already checked for a tombstone.
             return Ok(previous);
@@ -779,7 +779,7 @@ impl Applier {
         Ok(previous)
     }
 
-    fn move_attachment(&mut self, key: &[u8], from: i64, to: i64) {
+    fn change_lease(&mut self, key: &[u8], from: i64, to: i64) {
         if from == to {
             return;
         }
@@ -795,7 +795,7 @@ impl Applier {
 
     /// Detaches a key from a lease that does not exist in this store. The stored pair keeps the lease id.
     pub(crate) fn detach(&mut self, key: &[u8], lease: i64) {
-        self.move_attachment(key, lease, 0);
+        self.change_lease(key, lease, 0);
     }
 
     // ---- reads of the current state ---------------------------------------------------------

@@ -116,7 +116,7 @@ impl Importer {
                         Some(history_index::row_value(replaced)),
                     ));
                 }
-                self.move_attachment(&mut batch.rows, &key, before, fields.lease);
+                self.change_lease(&mut batch.rows, &key, before, fields.lease);
                 let row = LatestRow {
                     revision,
                     create_revision: fields.create_revision,
@@ -155,7 +155,7 @@ impl Importer {
     }
 
     /// Moves `key` from its previous lease to `lease`. Skips attachments to missing leases, as etcd does at startup.
-    fn move_attachment(
+    fn change_lease(
         &self,
         rows: &mut Vec<(Table, Bytes, Option<Bytes>)>,
         key: &[u8],

@@ -458,7 +458,7 @@ impl Planner<'_> {
     }
 
     /// Deletes the objects that controllers have created in a namespace that the plan deletes. Otherwise they would be orphaned.
-    pub(super) async fn empty_deleted_namespaces(
+    pub(super) async fn delete_contents_of_deleted_namespaces(
         &mut self,
         writes: &mut Writes,
     ) -> anyhow::Result<()> {

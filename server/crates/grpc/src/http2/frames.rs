@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn oversized_headers_are_not_visited_even_if_complete() {
+    fn the_payload_of_an_oversized_headers_frame_is_not_inspected_even_if_complete() {
         let mut queue = FrameQueue::default();
         queue.buffer().extend(encode(HEADERS, 4, 1, &vec![0; PAYLOAD_BYTES_MAX + 1]));
         queue.inspect(|_, payload| assert!(payload.is_empty()));
