@@ -43,13 +43,13 @@ exec_on() {
     [ "$1" = arm64 ] || exec "$native/$2" "${@:3}"
     exec qemu-aarch64 -cpu neoverse-n1 -L $sysroot "$target/$triple/debug/$2" "${@:3}"
 }
-on() { (exec_on "$@"); }
+run_on() { (exec_on "$@"); }
 kill_all() { { jobs -pr | xargs -r kill -KILL || true; wait; } 2>/dev/null; }
 trap kill_all EXIT
 
 declare -A client=([amd64]=http://127.0.0.1:26479 [arm64]=http://127.0.0.1:26489)
 declare -A peer=([amd64]=http://127.0.0.1:26480 [arm64]=http://127.0.0.1:26490)
-ctl() { on "$1" metastorectl --endpoints="${client[$1]}" --dial-timeout=30s --command-timeout=30s "${@:2}"; }
+ctl() { run_on "$1" metastorectl --endpoints="${client[$1]}" --dial-timeout=30s --command-timeout=30s "${@:2}"; }
 # The linearizable read waits until the member has caught up.
 hashkv() { ctl "$1" get key >/dev/null && ctl "$1" endpoint hashkv | cut -d, -f2-; }
 is_deleted() { ctl "$1" get "$2" --count-only -w fields | grep -x '"Count" : 0'; }
@@ -62,7 +62,7 @@ start() {
     eventually ctl "$1" get key
 }
 
-check() {
+check_portability() {
     local engine=$1 from=$2 to=$3 name=$1-$2 lease hash number
     say "$engine: put, get, watch and lease expiry on $from"
     start "$from" "$name"
@@ -78,15 +78,15 @@ check() {
     hash=$(hashkv "$from")
     ctl "$from" snapshot save "$name.db" 2>>"$name.log"
     exec_on "$from" metastore-history archive --endpoints="${client[$from]}" --to="$name.archive" &>>"$name.log" &
-    eventually on "$to" metastore-history export --from="$name.archive" "$name.exported.db"
-    expect value "$(on "$to" metastore-history show key=key --from="$name.exported.db" 2>>"$name.log")"
+    eventually run_on "$to" metastore-history export --from="$name.archive" "$name.exported.db"
+    expect value "$(run_on "$to" metastore-history show key=key --from="$name.exported.db" 2>>"$name.log")"
     kill_all
 
     say "$engine: $to restores the snapshot, and opens the data directory of the killed member"
-    on "$to" metastoreutl snapshot restore "$name.db" --engine="$engine" --data-dir="$name-restored" 2>>"$name.log"
+    run_on "$to" metastoreutl snapshot restore "$name.db" --engine="$engine" --data-dir="$name-restored" 2>>"$name.log"
     cp -a "$name" "$name-copied"
     for directory in "$name"-{restored,copied}; do
-        on "$to" metastoreutl verify "$directory"
+        run_on "$to" metastoreutl verify "$directory"
         start "$to" "$directory"
         expect "$hash" "$(hashkv "$to")"
         kill_all
@@ -105,7 +105,7 @@ check() {
 
 export XDG_STATE_HOME=$work/state
 for engine in rocksdb memory; do
-    check $engine amd64 arm64
-    check $engine arm64 amd64
+    check_portability $engine amd64 arm64
+    check_portability $engine arm64 amd64
 done >output.log
 say passed

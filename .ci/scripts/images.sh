@@ -38,8 +38,8 @@ add_package() {
     [ ! -e "/usr/share/doc/${2%:*}/copyright" ] || copy "$1" "/usr/share/doc/${2%:*}/copyright"
 }
 
-# root_filesystem NAME BINARY…
-root_filesystem() {
+# build_root_filesystem NAME BINARY…
+build_root_filesystem() {
     local root=$work/$1 binary library owner
     shift
     mkdir -p "$root"/{etc,tmp,usr/local/bin,var/lib/{dpkg/status.d,etcd,metastore}}
@@ -65,8 +65,8 @@ root_filesystem() {
     echo "hosts: files dns" >"$root/etc/nsswitch.conf"
 }
 
-# image NAME CONFIG: writes an image's layer and configuration. CONFIG holds extra JSON fields for the configuration.
-image() {
+# write_image NAME CONFIG: writes an image's layer and configuration. CONFIG holds extra JSON fields for the configuration.
+write_image() {
     local name=$1 layer
     "${tar[@]}" --file "$work/$name.tar" --directory "$work/$name" .
     layer=$(sha256sum "$work/$name.tar" | cut -d' ' -f1)
@@ -81,12 +81,12 @@ JSON
 
 # A drop-in replacement for etcd's image, with the same commands, working directory and user. It runs as root, because
 # only root can read kubeadm's TLS keys and data directory.
-root_filesystem metastore metastore metastorectl metastoreutl
+build_root_filesystem metastore metastore metastorectl metastoreutl
 for suffix in "" ctl utl; do ln -s "metastore$suffix" "$work/metastore/usr/local/bin/etcd$suffix"; done
-image metastore '"User": "0", "Cmd": ["/usr/local/bin/etcd"], "WorkingDir": "/var/lib/etcd", "ExposedPorts": {"2379/tcp": {}, "2380/tcp": {}}'
+write_image metastore '"User": "0", "Cmd": ["/usr/local/bin/etcd"], "WorkingDir": "/var/lib/etcd", "ExposedPorts": {"2379/tcp": {}, "2380/tcp": {}}'
 
-root_filesystem metastore-operator metastore-operator kubectl-metastore metastoreutl metastore-history
-image metastore-operator "\"User\": \"$nonroot:$nonroot\", \"Entrypoint\": [\"/usr/local/bin/metastore-operator\"], \"WorkingDir\": \"/var/lib/metastore\""
+build_root_filesystem metastore-operator metastore-operator kubectl-metastore metastoreutl metastore-history
+write_image metastore-operator "\"User\": \"$nonroot:$nonroot\", \"Entrypoint\": [\"/usr/local/bin/metastore-operator\"], \"WorkingDir\": \"/var/lib/metastore\""
 
 echo "[$(paste --serial --delimiters=, "$work/list")]" >"$work/manifest.json"
 mkdir -p "$(dirname "$archive")"

@@ -172,7 +172,7 @@ impl<'a> Parser<'a> {
         Some(word.split_once('=').unwrap_or((word, "")))
     }
 
-    fn unknown(&self, word: &str) -> ! {
+    fn panic_on_unknown_word(&self, word: &str) -> ! {
         panic!("`{}`: unknown word `{word}`", self.text)
     }
 
@@ -258,7 +258,7 @@ impl<'a> Parser<'a> {
                 self.next += usize::from(self.peek().is_some());
                 Step::Raw { path, message }
             }
-            other => self.unknown(other),
+            other => self.panic_on_unknown_word(other),
         }
     }
 
@@ -281,7 +281,7 @@ impl<'a> Parser<'a> {
                 "maxmod" => request.max_mod_revision = self.number(value),
                 "mincreate" => request.min_create_revision = self.number(value),
                 "maxcreate" => request.max_create_revision = self.number(value),
-                other => self.unknown(other),
+                other => self.panic_on_unknown_word(other),
             }
         }
         request
@@ -305,7 +305,7 @@ impl<'a> Parser<'a> {
                 "prev" => request.prev_kv = true,
                 "ignore_value" => request.ignore_value = true,
                 "ignore_lease" => request.ignore_lease = true,
-                other => self.unknown(other),
+                other => self.panic_on_unknown_word(other),
             }
         }
         request
@@ -344,7 +344,7 @@ impl<'a> Parser<'a> {
                 "del" => Some(Request::RequestDeleteRange(self.delete())),
                 "txn" => Some(Request::RequestTxn(self.txn())),
                 "nothing" => None,
-                other => self.unknown(other),
+                other => self.panic_on_unknown_word(other),
             };
             operations.push(pb::RequestOp { request });
             self.take(";");
@@ -363,7 +363,7 @@ impl<'a> Parser<'a> {
             "!=" => 3,
             other => match other.strip_prefix('r') {
                 Some(number) => self.enum_value(number, &[]),
-                None => self.unknown(other),
+                None => self.panic_on_unknown_word(other),
             },
         };
         let operand = self.word();
@@ -393,7 +393,7 @@ impl<'a> Parser<'a> {
                 "fragment" => request.fragment = true,
                 "notify" => request.progress_notify = true,
                 "id" => request.watch_id = self.number(value),
-                other => self.unknown(other),
+                other => self.panic_on_unknown_word(other),
             }
         }
         Step::Watch { stream, request }
@@ -418,7 +418,7 @@ impl<'a> Parser<'a> {
             "get" => 0,
             "raise" => 1,
             "disarm" => 2,
-            other => self.unknown(other),
+            other => self.panic_on_unknown_word(other),
         };
         let mut request = pb::AlarmRequest { action, ..Default::default() };
         if self.peek().is_some() {

@@ -102,7 +102,7 @@ function yaml(value, indent = "") {
 }
 
 // Indents JSON, changing only whitespace. JSON.stringify would reformat numbers, sort numeric keys and drop duplicates.
-function indented(json) {
+function indentJson(json) {
   let line = "\n";
   let length = 0;
   return json.replace(/"(?:[^"\\]+|\\.)*"|[[{]\s*[\]}]|[[\]{},:]|\s+/g, (part) => {
@@ -162,7 +162,7 @@ export function availableFormats(bytes) {
     formats.push(["YAML", () => yaml(sanitize(object))], ["Full YAML", () => yaml(object)]);
   if (object && plain !== null) {
     try {
-      const json = indented(plain);
+      const json = indentJson(plain);
       formats.push(["JSON", () => json]);
     } catch {
       // Too deeply nested to indent. The Text format still shows it.

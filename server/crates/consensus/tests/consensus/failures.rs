@@ -193,7 +193,7 @@ async fn leadership_is_not_transferred_to_an_unresponsive_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_transfer_does_not_stop_writes() {
+async fn a_failed_leadership_transfer_does_not_stop_writes() {
     let cluster = Cluster::with_voters(3, test_options()).await;
     let leader = cluster.leader().await;
     let target = leader % 3 + 1;

@@ -178,7 +178,7 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sole_voter_serves_no_read_older_than_its_learner() {
+async fn a_read_on_a_sole_voter_sees_what_its_learner_has_applied() {
     let mut cluster = Cluster::with_voters(1, test_options()).await;
     cluster.propose("first").await;
     cluster.start(2);
