@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Prints the table of `make bench-degraded`: etcd and MetaStore under high latency, low bandwidth, slow disks and
-# pauses. The tests in tests/tests/members/degraded.rs print the measurements, even if they fail later. A missing
+# pauses. The tests in tests/tests/members/degraded.rs print each measurement as they take it. A missing
 # value means that the test did not get that far. Takes five minutes, and needs an otherwise idle machine.
 set -euo pipefail
 

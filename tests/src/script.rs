@@ -28,7 +28,7 @@
 //!   as raw enum values; the operand `nothing` omits the operand.
 //! * RANGE: `a` one key, `a..b` the range `[a, b)`, `a..` all keys from a, `a*` a prefix, `*` everything.
 //! * KEY, VALUE: text; `''` is empty, `\xHH` one byte, `a~N` the letter a repeated N times.
-//! * R: a revision; `@+2` is two after the revision at which the script began. ID: a number, or
+//! * R: a revision; `@+2` is the script's starting revision plus 2. ID: a number, or
 //!   `self` for the responding member.
 
 use bytes::Bytes;

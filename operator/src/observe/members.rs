@@ -186,7 +186,7 @@ fn node_unresponsive_since(pod: &Pod) -> Option<Timestamp> {
     scheduled.or_else(|| pod.creation_timestamp()).map(|time| time.0)
 }
 
-/// Returns an image's tag, or `None` if it has a digest. A colon before the last slash belongs to a port.
+/// Returns an image's tag, or `None` if the image is pinned by digest. A colon before the last slash belongs to a port.
 pub fn image_tag(image: &str) -> Option<&str> {
     let (_, tag) = image.rsplit_once('/').unwrap_or(("", image)).1.split_once(':')?;
     (!tag.contains('@') && !image.contains('@')).then_some(tag)

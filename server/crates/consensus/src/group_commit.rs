@@ -2,7 +2,7 @@
 //!
 //! Each replication round costs every member a sync and several wakeups, however few entries it carries. With fast
 //! disks and links, rounds stay small and that overhead dominates. So under load, new proposals wait for the previous
-//! batch to be applied, as in Nagle's algorithm. On slower links they do not wait, because that would add up to a
+//! batch to be applied, as in Nagle's algorithm. On slower links proposals do not wait, because that would add up to a
 //! round trip to each write.
 
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::counters::Counters;
 use crate::entry_log::EntryLog;
 use crate::raft_types::{Command, CommittedLeaderId, TypeConfig};
 
-/// Proposers wait while the queue is full. The `ProposalLimiter` bounds its size in bytes.
+/// Proposers wait while the queue is full. The `ProposalLimiter` bounds the queue's size in bytes.
 pub(crate) const QUEUED_PROPOSALS_MAX: usize = 1 << 16;
 /// Proposals wait only while at least this many entries are in flight, so light loads see no added latency.
 const IN_FLIGHT_ENTRIES_MIN: u64 = 4;

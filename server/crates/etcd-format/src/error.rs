@@ -27,7 +27,7 @@ pub enum FileError {
         found: String,
     },
     /// The file is corrupt. Use another copy.
-    #[error("{} is damaged at byte {offset}: {what}; nothing was repaired, use another copy", path.display())]
+    #[error("{} is damaged at byte {offset}: {what}; use another copy of the file", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,

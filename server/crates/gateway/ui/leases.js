@@ -64,7 +64,7 @@ export async function show({ main, signal, reportError, isReadOnly }) {
         h("h1", "You cannot see the leases."),
         h(
           "p",
-          "Some of them have keys that your roles do not let you read. A user with the root role sees all leases.",
+          "Some leases have keys that your roles do not let you read. A user with the root role sees all leases.",
         ),
       ]);
       return;
@@ -80,7 +80,7 @@ export async function show({ main, signal, reportError, isReadOnly }) {
     const focused = document.activeElement.id;
     patch(main, [
       h("h1", headline),
-      h("p", "A client renews its lease as long as it runs. When the lease expires, its keys are deleted."),
+      h("p", "A running client keeps renewing its lease. When the lease expires, its keys are deleted."),
       all.length
         ? table("Leases", ["Keys", "Time left", "Lease", ""], all.map(row))
         : steps(["metastorectl lease grant 60", "metastorectl put --lease=ID services/web 10.0.0.7"]),

@@ -66,7 +66,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
       !status.hasQuorum && {
         id: "recover",
         title: "Disaster recovery",
-        text: "Only if a quorum is permanently lost. If other members are still serving, this causes a split brain. Writes that only they had are lost.",
+        text: "Use this only if the quorum is permanently lost. If other members are still serving, this causes a split brain. Writes that never reached the surviving member are lost.",
         estimate: "a few seconds",
         effect: "Writes work again",
         action: "Show how",
@@ -119,7 +119,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
               title: "Disarm the alarm",
               text:
                 alarmType === "CORRUPT"
-                  ? "Disarm CORRUPT only after removing the corrupt member. On the source of a live migration, this causes a split brain."
+                  ? "Disarm CORRUPT only after removing the corrupt member. On the source of a live migration, disarming causes a split brain."
                   : "NOSPACE is raised again if the store is still full.",
               estimate: "instant",
               effect: alarmsToDisarm.length < alarms.length ? "Another alarm still blocks writes" : "Writes work again",
@@ -170,7 +170,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
               members.length > 1 && {
                 id: "remove",
                 title: "Remove a member",
-                text: "The others continue without it. Then you can add a new one in its place.",
+                text: "The remaining members keep serving. You can then add a replacement.",
                 estimate: "instant",
                 effect: "Its clients fail over",
                 action: "Remove",

@@ -16,12 +16,12 @@ pub(crate) struct Rows {
     pub latest: BTreeMap<Bytes, LatestRow>,
     pub revisions: BTreeMap<Revision, (bool, RevisionRecord)>,
     pub tables: [BTreeMap<Bytes, Bytes>; Table::ALL.len()],
-    /// The sequence numbers of the open views.
+    /// The sequence numbers of the open views (point-in-time readers).
     pub views: BTreeSet<u64>,
     /// The sequence number of the most recent view.
     pub last_view: u64,
     /// Records deleted while views were open, each with the sequence number of the newest view at its deletion. Only
-    /// that view and older ones still see them.
+    /// that view and older ones still see the record.
     pub deferred_deletes: HashMap<Revision, u64>,
 }
 
@@ -77,7 +77,7 @@ impl Rows {
             *existing = row;
             return 0;
         }
-        // Copy the key: it is a slice of the key-value pair, and would pin the first value forever.
+        // Copy the key: it is a slice of the key-value pair, and would keep the key's first value in memory forever.
         let size_delta = latest_bytes(&key);
         self.latest.insert(Bytes::copy_from_slice(&key), row);
         size_delta

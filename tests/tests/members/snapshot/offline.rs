@@ -271,7 +271,7 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
             rejected += usize::from(!is_imported(&format!("bit {} of byte {at}", number % 8)));
         }
         assert!(rejected > 0, "no corruption was detected");
-        eprintln!("{rejected} of 60 rejected");
+        eprintln!("{rejected} of 60 corrupted databases were rejected");
     })
     .await;
 }

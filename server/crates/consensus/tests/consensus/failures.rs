@@ -141,7 +141,7 @@ async fn an_isolated_follower_reports_no_leader_and_does_not_disrupt_the_cluster
     cluster.network.heal();
     cluster.converge().await;
     assert_eq!(cluster.leader().await, leader);
-    assert_eq!(cluster.consensus(follower).term(), term, "pre-vote keeps the term");
+    assert_eq!(cluster.consensus(follower).term(), term, "pre-vote must prevent a term bump");
     // Heartbeats resume on a new connection, because the old one is a black hole.
     eventually("the follower acknowledges heartbeats", || {
         let progress = cluster.consensus(leader).progress();

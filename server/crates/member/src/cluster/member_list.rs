@@ -63,7 +63,7 @@ impl SharedMemberList {
     /// Applies a cluster request and returns the resulting member list.
     ///
     /// # Errors
-    /// `MemberNotFound` or `PeerURLExist` for an invalid member update. Return it to the client.
+    /// `MemberNotFound` or `PeerURLExist` for an invalid member update. Return the error to the client.
     pub fn apply(
         &self,
         applier: &mut Applier,
@@ -94,8 +94,8 @@ impl SharedMemberList {
         });
     }
 
-    /// Applies a membership change. It cannot fail, because Raft has already changed its configuration, so
-    /// [`MemberList::check_change`] must pass before the change is proposed.
+    /// Applies a membership change. Raft has already changed its configuration, so it is too late to reject the change.
+    /// Validate it with [`MemberList::check_change`] before proposing.
     pub fn apply_membership(
         &self,
         applier: &mut Applier,
@@ -255,7 +255,7 @@ fn log_cluster_version(before: &MemberList, after: &MemberList) {
     }
 }
 
-/// Removes all members except `id`, and makes it a voter.
+/// Removes all members except `id`, and makes that member a voter.
 fn force_single_member(applier: &mut Applier, member_list: &mut MemberList, id: MemberId) {
     let others: Vec<MemberId> =
         member_list.members.keys().copied().filter(|other| *other != id).collect();
