@@ -11,12 +11,12 @@ use crate::bucket::{decode, encode};
 use crate::format::History;
 
 /// Replaces the file atomically, with mode 0600, and syncs it.
-pub fn write(path: &Path, writes: &History, key: Option<&str>) -> anyhow::Result<()> {
+pub fn write(path: &Path, writes: &History, encryption_key: Option<&str>) -> anyhow::Result<()> {
     let save = || {
         let directory = path.parent().context("the path has no parent directory")?;
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
-        file.write_all(&encode(writes, key)?)?;
+        file.write_all(&encode(writes, encryption_key)?)?;
         file.as_file().sync_all()?;
         file.persist(path)?;
         anyhow::Ok(File::open(directory)?.sync_all()?)
@@ -26,7 +26,7 @@ pub fn write(path: &Path, writes: &History, key: Option<&str>) -> anyhow::Result
     })
 }
 
-pub fn read(path: &Path, key: Option<&str>) -> anyhow::Result<History> {
+pub fn read(path: &Path, encryption_key: Option<&str>) -> anyhow::Result<History> {
     let encoded = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    decode(&path.to_string_lossy(), &encoded, key)
+    decode(&path.to_string_lossy(), &encoded, encryption_key)
 }

@@ -79,7 +79,7 @@ async fn usage_works_against_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn usage_reports_sizes_with_a_warning_without_a_quorum() {
+async fn without_a_quorum_usage_warns_but_still_reports_sizes() {
     with_test_timeout(TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 2).await;
         cluster.members[0].client().put("app/key", "value").await.unwrap();

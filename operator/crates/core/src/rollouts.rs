@@ -19,14 +19,14 @@ const STARTUP_DELAY: SignedDuration = SignedDuration::from_secs(60);
 #[derive(Debug)]
 pub struct RolloutLimiter {
     max_clusters: usize,
-    first_pass: Option<Timestamp>,
+    first_reconcile_at: Option<Timestamp>,
     clusters: BTreeSet<ClusterName>,
 }
 
 impl RolloutLimiter {
     /// Allows at most `max_clusters` concurrent rollouts; 0 means unlimited.
     pub fn new(max_clusters: usize) -> Self {
-        Self { max_clusters, first_pass: None, clusters: BTreeSet::new() }
+        Self { max_clusters, first_reconcile_at: None, clusters: BTreeSet::new() }
     }
 
     /// Whether this cluster's members may restart. Also takes a slot for a rollout in progress, and releases it once
@@ -38,7 +38,7 @@ impl RolloutLimiter {
         observed: &Observation,
         now: Timestamp,
     ) -> bool {
-        let first_pass = *self.first_pass.get_or_insert(now);
+        let first_reconcile_at = *self.first_reconcile_at.get_or_insert(now);
         let is_inactive = spec.paused
             || spec.hibernated
             || observed.is_deleting
@@ -65,12 +65,12 @@ impl RolloutLimiter {
         } else if observed.members.iter().any(has_new_template) {
             self.clusters.insert(name.clone());
         }
-        let has_startup_delay_elapsed = now.duration_since(first_pass) >= STARTUP_DELAY;
-        self.has_slot(name)
+        let has_startup_delay_elapsed = now.duration_since(first_reconcile_at) >= STARTUP_DELAY;
+        self.holds_or_can_take_slot(name)
             && (self.max_clusters == 0 || self.clusters.contains(name) || has_startup_delay_elapsed)
     }
 
-    fn has_slot(&self, name: &ClusterName) -> bool {
+    fn holds_or_can_take_slot(&self, name: &ClusterName) -> bool {
         self.max_clusters == 0
             || self.clusters.contains(name)
             || self.clusters.len() < self.max_clusters
@@ -88,11 +88,11 @@ impl RolloutLimiter {
         if !needs_slot || !is_operator_upgrade_rollout(observed) {
             return true;
         }
-        let has_slot = self.has_slot(name);
-        if has_slot {
+        let holds_or_can_take_slot = self.holds_or_can_take_slot(name);
+        if holds_or_can_take_slot {
             self.clusters.insert(name.clone());
         }
-        has_slot
+        holds_or_can_take_slot
     }
 
     /// Forgets a cluster that was deleted.

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 const CHECKSUM: &str = "checksum";
 
-fn backup_path(path: &Path) -> PathBuf {
+fn copy_path(path: &Path) -> PathBuf {
     with_suffix(path, ".copy")
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn read<T: Serialize + DeserializeOwned>(
     path: &Path,
     decode_legacy: impl FnOnce(&[u8]) -> Option<T>,
 ) -> io::Result<Option<T>> {
-    let (primary, copy) = (fs::read(path), fs::read(backup_path(path)));
+    let (primary, copy) = (fs::read(path), fs::read(copy_path(path)));
     let is_missing = |file: &io::Result<Vec<u8>>| {
         file.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     };
@@ -92,7 +92,7 @@ pub(crate) fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
     let mut object = serde_json::to_value(value)?;
     object[CHECKSUM] = checksum(&object).into();
     let bytes = serde_json::to_vec_pretty(&object)?;
-    for target in [path, &backup_path(path)] {
+    for target in [path, &copy_path(path)] {
         replace(target, &bytes).map_err(|error| with_path(&error, "write", target))?;
     }
     Ok(())
@@ -122,7 +122,7 @@ mod tests {
     type Numbers = BTreeMap<String, u64>;
 
     #[test]
-    fn no_flipped_bit_changes_the_value() {
+    fn a_flipped_bit_never_yields_a_wrong_value() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         let value = Numbers::from([("id".into(), 1_234_567)]);
@@ -144,14 +144,14 @@ mod tests {
         let read = || read(&path, |bytes| serde_json::from_slice::<Numbers>(bytes).ok());
         assert_eq!(read().unwrap(), None);
         write(&path, &value).unwrap();
-        for damaged in [&path, &backup_path(&path), &path] {
+        for damaged in [&path, &copy_path(&path), &path] {
             fs::write(damaged, r#"{"id":8}"#).unwrap();
             assert_eq!(read().unwrap().as_ref(), Some(&value));
             fs::remove_file(damaged).unwrap();
             assert_eq!(read().unwrap().as_ref(), Some(&value));
         }
         fs::write(&path, r#"{"id":8}"#).unwrap();
-        fs::write(backup_path(&path), "").unwrap();
+        fs::write(copy_path(&path), "").unwrap();
         assert_eq!(read().unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }

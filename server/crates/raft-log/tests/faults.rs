@@ -294,7 +294,7 @@ fn a_full_disk_fails_the_log_and_loses_nothing() {
 }
 
 #[test]
-fn a_failed_sync_is_permanent() {
+fn a_failed_sync_fails_the_log_permanently() {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();
     disk.set_sync_error(true);
@@ -365,7 +365,7 @@ fn invalid_requests_are_rejected_and_change_nothing() {
 }
 
 #[test]
-fn a_completion_may_make_the_next_request() {
+fn a_completion_callback_may_append_to_the_log() {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();
     let (sender, receiver) = mpsc::channel();

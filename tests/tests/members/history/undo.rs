@@ -146,7 +146,7 @@ async fn many_large_keys_are_restored_within_the_request_limits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_are_restored_one_by_one_without_nested_transactions() {
+async fn keys_are_restored_one_by_one_if_max_txn_ops_forbids_nesting() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_member(
             MemberBuilder::new(server_under_test()).flag("--max-txn-ops=1").start().await,

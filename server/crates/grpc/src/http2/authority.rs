@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_is_unchanged() {
+    fn valid_or_irreplaceable_authorities_and_other_headers_are_unchanged() {
         for other in [
             block(&huffman_field(VALID_AUTHORITY)),
             // An indexed field, an empty value, and an invalid authority as the value of another header.
