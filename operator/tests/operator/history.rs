@@ -1,4 +1,5 @@
-//! Runs the point-in-time recovery containers as rendered, with a real member and the real `metastore-history`.
+//! Runs the commands of the operator's point-in-time recovery containers, with a real member and the real
+//! `metastore-history`.
 
 use std::fs;
 use std::process::Stdio;

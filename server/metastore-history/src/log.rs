@@ -69,7 +69,7 @@ pub async fn run(
     let mut printer = Printer { selection, audit, json_output, lines: 0, clock, since_ms, deleted };
     if since_ms > 0 && !selection.has_objects() && !matches!(source, Source::Archive(_)) {
         eprintln!(
-            "--since is ignored: non-Kubernetes keys have timestamps only in an archive; use --from, or a revision"
+            "--since is ignored: non-Kubernetes keys have timestamps only in an archive; pass an archive to --from, or a revision to --since"
         );
     }
     let range = search_range(selection);
@@ -108,7 +108,7 @@ impl Printer<'_> {
         for (position, timeline) in timelines[first..].iter().enumerate() {
             if position > 0 {
                 eprintln!(
-                    "gap until {}, where timeline {} begins: {}",
+                    "the archive has a gap until {}, where timeline {} begins: {}",
                     format_time(timeline.start.time_ms),
                     timeline.number,
                     timeline.start.reason

@@ -104,7 +104,7 @@ pub async fn mirror_seed_member(config: &Config) -> Result<Option<SeedMember>, B
     match (seeds.pop(), seeds.is_empty()) {
         (Some(seed), true) if seed.name == config.name => Ok(Some(seed)),
         _ => Err(BootstrapError::Configuration(
-            "a mirror must start with one member: list only this one in --initial-cluster, \
+            "a mirror must start with one member: list only this member in --initial-cluster, \
              and add the others with `member add`"
                 .to_owned(),
         )),
@@ -192,7 +192,8 @@ async fn check_not_bootstrapped(
     Ok(())
 }
 
-/// Joins an existing cluster. Retries timeouts: a NetworkPolicy drops a new Pod's packets until the CNI catches up.
+/// Joins an existing cluster. Retries after a timeout, because a NetworkPolicy drops a new Pod's packets until the CNI
+/// catches up.
 async fn join(
     config: &Config,
     dialer: &PeerDialer,
@@ -323,7 +324,7 @@ fn configured_name<'a>(
     )))
 }
 
-/// Checks that the cluster version is compatible with this binary. Fails if no other member reports that version.
+/// Checks that the cluster version is compatible with this binary. Also fails if no peer reports a cluster version.
 async fn check_versions(
     dialer: &PeerDialer,
     local_id: MemberId,
@@ -429,7 +430,7 @@ pub async fn wait_for_intact_peer(dialer: &PeerDialer, cluster_id: u64, peer_url
         if attempt % ATTEMPTS_PER_WARNING == 0 {
             tracing::warn!(
                 ?peer_urls,
-                "the storage is corrupt, and no intact member responds; leaving the files in place until one does; a restart \
+                "the storage is corrupt, and no intact member responds; the damaged files are kept until an intact member responds; a restart \
                  tries to open them again; if all members are damaged, restore a snapshot, or salvage the data as \
                  docs/self-healing.md describes"
             );

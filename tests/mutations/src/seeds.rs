@@ -40,7 +40,7 @@ pub fn seed() -> u64 {
     seed
 }
 
-/// Returns `count` times [`iteration_multiplier`] seeds for a `for` loop. If the loop body panics,
+/// Returns `count` seeds, scaled by [`iteration_multiplier`], for a `for` loop. If the loop body panics,
 /// the current seed is printed.
 ///
 /// ```no_run
@@ -50,7 +50,7 @@ pub fn seeds(count: u64) -> Seeds {
     Seeds::new(first_seed(), count * iteration_multiplier())
 }
 
-/// Returns the configuration of a `proptest!` with `cases` times [`iteration_multiplier`] cases.
+/// Returns the configuration of a `proptest!` with this many cases, scaled by [`iteration_multiplier`].
 pub fn proptest_config(cases: u32) -> Config {
     Config {
         cases: cases.saturating_mul(u32::try_from(iteration_multiplier()).unwrap_or(u32::MAX)),

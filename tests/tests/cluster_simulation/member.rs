@@ -1,4 +1,4 @@
-//! A simulated member: the server's real components on their own runtime and clock, which can be killed or lose power.
+//! A simulated member: the server's real components on their own runtime and clock. It can be killed or lose power.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -82,7 +82,7 @@ impl VirtualTimeRuntime {
         Self { runtime, start, start_tick: tick }
     }
 
-    /// Runs all tasks up to a tick (a millisecond). After a pause, the clock jumps ahead first.
+    /// Runs all tasks up to a tick (a millisecond). If the member was paused, its clock first jumps to that tick.
     pub(crate) fn run_until(&self, tick: u64) {
         let target = self.start + Duration::from_millis(tick - self.start_tick);
         self.runtime.block_on(async {
@@ -320,7 +320,7 @@ fn config(directory: &Path, engine: &str, snapshot_entries: u64) -> Config {
         format!("--election-timeout={ELECTION_TIMEOUT_MS}"),
         format!("--snapshot-count={snapshot_entries}"),
         format!("--snapshot-catchup-entries={CATCHUP_ENTRIES}"),
-        // The administrator makes unsafe changes on purpose.
+        // The simulation makes unsafe membership changes on purpose.
         "--strict-reconfig-check=false".to_owned(),
     ];
     match Config::from_process(arguments.map(OsString::from), []) {

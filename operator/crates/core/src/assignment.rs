@@ -1,7 +1,8 @@
 //! Assigns each cluster to a single installation of the operator.
 //!
 //! Two installations with different images would take turns restarting the members forever. So the first installation
-//! holds the cluster. Another may request the cluster, but takes over only if the holder does not reject the request.
+//! holds the cluster. Another installation may request the cluster. A running holder always rejects the request, so the
+//! cluster is reassigned only if the request times out.
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};

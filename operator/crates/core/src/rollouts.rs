@@ -47,7 +47,8 @@ impl RolloutLimiter {
             |member: &MemberObservation| member.template_hash == observed.desired_template_hash;
         let rollback = observed.rollback.as_ref();
         if rollback.is_some_and(|(reason, _)| reason == reasons::OPERATOR_ROLLED_BACK) {
-            // Hold the slot for a while: this operator's templates may break the other clusters too.
+            // Hold the slot for a while after a rollback: the new operator's Pod template may break the other clusters
+            // too.
             let identity = observed.identity.as_ref();
             let bad = identity.and_then(|identity| identity.bad_template.as_ref());
             if bad.is_some_and(|bad| bad.blocks_other_rollouts(now)) {

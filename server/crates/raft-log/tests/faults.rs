@@ -36,7 +36,7 @@ fn open(disk: &SimulatedDisk) -> Result<RaftLog, LogError> {
 
 fn error_message(result: Result<RaftLog, LogError>) -> String {
     match result {
-        Ok(_) => panic!("the log was opened"),
+        Ok(_) => panic!("expected opening the log to fail"),
         Err(error) => {
             assert!(error.is_fatal());
             error.to_string()
@@ -240,7 +240,7 @@ fn a_newer_format_is_rejected() {
     disk.write_file(&segment(1), content.clone());
     assert!(
         error_message(open(&disk)).contains("the header is damaged"),
-        "only the version field differs"
+        "a header in which only the version has changed must be reported as damaged"
     );
     content[124] ^= 1;
     disk.write_file(&segment(1), content);
@@ -415,7 +415,7 @@ fn group_commit_uses_one_sync() {
     assert_eq!(counts.syncs.load(Ordering::Relaxed), 1);
     log.save_committed(position(5));
     assert!(log.step());
-    assert_eq!(counts.syncs.load(Ordering::Relaxed), 1, "a hint is not synced");
+    assert_eq!(counts.syncs.load(Ordering::Relaxed), 1, "a commit hint must not cause a sync");
     assert_eq!(log.queued_bytes(), 0);
 }
 

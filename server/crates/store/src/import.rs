@@ -82,7 +82,8 @@ impl Importer {
                 self.last
             )));
         }
-        // Never split a revision across batches: a creation may link to a deletion in the same revision.
+        // Never split a revision across batches: if a key is deleted and recreated in one revision, the new record
+        // points to the tombstone.
         let is_full = self.pending.len() >= BATCH_RECORDS || self.pending_bytes >= BATCH_BYTES;
         if is_full && revision.main != self.last.main {
             self.write_batch()?;

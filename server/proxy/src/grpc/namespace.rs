@@ -104,14 +104,14 @@ impl Namespace {
         }
     }
 
-    /// Strips the prefix from the previous key.
+    /// Strips the prefix from the key in `prev_kv`.
     pub fn strip_put(&self, response: &mut PutResponse) {
         if let Some(pair) = &mut response.prev_kv {
             self.strip_pair(pair);
         }
     }
 
-    /// Strips the prefix from the previous keys.
+    /// Strips the prefix from the keys in `prev_kvs`.
     pub fn strip_delete_range(&self, response: &mut DeleteRangeResponse) {
         for pair in &mut response.prev_kvs {
             self.strip_pair(pair);

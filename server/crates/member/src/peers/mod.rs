@@ -62,7 +62,7 @@ impl Member {
     /// Forwards a request to a peer and returns its response. The caller must have authorized the client.
     ///
     /// # Errors
-    /// `MemberNotFound`, `Unknown` if the peer is unreachable or times out, or the error that it returned.
+    /// `MemberNotFound` for an unknown ID, `Unknown` if the peer is unreachable or times out, or the peer's own error.
     pub(crate) async fn call_member<T: Message + Default>(
         &self,
         member: MemberId,
@@ -70,7 +70,7 @@ impl Member {
         body: Bytes,
         timeout: Duration,
     ) -> Result<T, RequestError> {
-        // Reject unknown IDs, or a client could make us allocate connection state for arbitrarily many.
+        // Reject unknown IDs, or a client could make us allocate connection state for any number of made-up members.
         if !self.member_list.current().members.contains_key(&member) {
             return Err(EtcdError::MemberNotFound.into());
         }
