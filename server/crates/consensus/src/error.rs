@@ -12,7 +12,7 @@ pub(crate) enum MessageError {
     #[error("entry {0}: {1}")]
     Entry(u64, prost::DecodeError),
     #[error("the {0} message lacks the vote field")]
-    NoVote(&'static str),
+    MissingVoteField(&'static str),
     #[error("no {0}")]
     Missing(&'static str),
     #[error("unknown control call {0}")]

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use crate::apply::{FatalReporter, RaftNode};
 use crate::entry_log::EntryLog;
-use crate::error::MessageError::{self, Core, NoVote};
+use crate::error::MessageError::{self, Core, MissingVoteField};
 use crate::raft_types::{log_id_from_message, position, vote_from_message};
 use crate::runtime::{Runtime, run_blocking};
 use crate::state_machine::LogPosition;
@@ -120,7 +120,7 @@ impl RecoveryGate {
     }
 
     /// Whether the member knows its vote, so that it may acknowledge a leader.
-    pub(crate) fn can_acknowledge(&self) -> bool {
+    pub(crate) fn can_acknowledge_leader(&self) -> bool {
         self.health.recovery() != Some(Recovery::Unconfirmed)
     }
 
@@ -142,7 +142,7 @@ impl RecoveryGate {
     }
 
     /// Starts a recovery if this member has lost an entry that it acknowledged, that is, if `missing <= acknowledged`.
-    pub(crate) async fn check_conflict(&self, missing: u64, acknowledged: Option<u64>) {
+    pub(crate) async fn detect_lost_entries(&self, missing: u64, acknowledged: Option<u64>) {
         let is_recorded = match self.health.recovery() {
             None => false,
             Some(Recovery::Unconfirmed) => true,
@@ -166,11 +166,11 @@ impl RecoveryGate {
         raft: &RaftNode,
         confirmation: peer::RecoveryConfirmation,
     ) -> Result<(), MessageError> {
-        if self.can_acknowledge() || confirmation.nonce != self.nonce {
+        if self.can_acknowledge_leader() || confirmation.nonce != self.nonce {
             return Ok(());
         }
         let heartbeat = AppendEntriesRequest {
-            vote: vote_from_message(confirmation.vote.ok_or(NoVote("confirmation"))?),
+            vote: vote_from_message(confirmation.vote.ok_or(MissingVoteField("confirmation"))?),
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: None,
@@ -181,7 +181,7 @@ impl RecoveryGate {
             tracing::info!(%vote, "this member has a newer vote than the confirmed leader");
         }
         self.wait_durable().await?;
-        if !self.can_acknowledge() {
+        if !self.can_acknowledge_leader() {
             let lost = confirmation.last_log.map(log_id_from_message).map(position);
             tracing::info!(until = ?lost, "a quorum has confirmed the leader; catching up");
             self.transition(Some(Recovery::CatchingUp(lost))).await;

@@ -745,7 +745,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watch_is_not_merged_into_one_that_may_be_compacted() {
+    fn a_watch_is_not_merged_into_a_broadcast_that_is_still_catching_up() {
         let coalesced = IntCounter::new("events", "help").expect("a valid name");
         let mut group = BroadcastGroup::default();
         let mut create = |id, next_revision| {

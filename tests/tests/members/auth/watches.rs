@@ -83,7 +83,7 @@ async fn transcript(session: &mut Session, caller: &str, script: &str) -> Vec<St
     transcript
 }
 
-async fn compare(stores: &mut Stores, caller: &str, script: &str) -> Vec<String> {
+async fn compare_with_etcd(stores: &mut Stores, caller: &str, script: &str) -> Vec<String> {
     let mut transcripts = Vec::new();
     for session in &mut stores.sessions {
         transcripts.push(transcript(session, caller, script).await);
@@ -128,19 +128,19 @@ const REVOCATION_SCRIPT: &str = "
 async fn a_watch_survives_revoked_permissions() {
     let mut stores = Stores::start(&[]).await;
     stores.run(AUTH_SETUP).await;
-    let transcript = compare(&mut stores, "alice", REVOCATION_SCRIPT).await;
+    let transcript = compare_with_etcd(&mut stores, "alice", REVOCATION_SCRIPT).await;
     assert!(transcript[6].contains("[\"r1\"]"), "{transcript:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn a_jwt_watch_survives_revoked_permissions() {
+async fn a_watch_authenticated_by_jwt_survives_revoked_permissions() {
     let dir = tempfile::tempdir().unwrap();
     let key = write_key(dir.path(), "HS512");
     let flag = format!("--auth-token=jwt,sign-method=HS512,priv-key={key},ttl=1h");
     let mut stores = Stores::start(&[&flag]).await;
     stores.run(AUTH_SETUP).await;
-    compare(&mut stores, "alice", REVOCATION_SCRIPT).await;
+    compare_with_etcd(&mut stores, "alice", REVOCATION_SCRIPT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -154,16 +154,16 @@ async fn a_watch_survives_enabling_auth() {
         next
         create b1
     ";
-    let transcript = compare(&mut stores, "none", &script).await;
+    let transcript = compare_with_etcd(&mut stores, "none", &script).await;
     assert!(transcript.last().unwrap().contains("user name is empty"), "{transcript:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn a_certificate_watch_survives_revoked_permissions() {
+async fn a_watch_authenticated_by_certificate_survives_revoked_permissions() {
     let mut stores = Stores::start_with_certificates(&["root", "alice"]).await;
     stores.run(AUTH_SETUP).await;
-    compare(&mut stores, "cn-alice", REVOCATION_SCRIPT).await;
+    compare_with_etcd(&mut stores, "cn-alice", REVOCATION_SCRIPT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

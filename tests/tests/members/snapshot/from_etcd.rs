@@ -28,7 +28,7 @@ async fn wait_for_store(member: &Member, expected: &StoreSummary) {
     .await;
 }
 
-fn metastore_on(builder: MemberBuilder, data: &Path, engine: &str) -> MemberBuilder {
+fn metastore_with_data_dir(builder: MemberBuilder, data: &Path, engine: &str) -> MemberBuilder {
     builder.binary(Binary::MetaStore).data_dir(data).flag(format!("--engine={engine}"))
 }
 
@@ -42,7 +42,7 @@ async fn our_member_starts_from_a_directory_that_etcdutl_restored() {
             let builder = MemberBuilder::new(Binary::MetaStore);
             let data = dir.path(engine);
             restore(&tool("etcdutl"), &file, &builder, &data, &[]);
-            let mut ours = metastore_on(builder, &data, engine).start().await;
+            let mut ours = metastore_with_data_dir(builder, &data, engine).start().await;
             assert_eq!(StoreSummary::fetch(&ours.client()).await, expected, "{engine}");
             assert!(data.join("member/etcd-snap/db").is_file(), "{engine}");
             assert!(!data.join("member/snap/db").is_file(), "{engine}");
@@ -69,7 +69,8 @@ async fn a_separate_wal_directory_is_imported_too() {
         let (data, wal_path) = (dir.path("data"), dir.path("log"));
         let wal_flag = format!("--wal-dir={}", to_str(&wal_path));
         restore(&tool("etcdutl"), &file, &builder, &data, &[&wal_flag]);
-        let mut ours = metastore_on(builder, &data, "rocksdb").flag(wal_flag).start().await;
+        let mut ours =
+            metastore_with_data_dir(builder, &data, "rocksdb").flag(wal_flag).start().await;
         assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
         ours.kill();
         ours.restart().await;
@@ -136,7 +137,7 @@ async fn a_killed_etcd_member_restarts_as_metastore() {
             etcd.kill();
             let builder = etcd.builder().clone();
             let data = etcd.data_dir().to_owned();
-            let ours = metastore_on(builder, &data, engine).start().await;
+            let ours = metastore_with_data_dir(builder, &data, engine).start().await;
             assert_eq!(StoreSummary::fetch(&ours.client()).await, expected, "{engine}");
             let header = ours.client().status().await.unwrap().header.unwrap();
             assert_eq!(header.member_id, etcd_header.member_id);
@@ -162,7 +163,7 @@ async fn an_interrupted_import_is_retried() {
             std::fs::create_dir_all(data.join("member").join(part)).unwrap();
         }
         std::fs::write(data.join("member/store/0/CURRENT"), "half").unwrap();
-        let mut ours = metastore_on(builder, &data, "rocksdb").start().await;
+        let mut ours = metastore_with_data_dir(builder, &data, "rocksdb").start().await;
         assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
         // A crash right after writing identity.json leaves etcd's files in their old place.
         ours.kill();
@@ -217,7 +218,7 @@ async fn migrate_copies_a_stopped_etcd_member() {
             &metastoreutl(),
             &["migrate", "--from-etcd", to_str(etcd.data_dir()), "--data-dir", to_str(&data)],
         );
-        let ours = metastore_on(etcd.builder().clone(), &data, "rocksdb").start().await;
+        let ours = metastore_with_data_dir(etcd.builder().clone(), &data, "rocksdb").start().await;
         assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
         drop(ours);
         // The source is unchanged.
@@ -253,7 +254,7 @@ async fn a_killed_etcd_cluster_restarts_as_metastore() {
             .iter()
             .map(|member| {
                 let data = member.data_dir().to_owned();
-                metastore_on(member.builder().clone(), &data, "rocksdb").spawn()
+                metastore_with_data_dir(member.builder().clone(), &data, "rocksdb").spawn()
             })
             .collect();
         for member in &mut ours {

@@ -23,7 +23,7 @@ use super::dialer::{Connection, DialError};
 use super::frame::{FrameWriter, next_with_keepalive};
 use super::peers::PeerLink;
 use crate::apply::RaftNode;
-use crate::error::MessageError::{self, NoVote};
+use crate::error::MessageError::{self, MissingVoteField};
 use crate::invariants::Invariants;
 use crate::leadership::ContactTracker;
 use crate::raft_types::{
@@ -364,7 +364,7 @@ fn request_from_message(
         })
         .collect::<std::result::Result<_, MessageError>>()?;
     Ok(Request {
-        vote: vote_from_message(message.vote.ok_or(NoVote("append"))?),
+        vote: vote_from_message(message.vote.ok_or(MissingVoteField("append"))?),
         prev_log_id: message.previous.map(log_id_from_message),
         leader_commit: message.committed.map(log_id_from_message),
         entries,
@@ -410,7 +410,7 @@ pub(crate) async fn serve_appends(
             }
         };
         let (session_number, acknowledged) = (message.session, message.acknowledged);
-        if !recovery.can_acknowledge() {
+        if !recovery.can_acknowledge_leader() {
             let result = Some(recovery.rejection());
             if responses
                 .send(peer::AppendResponse { session: session_number, result })
@@ -484,10 +484,10 @@ async fn serve_session(
     {
         in_flight.fetch_sub(1, Ordering::Relaxed);
         if let Ok(Err(StreamAppendError::Conflict(missing))) = &result {
-            recovery.check_conflict(missing.index, acknowledged).await;
+            recovery.detect_lost_entries(missing.index, acknowledged).await;
         }
         let response = match result {
-            _ if !recovery.can_acknowledge() => {
+            _ if !recovery.can_acknowledge_leader() => {
                 peer::AppendResponse { session, result: Some(recovery.rejection()) }
             }
             Ok(response) => {

@@ -11,7 +11,7 @@ use openraft::raft::{
 use prost::Message;
 
 use crate::apply::RaftNode;
-use crate::error::MessageError::{self, Core, Missing, NoVote, Recovering};
+use crate::error::MessageError::{self, Core, Missing, MissingVoteField, Recovering};
 use crate::error::ReadIndexError;
 use crate::leadership::{ContactTracker, Leadership};
 use crate::raft_types::{
@@ -49,7 +49,9 @@ pub(crate) struct ControlService {
 impl ControlService {
     pub(crate) async fn call(&self, method: u32, body: Bytes) -> Result<Bytes, MessageError> {
         match method {
-            method::HEARTBEAT | method::CONFIRM_LEADER if !self.recovery.can_acknowledge() => {
+            method::HEARTBEAT | method::CONFIRM_LEADER
+                if !self.recovery.can_acknowledge_leader() =>
+            {
                 Err(Recovering)
             }
             method::CONFIRM_RECOVERY => {
@@ -143,7 +145,7 @@ fn vote_request_from_message(
     message: peer::VoteRequest,
 ) -> Result<VoteRequest<TypeConfig>, MessageError> {
     Ok(VoteRequest {
-        vote: vote_from_message(message.vote.ok_or(NoVote("vote request"))?),
+        vote: vote_from_message(message.vote.ok_or(MissingVoteField("vote request"))?),
         last_log_id: message.last_log.map(log_id_from_message),
         leadership_transfer: message.leadership_transfer,
     })
@@ -161,7 +163,7 @@ pub(crate) fn vote_response_from_message(
     message: peer::VoteResponse,
 ) -> Result<VoteResponse<TypeConfig>, MessageError> {
     Ok(VoteResponse {
-        vote: vote_from_message(message.vote.ok_or(NoVote("vote response"))?),
+        vote: vote_from_message(message.vote.ok_or(MissingVoteField("vote response"))?),
         vote_granted: message.granted,
         last_log_id: message.last_log.map(log_id_from_message),
     })
@@ -181,7 +183,7 @@ fn transfer_request_from_message(
     message: peer::TransferLeaderRequest,
 ) -> Result<TransferLeaderRequest<TypeConfig>, MessageError> {
     Ok(TransferLeaderRequest::new(
-        vote_from_message(message.from_leader.ok_or(NoVote("transfer"))?),
+        vote_from_message(message.from_leader.ok_or(MissingVoteField("transfer"))?),
         message.to,
         message.last_log.map(log_id_from_message),
     ))

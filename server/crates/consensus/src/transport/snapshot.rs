@@ -242,7 +242,7 @@ impl SnapshotService {
         connection: &mut Connection,
     ) -> io::Result<Result<RaftVote, StateMachineError>> {
         let check_recovery = || {
-            let allowed = self.recovery.can_acknowledge();
+            let allowed = self.recovery.can_acknowledge_leader();
             allowed.then_some(()).ok_or_else(|| io::Error::other("the member is recovering"))
         };
         check_recovery()?;
