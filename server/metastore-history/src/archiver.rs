@@ -54,7 +54,7 @@ pub struct Flags {
     /// Allow a --retention that is shorter than the stored retention. Older files are deleted at once
     #[arg(long, requires = "retention")]
     shorten_retention: bool,
-    /// Upload interval, at least 100ms. Losing all members loses the last interval's changes and any upload in flight
+    /// Upload interval, at least 100ms. If all members are lost, so are the last interval's changes and any upload in flight
     #[arg(long, default_value = "5s", value_parser = parse_interval, value_name = "DURATION")]
     interval: Duration,
     /// How often small files are merged. A snapshot is taken every 24 merge intervals, or up to once per interval under
@@ -74,7 +74,7 @@ pub struct Flags {
     /// Serve /metrics, /status and /healthz at this address, without TLS. These endpoints expose no keys [default: off]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
-    /// The --etcd-prefix of kube-apiserver, for the plans that the web UI shows
+    /// The --etcd-prefix of kube-apiserver, for the undo plans that the web UI shows
     #[arg(long, default_value = "/registry", value_name = "PREFIX")]
     kubernetes_prefix: String,
     /// Format of the log on stderr

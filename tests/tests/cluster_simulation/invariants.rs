@@ -57,7 +57,7 @@ impl Invariants {
         let durable = voters.iter().filter(|voter| terms.get(&voter.0) >= Some(&term)).count();
         assert!(
             2 * durable > voters.len(),
-            "member {member} leads term {term}, but only {durable} of {voters:?} have written a vote in it"
+            "member {member} leads term {term}, but only {durable} of {voters:?} have persisted a vote in that term"
         );
     }
 

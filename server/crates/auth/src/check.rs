@@ -14,7 +14,7 @@ use metastore_store::{Applier, ReadError, Reader};
 use crate::key_set::KeySet;
 use crate::state::{AuthState, User};
 
-/// The user that a request runs as, and the auth revision at which they were identified.
+/// The user that a request runs as, and the auth revision at which that user was identified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The user name. Empty for a certificate without a common name.
@@ -268,7 +268,7 @@ impl AuthState {
 
     /// Authorizes a committed command. The server's own commands always pass.
     ///
-    /// The client was identified before the proposal, but permissions may have changed since. So they are checked at
+    /// The client was identified before the proposal, but permissions may have changed since. Permissions are thus checked at
     /// apply time, identically on all members.
     ///
     /// # Errors

@@ -15,8 +15,8 @@ pub const SNAPSHOT_CATCHUP_ENTRIES_DEFAULT: u64 = 5_000;
 /// Default of [`ConsensusOptions::log_bytes_max`]: eight Raft log segments.
 const LOG_BYTES_MAX_DEFAULT: u64 = 512 << 20;
 
-/// Default of [`ConsensusOptions::in_flight_bytes_max`]. More than a busy disk writes in 100 ms, and far below the size
-/// of the Raft log's write queue at which the member exits.
+/// Default of [`ConsensusOptions::in_flight_bytes_max`]. It exceeds what a busy disk writes in 100 ms, but is far below
+/// the limit of the Raft log's write queue, where the member would exit.
 pub const IN_FLIGHT_BYTES_MAX_DEFAULT: usize = 64 << 20;
 
 /// Options of [`crate::Consensus::start`].
@@ -36,7 +36,8 @@ pub struct ConsensusOptions {
     /// Applied entries between snapshots; default 10 000.
     pub snapshot_entries: u64,
     /// Minimum command bytes applied between snapshots; default 0. A snapshot flushes the memtables, so
-    /// small commands should not trigger snapshots often. Unless 0, it is raised to the bytes that a snapshot writes.
+    /// small commands should not trigger snapshots often. If nonzero, the effective minimum is this value or the number
+    /// of bytes that a snapshot writes, whichever is larger.
     pub snapshot_log_bytes: u64,
     /// Entries retained in the log before the last snapshot; default 5 000.
     pub snapshot_catchup_entries: u64,

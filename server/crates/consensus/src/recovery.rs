@@ -7,7 +7,8 @@
 //!    confirms its term with a quorum of the other voters, and sends its own vote and last log position to the member.
 //! 2. [`Recovery::CatchingUp`]: it accepts appends, does not campaign, and votes as if its log reached that position.
 //!
-//! A member that discarded an intact log still knows its vote and last position, so it starts in the second state.
+//! A member whose log was intact when a repair discarded it still knows
+//! its vote and last position, so it starts in the second state.
 
 use std::fmt::Debug;
 use std::io;
@@ -141,7 +142,8 @@ impl RecoveryGate {
         peer::append_response::Result::Recovering(self.nonce)
     }
 
-    /// Starts a recovery if this member has lost an entry that it acknowledged, that is, if `missing <= acknowledged`.
+    /// Starts a recovery if this member has lost an entry that it acknowledged. `missing` is an index that its log
+    /// lacks, and `acknowledged` is the highest index that it has acknowledged to the leader.
     pub(crate) async fn detect_lost_entries(&self, missing: u64, acknowledged: Option<u64>) {
         let is_recorded = match self.health.recovery() {
             None => false,
@@ -155,7 +157,7 @@ impl RecoveryGate {
             missing,
             acknowledged,
             "this member has lost log entries that it had acknowledged: its data directory is an old copy, or its disk lost \
-             synced writes; it does not vote until it has recovered them from the leader"
+             synced writes; the member does not vote until it has recovered the entries from the leader"
         );
         self.transition(Some(Recovery::Unconfirmed)).await;
     }

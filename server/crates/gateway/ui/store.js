@@ -26,7 +26,7 @@ export async function prefixes(prefix, signal) {
   }));
 }
 
-// Returns up to 100 keys with this prefix that contain all words, and the number of matches.
+// Returns up to 100 keys with this prefix that contain every search term in `words`, and the number of matches.
 export async function names(prefix, words, after, signal) {
   const [start, query, last] = [prefix, words, after].map((text) => percentEncode(parse(text)));
   const { count, items } = await get(`names.json?prefix=${start}&words=${query}&after=${last}`, signal);

@@ -42,7 +42,7 @@ fn advice(text: &str) -> String {
     } else if has("Too many open files") {
         "raise the open file limit (LimitNOFILE, ulimit -n)".into()
     } else if has("Input/output error") {
-        "the disk reports errors (see the kernel's log); replace it".into()
+        "the disk reports errors (see the kernel's log); replace the disk".into()
     } else {
         "see the LOG file in that directory".into()
     }
@@ -83,7 +83,7 @@ mod tests {
                 "free or add space",
             ),
             ("IO error: While open a file: /d/7.sst: Too many open files", "LimitNOFILE"),
-            ("IO error: While fsync: /d/7.sst: Input/output error", "replace it"),
+            ("IO error: While fsync: /d/7.sst: Input/output error", "replace the disk"),
             (
                 "IO error: While pread offset 0 len 53: /d/7.sst: Input/output error",
                 "repairs itself",

@@ -39,7 +39,7 @@ impl KeyValueProxy {
     /// Handles `Range`.
     ///
     /// # Errors
-    /// `InvalidArgument` for an empty key, `OutOfRange` for a compacted revision, or the cluster's status. Return it to the client.
+    /// `InvalidArgument` for an empty key, `OutOfRange` for a compacted revision, or the cluster's gRPC error. Return it to the client.
     pub async fn range(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: RangeRequest = decode(message.clone())?;
         if request.key.is_empty() {
@@ -73,7 +73,7 @@ impl KeyValueProxy {
     /// Handles `RangeStream`.
     ///
     /// # Errors
-    /// `InvalidArgument` for an empty key, or the cluster's status if the stream cannot be opened. Return it to the client.
+    /// `InvalidArgument` for an empty key, or the cluster's gRPC error if the stream cannot be opened. Return it to the client.
     pub async fn range_stream(
         &self,
         headers: &HeaderMap,
@@ -111,7 +111,7 @@ impl KeyValueProxy {
         }))
     }
 
-    /// Handles `Put`. Fails with the cluster's status, or `Unavailable` if no member is reachable.
+    /// Handles `Put`. Fails with the cluster's gRPC error, or `Unavailable` if no member is reachable.
     pub async fn put(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: PutRequest = decode(message.clone())?;
         let interval = Interval::of_key(&request.key);
@@ -121,7 +121,7 @@ impl KeyValueProxy {
         self.write(forward, &[interval]).await
     }
 
-    /// Handles `DeleteRange`. Fails with the cluster's status, or `Unavailable` if no member is reachable.
+    /// Handles `DeleteRange`. Fails with the cluster's gRPC error, or `Unavailable` if no member is reachable.
     pub async fn delete_range(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: DeleteRangeRequest = decode(message.clone())?;
         let interval = Interval { key: request.key.clone(), range_end: request.range_end.clone() };
@@ -131,7 +131,7 @@ impl KeyValueProxy {
         self.write(forward, &[interval]).await
     }
 
-    /// Handles `Txn`. Fails with the cluster's status, or `Unavailable` if no member is reachable.
+    /// Handles `Txn`. Fails with the cluster's gRPC error, or `Unavailable` if no member is reachable.
     pub async fn txn(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: TxnRequest = decode(message.clone())?;
         let mut changed = Vec::new();
@@ -142,7 +142,7 @@ impl KeyValueProxy {
         self.write(forward, &changed).await
     }
 
-    /// Handles `Compact`. Fails with the cluster's status, or `Unavailable` if no member is reachable.
+    /// Handles `Compact`. Fails with the cluster's gRPC error, or `Unavailable` if no member is reachable.
     pub async fn compact(&self, headers: &HeaderMap, message: Bytes) -> Result<Bytes, Status> {
         let request: CompactionRequest = decode(message.clone())?;
         let path = rpc::COMPACT.path();

@@ -67,7 +67,7 @@ struct Inner {
     groups: Mutex<HashMap<WatchKey, Arc<Mutex<BroadcastGroup>>>>,
     /// The last id given to a receiver or broadcast.
     last_id: AtomicU64,
-    /// Events that the cluster did not have to send again.
+    /// Counts the upstream responses saved by sharing a watch: one for each additional receiver.
     events_coalesced: IntCounter,
 }
 
@@ -267,7 +267,7 @@ impl WatchProxy {
         response
     }
 
-    /// Handles a client's requests until it disconnects. They are handled sequentially, because clients match create
+    /// Handles a client's requests until it disconnects. Requests are handled sequentially, because clients match create
     /// responses to requests by order.
     async fn read(self, headers: HeaderMap, body: RequestBody, stream: Arc<ClientStream>) {
         let mut requests = Requests::new(body);

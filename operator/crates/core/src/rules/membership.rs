@@ -70,7 +70,7 @@ pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
             if members.len() > desired_voters(context) {
                 remove("the new member is no longer needed")
             } else if context.health == ClusterHealth::Degraded {
-                remove("the new member has not been created, and another one is not serving")
+                remove("the new member has not been created, and an existing member is not serving")
             } else {
                 let action = Action::create_member(name, StartMode::Join(members));
                 Step::act(action, "the new member is starting")
@@ -109,10 +109,10 @@ fn wait_for_first_start(
     {
         Step::act(
             Action::set_start_mode(name, StartMode::Join(members), None),
-            "the members have changed since the new one was added",
+            "the member list has changed since the new member was added",
         )
     } else if is_on_lost_node(context, member) {
-        remove("the node of the new member is unresponsive: replacing it")
+        remove("the node of the new member is unresponsive: replacing the member")
             .degraded(reasons::NODE_LOST)
     } else if is_learner_stuck(context, member) {
         remove("the new member is failing to start").degraded(reasons::LEARNER_STUCK)
@@ -182,7 +182,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
         Some(member) if has_lost_volume(member) => remove("the learner has lost its volume"),
         Some(member) if member.is_fenced && member.pod.is_none() => remove("the learner is fenced"),
         Some(member) if is_on_lost_node(context, member) => {
-            remove("the node of the learner is unresponsive: replacing it")
+            remove("the node of the learner is unresponsive: replacing the learner")
                 .degraded(reasons::NODE_LOST)
         }
         Some(member) if is_learner_stuck(context, member) => {
@@ -199,7 +199,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
             Some(_) => {
                 let name = name.to_owned();
                 let action = Action::Promote { id: learner.id, name };
-                Step::act(action, "promoting the learner once it has caught up")
+                Step::act(action, "the learner has caught up: promoting it")
             }
             // Replacing a voter must not wait for a learner that may never respond.
             None if context.health == ClusterHealth::Degraded => return None,
@@ -226,7 +226,7 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
     let (voter, why) =
         removable.find_map(|voter| Some((voter, failure_reason(context, voter)?)))?;
     let name = name_or_unknown(observed, voter);
-    // Drains bypass the rate limit: a node upgrade is not a failure, and cannot continue until this replacement.
+    // Drains bypass the rate limit: a node upgrade is not a failure, and cannot continue until the member is replaced.
     let is_drained = policy.max_per_hour > 0
         && observed_member(observed, voter)
             .is_some_and(|member| is_volume_stranded(observed, member));
@@ -430,7 +430,7 @@ pub(crate) fn update_peer_url(context: &Context<'_>) -> Option<Step> {
     Some(Step::act(Action::UpdatePeerUrl { id, name, peer_url }, why))
 }
 
-/// Removes a voter while there are too many. If it is the leader, leadership is transferred first.
+/// Removes a voter while there are too many. If that voter is the leader, leadership is transferred first.
 pub(crate) fn remove_surplus_voter(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let (voters, desired) = (voters(observed).len(), context.spec.replicas);

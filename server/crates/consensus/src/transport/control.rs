@@ -33,7 +33,7 @@ pub(crate) mod method {
     pub(crate) const CONFIRM_LEADER: u32 = 6;
     /// Handled by `LeaderLossDetector`.
     pub(crate) const LEADER_LOSS: u32 = 7;
-    /// A heartbeat in addition to openraft's. openraft keeps only one in flight, which is too few on a slow link.
+    /// An extra heartbeat. openraft keeps only one heartbeat in flight, which is too few on a slow link.
     pub(crate) const HEARTBEAT: u32 = 8;
     pub(crate) const CONFIRM_RECOVERY: u32 = 12;
 }

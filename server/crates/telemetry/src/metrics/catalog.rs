@@ -220,7 +220,7 @@ metrics! {
         defragmentation_in_progress: IntGauge = gauge("etcd_disk_defrag_inflight",
             "1 while this member is being defragmented.");
         log_sync: Histogram = histogram("etcd_disk_wal_fsync_duration_seconds", exponential(0.001, 14),
-            "Time to sync the log to disk, in seconds. Every write waits for it on a quorum, so check this first when writes are slow.");
+            "Time to sync the log to disk, in seconds. Every write waits until a quorum has synced, so check this first when writes are slow.");
         log_write_bytes: IntGauge = gauge("etcd_disk_wal_write_bytes_total",
             "Bytes written to the log since startup.");
         log_write: Histogram = histogram("etcd_disk_wal_write_duration_seconds", exponential(0.001, 14),
@@ -237,7 +237,7 @@ metrics! {
     }
     "Corruption and repair" {
         _ = gauge("metastore_storage_corrupt",
-            "1: this member has detected corruption that is not being repaired yet. `endpoint status` shows why. 0: none is known.");
+            "1: this member has detected corruption that is not being repaired yet. `endpoint status` shows why. 0: no known corruption.");
         _ = gauge("metastore_storage_repairing",
             "1 while this member rebuilds its storage from the other members.");
         _ = counter("metastore_storage_corruptions_total",
@@ -255,7 +255,7 @@ metrics! {
     }
     "Keys and compaction" {
         _ = gauge("etcd_debugging_mvcc_compact_revision",
-            "Revision of the newest compaction: older ones cannot be read. -1 = never compacted.");
+            "Revision of the newest compaction: older revisions cannot be read. -1 = never compacted.");
         _ = gauge("etcd_debugging_mvcc_current_revision", "Revision of the newest write.");
         _ = counter("etcd_debugging_mvcc_db_compaction_keys_total",
             "Old versions of keys that compactions have deleted.");
@@ -276,7 +276,7 @@ metrics! {
         hash: Histogram = histogram("etcd_mvcc_hash_duration_seconds", exponential(0.01, 15),
             "Time to compute the hash of the whole store, in seconds.");
         hash_revision: Histogram = histogram("etcd_mvcc_hash_rev_duration_seconds", exponential(0.01, 15),
-            "Time to compute the hash of the keys at a revision, in seconds. Members compare it to detect corruption.");
+            "Time to compute the hash of the keys at a revision, in seconds. Members compare these hashes to detect corruption.");
         _ = counter("etcd_mvcc_put_total", "Puts that this member has executed, including those in transactions.");
         _ = counter("etcd_mvcc_range_total",
             "Reads of a key or a range that this member has executed, including those in transactions.");
@@ -316,7 +316,7 @@ metrics! {
         watch_progress: Histogram = histogram("etcd_debugging_server_watch_send_loop_progress_duration_seconds", exponential(0.001, 14),
             "Time to send all progress notifications that were due at once, in seconds.");
         watch_frame_per_event: Histogram = histogram("etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds", exponential(0.001, 14),
-            "Time to encode one frame of events, divided by their number, in seconds.");
+            "Time to encode one frame of events, divided by the number of events, in seconds.");
         watch_frame: Histogram = histogram("etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds", exponential(0.001, 14),
             "Time to encode one frame of events, in seconds.");
         _ = gauge("metastore_watch_inbox_bytes", "Bytes queued between the apply thread and the watch hub.");
