@@ -26,8 +26,8 @@ say() { echo "make-etcd-directories.sh: $*" >&2; }
 
 # Binaries
 
-# module DIR LINE...: makes a Go module with these lines in its go.mod.
-module() {
+# create_go_module DIR LINE...: makes a Go module with these lines in its go.mod.
+create_go_module() {
   mkdir -p "$1"
   { printf 'module older-etcd\n\ngo 1.26.0\n\n'; printf '%s\n' "${@:2}"; } >"$1/go.mod"
 }
@@ -41,12 +41,12 @@ build_binaries() {
     say "building etcd $version"
     if [[ $minor == 3.4 ]]; then
       # The dependency versions that etcd 3.4 pins do not build with current Go.
-      module "$dir" "require go.etcd.io/etcd $MODULE_3_4" 'require go.etcd.io/bbolt v1.3.10' \
+      create_go_module "$dir" "require go.etcd.io/etcd $MODULE_3_4" 'require go.etcd.io/bbolt v1.3.10' \
         'require golang.org/x/sys v0.18.0' 'require golang.org/x/net v0.23.0' \
         'replace google.golang.org/grpc => google.golang.org/grpc v1.26.0'
       (cd "$dir" && go build -o etcd go.etcd.io/etcd && go build -o restore go.etcd.io/etcd/etcdctl)
     else
-      module "$dir" "require go.etcd.io/etcd/server/v3 v$version" "require go.etcd.io/etcd/etcdutl/v3 v$version"
+      create_go_module "$dir" "require go.etcd.io/etcd/server/v3 v$version" "require go.etcd.io/etcd/etcdutl/v3 v$version"
       (cd "$dir" && go build -o etcd go.etcd.io/etcd/server/v3 && go build -o restore go.etcd.io/etcd/etcdutl/v3)
     fi
   done
@@ -56,12 +56,12 @@ build_binaries() {
 # `ctl` talks to the member whose number is in $target.
 
 client_url() { echo "http://127.0.0.1:$((base + 2 * $1))"; }
-peer() { echo "http://127.0.0.1:$((base + 2 * $1 + 1))"; }
+default_peer_url() { echo "http://127.0.0.1:$((base + 2 * $1 + 1))"; }
 ctl() { "$etcdctl" --endpoints="$(client_url "${target:-0}")" "$@"; }
 
 # start MINOR NUMBER CLUSTER STATE FLAG...: starts a member.
 start() {
-  local number=$2 peer=${peer_url:-$(peer "$2")}
+  local number=$2 peer=${peer_url:-$(default_peer_url "$2")}
   "$cache/${VERSIONS[$1]}/etcd" --name="m$number" --data-dir="$data/m$number" \
     --listen-client-urls="$(client_url "$number")" --advertise-client-urls="$(client_url "$number")" \
     --listen-peer-urls="$peer" --initial-advertise-peer-urls="$peer" \
@@ -102,15 +102,15 @@ wait_for_health() {
 
 initial_cluster() {
   local number all=
-  for number in "$@"; do all+=",m$number=$(peer "$number")"; done
+  for number in "$@"; do all+=",m$number=$(default_peer_url "$number")"; done
   echo "${all#,}"
 }
 
-member_id() { ctl member list | awk -F', ' -v url="$(peer "$1")" '$4 == url { print $1 }'; }
+member_id() { ctl member list | awk -F', ' -v url="$(default_peer_url "$1")" '$4 == url { print $1 }'; }
 
 # Client requests
 
-fill() {
+write_test_data() {
   local number
   for number in {1..8}; do ctl put "key/$number" "first $number" >/dev/null; done
   ctl del key/3 >/dev/null
@@ -126,7 +126,7 @@ fill() {
 }
 
 # Writes up to 60 keys, and stops at the first failure.
-load() {
+generate_load() {
   local number
   for ((number = 0; number < 60; number++)); do
     ctl put "load/$((number % 7))" "value $number" >/dev/null 2>&1 || return 0
@@ -135,7 +135,7 @@ load() {
 
 # join MINOR NUMBER CLUSTER FLAG...: a member joins as a learner, as with kubeadm, and is promoted.
 join() {
-  retry ctl member add "m$2" --learner --peer-urls="$(peer "$2")"
+  retry ctl member add "m$2" --learner --peer-urls="$(default_peer_url "$2")"
   start "$1" "$2" "$3" existing "${@:4}"
   retry ctl member promote "$(member_id "$2")"
   wait_for_health "$2"
@@ -165,7 +165,7 @@ lifecycle() {
   start "$1" 0 "$(initial_cluster 0)" new "${flags[@]}"
   wait_for_health 0
   [[ $1 != 3.4 ]] || curl --silent --fail -X PUT "$(client_url 0)/v2/keys/old" -d value=key >/dev/null
-  fill
+  write_test_data
   join "$1" 1 "$(initial_cluster 0 1)" "${flags[@]}"
   join "$1" 2 "$(initial_cluster 0 1 2)" "${flags[@]}"
   join "$1" 3 "$(initial_cluster 0 1 2 3)" "${flags[@]}"
@@ -175,13 +175,13 @@ lifecycle() {
   target=1
   wait_for_health 1 2 3
   # Member 3 moves to the peer port of the removed member.
-  retry ctl member update "$(member_id 3)" --peer-urls="$(peer 0)"
+  retry ctl member update "$(member_id 3)" --peer-urls="$(default_peer_url 0)"
   stop TERM 3
-  peer_url=$(peer 0) start "$1" 3 "$(initial_cluster 1 2 3)" existing "${flags[@]}" --backend-batch-interval=1h
+  peer_url=$(default_peer_url 0) start "$1" 3 "$(initial_cluster 1 2 3)" existing "${flags[@]}" --backend-batch-interval=1h
   wait_for_health 1 2 3
   ctl snapshot save "$work/snapshot.db" >/dev/null 2>&1
   ctl user add bob:password >/dev/null
-  load &
+  generate_load &
   local load_pid=$!
   sleep 0.5
   stop KILL 1 2 3
@@ -193,13 +193,13 @@ lifecycle() {
 restored() {
   start "$1" 0 "$(initial_cluster 0)" new
   wait_for_health 0
-  fill
+  write_test_data
   join "$1" 1 "$(initial_cluster 0 1)"
   ctl snapshot save "$work/snapshot.db" >/dev/null 2>&1
   stop KILL 0 1
   rm -r "$data/m0" "$data/m1"
   ETCDCTL_API=3 "$cache/${VERSIONS[$1]}/restore" snapshot restore "$work/snapshot.db" --name=m2 \
-    --initial-cluster="$(initial_cluster 2)" --initial-advertise-peer-urls="$(peer 2)" --data-dir="$data/m2" >/dev/null 2>&1
+    --initial-cluster="$(initial_cluster 2)" --initial-advertise-peer-urls="$(default_peer_url 2)" --data-dir="$data/m2" >/dev/null 2>&1
   rm "$work/snapshot.db"
   start "$1" 2 "$(initial_cluster 2)" new
   target=2
@@ -214,7 +214,7 @@ upgraded() {
   local minor number newest=0
   start 3.4 0 "$(initial_cluster 0)" new --snapshot-count=15
   wait_for_health 0
-  fill
+  write_test_data
   for minor in 3.5 3.6; do
     stop TERM "${!running[@]}"
     for ((number = 0; number <= newest; number++)); do
@@ -241,7 +241,7 @@ record_responses() {
   cp -r "$original" "$data"
   for number in "${numbers[@]}"; do
     if [[ $fixture == lifecycle-* && $number == 3 ]]; then
-      peer_url=$(peer 0) start "$1" 3 "$(initial_cluster 3)" existing
+      peer_url=$(default_peer_url 0) start "$1" 3 "$(initial_cluster 3)" existing
     else
       start "$1" "$number" "$(initial_cluster "$number")" existing
     fi

@@ -45,7 +45,7 @@ const REQUEST_WARNING_BYTES: usize = 10 * 1024 * 1024;
 pub(super) fn check(
     program: &str,
     settings: Settings,
-    has_file: bool,
+    has_config_file: bool,
     notices: &mut Vec<Notice>,
 ) -> Result<Config, ConfigError> {
     let mut options = settings.options();
@@ -53,13 +53,13 @@ pub(super) fn check(
         // Without an explicit count, the snapshot policy depends on the storage engine.
         options.snapshot_count = None;
     }
-    if !has_file && options.discovery_fallback == "proxy" {
+    if !has_config_file && options.discovery_fallback == "proxy" {
         return Err(ConfigError::invalid(
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
         ));
     }
     let log = check_log(&options)?;
-    let default_host = resolve_advertised_urls(&mut options, &settings, has_file);
+    let default_host = resolve_advertised_urls(&mut options, &settings, has_config_file);
     check_urls(&options)?;
     check_bootstrap_options(&options, &settings)?;
     check_timeouts(&options)?;
@@ -142,10 +142,10 @@ fn check_rotation(
 fn resolve_advertised_urls(
     options: &mut Options,
     settings: &Settings,
-    has_file: bool,
+    has_config_file: bool,
 ) -> Option<String> {
     // Custom listen URLs require explicit advertise URLs. As in etcd, this is not enforced for a configuration file.
-    if !has_file
+    if !has_config_file
         && settings.is_set("listen-client-urls")
         && !settings.is_set("advertise-client-urls")
     {

@@ -36,7 +36,7 @@ use crate::reclaim::{Reclaimer, SlowRange, skipped_entries};
 /// segment fills the block cache, so that a large scan does not evict the blocks of other reads.
 const SCAN_SEGMENT_ROWS: usize = 10_000;
 
-/// How many rows a [`ScanMode::Limited`] scan visits between checks of its skip limit.
+/// How many rows a [`ScanMode::SkipLimited`] scan visits between checks of its skip limit.
 const SKIPPED_CHECK_ROWS: usize = 16;
 
 /// A record's overhead in a write batch, across both tables: keys, tags, lengths and metadata varints.
@@ -88,9 +88,9 @@ enum ScanMode<'a> {
     /// The latest state.
     Latest,
     /// The latest state. The scan aborts after skipping this many tombstones and old versions.
-    Limited(u64),
+    SkipLimited(u64),
     /// The state of a snapshot.
-    At(&'a rocksdb::Snapshot<'a>),
+    Snapshot(&'a rocksdb::Snapshot<'a>),
 }
 
 /// Why a scan segment ended.
@@ -98,8 +98,8 @@ enum SegmentEnd {
     /// The range is exhausted, or the visitor stopped.
     Done,
     /// There may be more rows after this key.
-    Full(Vec<u8>),
-    /// See [`ScanMode::Limited`].
+    RowLimitReached(Vec<u8>),
+    /// See [`ScanMode::SkipLimited`].
     SkipLimitReached,
 }
 
@@ -229,7 +229,7 @@ impl RocksDbEngine {
         visit: &mut RawVisitor<'_>,
     ) -> Result<bool, EngineError> {
         // Exports and scans of the history read each block only once, so they do not fill the block cache.
-        let fill_cache = !matches!(mode, ScanMode::At(_)) && family != REVISIONS;
+        let fill_cache = !matches!(mode, ScanMode::Snapshot(_)) && family != REVISIONS;
         let mut is_first = true;
         while upper.as_ref().is_none_or(|upper| lower < *upper) {
             let bounds = (&lower[..], upper.as_deref());
@@ -242,11 +242,11 @@ impl RocksDbEngine {
             match (end, direction) {
                 (SegmentEnd::Done, _) => break,
                 (SegmentEnd::SkipLimitReached, _) => return Ok(false),
-                (SegmentEnd::Full(mut last), Direction::Forward) => {
+                (SegmentEnd::RowLimitReached(mut last), Direction::Forward) => {
                     last.push(0);
                     lower = last;
                 }
-                (SegmentEnd::Full(last), Direction::Backward) => upper = Some(last),
+                (SegmentEnd::RowLimitReached(last), Direction::Backward) => upper = Some(last),
             }
             is_first = false;
         }
@@ -265,8 +265,10 @@ impl RocksDbEngine {
     ) -> Result<SegmentEnd, EngineError> {
         match mode {
             ScanMode::Latest => {}
-            ScanMode::Limited(skipped_max) => options.set_max_skippable_internal_keys(skipped_max),
-            ScanMode::At(snapshot) => options.set_snapshot(snapshot),
+            ScanMode::SkipLimited(skipped_max) => {
+                options.set_max_skippable_internal_keys(skipped_max)
+            }
+            ScanMode::Snapshot(snapshot) => options.set_snapshot(snapshot),
         }
         options.set_iterate_lower_bound(lower);
         if let Some(upper) = upper {
@@ -285,7 +287,9 @@ impl RocksDbEngine {
                 // An invalid iterator has either reached the end or failed.
                 match (iterator.status(), mode) {
                     (Ok(()), _) => break SegmentEnd::Done,
-                    (Err(error), ScanMode::Limited(_)) if error.kind() == ErrorKind::Incomplete => {
+                    (Err(error), ScanMode::SkipLimited(_))
+                        if error.kind() == ErrorKind::Incomplete =>
+                    {
                         break SegmentEnd::SkipLimitReached;
                     }
                     (Err(error), _) => return Err(self.map_error("scanning")(error)),
@@ -296,10 +300,10 @@ impl RocksDbEngine {
                 break SegmentEnd::Done;
             }
             if visited == SCAN_SEGMENT_ROWS {
-                break SegmentEnd::Full(key.to_vec());
+                break SegmentEnd::RowLimitReached(key.to_vec());
             }
             // RocksDB applies `max_skippable_internal_keys` to each iterator step, so check the total here.
-            if let ScanMode::Limited(skipped_max) = mode
+            if let ScanMode::SkipLimited(skipped_max) = mode
                 && visited.is_multiple_of(SKIPPED_CHECK_ROWS)
                 && skipped() > skipped_max + visited as u64
             {
@@ -312,7 +316,7 @@ impl RocksDbEngine {
         };
         // The reclaimer compacts key ranges in which scans skip many entries. Do not report snapshot scans to it,
         // because a compaction cannot remove the entries that a snapshot pins.
-        if !matches!(mode, ScanMode::At(_)) {
+        if !matches!(mode, ScanMode::Snapshot(_)) {
             let scanned_range = match (iterator.key(), direction) {
                 (None, _) => (lower, upper),
                 (Some(last), Direction::Forward) => (lower, Some(last)),
@@ -461,7 +465,7 @@ impl Engine for RocksDbEngine {
         skipped_max: u64,
         visit: &mut LatestVisitor<'_>,
     ) -> Result<bool, EngineError> {
-        self.scan_latest_in(ScanMode::Limited(skipped_max), range, direction, parts, visit)
+        self.scan_latest_in(ScanMode::SkipLimited(skipped_max), range, direction, parts, visit)
     }
 
     fn get_revision(
@@ -667,7 +671,7 @@ impl ReadView for RocksDbView<'_> {
     fn scan_revisions(&self, visit: &mut RevisionVisitor<'_>) -> Result<(), EngineError> {
         self.engine
             .scan(
-                ScanMode::At(&self.snapshot),
+                ScanMode::Snapshot(&self.snapshot),
                 REVISIONS,
                 Vec::new(),
                 None,
@@ -685,7 +689,7 @@ impl ReadView for RocksDbView<'_> {
     ) -> Result<(), EngineError> {
         self.engine
             .scan(
-                ScanMode::At(&self.snapshot),
+                ScanMode::Snapshot(&self.snapshot),
                 table.name(),
                 prefix.to_vec(),
                 Some(prefix_end(prefix).to_vec()).filter(|end| end[..] != *b"\0"),

@@ -18,7 +18,7 @@ fn docs_dir() -> PathBuf {
 }
 
 /// The names of the series that a server exports.
-fn series() -> BTreeSet<String> {
+fn exported_series() -> BTreeSet<String> {
     catalog::GROUPS
         .iter()
         .flat_map(|(_, metrics)| *metrics)
@@ -50,7 +50,7 @@ fn assert_metrics_exist(location: &str, expression: &str) {
     let is_server_metric = |name: &String| {
         !["metastore_operator_", "metastore_history_"].iter().any(|prefix| name.starts_with(prefix))
     };
-    let series = series();
+    let series = exported_series();
     for name in metric_names(expression).into_iter().filter(is_server_metric) {
         assert!(
             series.contains(&name) || LABELS.contains(&name.as_str()),

@@ -94,7 +94,7 @@ fn a_committed_entry_never_changes() {
 }
 
 #[test]
-fn appends_continue_the_log() {
+fn an_append_must_follow_the_last_entry() {
     assert_stops("does not continue the log", |member| append(member, 3, 6));
     assert_stops("does not continue the log", |member| append(member, 3, 3));
     assert_stops("has an older term", |member| append(member, 1, 5));
@@ -128,7 +128,7 @@ fn applied_entries_count_as_committed_if_the_commit_index_is_lost() {
 }
 
 #[test]
-fn a_failed_log_is_not_reported_as_a_violation() {
+fn a_log_write_failure_is_not_reported_as_a_violation() {
     assert_stops("cannot append to the log", |member| {
         member.close();
         let entry = LogEntry { term: Term(3), index: LogIndex(5), payload: Bytes::new() };

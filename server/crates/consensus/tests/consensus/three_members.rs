@@ -99,7 +99,7 @@ async fn application_calls_are_pipelined_and_time_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_oversized_command_is_replicated() {
+async fn a_large_command_is_replicated() {
     let cluster = Cluster::with_voters(3, stable_options()).await;
     let large = vec![b'x'; 5 * 1024 * 1024];
     cluster.propose(large.clone()).await;
