@@ -5,8 +5,8 @@
 # The archives are checked in, because building the binaries takes minutes. Run this script by hand when a fixture is
 # missing: `tests/tools/make-etcd-directories.sh [FIXTURE]...`
 #
-# A fixture holds the data directories of a killed cluster. Its expected/ directory has the responses of the same etcd
-# version after a restart on a copy of that data.
+# A fixture holds the data directories of a killed cluster. Its expected/ directory records what the same etcd
+# version returns when it is restarted on a copy of that data.
 set -euo pipefail
 
 # 3.5.1 to 3.5.19 do not record membership changes in their database.

@@ -99,7 +99,7 @@ func (e *endurance) waitHealthy() (leader *member) {
 	return leader
 }
 
-// checkNoNewCorruption keeps self-healing from hiding a bug that corrupts a member.
+// checkNoNewCorruption fails on corruption that was not injected. Automatic repair would otherwise hide the bug.
 func (e *endurance) checkNoNewCorruption() {
 	for _, m := range e.members {
 		expect("corruptions detected by "+m.name, e.metric(m, corruptionsMetric), e.corruptions[m])

@@ -71,7 +71,7 @@ fuzz_target!(|input: &[u8]| {
             let is_constraint_error = || error.contains("sign for this name") && has_path(&chain);
             assert!(
                 error.len() <= ERROR_BYTES_MAX || is_constraint_error(),
-                "too long: {error:.200}"
+                "the error message is too long: {error:.200}"
             );
         }
     }

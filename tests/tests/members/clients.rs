@@ -365,7 +365,8 @@ async fn etcdctl_auth_output_matches_etcd() {
     assert_same_output(oracle, member, AUTH_COMMANDS).await;
 }
 
-/// Keeps all field names, but only store-independent values. The patterns omit the first letter, whose case varies.
+/// Keeps all field names of a status, but only the values that must be equal in etcd and MetaStore.
+/// The patterns omit the first letter, whose case varies.
 fn status_fields(text: &str) -> String {
     text.split([',', '\n'])
         .filter(|field| !field.contains("downgradeInfo"))
@@ -541,7 +542,7 @@ async fn etcdctl_move_leader_and_endpoint_commands_work() {
     assert_eq!(output.matches("is healthy").count(), 3, "{output}");
     let output = run_etcdctl(&follower, &["endpoint", "status", "--cluster"]);
     assert_eq!(output.lines().filter(|line| line.contains("3.7.5")).count(), 3, "{output}");
-    assert_eq!(output.matches(", true, false,").count(), 1, "one leader: {output}");
+    assert_eq!(output.matches(", true, false,").count(), 1, "expected one leader: {output}");
     run_etcdctl(&endpoints, &["put", "a", "1"]);
     cluster.assert_equal_hashes().await;
     let output = run_etcdctl(&follower, &["endpoint", "hashkv", "--cluster"]);
@@ -570,7 +571,7 @@ async fn etcdctl_changes_the_membership() {
         if output.contains("removed from cluster") { Ok(()) } else { Err(output) }
     })
     .await;
-    cluster.members[1].wait_for_exit("it was removed", Duration::from_secs(30)).await;
+    cluster.members[1].wait_for_exit("the member was removed", Duration::from_secs(30)).await;
     let output = run_etcdctl(&endpoint, &["put", "a", "1"]);
     assert!(output.starts_with("OK"), "{output}");
 }

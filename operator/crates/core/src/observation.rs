@@ -211,7 +211,7 @@ pub struct Identity {
     pub good_spec: Option<String>,
     /// The last known good member template, serialized.
     pub good_template: Option<String>,
-    /// A template with which a member stopped serving. `good_template` is used instead.
+    /// A template whose rollout made a member stop serving. `good_template` is used instead.
     pub bad_template: Option<BadTemplate>,
     /// The in-place restore in progress.
     pub restore: Option<RestoreRecord>,
@@ -378,8 +378,8 @@ pub struct PodObservation {
     pub waiting_reason: Option<String>,
     /// The termination message of the init container that restores a backup.
     pub restore_result: Option<String>,
-    /// The deadline for the kubelet to start or terminate the Pod. The node counts as unresponsive from this time on,
-    /// which may still be in the future.
+    /// The deadline for the kubelet to start or terminate the Pod, which may be in the future. Once the deadline has
+    /// passed, the node counts as unresponsive.
     pub node_unresponsive_since: Option<Timestamp>,
 }
 
@@ -396,10 +396,10 @@ pub struct ClaimObservation {
     pub storage_class: Option<String>,
     /// The class is the Kubernetes default, because the spec named none.
     pub has_default_class: bool,
-    /// Its member has run with peer TLS required.
+    /// The member that uses this PVC has run in the peer TLS mode `Required`.
     pub requires_peer_tls: bool,
-    /// The volume's node affinity, if any and known. Only read for a single member, or while the Pod is unscheduled
-    /// or on a cordoned node.
+    /// The volume's node affinity, if any and known. Only read in a single-member cluster, or while the Pod is
+    /// unscheduled or on a cordoned node.
     pub node_affinity: Option<NodeSelector>,
     /// Its volume is permanently lost.
     pub is_lost: bool,

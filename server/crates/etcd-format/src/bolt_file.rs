@@ -52,7 +52,7 @@ pub struct BoltFile {
 pub enum Bucket {
     /// An inline bucket, with its leaf page.
     Inline(Vec<u8>),
-    /// The root page of its tree.
+    /// The root page of the bucket's B+ tree.
     Root(u64),
 }
 
@@ -274,7 +274,7 @@ impl BoltFile {
                 return Err(self.damaged_page(page, "a row is outside any bucket"));
             }
             if buckets.len() == BUCKETS_MAX {
-                return Err(self.damaged_page(page, "it has too many buckets"));
+                return Err(self.damaged_page(page, "the file has too many buckets"));
             }
             let bucket = self.decode_bucket(page, element.value)?;
             buckets.push((element.key.to_vec(), bucket));
@@ -390,8 +390,10 @@ impl BoltFile {
         self.read_at(page, &mut bytes)?;
         let header = Header::decode(&bytes);
         if header.id != page {
-            return Err(self
-                .damaged_page(page, &format!("its header has the number of page {}", header.id)));
+            return Err(self.damaged_page(
+                page,
+                &format!("the header contains the wrong page ID {}", header.id),
+            ));
         }
         let count = u64::from(header.overflow) + 1;
         let length = count * page_bytes;

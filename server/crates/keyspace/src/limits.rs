@@ -62,8 +62,8 @@ impl ClientLimits {
     /// Reserves `amount` of a resource.
     ///
     /// # Errors
-    /// `too many requests` if the client would exceed its limit. An oversized request is admitted if the client holds
-    /// nothing else.
+    /// `too many requests` if the client would exceed its limit. An oversized request is admitted if the client has
+    /// no other reservation of this resource.
     pub fn reserve(
         self: &Arc<Self>,
         client: &ClientKey,
@@ -133,8 +133,8 @@ impl Drop for Reservation {
 
 /// Admission control for large range reads: bounds their total memory.
 ///
-/// A response's size is unknown until it has been read. It is estimated from the key count, which is cheap, and the
-/// average pair size of the store or of recent responses, whichever is larger.
+/// A response's size is unknown until it has been read. The estimate is the key count, which is cheap to get, times
+/// the average size of a key-value pair: in the store or in recent responses, whichever average is larger.
 pub struct ListBudget {
     /// In KiB, because one acquisition is limited to `u32::MAX` permits.
     free_kib: Arc<Semaphore>,

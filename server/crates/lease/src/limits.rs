@@ -8,7 +8,7 @@ pub const MAXIMUM_TTL_SECONDS: i64 = 9_000_000_000;
 /// The revoke rate limit, so that a mass expiry does not crowd out client writes.
 pub const REVOKES_PER_SECOND: u32 = 1000;
 
-/// The maximum number of expiry revocations in flight.
+/// The maximum number of expired leases being revoked at once.
 pub const PENDING_REVOKES_MAX: usize = 16;
 
 /// The interval between a lease's checkpoints. Leases with a shorter TTL are not checkpointed.

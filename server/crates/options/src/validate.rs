@@ -32,7 +32,7 @@ const DEFAULT_NAME: &str = "default";
 /// The maximum election timeout, as in etcd.
 const ELECTION_MS_MAX: u128 = 50_000;
 
-/// Heartbeats that must fit into an election timeout, so that four lost ones do not trigger an election.
+/// The minimum heartbeat intervals per election timeout, so that four lost heartbeats do not trigger an election.
 const HEARTBEATS_PER_ELECTION: u128 = 5;
 
 /// Above this size etcd warns: with such a quota, unbounded growth of the store goes unnoticed.
@@ -137,7 +137,7 @@ fn check_rotation(
         .map_err(ConfigError::invalid)
 }
 
-/// Resolves the default advertised URLs. If the member listens on all interfaces, replaces `localhost` with the
+/// Fills in the default advertised URLs. If the member listens on all interfaces, replaces `localhost` with the
 /// machine's address and returns that address.
 fn resolve_advertised_urls(
     options: &mut Options,

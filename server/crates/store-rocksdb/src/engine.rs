@@ -110,11 +110,12 @@ impl RocksDbEngine {
     /// Opens the database in `directory`, or creates it if the directory is missing or empty.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] for corruption, [`EngineError::Storage`] if the database is locked, foreign or too new,
-    /// or [`EngineError::Io`]. Retrying does not help; the message tells the administrator what to do.
+    /// [`EngineError::Corrupt`] for corruption, [`EngineError::Storage`] if the database is locked, too new or was not
+    /// created by MetaStore, or [`EngineError::Io`].
+    /// Retrying does not help; the message tells the administrator what to do.
     pub fn open(directory: &Path, options: &RocksDbOptions) -> Result<Self, EngineError> {
         let settings = options.to_settings();
-        // Free this space first: on a full disk, RocksDB could not create the files that it needs to open the database.
+        // Remove leftover files first: opening the database creates files, which would fail on a full disk.
         PinnedSstFiles::remove_leftovers(directory)
             .map_err(|error| io_error("removing replaced files in", directory, error))?;
         let db = Arc::new(open::open(directory, &settings)?);

@@ -40,7 +40,7 @@ pub const REASON_DUPLICATE_WATCH_ID: &str = "mvcc: duplicate watch ID provided o
 /// The maximum number of revisions per response, as in etcd.
 pub(crate) const RESPONSE_REVISIONS_MAX: usize = 1000;
 
-/// Up to this many revisions that are published together are still sent as separate responses. etcd sends one response
+/// A batch of up to this many revisions is sent as a separate response for each revision. etcd sends one response
 /// per revision to a synced watcher, and clients that read a response after each write rely on that.
 const UNBATCHED_REVISIONS_MAX: usize = 16;
 
@@ -72,7 +72,7 @@ pub(crate) struct Watcher {
     progress_notify: bool,
     /// No events were sent since the last periodic progress tick.
     is_idle: bool,
-    /// While unsynced: whether its last catch-up turn, or the live delivery that paused it, had events for it.
+    /// While unsynced: whether the last catch-up scan or live delivery found events for this watcher.
     pub(crate) had_events: bool,
     /// The first revision for which this watcher may get a progress notification.
     progress_from: i64,
@@ -142,7 +142,7 @@ pub(crate) struct Core {
     closed: bool,
     /// Connections to wake when the lock is released.
     pub(crate) wakers: Vec<Waker>,
-    /// Groups with a non-empty builder. Only used within one dispatch.
+    /// Groups with events that have not been sent yet. Only used within one dispatch.
     dirty_groups: Vec<GroupKey>,
 }
 

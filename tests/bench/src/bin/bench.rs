@@ -144,7 +144,7 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
                 };
                 let result = measure_group(&plan, group, server, &arguments.data, &mut emit).await;
                 eprintln!(
-                    "{group:?} {round} {}: {:.0} s",
+                    "group {group:?}, round {round}, {}: {:.0} s",
                     server.name,
                     started.elapsed().as_secs_f64()
                 );

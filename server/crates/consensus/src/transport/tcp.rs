@@ -10,8 +10,8 @@ use tokio::net::{TcpListener, TcpStream};
 use super::{Connector, Listener, Negotiation, negotiate, snapshot};
 use crate::peers::{BoxedStream, PeerAddress, PeerHandler};
 
-/// `TCP_USER_TIMEOUT`. Without it, connections to a dead host would linger for 15 minutes. It also covers time
-/// when the receiver is not reading, so it must be at least the snapshot progress timeout.
+/// `TCP_USER_TIMEOUT`. Without it, connections to a dead host would linger for 15 minutes. The timeout also runs
+/// while the receiver is not reading, so it must be at least the snapshot progress timeout.
 const USER_TIMEOUT: Duration = snapshot::PROGRESS_TIMEOUT;
 
 /// TCP keepalive interval. The probes keep standby connections in conntrack tables, and detect rebooted hosts.

@@ -48,7 +48,7 @@ async fn follower_reads_are_linearizable() {
     for number in 0..50 {
         cluster.propose(format!("{number}")).await;
         let observed = cluster.read(number % 3 + 1).await.len() as u64;
-        assert!(observed > number, "a stale read on {}", number % 3 + 1);
+        assert!(observed > number, "a stale read on member {}", number % 3 + 1);
     }
 }
 
@@ -63,7 +63,7 @@ async fn entries_are_sent_once_to_each_follower() {
     let counters = cluster.consensus(leader).counters();
     for (member, peer) in &counters.peers {
         let ratio = peer.entries_sent as f64 / counters.entries_appended as f64;
-        assert!(ratio <= 1.1, "entries sent to {member} {ratio} times");
+        assert!(ratio <= 1.1, "member {member} was sent each entry {ratio} times on average");
         assert!(peer.round_trip.is_some());
     }
     assert_eq!(counters.peers.len(), 2);
@@ -131,5 +131,5 @@ async fn leadership_is_transferred() {
     );
     cluster.propose("after").await;
     cluster.converge().await;
-    wait_until("the change is counted", || old.counters().leader_changes >= 2).await;
+    wait_until("the leader change is counted", || old.counters().leader_changes >= 2).await;
 }
