@@ -537,7 +537,7 @@ impl Simulation {
         version.is_newer.store(true, Ordering::Relaxed);
         drop(self.spawn_on(id, |member| {
             let consensus = member.replication.consensus.clone();
-            Box::pin(async move { consensus.propose(version::new_command()).await })
+            Box::pin(async move { consensus.propose(version::newer_version_command()).await })
         }));
     }
 

@@ -13,7 +13,7 @@ use prost::Message;
 const NEW_FIELD: &[u8] = &[0xf8, 0x7f, 1];
 
 /// Returns a command that only the newer version can apply. It changes nothing.
-pub(crate) fn new_command() -> Bytes {
+pub(crate) fn newer_version_command() -> Bytes {
     let command = Command {
         request: Some(Request::LeaseCheckpoint(Default::default())),
         ..Command::default()

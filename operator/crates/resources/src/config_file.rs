@@ -22,7 +22,7 @@ pub const PEER_TLS_DIR: &str = "/etc/metastore/tls/peer";
 /// Mount path of the client certificate for the source cluster of a live migration.
 pub const MIRROR_TLS_DIR: &str = "/etc/metastore/tls/mirror";
 /// Mount path of the root password for the source cluster of a live migration.
-pub const MIRROR_ROOT_DIR: &str = "/etc/metastore/mirror-root";
+pub const MIRROR_PASSWORD_DIR: &str = "/etc/metastore/mirror-root";
 /// Mount path of the root password, for a member that starts with [`MemberStart::ResetRootPassword`].
 pub const ROOT_PASSWORD_DIR: &str = "/etc/metastore/root-password";
 /// Mount path of the operator's client certificate in Jobs.
@@ -140,7 +140,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         }
         if spec.auth.enabled {
             set("user", "root".to_owned());
-            set("password-file", format!("{MIRROR_ROOT_DIR}/password"));
+            set("password-file", format!("{MIRROR_PASSWORD_DIR}/password"));
         }
     }
     for (key, text) in &config.extra_config {

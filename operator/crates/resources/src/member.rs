@@ -13,8 +13,9 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::config_file::{
-    CONFIG_DIR, CONFIG_FILE, DATA_DIR, MIRROR_ROOT_DIR, MIRROR_TLS_DIR, MemberStart, PEER_TLS_DIR,
-    QUOTA_KEY, ROOT_PASSWORD_DIR, SERVER_TLS_DIR, VOLUME_DIR, config_file, member_config,
+    CONFIG_DIR, CONFIG_FILE, DATA_DIR, MIRROR_PASSWORD_DIR, MIRROR_TLS_DIR, MemberStart,
+    PEER_TLS_DIR, QUOTA_KEY, ROOT_PASSWORD_DIR, SERVER_TLS_DIR, VOLUME_DIR, config_file,
+    member_config,
 };
 use crate::context::{Cluster, MEMBER_PLACEHOLDER};
 use crate::parts::{
@@ -185,7 +186,7 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> PodSpec {
         let tls = mirror.tls_secret_ref.as_ref().map(|secret| secret.name.clone());
         let root = spec.auth.enabled.then(|| cluster.root_secret());
         for (name, secret, dir) in
-            [("mirror-tls", tls, MIRROR_TLS_DIR), ("mirror-root", root, MIRROR_ROOT_DIR)]
+            [("mirror-tls", tls, MIRROR_TLS_DIR), ("mirror-root", root, MIRROR_PASSWORD_DIR)]
         {
             let Some(secret) = secret else { continue };
             // The Secret is optional: it is unused after the cutover and may be deleted along with the old cluster.

@@ -118,7 +118,7 @@ async fn scale_up_with_leadership_transfers_in_memory() {
 /// To replace a member, operators add a new one, wait until it responds, and transfer leadership to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn a_new_member_can_lead_as_soon_as_it_responds() {
+async fn a_new_member_can_become_leader_as_soon_as_it_responds() {
     with_test_timeout(async {
         for binary in [Binary::Etcd, server_under_test()] {
             let mut cluster = Cluster::start_with(binary, 1, &[]).await;

@@ -58,7 +58,7 @@ async fn add_users(member: &Member, certificates: &Certificates, root: &CertPair
     }
 }
 
-async fn start_both(certificates: &Certificates) -> [Member; 2] {
+async fn start_etcd_and_metastore(certificates: &Certificates) -> [Member; 2] {
     let builder = certificates.mtls_member().flag("--bcrypt-cost=4");
     let etcd = certificates.mtls_member().flag("--bcrypt-cost=4").binary(Binary::Etcd);
     [etcd.start().await, builder.start().await]
@@ -68,7 +68,7 @@ async fn start_both(certificates: &Certificates) -> [Member; 2] {
 #[ignore = "needs external tools"]
 async fn etcdctl_certificate_auth_matches_etcd() {
     let certificates = Certificates::new();
-    let members = start_both(&certificates).await;
+    let members = start_etcd_and_metastore(&certificates).await;
     let users: Vec<(&str, CertPair)> = ["root", "alice", "bob", "eve"]
         .into_iter()
         .map(|name| (name, certificates.client(name)))
@@ -137,7 +137,7 @@ async fn etcdctl_certificate_auth_matches_etcd() {
 #[ignore = "needs external tools"]
 async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
     let certificates = Certificates::new();
-    let members = start_both(&certificates).await;
+    let members = start_etcd_and_metastore(&certificates).await;
     let root = certificates.client("root");
     for member in &members {
         add_users(member, &certificates, &root).await;

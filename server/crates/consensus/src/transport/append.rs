@@ -99,7 +99,7 @@ impl Drop for AppendClient {
             && idle.reusable
             && idle.waiting_since.is_none_or(|since| since.elapsed() <= timeout)
         {
-            self.link.idle_appends.lock().push((idle.connection, idle.session));
+            self.link.idle_append_connections.lock().push((idle.connection, idle.session));
         }
     }
 }
@@ -145,7 +145,7 @@ impl AppendClient {
         }
         *current = None;
         let link = &self.link;
-        while let Some((connection, session)) = link.idle_appends.lock().pop() {
+        while let Some((connection, session)) = link.idle_append_connections.lock().pop() {
             let mut idle =
                 AppendConnection { connection, session, reusable: true, waiting_since: None };
             if idle.is_usable(timeout) {

@@ -34,7 +34,7 @@ pub(crate) struct PeerLink {
     /// Like `application`, for large calls.
     large_calls: RpcClient,
     /// Idle append connections from earlier terms, each with the number of its last session.
-    pub(crate) idle_appends: Mutex<Vec<(Connection, u64)>>,
+    pub(crate) idle_append_connections: Mutex<Vec<(Connection, u64)>>,
     matched: Mutex<MatchedEntry>,
     /// Aborts the current append session, so that openraft can purge the entries that the session pins.
     pub(crate) abort_replication: Notify,
@@ -117,7 +117,7 @@ impl Peers {
             control: start(peer::Channel::Control),
             application: start(peer::Channel::Application),
             large_calls: start(peer::Channel::Application),
-            idle_appends: Mutex::default(),
+            idle_append_connections: Mutex::default(),
             matched: Mutex::default(),
             abort_replication: Notify::new(),
             recovery_nonce: Mutex::default(),

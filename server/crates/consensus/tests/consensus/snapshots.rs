@@ -116,7 +116,7 @@ async fn a_new_learner_begins_with_a_snapshot() {
 }
 
 /// Adds a voter that has to catch up from a snapshot.
-async fn add_by_snapshot(cluster: &Cluster, leader: u64, added: u64) {
+async fn add_voter_via_snapshot(cluster: &Cluster, leader: u64, added: u64) {
     for change in [AddLearner(MemberId(added)), Promote(MemberId(added))] {
         cluster.change(leader, change).await.unwrap();
         cluster.converge().await;
@@ -132,13 +132,13 @@ async fn a_leader_whose_snapshot_predates_its_log_builds_a_new_one() {
     cluster.start(2);
     let discards = &cluster.member(2).state_machine.discards_installed;
     discards.store(true, Ordering::Relaxed);
-    add_by_snapshot(&cluster, 1, 2).await;
+    add_voter_via_snapshot(&cluster, 1, 2).await;
     assert_eq!(cluster.member(2).state_machine.current_snapshot(), None);
 
     let transferred = cluster.consensus(1).transfer_leader(MemberId(2), TIMEOUT);
     with_timeout("a transfer of leadership", transferred).await.unwrap();
     cluster.start(3);
-    add_by_snapshot(&cluster, 2, 3).await;
+    add_voter_via_snapshot(&cluster, 2, 3).await;
     assert_eq!(cluster.leader().await, 2);
 }
 
