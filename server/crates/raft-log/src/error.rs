@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::types::{LogIndex, LogPosition};
 
 /// The generic advice that ends the message of [`LogError::Corrupt`].
-pub const CORRUPTION_ADVICE: &str = "; unless it repairs itself, replace this member, or restore a snapshot; keep its data \
+pub const CORRUPTION_ADVICE: &str = "; unless the damage is repaired automatically, replace this member, or restore a snapshot; keep its data \
     directory until then";
 
 /// A log error.

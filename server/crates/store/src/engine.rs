@@ -72,7 +72,7 @@ impl Table {
 }
 
 /// The generic advice that ends the message of [`EngineError::Corrupt`].
-pub const CORRUPTION_ADVICE: &str = "; unless this member repairs itself, replace it or restore a snapshot; keep its data \
+pub const CORRUPTION_ADVICE: &str = "; unless the damage is repaired automatically, replace this member, or restore a snapshot; keep its data \
     directory until then";
 
 /// A storage engine error. After a failed write the on-disk state is unknown, so the member must stop.
