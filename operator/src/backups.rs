@@ -20,8 +20,8 @@ use metastore_operator_api::{
 use metastore_operator_core::retention::RetentionCandidate;
 use metastore_operator_core::{
     BackupAction, BackupObservation, BackupSource, JobPurpose, JobState, ScheduleObservation,
-    ScheduledBackup, awaited_job, backup_outcome, decide_backup, decide_schedule,
-    pending_task_status, recreated_backup_status, status_after_rejected_job,
+    ScheduledBackup, awaited_job, decide_backup, decide_schedule, pending_task_status,
+    recreated_backup_status, serialize_backup_outcome, status_after_rejected_job,
 };
 use metastore_operator_resources::{Cluster, JobBuilder, JobOwner, string_map};
 
@@ -262,7 +262,7 @@ pub async fn reconcile_backup_once(
             Some(delay)
         }
     };
-    let new_outcome = backup_outcome(&decision.status).filter(|new| Some(new) != outcome);
+    let new_outcome = serialize_backup_outcome(&decision.status).filter(|new| Some(new) != outcome);
     if let Some(new) = new_outcome.filter(|_| !is_expired) {
         merge_annotations(&api, &observed.name, string_map([(names::OUTCOME_ANNOTATION, &new)]))
             .await?;

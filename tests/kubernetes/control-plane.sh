@@ -126,12 +126,12 @@ kill_members() {
 # The source etcd cluster. Each member has one client port for the API server, and another for MetaStore to mirror.
 etcd_client_url() { echo "$scheme://127.0.0.1:$((23820 + $1))"; }
 etcd_mirror_url() { echo "$scheme://127.0.0.1:$((23830 + $1))"; }
-etcd_peer() { echo "$scheme://127.0.0.1:$((23840 + $1))"; }
-etcd_initial_cluster_entry() { echo "etcd-$1=$(etcd_peer "$1")"; }
+etcd_peer_url() { echo "$scheme://127.0.0.1:$((23840 + $1))"; }
+etcd_initial_cluster_entry() { echo "etcd-$1=$(etcd_peer_url "$1")"; }
 start_etcd() {
     local member=$1 extra_urls=${2:-}
-    "$etcd_bin/etcd" --name "etcd-$member" --data-dir "$work/etcd-$member" --listen-peer-urls "$(etcd_peer "$member")" \
-        --initial-advertise-peer-urls "$(etcd_peer "$member")" --listen-client-urls "$extra_urls$(etcd_mirror_url "$member")" \
+    "$etcd_bin/etcd" --name "etcd-$member" --data-dir "$work/etcd-$member" --listen-peer-urls "$(etcd_peer_url "$member")" \
+        --initial-advertise-peer-urls "$(etcd_peer_url "$member")" --listen-client-urls "$extra_urls$(etcd_mirror_url "$member")" \
         --advertise-client-urls "$(etcd_mirror_url "$member")" --log-level warn --initial-cluster "$(comma_separated etcd_initial_cluster_entry)" \
         "${member_tls[@]}" >>"$work/etcd-$member.log" 2>&1 &
     echo $! >"$work/etcd-$member.pid"
@@ -367,7 +367,7 @@ if grep -iE 'inconsisten|cache is out of sync' "$work/apiserver.log" >&2; then
     say "the API server found its cache inconsistent with the store"
     exit 1
 fi
-same_hash() {
+hashes_match_at() {
     "$etcd_bin/etcdctl" --endpoints "$client_urls" ${client_tls[@]+"${client_tls[@]}"} endpoint hashkv --rev "$1" \
         -w json | grep -o '"hash":[0-9]*' | sort | uniq -c | awk -v members="$members" '{ same = $1 == members } END { exit !(NR == 1 && same) }'
 }
@@ -377,6 +377,6 @@ revision() {
 }
 current_revision=""
 read_revision() { current_revision=$(revision) && [ -n "$current_revision" ]; }
-members_agree() { read_revision && same_hash "$current_revision"; }
+members_agree() { read_revision && hashes_match_at "$current_revision"; }
 eventually "all members have the same history" members_agree
 say "$rounds rounds, $(cat "$work/kills" 2>/dev/null | wc -l) kills; all members have the same history"

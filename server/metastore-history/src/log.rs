@@ -67,7 +67,10 @@ pub async fn run(
     let audit = AuditLog::read(flags.audit_log.as_deref())?;
     let (clock, deleted) = (RevisionClock::new(selection.registry.clone()), HashSet::new());
     let mut printer = Printer { selection, audit, json_output, lines: 0, clock, since_ms, deleted };
-    if since_ms > 0 && !selection.has_objects() && !matches!(source, Source::Archive(_)) {
+    if since_ms > 0
+        && !selection.may_include_kubernetes_objects()
+        && !matches!(source, Source::Archive(_))
+    {
         eprintln!(
             "--since is ignored: non-Kubernetes keys have timestamps only in an archive; pass an archive to --from, or a revision to --since"
         );

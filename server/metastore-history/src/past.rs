@@ -148,7 +148,7 @@ impl RestorePointSearch<'_> {
         let registry = &self.selection.registry;
         let leases = registry.key("leases", API_SERVER_LEASES);
         let mut extended = selection.clone();
-        if selection.has_objects() {
+        if selection.may_include_kubernetes_objects() {
             extended.prefixes =
                 vec![registry.key(VOLUMES, ""), registry.key(SNAPSHOT_VOLUMES, ""), leases.clone()];
         }
@@ -305,7 +305,7 @@ impl RestorePointSearch<'_> {
     async fn before_last_change_of_key(&self) -> anyhow::Result<PastState> {
         let selection = self.selection;
         let last_change = self.last_change_of_key().await?;
-        if !last_change.state.is_empty() && !selection.has_objects() {
+        if !last_change.state.is_empty() && !selection.may_include_kubernetes_objects() {
             return Ok(last_change);
         }
         match self.read_at(selection.clone(), RestorePoint::Revision(last_change.revision)).await {

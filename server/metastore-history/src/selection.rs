@@ -201,7 +201,7 @@ impl Selection {
     }
 
     /// Whether the subject may include Kubernetes objects.
-    pub fn has_objects(&self) -> bool {
+    pub fn may_include_kubernetes_objects(&self) -> bool {
         self.bounds().overlaps(&prefix_range(self.registry.0.as_bytes()))
     }
 

@@ -154,7 +154,7 @@ pub async fn preview(
         past => past?,
     };
     // Planning for a Kubernetes object needs the full past state, not only the key's last value.
-    if past.state.is_empty() || selection.has_objects() {
+    if past.state.is_empty() || selection.may_include_kubernetes_objects() {
         past = search.past_state(None).await?;
     }
     let flags = &Flags::default();
@@ -467,7 +467,8 @@ impl<'a> Undo<'a> {
                 reason.text,
             );
         }
-        let has_objects = plan.writes.iter().any(|write| !write.item.kind.is_empty());
+        let may_include_kubernetes_objects =
+            plan.writes.iter().any(|write| !write.item.kind.is_empty());
         let is_old = past.time_ms.is_some_and(|time_ms| now_ms() - time_ms > DAY_MS);
         let general_warnings = [
             (
@@ -475,7 +476,7 @@ impl<'a> Undo<'a> {
                 "the deletion is still in progress. The undo waits until the controller pauses, cancels the deletion, and also restores the objects deleted meanwhile",
             ),
             (
-                is_old && has_objects,
+                is_old && may_include_kubernetes_objects,
                 "the restore point is older than a day, and admission checks do not run for the old objects",
             ),
             (

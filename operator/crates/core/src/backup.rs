@@ -98,7 +98,7 @@ pub fn awaited_job(status: &BackupStatus, is_expired: bool) -> Option<JobPurpose
 }
 
 /// Serializes a backup's outcome for its annotation. Returns `None` while the backup is pending or running.
-pub fn backup_outcome(status: &BackupStatus) -> Option<String> {
+pub fn serialize_backup_outcome(status: &BackupStatus) -> Option<String> {
     if matches!(status.phase, JobPhase::Pending | JobPhase::Running) {
         return None;
     }

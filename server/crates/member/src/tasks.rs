@@ -328,7 +328,7 @@ pub async fn expire_leases(member: Arc<Member>) {
         }
         let timeout = member.replication.request_timeout();
         let leases = member.keyspace.leases();
-        let revoked = leadership::revoke_due(
+        let revoked = leadership::revoke_due_leases(
             &member.replication.consensus,
             leases,
             term,

@@ -175,7 +175,7 @@ impl Disk for SlowRemovals {
 
 /// Segment removal can take 30 to 120 ms on a real disk, so it must stay off the write path.
 #[test]
-fn writes_do_not_wait_for_removed_segments() {
+fn writes_do_not_wait_for_segment_removal() {
     let directory = tempfile::tempdir().unwrap();
     let disk = Arc::new(SlowRemovals::default());
     let options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };

@@ -110,7 +110,7 @@ fn sorting_precedes_the_limit_unless_the_order_is_none() {
 }
 
 #[test]
-fn keys_only_comes_from_the_index_unless_values_are_sorted() {
+fn keys_only_omits_the_lease_unless_sorted_by_value() {
     check(
         r"
         grant 7 10
@@ -243,7 +243,7 @@ fn sibling_transactions_may_put_and_delete_the_same_key() {
 }
 
 #[test]
-fn a_read_only_transaction_behaves_like_an_applied_one() {
+fn a_read_only_transaction_behaves_as_if_it_went_through_raft() {
     check(
         r"
         put a 1

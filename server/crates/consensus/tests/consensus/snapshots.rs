@@ -130,7 +130,7 @@ async fn a_leader_whose_snapshot_predates_its_log_builds_a_new_one() {
     let mut cluster = Cluster::with_voters(1, options()).await;
     propose_until_purged(&cluster).await;
     cluster.start(2);
-    let discards = &cluster.member(2).state_machine.discards_installed;
+    let discards = &cluster.member(2).state_machine.discards_installed_snapshots;
     discards.store(true, Ordering::Relaxed);
     add_voter_via_snapshot(&cluster, 1, 2).await;
     assert_eq!(cluster.member(2).state_machine.current_snapshot(), None);

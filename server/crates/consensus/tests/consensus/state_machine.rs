@@ -30,7 +30,7 @@ pub struct TestStateMachine {
     next_directory: AtomicU64,
     pub installs: AtomicU64,
     /// Whether an installed snapshot is left out of `current_snapshot`, so that the member has none to send.
-    pub discards_installed: AtomicBool,
+    pub discards_installed_snapshots: AtomicBool,
     pub gaps_allowed: AtomicBool,
     pub is_blocked: AtomicBool,
     /// The most entries passed to one `apply` call.
@@ -226,7 +226,7 @@ impl StateMachine for TestStateMachine {
         let retained = self.fresh_directory()?;
         fs::remove_dir(&retained).map_err(to_error)?;
         fs::rename(directory, &retained).map_err(to_error)?;
-        if !self.discards_installed.load(Ordering::Relaxed) {
+        if !self.discards_installed_snapshots.load(Ordering::Relaxed) {
             self.make_current(&retained, applied)?;
         }
         *self.state.lock() = state;

@@ -82,7 +82,7 @@ fn leader_term(consensus: &Consensus) -> Result<Term, LeaseError> {
 
 /// Revokes up to `limit` expired leases and returns how many it revoked. Does nothing unless this member is the leader
 /// of `term`, because another leader may have renewed the leases.
-pub async fn revoke_due(
+pub async fn revoke_due_leases(
     consensus: &Consensus,
     leases: &LeaseManager,
     term: Term,
