@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Instances of a service that register themselves, and a client that finds them, with metastorectl, against a member on
+# Service discovery with metastorectl: instances register themselves, and a client finds them. Needs a member on
 # port 2379 (`make run`). An instance that crashes is deregistered when its lease expires.
 set -euo pipefail
 

@@ -5,7 +5,7 @@
 #
 #   tests/kubernetes/control-plane.sh      one member without TLS: about a minute; `make e2e-control-plane`
 #   tests/kubernetes/control-plane.sh 3    three members with TLS everywhere, which are killed and
-#                                          restarted in turn, for SECONDS_MIN seconds
+#                                          restarted in turn, for at least SECONDS_MIN seconds
 #   tests/kubernetes/control-plane.sh live-migration
 #                                          live migration from three etcd members to three MetaStore members, under
 #                                          load and with TLS everywhere. One etcd machine is lost along the way.

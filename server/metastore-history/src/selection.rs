@@ -195,7 +195,8 @@ impl Selection {
         }
     }
 
-    /// Returns a key within the selection, so that reading a response header needs no extra permission.
+    /// Returns a key to read when only the response header is needed. The key is within the selection, so reading it
+    /// needs no extra permission.
     pub fn probe_key(&self) -> KeyRange {
         KeyRange::single(self.keys.first().cloned().unwrap_or_else(|| self.bounds().start))
     }

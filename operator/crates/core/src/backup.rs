@@ -106,7 +106,7 @@ pub fn serialize_backup_outcome(status: &BackupStatus) -> Option<String> {
 }
 
 /// Restores the status of a recreated backup from its annotation. Anyone who creates a backup can set that annotation,
-/// so the annotation must not configure Pods or name another namespace's artifact, which expiry would delete.
+/// so its Pod settings are ignored. An artifact of another namespace is rejected, because expiry would delete it.
 ///
 /// Returns `None` for a renamed copy of a backup, which needs an artifact of its own.
 pub fn recreated_backup_status(
@@ -268,7 +268,9 @@ impl BackupTransition<'_> {
         let pending = conditions.find(|c| c.type_ == kind && c.reason == reasons::JOB_PENDING);
         pending.map_or_else(
             || message.to_owned(),
-            |pending| format!("{message}. It was waiting: {}", pending.message),
+            |pending| {
+                format!("{message}. Before it failed, the Job was pending: {}", pending.message)
+            },
         )
     }
 

@@ -18,7 +18,7 @@ pub(crate) struct FailureDomain<'a> {
     pub(crate) members: Vec<&'a MemberObservation>,
 }
 
-/// Returns a node's domain. The hostname is known even if the operator lacks permission to read nodes.
+/// Returns a node's value for a topology key. The hostname is known even if the operator lacks permission to read nodes.
 fn domain_of<'a>(observed: &'a Observation, node: &'a str, key: &str) -> Option<&'a str> {
     if key == HOSTNAME {
         return Some(node);
@@ -134,7 +134,7 @@ fn is_volume_local(observed: &Observation, member: &MemberObservation) -> bool {
     observed.nodes.len() > 1 && volume_nodes(observed, member).is_some_and(|nodes| nodes.len() == 1)
 }
 
-/// Returns the nodes that can mount the member's volume, or `None` if it has no node affinity.
+/// Returns the nodes that can mount the member's volume, or `None` if the volume has no node affinity.
 fn volume_nodes<'a>(
     observed: &'a Observation,
     member: &MemberObservation,

@@ -93,7 +93,7 @@ impl<F: FnMut(&[u8]) -> io::Result<()>> PageSink for F {
 
 /// Builds a file bucket by bucket and row by row.
 ///
-/// Buckets may come in any order, but their rows must ascend. [`BoltBuilder::measure`] and [`BoltBuilder::write`] must
+/// Buckets may come in any order, but their rows must be in key order. [`BoltBuilder::measure`] and [`BoltBuilder::write`] must
 /// be given the same rows.
 pub struct BoltBuilder<S> {
     pages: Pages<S>,

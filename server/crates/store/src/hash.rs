@@ -1,4 +1,4 @@
-//! HashKV, which matches etcd's for the same history, and the hash of the whole store.
+//! Computes HashKV and the hash of the whole store. For the same history, HashKV gives the same result as in etcd.
 //!
 //! HashKV(R) with compact revision C is the CRC-32C of the bucket name `key`, followed by the revision key and
 //! the encoded `KeyValue` of each of these records, in revision order:
@@ -71,8 +71,8 @@ pub(crate) fn hash_at(
     Ok(hash)
 }
 
-/// Hashes everything that clients can change. Stable across restarts, and equal on members that have collected the
-/// same garbage.
+/// Hashes everything that clients can change. Stable across restarts, and equal on members whose physical
+/// compaction has reached the same point.
 pub(crate) fn hash_all(engine: &dyn Engine, revision: i64) -> Result<u32, EngineError> {
     let mut hash = crc32c::crc32c(BUCKET_NAME);
     let to = Revision::new(revision, i64::MAX);

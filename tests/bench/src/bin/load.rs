@@ -12,7 +12,7 @@ use metastore_bench::load::{LoadOptions, run_for};
 struct Arguments {
     #[command(flatten)]
     options: LoadOptions,
-    /// Seconds of measurement; `fill` ends when all keys are written.
+    /// Seconds of measurement. The `fill` operation instead runs until all keys are written.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
 }

@@ -40,7 +40,7 @@ const HELLO_BYTES_MAX: usize = 1024;
 
 const HEADER_BYTES: usize = 8;
 
-/// How often a busy member sends a keepalive. Must be below the sender's shortest progress timeout.
+/// How often a busy member sends a keepalive. Must be below the shortest progress timeout of the waiting peer.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Awaits `work`, calling `keepalive` every [`KEEPALIVE_INTERVAL`].

@@ -73,7 +73,7 @@ pub fn remaining(
 /// stops promising TTLs that it cannot honor.
 fn leader_term(consensus: &Consensus) -> Result<Term, LeaseError> {
     if consensus.is_leader() {
-        // Read the term after the role. If the term advanced in between, the lease manager returns `NotPrimary`.
+        // Read the term after checking leadership. If the term advanced in between, the lease manager returns `NotPrimary`.
         Ok(consensus.term())
     } else {
         Err(LeaseError::NotPrimary)
