@@ -43,7 +43,7 @@ pub fn show(registry: &Registry, pairs: &[&KeyValue], show_secrets: bool) -> any
     }
     anyhow::ensure!(
         unreadable.is_empty(),
-        "encrypted, or in an unknown format: {}",
+        "cannot show values that are encrypted, or in an unknown format: {}",
         unreadable.join(", ")
     );
     Ok(())

@@ -184,7 +184,8 @@ impl<'a> Reader<'a> {
         newest.revision_at(time_ms.min(end.complete_ms), end).await.unwrap_or(1)
     }
 
-    /// Visits the revisions of a range, from `first` or the oldest available one. In an archive, it reads the newest timeline.
+    /// Visits the revisions that changed a key range, from `first` or the oldest available one. Of an archive, only the
+    /// newest timeline is read.
     pub async fn revisions(
         &self,
         range: &KeyRange,
@@ -276,7 +277,7 @@ impl<'a> Reader<'a> {
                 let (oldest, newest) = (snapshot.compact_revision.max(1), snapshot.revision);
                 ensure!(
                     (oldest..=newest).contains(&revision),
-                    "the snapshot has revisions {oldest} to {newest}, but not {revision}; use another one"
+                    "the snapshot has revisions {oldest} to {newest}, but not {revision}; use another snapshot"
                 );
                 snapshot.state(selection, revision)?
             }
@@ -324,7 +325,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads the selected keys from an archive, or from the live cluster if it still has the revision, which is faster.
+    /// Reads the selected keys from an archive. If the live cluster still has the revision, reads the cluster instead,
+    /// for speed.
     async fn read_from_archive(
         &self,
         timelines: &[Timeline],

@@ -307,7 +307,8 @@ fn check_counts(
     };
     let stored_count = directory.reader.range(&all)?.count;
     if stored_count != live {
-        findings.problem(format!("the key count is {stored_count}, but there are {live} keys"));
+        findings
+            .problem(format!("the stored key count is {stored_count}, but there are {live} keys"));
     }
     Ok(())
 }

@@ -58,7 +58,8 @@ impl Stores {
     }
 
     /// Starts servers that require client certificates, with a client for each common name. In a script (see
-    /// `session.rs`), the caller `cn-NAME` uses the certificate for NAME, and other callers use that for `names[0]`.
+    /// `session.rs`), the caller `cn-NAME` uses the certificate for NAME, and other callers use the certificate for
+    /// `names[0]`.
     async fn start_with_certificates(names: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let issuer = TestCa::new("test CA");

@@ -88,7 +88,7 @@ pub struct ClusterSpec {
     #[serde(default = "default_replicas")]
     pub replicas: i32,
     /// Server version, used as the image tag. Defaults to the version of the operator that created the cluster, even
-    /// after an operator upgrade. Mutable, within a minor version or to the next one.
+    /// after an operator upgrade. Mutable: it can change to another patch release or to the next minor version.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(
         regex(pattern = r"^v?[0-9]+\.[0-9]+\.[0-9]+([-+][0-9A-Za-z.+-]+)?$"),
@@ -333,8 +333,8 @@ impl Default for BootstrapSpec {
     }
 }
 
-/// The source etcd of a live migration. If it has users, set `auth.enabled`, and point `auth.rootSecretRef` to a
-/// Secret with its `root` password.
+/// The source etcd of a live migration. If it has users, set `auth.enabled`, and point `auth.rootSecretRef` to a Secret
+/// with etcd's `root` password.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MirrorBootstrap {
@@ -1014,8 +1014,8 @@ pub enum ServiceType {
 #[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PdbSpec {
-    /// Whether to create a PodDisruptionBudget, which protects the quorum during drains. A one-member cluster gets one
-    /// only if its volume is local to a node.
+    /// Whether to create a PodDisruptionBudget, which protects the quorum during drains. A single-member cluster gets a
+    /// PDB only if its volume is local to a node.
     pub enabled: bool,
 }
 

@@ -108,7 +108,7 @@ struct Shared {
     /// The round-robin position.
     next_endpoint: AtomicUsize,
     token: Mutex<Option<HeaderValue>>,
-    /// Serializes logins, which are expensive for the cluster. The value is whether a login has completed.
+    /// Serializes logins, which are expensive for the cluster. The flag is true once a login has completed.
     login: tokio::sync::Mutex<bool>,
 }
 
@@ -172,7 +172,7 @@ impl Cluster {
         futures::future::join_all(endpoints.iter().map(|endpoint| endpoint.probe())).await;
     }
 
-    /// Opens an HTTP/1.1 connection to any endpoint. Returns it with its `host:port`.
+    /// Opens an HTTP/1.1 connection to any endpoint. Returns the connection and the endpoint's `host:port`.
     ///
     /// # Errors
     /// The I/O error of the last endpoint tried, if none is reachable. Safe to retry.

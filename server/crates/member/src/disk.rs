@@ -14,7 +14,8 @@ pub(crate) struct DiskSpace {
 }
 
 impl Member {
-    /// Returns the space on the store disk or the Raft log disk, whichever has less free. `None` if `statvfs` fails.
+    /// Returns the space on the store disk or the Raft log disk, whichever has less free space. `None` if `statvfs`
+    /// fails.
     pub(crate) fn disk_space(&self) -> Option<DiskSpace> {
         let disks = self.options.directories.iter();
         let spaces = disks.filter_map(|directory| {

@@ -42,7 +42,7 @@ const BLOCK_BYTES: usize = 4 * KIBIBYTE;
 /// has no setter for this option.
 const SEPARATE_LARGE_ROWS: &str = "block_based_table_factory={block_size_deviation=99}";
 /// A file is marked for compaction if this many of [`DELETION_WINDOW_ROWS`] consecutive rows are tombstones. MVCC
-/// compaction leaves long runs of them, which scans have to skip one by one.
+/// compaction leaves long runs of tombstones, which scans have to skip one by one.
 ///
 /// `delete_file_in_range` is unsafe for compacted records: a file may hold the tombstone for a record in a lower
 /// file that extends beyond the range, and that record would reappear.

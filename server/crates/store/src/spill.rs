@@ -1,7 +1,7 @@
 //! Spills large deletions to the engine before their batch commits, so that they need bounded memory.
 //!
-//! A short request can delete millions of keys. If that exhausted the memory, it would do so on every member, and again
-//! at each replay of the Raft log.
+//! A short request can delete millions of keys. Holding all those deletions in memory could crash every member, and
+//! crash it again at each replay of the Raft log.
 //!
 //! Only deletions of committed versions are spilled. Readers keep reading at the last committed revision, and find the
 //! deleted versions in the history index. A crash or a checkpoint can capture spilled deletions without their commit.

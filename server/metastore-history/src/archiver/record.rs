@@ -1,4 +1,5 @@
-//! Watches the cluster and writes its changes to the spool, even while the bucket is unreachable.
+//! Watches the cluster and writes its changes to the spool (the local upload queue), even while the bucket is
+//! unreachable.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::pin::pin;

@@ -365,7 +365,7 @@ async fn memory_mlock_locks_memory_or_fails_startup() {
             .spawn();
         if !may_lock_memory() {
             let timeout = Duration::from_secs(10);
-            let status = member.wait_for_exit("it may not lock its memory", timeout).await;
+            let status = member.wait_for_exit("the member lacks permission to lock its memory", timeout).await;
             assert_eq!(status.code(), Some(1));
             return;
         }

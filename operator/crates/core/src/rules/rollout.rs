@@ -49,7 +49,7 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
         );
     }
     let outdated = || observed.members.iter().filter(|m| is_outdated(observed, m));
-    // Temporary templates are replaced right away, before other members are added.
+    // One-off recovery templates are replaced right away, before other members are added.
     let is_temporary = outdated().any(has_temporary_template);
     // A full store rejects writes, and raising the quota requires a restart, so ignore the maintenance window.
     let is_full = observed.alarm(AlarmKind::Nospace).is_some();
@@ -192,8 +192,8 @@ fn can_restart_one_member(observed: &Observation) -> bool {
         && (voters == 1 || stop_keeps_quorum(voters, voters.saturating_sub(1)))
 }
 
-/// Restarts a member that is down and has an outdated template. This costs no availability, and is how a bad template
-/// is reverted.
+/// Restarts a member that is down and has an outdated template. Since the member is already down, the restart does not
+/// reduce availability. Rolling back a bad template relies on this rule.
 pub(crate) fn restart_failed_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let member = observed.members.iter().find(|m| is_down_and_outdated(context, m))?;

@@ -47,7 +47,7 @@ impl JsonReader {
         self.bytes.len()
     }
 
-    /// Takes the first value and encodes it as a message. Returns `None` if it is incomplete.
+    /// Takes the first JSON value and encodes it as protobuf. Returns `None` if the value is incomplete.
     ///
     /// # Errors
     /// [`JsonError::Malformed`] if the bytes are not the JSON form of this message. Report it to the client.

@@ -12,8 +12,8 @@ use tokio::sync::watch;
 
 use super::is_source_authoritative;
 
-/// A report is valid for twice the time since the previous one, within these bounds. This allows for slow disks and
-/// links.
+/// A report's TTL is twice the interval between the last two reports, clamped to these bounds. This allows for slow
+/// disks and links.
 const REPORT_TTL_MIN: Duration = Duration::from_secs(3);
 const REPORT_TTL_MAX: Duration = Duration::from_secs(10);
 const NO_REPORT: &str = "the leader has not recently confirmed that the mirror is keeping up";
