@@ -771,7 +771,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_renewal_fails_over_from_a_busy_endpoint() {
+    async fn a_lease_renewal_fails_over_from_a_busy_endpoint() {
         let busy = serve(|request| async move {
             if request.uri().path() != rpc::WATCH.path() {
                 return std::future::pending().await;

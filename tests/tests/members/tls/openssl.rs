@@ -7,7 +7,7 @@ use metastore_tests::binaries::server_under_test;
 use metastore_tests::{Binary, Member, MemberBuilder};
 use tempfile::TempDir;
 
-use super::peers::{assert_replicates, start_three};
+use super::peers::{assert_replicates, start_peer_tls_cluster};
 use super::{assert_ok, combined_output, etcdctl, wait_for_log};
 
 /// Shell functions for the commands below. Certificates use the key `key.pem` unless they specify another.
@@ -263,7 +263,7 @@ async fn peer_certificates_that_work_with_etcd_are_accepted() {
     let dir = dir.path();
     let servers = create_server_certs(dir);
     for pairs in servers.chunks(3) {
-        let members: Vec<Member> = start_three(|builder, index| {
+        let members: Vec<Member> = start_peer_tls_cluster(|builder, index| {
             let (cert, key) = &pairs[index];
             builder
                 .flag(format!("--peer-cert-file={}", cert.display()))

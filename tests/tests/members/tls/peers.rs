@@ -15,7 +15,9 @@ use crate::support::peers;
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Starts three members with `https` peer URLs.
-pub async fn start_three(setup: impl Fn(MemberBuilder, usize) -> MemberBuilder) -> Vec<Member> {
+pub async fn start_peer_tls_cluster(
+    setup: impl Fn(MemberBuilder, usize) -> MemberBuilder,
+) -> Vec<Member> {
     let builders: Vec<_> = (0..3)
         .map(|index| {
             let builder =
@@ -53,7 +55,7 @@ pub async fn assert_replicates(members: &[Member], value: &str) {
 #[tokio::test]
 async fn three_members_use_peer_tls_and_reload_certificates() {
     let certificates = Certificates::new();
-    let mut members = start_three(|builder, _| {
+    let mut members = start_peer_tls_cluster(|builder, _| {
         certificates
             .with_peer_tls(builder, &certificates.server)
             .flag("--peer-client-cert-auth")
@@ -192,7 +194,7 @@ async fn a_peer_certificate_for_another_address_is_rejected() {
 
 #[tokio::test]
 async fn peer_auto_tls_certificates_survive_a_restart() {
-    let mut members = start_three(|builder, _| builder.flag("--peer-auto-tls")).await;
+    let mut members = start_peer_tls_cluster(|builder, _| builder.flag("--peer-auto-tls")).await;
     assert_replicates(&members, "first").await;
     let cert = members[0].data_dir().join("fixtures/peer/cert.pem");
     let before = std::fs::read(&cert).unwrap();

@@ -150,7 +150,7 @@ impl<S: LocalService> Gateway<S> {
         }
         let mut json = String::new();
         let result = responses.single_message().await?;
-        transcode::decode(result, &route.output, &mut json).map_err(internal_error)?;
+        transcode::protobuf_to_json(result, &route.output, &mut json).map_err(internal_error)?;
         let mut response = json_response(StatusCode::OK, json);
         add_call_metadata(response.headers_mut());
         Ok(response)
@@ -383,7 +383,7 @@ fn error_line(status: &Status) -> Bytes {
 
 fn result_line(route: &Route, message: Bytes) -> Result<Bytes, Status> {
     let mut json = String::new();
-    transcode::decode(message, &route.output, &mut json).map_err(internal_error)?;
+    transcode::protobuf_to_json(message, &route.output, &mut json).map_err(internal_error)?;
     Ok(format!("{{\"result\":{}}}\n", transcode::escape_for_html(&json)).into())
 }
 

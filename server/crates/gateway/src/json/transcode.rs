@@ -117,7 +117,7 @@ impl JsonReader {
 ///
 /// # Errors
 /// [`prost::DecodeError`] if the bytes are not a message of this type, which indicates a bug in the service.
-pub fn decode(
+pub fn protobuf_to_json(
     message: Bytes,
     descriptor: &MessageDescriptor,
     out: &mut String,
@@ -263,13 +263,13 @@ pub fn assert_round_trips(descriptor: &MessageDescriptor, body: &[u8]) {
     while let Ok(Some(bytes)) = body.next_message(descriptor) {
         let mut first = String::new();
         // Skip messages that exceed protobuf's nesting limit.
-        if decode(bytes.into(), descriptor, &mut first).is_err() {
+        if protobuf_to_json(bytes.into(), descriptor, &mut first).is_err() {
             continue;
         }
         let reencoded = json_reader(first.as_bytes()).next_message(descriptor);
         let reencoded = reencoded.expect("our own JSON").expect("a whole value");
         let mut second = String::new();
-        decode(reencoded.into(), descriptor, &mut second).expect("our own message");
+        protobuf_to_json(reencoded.into(), descriptor, &mut second).expect("our own message");
         assert_eq!(first, second);
     }
 }
@@ -289,7 +289,7 @@ mod tests {
             .map_err(|error| error.to_string())?;
         let bytes = bytes.ok_or("incomplete")?;
         let mut out = String::new();
-        decode(bytes.into(), &descriptor, &mut out).map_err(|error| error.to_string())?;
+        protobuf_to_json(bytes.into(), &descriptor, &mut out).map_err(|error| error.to_string())?;
         Ok(out)
     }
 
