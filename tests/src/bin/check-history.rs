@@ -46,7 +46,10 @@ fn check(path: &str, phases: Option<&String>) -> Result<(), String> {
         print_phases(&history, &read_phases(&read_file(phases)?)?);
     }
     if history.operations.len() < OPERATIONS_MIN {
-        return Err(format!("only {} operations", history.operations.len()));
+        return Err(format!(
+            "the history is too short to check: only {} operations",
+            history.operations.len()
+        ));
     }
     history.check_operations()?;
     println!(
@@ -200,7 +203,7 @@ fn print_phases(history: &History, phases: &[Phase]) {
     }
 }
 
-/// The longest [`gaps`] of several phases.
+/// The maximum of each of the two [`gaps`] over several phases.
 fn longest_gaps<'a, I: Iterator<Item = &'a RecordedOp>>(
     operations: impl Fn() -> I,
     phases: &[&Phase],

@@ -213,7 +213,7 @@ async fn a_killed_leader_is_replaced_within_a_few_election_timeouts() {
         times.sort();
         eprintln!("new leader after {times:?}");
         // A split vote costs another round, so one of the four elections may be late. `scaled_timeout` relaxes the
-        // bound unless its factor is 1. The consensus tests check the exact bound in virtual time.
+        // bound on a busy machine. The consensus tests check the exact bound in virtual time.
         assert!(times[2] <= scaled_timeout(2 * ELECTION_TIMEOUT), "{times:?}");
     })
     .await;

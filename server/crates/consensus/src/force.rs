@@ -68,7 +68,7 @@ pub fn force_single_member(
         Some(encoded) => peer::Vote::decode(encoded).map_err(io::Error::other)?.term,
         None => 0,
     };
-    // Use a new term, in which this member cannot have supported a leader of the old cluster.
+    // Use a new term, in which this member cannot have voted for a leader of the old cluster.
     let term = state.last.map_or(0, |last| last.term.0).max(vote_term) + 1;
     let vote = peer::Vote { term, member: member_id.0, committed: false };
     write_sync(|done| log.save_vote(vote.encode_to_vec().into(), done))?;
@@ -83,7 +83,7 @@ pub fn force_single_member(
     write_sync(|done| log.append(vec![entry], done))
 }
 
-/// The last entry in the state machine's store or snapshot.
+/// The position of the last log entry that the state machine's store or snapshot includes.
 pub(crate) fn last_stored(state_machine: &dyn StateMachine) -> Option<LogPosition> {
     let snapshot = state_machine.current_snapshot();
     state_machine.applied().position.max(snapshot.and_then(|files| files.applied.position))

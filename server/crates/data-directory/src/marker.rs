@@ -2,7 +2,8 @@
 //!
 //! Such a copy overwrites files with the same name and keeps the rest, so the member could serve either store, or a
 //! mix. Member and cluster IDs cannot tell the two directories apart, because a restore with the same flags has the
-//! same IDs. So each directory has one empty marker file that is renamed at every startup. A merged directory has two.
+//! same IDs. So each directory has one empty marker file that is renamed at every startup. After one directory is
+//! copied over another, there are two markers.
 
 use std::fs::{self, File};
 use std::io;

@@ -24,7 +24,7 @@ fn build(contents: &Contents) -> Vec<u8> {
     let layout = fill(BoltBuilder::measure(), contents);
     let mut file = Vec::new();
     let sink = |pages: &[u8]| {
-        assert_eq!(pages.len() % PAGE_BYTES, 0, "whole pages");
+        assert_eq!(pages.len() % PAGE_BYTES, 0, "the sink must receive whole pages");
         file.extend_from_slice(pages);
         Ok(())
     };
@@ -122,7 +122,7 @@ fn rows_out_of_order_are_rejected() {
     assert!(builder.row(b"b", b"").is_err());
     assert!(builder.row(b"a", b"").is_err());
     assert!(builder.row(b"", b"").is_err());
-    builder.row(b"c", b"").expect("above the previous key");
+    builder.row(b"c", b"").expect("the key sorts after the previous one");
 }
 
 #[test]

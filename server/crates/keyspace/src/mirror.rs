@@ -59,7 +59,7 @@ pub struct MirrorTracker {
     /// Revisions of the writes that this member has forwarded to the source, but not yet reported to the other members.
     pub(crate) forwarded: Mutex<Vec<i64>>,
     stall_detector: StallDetector,
-    /// The last member that requested a leadership transfer because it can reach the source.
+    /// The member that most recently offered to become leader because it can reach the source.
     candidate: watch::Sender<MemberId>,
     /// The source endpoint that members should try last because it is busy computing a hash. Empty if there is none.
     busy_endpoint: ArcSwap<String>,
@@ -271,7 +271,7 @@ impl MirrorTracker {
     pub(crate) fn apply(&self, applier: &mut Applier, step: &CutoverStep, own_term: Term) -> bool {
         let mut record = match self.record() {
             Some(record) => record,
-            // A cluster that has never been a mirror can become one, too.
+            // A rollback is allowed even if this cluster has never been a mirror.
             None if step.is_rollback => {
                 MirrorState { stage: Stage::Authoritative as i32, ..MirrorState::default() }
             }

@@ -214,7 +214,8 @@ impl<'a> Batch<'a> {
         index: LogIndex,
         is_local: bool,
     ) -> Result<Option<EtcdError>, EngineError> {
-        // A request is registered before it is proposed. If it is missing, it was cancelled or predates a restart.
+        // A request is added to `pending` before it is proposed. If it is not there, it was cancelled or predates a
+        // restart.
         let is_awaited = is_local && self.state.pending.contains(command.request_id);
         let applied = self.apply(command, term, index, is_awaited)?;
         let revision = self.applier.compact_revision();
@@ -266,7 +267,8 @@ impl<'a> Batch<'a> {
                 let mirror = &self.state.mirror;
                 let took_effect = mirror.apply(&mut self.applier, step, term);
                 if took_effect && step.step() == Step::End && mirror.is_mirroring() {
-                    // From now on, the source cluster expires the leases. Reloading them stops expiry on this member.
+                    // From now on, the source cluster expires the leases. Reloading the leases from the store stops
+                    // this member from expiring them.
                     self.state.leases.load(&self.state.reader())?;
                 }
                 return Ok(Ok(CommandOutput::Cutover(took_effect)));

@@ -39,7 +39,7 @@ use crate::{LEASE_CONCURRENCY, Mirror};
 
 /// Delay before mirroring restarts after an error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Watch responses that may be queued for proposal. Each is up to about 2 MiB.
+/// The maximum number of watch responses waiting to be proposed. Each is up to about 2 MiB.
 const QUEUED_RESPONSES_MAX: usize = 64;
 /// A batch is proposed once it reaches this size.
 const BATCH_BYTES: usize = 1 << 20;
@@ -85,7 +85,7 @@ pub(crate) enum IngestError {
 impl From<MirrorError> for IngestError {
     fn from(error: MirrorError) -> Self {
         match error {
-            // The next watch may deliver the missing revisions.
+            // Not permanent: the missing revisions may arrive once the watch is reopened.
             MirrorError::Gap { .. } => Self::Rejected(error.to_string()),
             MirrorError::Diverged { .. } => Self::Permanent(error.to_string()),
         }
@@ -440,7 +440,7 @@ impl Mirror {
         match self.keyspace.propose_locally(request, &Credentials::None).await? {
             CommandOutput::MirrorBatch(outcome) => Ok(outcome?),
             other => {
-                unreachable!("unexpected response to changes of the source cluster: {other:?}")
+                unreachable!("unexpected result of applying a mirror batch: {other:?}")
             }
         }
     }

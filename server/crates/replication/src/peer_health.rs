@@ -1,8 +1,8 @@
 //! Peer health probing.
 //!
-//! etcd keeps a connection between every pair of members, and uses its age to decide whether a membership change is
-//! safe. In Raft only the leader talks to all peers, so a new leader would reject membership changes until its
-//! connections were five seconds old. To avoid that delay, all members ping each other.
+//! etcd keeps a connection between every pair of members, and uses the age of those connections to decide whether a
+//! membership change is safe. In Raft only the leader talks to all peers, so a new leader would reject membership
+//! changes until its connections were five seconds old. To avoid that delay, all members ping each other.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

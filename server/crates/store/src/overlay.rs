@@ -110,7 +110,7 @@ impl Overlay {
         )
     }
 
-    /// The uncommitted rows of a history index table. Commands only ever add them.
+    /// The uncommitted rows of a history index table. Commands add such rows, but never delete them.
     fn index_rows<'a>(
         &'a self,
         table: Table,

@@ -191,7 +191,7 @@ fn undo_runs_one_job_and_reports_its_result() {
     assert_eq!(step(JobPhase::Running, JobState::Running), None);
     let waiting = step(JobPhase::Running, JobState::Waiting("a quota".into()));
     assert_eq!(waiting, Some(TaskStep::ReportProgress(Some("waiting: a quota".into()))));
-    assert_contains(&outcome(JobState::Missing), &["Failed: its Job is gone"]);
+    assert_contains(&outcome(JobState::Missing), &["Failed: the undo Job is gone"]);
     assert_eq!(outcome(JobState::Failed("compacted".into())), "Failed: compacted");
     assert_eq!(outcome(report(0)), "Succeeded: wrote 2 keys, as of revision 9");
     assert_contains(&outcome(report(1)), &["Failed", "could not write 1"]);
