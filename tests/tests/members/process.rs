@@ -71,7 +71,7 @@ async fn systemd_is_notified_when_a_member_is_ready() {
 /// Log rotation scripts send SIGUSR1 and SIGUSR2, which Go programs such as etcd ignore.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn user_signals_are_ignored() {
+async fn sigusr1_and_sigusr2_are_ignored() {
     use rustix::process::Signal;
     with_test_timeout(async {
         for binary in [Binary::Etcd, server_under_test()] {

@@ -249,7 +249,11 @@ impl MirrorTracker {
     }
 
     /// Records whether individual auth changes were replayed here since the last full copy of users and roles.
-    pub(crate) fn record_auth_replay(&self, applier: &mut Applier, replayed_auth_changes: bool) {
+    pub(crate) fn set_replayed_auth_changes(
+        &self,
+        applier: &mut Applier,
+        replayed_auth_changes: bool,
+    ) {
         if let Some(record) = self.record()
             && record.replayed_auth_changes != replayed_auth_changes
         {

@@ -315,13 +315,13 @@ impl<'a> Batch<'a> {
         mirror.record_term(&mut self.applier, batch.term);
         if let Some(users) = &batch.users {
             self.auth.replace(&mut self.applier, users)?;
-            mirror.record_auth_replay(&mut self.applier, false);
+            mirror.set_replayed_auth_changes(&mut self.applier, false);
         }
         let change = batch.auth_change.as_ref();
         if let Some(request) = change.and_then(|command| command.request.as_ref()) {
             // An error means that the change has already been mirrored.
             let _ = self.auth.apply(&mut self.applier, request, index);
-            mirror.record_auth_replay(&mut self.applier, true);
+            mirror.set_replayed_auth_changes(&mut self.applier, true);
         }
         let outcome = outcome.map(|mirrored| mirror.record_changes(&mirrored, &batch.forwarded));
         Ok(Ok(CommandOutput::MirrorBatch(outcome)))

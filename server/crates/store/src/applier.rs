@@ -895,7 +895,7 @@ impl Applier {
             return count_live(&self.overlay, range, i64::MAX);
         }
         let sum = self.shared.counts.read().sum(range);
-        let mut count = sum.full_block_keys + self.overlay.live_key_change(range);
+        let mut count = sum.full_block_keys + self.overlay.live_key_delta(range);
         for partial in &sum.partial {
             count += count_live(&*self.shared, partial, i64::MAX)?;
         }

@@ -126,7 +126,7 @@ impl Overlay {
     }
 
     /// The net change in the number of live keys in the range since the last commit.
-    pub fn live_key_change(&self, range: &KeyRange) -> i64 {
+    pub fn live_key_delta(&self, range: &KeyRange) -> i64 {
         self.changed_keys(range, Direction::Forward)
             .map(|(_, changed)| i64::from(!changed.row.tombstone) - i64::from(changed.was_live))
             .sum()
