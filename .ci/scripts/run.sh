@@ -123,7 +123,7 @@ for ((number = 1; number <= members; number++)); do
 done
 
 # If a member has exited, prints the end of the logs and exits too.
-check_members() {
+exit_if_a_member_exited() {
     local pid
     for pid in "${pids[@]}"; do
         kill -0 "$pid" 2>/dev/null && continue
@@ -137,10 +137,10 @@ check_members() {
 # Poll the log, not a health check: another server may be listening on the port.
 SECONDS=0
 until [ -z "$(grep -L 'ready to serve client requests' "${logs[@]}")" ]; do
-    check_members
+    exit_if_a_member_exited
     [ "$SECONDS" -lt "$start_timeout_seconds" ] || break
     sleep 0.2
 done
 if [ "$SECONDS" -lt "$start_timeout_seconds" ]; then banner; else say "still starting; see ${logs[*]}"; fi
 wait -n || true
-check_members
+exit_if_a_member_exited

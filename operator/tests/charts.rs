@@ -335,7 +335,7 @@ fn unknown_values_are_rejected_at_every_level() {
 /// environment but not its arguments, so every setting that affects the plan must be an environment variable.
 #[test]
 #[ignore = "needs external tools"]
-fn operator_arguments_do_not_affect_decisions() {
+fn settings_that_affect_the_plan_are_not_passed_as_arguments() {
     let Some(helm) = Helm::find() else {
         return;
     };

@@ -21,7 +21,7 @@ use crate::member::{Endpoint, peer_url};
 /// The highest member ID. IDs are never reused, so this limits how many members a simulation can add.
 pub(crate) const MEMBER_ID_MAX: u64 = 16;
 /// Maximum delay between changes, in milliseconds.
-const DELAY_MAX: u64 = 700;
+const DELAY_MS_MAX: u64 = 700;
 const VOTERS_MAX: usize = 5;
 const LEARNERS_MAX: usize = 1;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -65,7 +65,7 @@ pub(crate) async fn administrator(shared: Arc<Shared>, plan: SimulationPlan, see
         requested: Vec::new(),
     };
     while !shared.changes.stop.load(Ordering::Relaxed) {
-        let delay = administrator.random.random_range(1..=DELAY_MAX);
+        let delay = administrator.random.random_range(1..=DELAY_MS_MAX);
         tokio::time::sleep(Duration::from_millis(delay)).await;
         if plan.has_faults && plan.changes_members {
             administrator.random_change().await;

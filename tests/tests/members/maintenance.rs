@@ -497,7 +497,7 @@ async fn wait_for_version(cluster: &Cluster, version: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_downgrade_lowers_the_cluster_version_and_its_cancellation_raises_it() {
+async fn the_cluster_version_is_lowered_until_a_downgrade_is_cancelled() {
     use pb::downgrade_request::DowngradeAction;
     with_test_timeout(async {
         let cluster = Cluster::start(server_under_test(), 3).await;

@@ -112,7 +112,7 @@ const RULES = [
   ({ isReady }) =>
     !isReady && ["warn", "This member is catching up.", "It serves clients once it has applied all committed entries."],
   ({ alarms }) =>
-    alarms.some(({ type, namesMember }) => type === "CORRUPT" && !namesMember) && [
+    alarms.some(({ type, isKnownMember }) => type === "CORRUPT" && !isKnownMember) && [
       "bad",
       "A CORRUPT alarm names no current member.",
       "Writes are rejected. Reads may return outdated or incorrect data.",
@@ -235,7 +235,7 @@ const RULES = [
   ),
 ];
 
-const isCorruptMemberAlarm = ({ type, namesMember }) => type === "CORRUPT" && namesMember;
+const isCorruptMemberAlarm = ({ type, isKnownMember }) => type === "CORRUPT" && isKnownMember;
 const isNearQuota = ({ size: used, quota }) => quota && used > quota * 0.9;
 // Whether the free space is unknown, more than 10% of the disk, or more than the store's quota.
 const hasFreeSpace = ({ free, disk, quota }) => free === null || free > disk * 0.1 || (quota && free > quota);

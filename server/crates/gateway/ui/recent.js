@@ -149,7 +149,7 @@ export async function update() {
       type: alarm,
       member,
       name: members.find(({ id }) => id === member)?.name || member,
-      namesMember: members.some(({ id }) => id === member),
+      isKnownMember: members.some(({ id }) => id === member),
     })),
     members: members.map(
       (

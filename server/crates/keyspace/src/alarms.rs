@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_matches_etcd() {
+    fn alarms_are_formatted_as_in_etcd() {
         let alarm = AlarmMember { member_id: 7, alarm: AlarmType::Nospace as i32 };
         assert_eq!(format_alarm(&alarm), "memberID:7 alarm:NOSPACE");
         let whole_cluster = AlarmMember { member_id: 0, alarm: AlarmType::Corrupt as i32 };

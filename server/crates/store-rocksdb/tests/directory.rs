@@ -117,7 +117,7 @@ fn a_missing_sst_file_is_rejected() {
 }
 
 #[test]
-fn a_missing_current_file_is_not_mistaken_for_a_new_database() {
+fn a_database_without_its_current_file_is_not_treated_as_new() {
     let (_parent, directory) = populated_database();
     fs::remove_file(directory.join("CURRENT")).expect("the file is removed");
     assert_contains(&open_error(&directory), &["no CURRENT file", "damaged"]);
