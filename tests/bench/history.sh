@@ -60,7 +60,7 @@ start_archiver() {
     eventually is_archived
 }
 
-# Starts three members with 100,000 keys. The first one is the leader.
+# Starts three members with 100,000 keys. The first member is the leader.
 start_cluster() {
     start_members 3
     ETCDCTL_ENDPOINTS=127.0.0.1:23891,127.0.0.1:23892,127.0.0.1:23893 metastorectl \

@@ -18,7 +18,7 @@ impl RevisionTime {
     }
 }
 
-/// Tracks the latest timestamp in Kubernetes objects. Lease renewals advance it every few seconds.
+/// Tracks the latest timestamp in Kubernetes objects. Lease renewals advance this clock every few seconds.
 pub struct RevisionClock {
     registry: Registry,
     time_ms: Option<i64>,
@@ -29,7 +29,8 @@ impl RevisionClock {
         Self { registry, time_ms: None }
     }
 
-    /// Processes one revision's events and returns its time. `archived_ms` is the time that the archive recorded for it.
+    /// Processes one revision's events and returns its time. `archived_ms` is the time that the archive recorded for
+    /// the revision.
     pub fn advance(&mut self, events: &[Event], archived_ms: Option<i64>) -> RevisionTime {
         let revision = events.first().map_or(0, Event::revision);
         if archived_ms.is_some() {
@@ -37,7 +38,7 @@ impl RevisionClock {
             return RevisionTime { revision, time_ms: archived_ms, is_estimate: false };
         }
         // The API server writes one key per revision. A revision with several keys comes from another writer, such as
-        // `undo`, so the timestamps in its objects do not show when it was committed.
+        // `undo`, so the timestamps in its objects do not show when the revision was committed.
         if let [event] = events {
             self.time_ms = self.time_ms.max(self.newest_timestamp(event));
         }

@@ -54,7 +54,7 @@ struct Administrator {
     requested: Vec<Change>,
 }
 
-/// Makes random changes until stopped, which is when all faults are healed. Then adds the final members.
+/// Makes random changes until all faults are healed. Then adds the final members.
 pub(crate) async fn administrator(shared: Arc<Shared>, plan: SimulationPlan, seed: u64) {
     let mut administrator = Administrator {
         shared: shared.clone(),
@@ -103,7 +103,8 @@ impl Administrator {
                 }
             }
             6..8 => self.remove(target).await,
-            // Make the newest voter the leader, so that it has to forward a snapshot that it received.
+            // Make the newest voter the leader, so that a member that joined from a snapshot has to send that snapshot
+            // to others.
             8 => self.move_leader(voters.last().copied().unwrap_or(target)).await,
             _ => self.move_leader(target).await,
         }

@@ -53,7 +53,8 @@ pub fn task_start_record(
     is_needed.then_some(IdentityChange::TaskStarted { name, uid })
 }
 
-/// Returns the failure record for a started task, to be written before its status. `None` if no new record is needed.
+/// Returns the failure record for a started task, to be written before the task's status. `None` if no new record is
+/// needed.
 pub fn task_failure_record(
     task: &MetaStoreTask,
     step: &TaskStep,
@@ -129,7 +130,7 @@ pub fn task_status_after(
         }
         TaskStep::Defragment(member) => status.completed_members.push(member.clone()),
         TaskStep::FinishUndo { report, .. } => status.undo = Some(report.clone()),
-        // Record the test restore's result now, because its Job may be deleted next to free its share of the
+        // Record the test restore's result now, because the test restore Job may be deleted to make room in the
         // ResourceQuota for the backup Job.
         TaskStep::SafetyBackup => {
             let (kind, message) = (conditions::VERIFIED, "the test restore has succeeded".into());

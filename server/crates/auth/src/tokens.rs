@@ -57,7 +57,7 @@ impl SimpleTokens {
         self.tokens.write().insert(token.into(), entry);
     }
 
-    /// Returns a token's user and extends its TTL. `None` if the token is unknown or has expired.
+    /// Returns a token's user and extends the token's TTL. `None` if the token is unknown or has expired.
     pub fn user(&self, token: &str, now: Duration) -> Option<Arc<str>> {
         let tokens = self.tokens.read();
         let entry = tokens.get(token).filter(|entry| entry.is_valid_at(now))?;

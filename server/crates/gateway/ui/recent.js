@@ -41,7 +41,7 @@ function series(id, measurements, now) {
   for (const measurement of measurements) all.set(measurement[0], measurement);
   const newest = Math.max(...all.keys());
   const rows = Array(POINTS).fill(EMPTY);
-  // A measurement is up to 5 seconds old, plus a second for delays.
+  // The newest measurement counts as current for 5 seconds, plus one second for delays.
   const end = POINTS - 1 - Math.max(0, Math.floor((now - newest - 1) / STEP_SECONDS));
   for (const [time, measurement] of all) {
     const at = end - Math.round((newest - time) / STEP_SECONDS);

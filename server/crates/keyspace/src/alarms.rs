@@ -1,7 +1,7 @@
 //! Cluster alarms, which are replicated and survive restarts.
 //!
 //! An alarm has a member and a type. While it is active, the apply thread on every member rejects the commands that
-//! its type forbids. Only a client can disarm it.
+//! its type forbids. Only a client can disarm an alarm.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

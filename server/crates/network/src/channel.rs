@@ -34,7 +34,8 @@ type ConnectResult = Result<Channel, ChannelError>;
 
 /// A lazily opened connection that reconnects after it is lost.
 ///
-/// It counts as open once the server's first frame arrives. A member that is stalled, or waiting for its peers at
+/// The connection counts as open once the server's first frame arrives. A member that is stalled, or waiting for its
+/// peers at
 /// startup, accepts connections but sends nothing.
 pub struct Connection {
     open: Box<dyn Fn() -> BoxFuture<'static, ConnectResult> + Send + Sync>,
@@ -68,7 +69,8 @@ impl Connection {
     /// Returns the channel once it is open. Connecting continues if the caller stops waiting.
     ///
     /// # Errors
-    /// [`ChannelError::Transport`], or [`ChannelError::Timeout`] if it is still connecting. Try another server.
+    /// [`ChannelError::Transport`], or [`ChannelError::Timeout`] if the attempt is still in progress. Try another
+    /// server.
     pub async fn open(&self) -> Result<Channel, ChannelError> {
         let latest_attempt = {
             let mut latest_attempt = self.latest_attempt.lock();

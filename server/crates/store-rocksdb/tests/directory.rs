@@ -141,25 +141,25 @@ fn a_directory_with_only_lost_and_found_counts_as_empty() {
 #[test]
 fn a_foreign_database_is_rejected() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let db = DB::open_default(directory.path()).expect("it opens");
-    db.put(b"theirs", b"theirs").expect("it is written");
-    db.flush().expect("it is flushed");
+    let db = DB::open_default(directory.path()).expect("open the database");
+    db.put(b"theirs", b"theirs").expect("write the row");
+    db.flush().expect("flush the database");
     drop(db);
     assert_contains(&open_error(directory.path()), &["another application", "another directory"]);
-    let db = DB::open_default(directory.path()).expect("it still opens");
-    assert!(db.get(b"theirs").expect("it reads").is_some());
+    let db = DB::open_default(directory.path()).expect("reopen the database");
+    assert!(db.get(b"theirs").expect("read the row").is_some());
 }
 
 /// Opens a closed database directly, to simulate another version's changes.
 fn alter(directory: &Path, change: impl FnOnce(&mut DB)) {
-    let families = DB::list_cf(&Options::default(), directory).expect("it lists");
-    let mut db = DB::open_cf(&Options::default(), directory, families).expect("it opens");
+    let families = DB::list_cf(&Options::default(), directory).expect("list the column families");
+    let mut db = DB::open_cf(&Options::default(), directory, families).expect("open the database");
     change(&mut db);
-    db.flush().expect("it is flushed");
+    db.flush().expect("flush the database");
 }
 
 fn write_format(db: &DB, format: u32) {
-    db.put(b"metastore-rocksdb-format", format.to_be_bytes()).expect("it is written");
+    db.put(b"metastore-rocksdb-format", format.to_be_bytes()).expect("write the row");
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn a_newer_format_with_more_tables_is_rejected() {
     let (_parent, directory) = populated_database();
     alter(&directory, |db| {
         write_format(db, 4);
-        db.create_cf("version_index", &Options::default()).expect("it is created");
+        db.create_cf("version_index", &Options::default()).expect("create the column family");
     });
     assert_contains(&open_error(&directory), &["format 4", "newer version"]);
 }
@@ -207,9 +207,9 @@ fn migration_builds_the_history_index_and_removes_leaked_rows() {
         .expect("the engine works");
     drop(engine);
     alter(directory, |db| {
-        db.drop_cf("versions").expect("it is dropped");
-        db.drop_cf("deleted_keys").expect("it is dropped");
-        db.create_cf("history_index", &Options::default()).expect("it is created");
+        db.drop_cf("versions").expect("drop the column family");
+        db.drop_cf("deleted_keys").expect("drop the column family");
+        db.create_cf("history_index", &Options::default()).expect("create the column family");
         write_format(db, 2);
     });
     // The second round simulates a crash before the format row was written.
@@ -220,21 +220,21 @@ fn migration_builds_the_history_index_and_removes_leaked_rows() {
         alter(directory, |db| write_format(db, 2));
     }
     drop(open(directory));
-    alter(directory, |db| db.drop_cf("versions").expect("it is dropped"));
+    alter(directory, |db| db.drop_cf("versions").expect("drop the column family"));
     assert_contains(&open_error(directory), &["damaged", "versions"]);
 }
 
 #[test]
 fn a_missing_column_family_is_rejected() {
     let (_parent, directory) = populated_database();
-    alter(&directory, |db| db.drop_cf("lease").expect("it is dropped"));
+    alter(&directory, |db| db.drop_cf("lease").expect("drop the column family"));
     assert_contains(&open_error(&directory), &["damaged", "missing [\"lease\"]"]);
 }
 
 #[test]
 fn an_interrupted_creation_is_completed() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    drop(DB::open_default(directory.path()).expect("it opens"));
+    drop(DB::open_default(directory.path()).expect("open the database"));
     let engine = open(directory.path());
     engine.write(numbered_batch(1)).expect("the batch is written");
     drop(engine);
@@ -285,7 +285,9 @@ fn a_corrupt_block_is_an_error_and_never_wrong_data() {
 fn a_checkpoint_into_an_existing_directory_fails() {
     let (parent, directory) = populated_database();
     let engine = open(&directory);
-    let error =
-        engine.checkpoint(parent.path(), Table::Meta, b"").expect_err("it exists").to_string();
+    let error = engine
+        .checkpoint(parent.path(), Table::Meta, b"")
+        .expect_err("the directory already exists")
+        .to_string();
     assert_contains(&error, &["writing a checkpoint to", &parent.path().to_string_lossy()]);
 }

@@ -2,7 +2,7 @@
 //!
 //! A paginated Range needs the key count at a past revision. This log derives that count from the current one,
 //! at a cost that does not depend on overwrites or on the size of values. It also tells a scan where to look for
-//! keys that were deleted while it ran.
+//! keys that were deleted during the scan.
 
 use std::collections::vec_deque::{Iter, VecDeque};
 
@@ -28,7 +28,7 @@ pub(crate) struct KeyChanges {
     changes: VecDeque<KeyChange>,
     /// The log has every creation and deletion after this revision, up to `last_revision`.
     complete_after: i64,
-    /// The newest revision in the log. While a batch is being written, it is ahead of the revision that readers see.
+    /// The newest revision in the log. While a batch is being written, this is ahead of the revision that readers see.
     last_revision: i64,
     bytes: usize,
 }

@@ -80,7 +80,7 @@ fn check_state(
     }
     if state.compact_revision > state.revision || gc_progress.finished > state.compact_revision {
         return corrupt(format!(
-            "compaction to {} (finished: {}) is ahead of revision {}",
+            "inconsistent revisions: compact revision {}, finished compaction {}, current revision {}",
             state.compact_revision, gc_progress.finished, state.revision
         ));
     }

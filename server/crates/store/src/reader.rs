@@ -36,7 +36,7 @@ const CHANGES_PER_KEY: usize = 16;
 const TRY_LEASE_KEYS_BYTES_MAX: usize = 8 << 10;
 /// The maximum number of attempts for a read that races with compactions, which is rare.
 const ATTEMPTS_MAX: usize = 100;
-/// The number of events whose previous values share a multi-get, rounded up to whole revisions.
+/// One multi-get loads the previous values of up to this many events, or more to complete a revision.
 const PREVIOUS_GROUP_EVENTS_MAX: usize = 16;
 
 /// Why a read failed.
@@ -350,7 +350,8 @@ impl Reader {
             .collect())
     }
 
-    /// Sets whether the apply thread preloads previous pairs for watchers. Takes effect with the next command.
+    /// Sets whether the apply thread preloads previous key-value pairs for watchers. Takes effect with the next
+    /// command.
     pub fn set_preload_prev_kv(&self, enabled: bool) {
         self.shared.preload_prev_kv.store(enabled, Ordering::Relaxed);
     }
@@ -509,7 +510,8 @@ impl Reader {
         compaction::collect_step(&self.shared, batch_revisions, revision)
     }
 
-    /// Calls `read` with the current revision and the revision to read at. If the latter is compacted meanwhile, the
+    /// Calls `read` with the current revision and the revision to read at. If the revision being read is compacted
+    /// meanwhile, the
     /// read is retried, or fails with `Compacted` if the client requested a specific revision.
     fn read_at<T>(
         &self,
@@ -566,7 +568,8 @@ impl Reader {
         }
     }
 
-    /// Counts the live keys in a range at `revision`. Uses the block counts, adjusted for later creations and
+    /// Counts the live keys in a range at `revision`. Uses the stored count for each block of keys, adjusted for later
+    /// creations and
     /// deletions, or scans the keys if that is cheaper.
     fn count_at(
         &self,
@@ -637,7 +640,7 @@ impl Reader {
             if event.created || main - 1 < compact_revision {
                 event.previous = Revision::NONE;
             }
-            // A transaction can change a key twice. The record before its changes may be a tombstone.
+            // A transaction can change a key twice. The record from before the transaction may be a tombstone.
             let changed_twice = event.previous.main == main;
             while event.previous.main == main {
                 event.previous = match self.shared.engine.get_revision(event.previous)? {
@@ -730,7 +733,8 @@ impl RangeCursor {
     }
 }
 
-/// If the transaction at the compact revision changed a key more than once, hides all but its last change. Whether the
+/// If the transaction at the compact revision changed a key more than once, hides all but that key's last change.
+/// Whether the
 /// earlier changes are still stored depends on the garbage collector's progress, which must not be observable.
 fn hide_superseded(scan: &mut EventScan, compact_revision: i64) {
     let Some(batch) = scan.batches.first_mut() else {

@@ -20,7 +20,7 @@ fn assert_exit_error(status: std::process::ExitStatus, log: &str, words: &[&str]
     let lower = log.to_lowercase();
     assert!(
         words.iter().any(|word| lower.contains(word)),
-        "none of {words:?} is in its log:\n{log}"
+        "none of {words:?} is in the member's log:\n{log}"
     );
 }
 
@@ -250,7 +250,9 @@ impl SmallDisk {
         if mounted.is_ok_and(|status| status.success()) {
             return Some(Self(dir));
         }
-        eprintln!("SKIPPED: cannot mount a tmpfs here (needs root): {options} is not tested");
+        eprintln!(
+            "SKIPPED: cannot mount a tmpfs here (needs root): skipping the case with mount options {options}"
+        );
         None
     }
 
