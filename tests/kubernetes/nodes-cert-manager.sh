@@ -51,11 +51,11 @@ step "clients write and read with the issued certificates" start_clients issued-
     -cacert=/tls/ca.crt -cert=/tls/tls.crt -key=/tls/tls.key
 
 # Changing renewBefore may cause an immediate renewal, so only a second renewal shows that cert-manager's timer fired.
-is_renewed_twice() { [ "$(field certificate "$1" '{.status.revision}')" -ge 3 ]; }
+was_renewed_twice() { [ "$(field certificate "$1" '{.status.revision}')" -ge 3 ]; }
 renew_certificates() {
     local name
     patch_cluster issued 3 '{"spec":{"tls":{"renewBefore":"59m30s"}}}'
-    for name in "${issued_secrets[@]}"; do eventually "$name is renewed twice" is_renewed_twice "$name"; done
+    for name in "${issued_secrets[@]}"; do eventually "$name is renewed twice" was_renewed_twice "$name"; done
     patch_cluster issued 3 '{"spec":{"tls":{"renewBefore":"20m"}}}'
     uses_current_certificates
 }

@@ -548,7 +548,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_default_is_a_value_of_its_kind() {
+    fn every_default_round_trips_through_its_parser() {
         for option in OPTIONS {
             let value = option.default_value();
             if option.default.is_empty() {

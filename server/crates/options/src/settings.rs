@@ -69,7 +69,7 @@ impl Settings {
                     // Not a `Kind::Choice`: etcd has a different error message for this flag, and accepts any value in
                     // the configuration file.
                     if let Some(stage) = text.split(',').find(|stage| !V2_STAGES.contains(stage)) {
-                        return Err(ValueError::V2Stage(stage.to_owned()));
+                        return Err(ValueError::V2DeprecationStage(stage.to_owned()));
                     }
                     option.kind.parse(text)?
                 } else {

@@ -22,13 +22,13 @@ pub enum ValueError {
     #[error(transparent)]
     Gate(#[from] GateError),
     #[error("strconv.ParseUint: parsing {0:?}: invalid syntax")]
-    Syntax32(String),
+    Uint32Syntax(String),
     #[error("strconv.ParseUint: parsing {0:?}: value out of range")]
-    Range32(String),
+    Uint32OutOfRange(String),
     #[error("invalid value")]
     Choice,
     #[error("invalid value {0:?}")]
-    V2Stage(String),
+    V2DeprecationStage(String),
 }
 
 /// Kind of an option's value.
@@ -115,8 +115,10 @@ impl Kind {
             // For uint32 flags, etcd reports the raw `strconv.ParseUint` error.
             Self::Unsigned32 => match parse_unsigned(text) {
                 Ok(number) if number <= u64::from(u32::MAX) => Value::Unsigned(number),
-                Err(ParseError::Syntax) => return Err(ValueError::Syntax32(text.to_owned())),
-                Ok(_) | Err(ParseError::Range) => return Err(ValueError::Range32(text.to_owned())),
+                Err(ParseError::Syntax) => return Err(ValueError::Uint32Syntax(text.to_owned())),
+                Ok(_) | Err(ParseError::Range) => {
+                    return Err(ValueError::Uint32OutOfRange(text.to_owned()));
+                }
             },
             Self::Signed => Value::Signed(parse_signed(text)?),
             Self::Duration => Value::Duration(parse_duration(text)?),

@@ -249,7 +249,7 @@ impl State {
         Ok(self.powered_off)
     }
 
-    fn change_names(&mut self, change: DirEntryChange) -> io::Result<()> {
+    fn change_directory_entry(&mut self, change: DirEntryChange) -> io::Result<()> {
         let power_fails = self.begin_change()?;
         change.apply(&mut self.names);
         self.name_changes.push(change);
@@ -356,7 +356,7 @@ impl Disk for SimulatedDisk {
         let file = state.next_file;
         state.next_file += 1;
         state.files.insert(file, FileState::default());
-        state.change_names(DirEntryChange::Create { path: path.to_owned(), file })?;
+        state.change_directory_entry(DirEntryChange::Create { path: path.to_owned(), file })?;
         Ok(state.handle(&self.state, file))
     }
 
@@ -366,7 +366,10 @@ impl Disk for SimulatedDisk {
         if !state.names.contains_key(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.change_names(DirEntryChange::Rename { from: from.to_owned(), to: to.to_owned() })
+        state.change_directory_entry(DirEntryChange::Rename {
+            from: from.to_owned(),
+            to: to.to_owned(),
+        })
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -375,7 +378,7 @@ impl Disk for SimulatedDisk {
         if !state.names.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.change_names(DirEntryChange::Remove { path: path.to_owned() })
+        state.change_directory_entry(DirEntryChange::Remove { path: path.to_owned() })
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {

@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn version_mismatch_is_rejected() {
+    fn an_event_that_contradicts_the_cached_version_is_rejected() {
         for wrong in [event("a", 3, 5), event("a", 1, 5), event("b", 2, 5), event("b", 0, 5)] {
             let mut cache = PrevKvCache::new();
             cache.add_scanned(&event("a", 1, 4).pair);

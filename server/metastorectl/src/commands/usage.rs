@@ -33,7 +33,7 @@ const GROUPS_MAX: usize = 10_000;
 const GROUP_NAME_BYTES_MAX: usize = 256;
 /// The storage prefixes of Kubernetes and OpenShift.
 const KUBERNETES_PREFIXES: [&str; 2] = ["/registry/", "/kubernetes.io/"];
-/// The ways to group keys, in the order of [`Usage::tallies`].
+/// The ways to group keys, in the order of [`Usage::totals_by_grouping`].
 const GROUPINGS: [&str; 3] = ["prefix", "resource", "namespace"];
 
 pub(super) const COMMANDS: &[Command] = &[command(
@@ -120,13 +120,13 @@ impl GroupTotals {
 struct Usage {
     prefix_bytes: usize,
     depth: usize,
-    tallies: [GroupTotals; GROUPINGS.len()],
+    totals_by_grouping: [GroupTotals; GROUPINGS.len()],
 }
 
 impl Usage {
     fn add(&mut self, pair: &KeyValue) {
         let bytes = (pair.key.len() + pair.value.len()) as u64;
-        let [prefixes, resources, namespaces] = &mut self.tallies;
+        let [prefixes, resources, namespaces] = &mut self.totals_by_grouping;
         prefixes.add(group_prefix(&pair.key, self.prefix_bytes, self.depth), bytes);
         if let Some((resource, namespace)) = parse_registry_key(&pair.key) {
             resources.add(resource.as_bytes(), bytes);
@@ -180,7 +180,7 @@ async fn usage(context: Context) -> Result<(), Failure> {
     let [mut stored, mut written] = [(); 2].map(|()| Usage {
         prefix_bytes: prefix.len(),
         depth: number("depth"),
-        tallies: Default::default(),
+        totals_by_grouping: Default::default(),
     });
     let range = keys::range(prefix, None, true, false);
     let client = context.client().await?;
@@ -250,7 +250,7 @@ async fn scan(client: &Client, range: (Bytes, Bytes), usage: &mut Usage) -> Resu
         key = [&decode_pair(last).key[..], b"\0"].concat().into();
         let bytes: usize = page.kvs.iter().map(|pair| pair.0.len()).sum();
         limit = (PAGE_BYTES * page.kvs.len() / bytes.max(1)).clamp(1, PAGE_KEYS_MAX.min(2 * limit));
-        let CountAndBytes { count, bytes } = usage.tallies[0].total;
+        let CountAndBytes { count, bytes } = usage.totals_by_grouping[0].total;
         spinner.set_message(format!("Read {count} keys, {}", human_bytes(bytes)));
     }
 }
@@ -308,7 +308,8 @@ struct Row {
 impl Report {
     /// Returns the top groups by size and by write count, sorted by descending size.
     fn rows(&self, grouping: usize) -> Vec<Row> {
-        let (stored, written) = (&self.stored.tallies[grouping], &self.written.tallies[grouping]);
+        let (stored, written) =
+            (&self.stored.totals_by_grouping[grouping], &self.written.totals_by_grouping[grouping]);
         let names: BTreeSet<_> = (stored.top(self.top, |amount| amount.bytes))
             .chain(written.top(self.top, |amount| amount.count))
             .collect();
@@ -323,7 +324,8 @@ impl Report {
     }
 
     fn total(&self) -> Row {
-        let [stored, written] = [&self.stored, &self.written].map(|usage| usage.tallies[0].total);
+        let [stored, written] =
+            [&self.stored, &self.written].map(|usage| usage.totals_by_grouping[0].total);
         Row { name: "(total)".to_owned(), stored, written }
     }
 
@@ -332,7 +334,11 @@ impl Report {
     }
 
     fn is_approximate(&self) -> bool {
-        self.stored.tallies.iter().chain(&self.written.tallies).any(|tally| tally.has_evicted)
+        self.stored
+            .totals_by_grouping
+            .iter()
+            .chain(&self.written.totals_by_grouping)
+            .any(|tally| tally.has_evicted)
     }
 
     fn to_json(&self) -> String {
@@ -449,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tally_is_bounded_and_keeps_its_largest_groups() {
+    fn group_totals_are_bounded_and_keep_the_largest_groups() {
         let mut tally = GroupTotals::default();
         tally.add(b"large", 1 << 20);
         for number in 0..3 * GROUPS_MAX {
