@@ -107,7 +107,7 @@ func barriers(c *check) {
 	barrier := recipe.NewBarrier(c.client, c.prefix+"barrier")
 	c.ok("hold", barrier.Hold())
 	if barrier.Hold() == nil {
-		fail("a barrier is held twice")
+		fail("Hold succeeded on a barrier that was already held")
 	}
 	var released atomic.Bool
 	runWorkers(c, func(number int, _ *concurrency.Session) {

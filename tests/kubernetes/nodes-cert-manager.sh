@@ -15,8 +15,10 @@ cert_manager=$!
 
 secret_serial() { field secret "$1" '{.data.tls\.crt}' | base64 -d | openssl x509 -noout -serial; }
 presents_current_certificate() { local serial; serial=$(secret_serial issued-server-tls) && output_is "$serial" certificate_serial "$1"; }
+# Prints a value for each member that changes when the member restarts.
 member_incarnations() { for member in $(members issued); do incarnation "$member-0"; done; }
-# Checks that the members reloaded the Secrets without restarting, and authenticate the operator and a new client.
+# Checks that the members reloaded the Secrets without restarting, and that they accept the certificates of the operator
+# and a new client.
 uses_current_certificates() {
     local member
     for member in $(members issued); do
@@ -71,7 +73,7 @@ rotate_keys() {
     reissue "${issued_secrets[@]}"
     uses_current_certificates
 }
-step_under_load issued-clients "new keys for deleted Secrets" rotate_keys
+step_under_load issued-clients "deleted Secrets are reissued with new private keys" rotate_keys
 # The clients still trust only the old CA, so this also shows that their connections stay open.
 rotate_ca() {
     reissue team-ca
@@ -79,7 +81,7 @@ rotate_ca() {
     rotate_keys
     output_is "$(field secret team-ca '{.data.tls\.crt}')" field secret issued-server-tls '{.data.ca\.crt}'
 }
-step_under_load issued-clients "a new CA" rotate_ca
+step_under_load issued-clients "the CA is rotated" rotate_ca
 step "the clients' history is checked" stop_clients issued-clients
 show_verdict issued-clients
 kubectl delete msc issued --timeout="${timeout_seconds}s" >/dev/null

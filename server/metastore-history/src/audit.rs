@@ -10,7 +10,7 @@ use serde::Deserialize;
 use crate::kubernetes::ObjectKey;
 use crate::text::SECOND_MS;
 
-/// Maximum time between a change and the request in the audit log that is matched with it.
+/// Maximum time between a change and its matching audit event.
 pub const AUDIT_TOLERANCE_MS: i64 = 5 * SECOND_MS;
 
 /// Maps `[resource, namespace, name]` to its write requests, each `(is_deletion, time_ms, user)`.
@@ -114,7 +114,7 @@ fn load_write_requests(path: &Path) -> anyhow::Result<Requests> {
     }
     anyhow::ensure!(
         !audit.is_empty(),
-        "it contains no successful write in JSON format; check the audit policy and --audit-log-format"
+        "the file contains no successful write in JSON format; check the audit policy and --audit-log-format"
     );
     Ok(audit)
 }

@@ -480,7 +480,7 @@ func million(c *cluster, keys int) {
 		if _, err := c.Delete(c.ctx, "/million/", withPrefix); !errors.Is(err, rpctypes.ErrTimeout) {
 			check(err)
 		}
-		// A read need not wait for an unacknowledged write, but the next write does.
+		// Wait for the deletion with a put, which is applied after it. A read might overtake the deletion.
 		retry(c, func(ctx context.Context) (any, error) { return c.Put(ctx, "/other", "") })
 		expect("keys left", int(must(c.Get(c.ctx, "/million/", withPrefix, clientv3.WithCountOnly())).Count), 0)
 	})

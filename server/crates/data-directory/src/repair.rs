@@ -1,6 +1,6 @@
 //! The part of a repair that runs at startup, before consensus.
 //!
-//! | Problem | Quarantined | Then |
+//! | Problem | What is quarantined | What the member does next |
 //! |---|---|---|
 //! | The log has lost its tail | nothing | waits until a quorum of the others confirms a leader |
 //! | The log is corrupt or missing | the log | waits until a quorum of the others confirms a leader |
@@ -49,9 +49,9 @@ pub enum RepairError {
 }
 
 const FORCE_NEW_CLUSTER_ADVICE: &str = "--force-new-cluster would make the corrupt data the only copy: start without that option so that this member \
-    repairs itself, use it on an intact member, or salvage the data as docs/self-healing.md describes";
+    repairs itself, use the option on an intact member, or salvage the data as docs/self-healing.md describes";
 const WAL_DIRECTORY_ADVICE: &str = "start with the previous --wal-dir, and mount its volume; to have the log rebuilt from the other \
-    members, create the directory with an empty file named lock";
+    members, create the WAL directory with an empty file named `lock` in it";
 
 /// A member's storage at startup.
 pub struct Storage<'a> {

@@ -30,7 +30,7 @@ let latest = null;
 let timer = 0;
 let user = "";
 let previousUser = "";
-// Whether the user closed the login dialog. It opens again with the next view.
+// Whether the user closed the login dialog. The dialog reopens when the user switches views.
 let isLoginDismissed = false;
 
 function reportError(error) {

@@ -313,7 +313,7 @@ options! {
         .when_empty("0 = the default");
     heartbeat_interval: Duration [Duration::from_millis] = O::new(G::Member, "heartbeat-interval", K::Unsigned, "100", "Interval between leader heartbeats.")
         .unit("ms");
-    election_timeout: Duration [Duration::from_millis] = O::new(G::Member, "election-timeout", K::Unsigned, "1000", "Time without a heartbeat after which a follower starts an election; at least five heartbeats, at most 50000.")
+    election_timeout: Duration [Duration::from_millis] = O::new(G::Member, "election-timeout", K::Unsigned, "1000", "Time without a heartbeat after which a follower starts an election; at least five heartbeat intervals, and at most 50000.")
         .unit("ms");
     _ = O::new(G::Member, "initial-election-tick-advance", K::Boolean, "true", "Shorten the wait for the first election after startup.")
         .ignored("the first election never waits longer than an election timeout");
@@ -337,7 +337,7 @@ options! {
     max_concurrent_streams: u32 [|streams: u32| if streams == 0 { u32::MAX } else { streams }] = O::new(G::Member, "max-concurrent-streams", K::Unsigned32, "4294967295", "Maximum open streams per connection. The JSON gateway counts as one connection; excess requests wait.")
         .unit("streams")
         .when_empty("0 = no limit");
-    grpc_keepalive_min_time: Duration = O::new(G::Member, "grpc-keepalive-min-time", K::Duration, "5s", "Minimum interval between client pings; faster clients are disconnected.")
+    grpc_keepalive_min_time: Duration = O::new(G::Member, "grpc-keepalive-min-time", K::Duration, "5s", "Minimum interval between client pings; clients that ping more often are disconnected.")
         .when_empty("0 = 5 min");
     grpc_keepalive_interval: Option<Duration> [keepalive_interval] = O::new(G::Member, "grpc-keepalive-interval", K::Duration, "2h0m0s", "Interval at which the server pings idle clients. Less than 1s counts as 1s.")
         .when_empty("0 = never");
@@ -477,9 +477,9 @@ options! {
     enable_http_api: bool = O::new(G::MetaStore, "enable-http-api", K::Boolean, "true", "Serve the plain HTTP API under /kv/.");
     enable_ui: bool = O::new(G::MetaStore, "enable-ui", K::Boolean, "true", "Serve the web UI under /ui/. It needs the JSON gateway, --enable-grpc-gateway.");
     ui_read_only: bool = O::new(G::MetaStore, "ui-read-only", K::Boolean, "false", "Remove all write actions from the web UI under /ui/. Does not restrict the API.");
-    enable_early_watch_progress: bool = O::new(G::MetaStore, "enable-early-watch-progress", K::Boolean, "true", "Send the current revision to a client's watches right after it has read a prefix of the watched keys, or its transaction on a watched key has failed. This makes consistent reads and conflicting updates of a kube-apiserver up to 100 ms faster.");
+    enable_early_watch_progress: bool = O::new(G::MetaStore, "enable-early-watch-progress", K::Boolean, "true", "Send the current revision to a client's watches right after that client reads a prefix of the watched keys, or after its transaction on a watched key fails. This makes consistent reads and conflicting updates of a kube-apiserver up to 100 ms faster.");
     client_threads: usize [client_threads] = O::new(G::MetaStore, "client-threads", K::Unsigned, "0", "Threads that serve clients.").unit("threads").when_empty("0 = one per two CPUs");
-    client_max_watches: u64 = O::new(G::MetaStore, "client-max-watches", K::Unsigned, "0", "Maximum watches per client. A client is a user, or an address if there is no user.")
+    client_max_watches: u64 = O::new(G::MetaStore, "client-max-watches", K::Unsigned, "0", "Maximum watches per client. A client is identified by its user name, or by its address if it is not authenticated.")
         .unit("watches").when_empty("0 = no limit");
     client_max_streams: u64 = O::new(G::MetaStore, "client-max-streams", K::Unsigned, "0", "Maximum open streams per client: watches, keep-alives, snapshots, election observers.")
         .unit("streams").when_empty("0 = no limit");
@@ -500,7 +500,7 @@ options! {
     mirror_key: Option<PathBuf> = O::new(G::MetaStore, "mirror-key", K::Text, "", "Private key of --mirror-cert.").when_empty("none");
     mirror_user: String = O::new(G::MetaStore, "mirror-user", K::Text, "", "User with the root role on the source, if it has authentication enabled.").when_empty("no user");
     mirror_password_file: PathBuf = O::new(G::MetaStore, "mirror-password-file", K::Text, "", "File with the password of --mirror-user.").when_empty("none");
-    root_password_file: Option<PathBuf> = O::new(G::MetaStore, "root-password-file", K::Text, "", "File with a new password for root, if the old one is lost. The member sets it for the whole cluster at startup, if authentication is enabled. Remove the option afterwards.")
+    root_password_file: Option<PathBuf> = O::new(G::MetaStore, "root-password-file", K::Text, "", "File with a new password for root, if the old one is lost. The member sets the password for the whole cluster at startup, if authentication is enabled. Remove the option afterwards.")
         .when_empty("the password is unchanged");
     // Unsafe
     force_new_cluster: bool = O::new(G::Unsafe, "force-new-cluster", K::Boolean, "false", "Start a single-member cluster from the data of a member whose cluster lost its quorum. Unsafe while another member may still be running.");

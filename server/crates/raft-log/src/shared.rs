@@ -22,7 +22,7 @@ pub(crate) enum Request {
     Committed(LogPosition),
     Truncate(Option<LogPosition>),
     Purge(LogPosition),
-    /// Writes nothing, but completes in order.
+    /// Writes nothing. Completes once all earlier requests have completed.
     Barrier,
 }
 

@@ -1,4 +1,4 @@
-//! Logs, metrics, traces, profiles and init daemon notifications.
+//! Logs, metrics, traces, profiles and systemd notifications.
 //!
 //! This crate defines their names and formats. The values come from the other crates.
 

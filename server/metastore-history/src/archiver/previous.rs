@@ -56,8 +56,8 @@ impl PrevKvCache {
         self.bytes -= self.pairs.remove(key).as_ref().map_or(0, memory_bytes);
     }
 
-    /// Adds a scanned pair, unless the watch has already seen a change to its key. A pair that is newer than the watch
-    /// is harmless: the cache is used only after the watch has passed the scan's revision.
+    /// Adds a scanned pair, unless the watch has already seen a change to its key. A pair from a revision that the
+    /// watch has not reached yet is harmless: the cache is used only after the watch has passed the scan's revision.
     fn add_scanned(&mut self, pair: &KeyValue) {
         let is_deleted = self.deleted.as_ref().is_some_and(|keys| keys.contains(&pair.key[..]));
         if !is_deleted && !self.pairs.contains_key(&pair.key) {
@@ -275,7 +275,8 @@ impl<'a> PrevKvWatch<'a> {
         Ok(())
     }
 
-    /// Stops using the cache. If the current watch lacks `prev_kv`, the cache is kept until a new watch replaces it.
+    /// Stops using the cache. If the current watch lacks `prev_kv`, the cache is kept until a watch with `prev_kv`
+    /// takes over.
     fn disable_cache(&mut self) {
         if std::mem::replace(&mut self.archiver.progress.lock().has_cache_overflowed, true) {
             return;

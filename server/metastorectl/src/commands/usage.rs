@@ -28,7 +28,7 @@ const PAGE_BYTES: usize = 4 << 20;
 /// The client rejects a page above this size without decoding it, and repeats the request with a smaller key limit.
 const PAGE_BYTES_MAX: usize = 32 << 20;
 const PAGE_KEYS_MAX: usize = 2000;
-/// The maximum number of key groups that are tracked. At this limit, the smaller half of the groups is evicted.
+/// The maximum number of key groups that are tracked. At this limit, half of the groups are evicted, smallest first.
 const GROUPS_MAX: usize = 10_000;
 const GROUP_NAME_BYTES_MAX: usize = 256;
 /// The storage prefixes of Kubernetes and OpenShift.
@@ -116,7 +116,7 @@ impl GroupTotals {
     }
 }
 
-/// Statistics of either stored keys or observed writes, with one tally per entry of [`GROUPINGS`].
+/// Statistics of either stored keys or observed writes, with separate totals for each entry of [`GROUPINGS`].
 struct Usage {
     prefix_bytes: usize,
     depth: usize,

@@ -138,7 +138,8 @@ async fn large_frames_are_rejected_before_the_handshake() {
         let member = Member::start(Binary::MetaStore).await;
         let mut stream = TcpStream::connect(member.builder().peer_address()).unwrap();
         stream.write_all(PEER_MAGIC).unwrap();
-        // Shorter than the listener's handshake timeout, so that only an immediate disconnect passes.
+        // Shorter than the listener's handshake timeout, so that the test passes only if the member disconnects
+        // immediately.
         let timeout = Some(RESPONSE_TIMEOUT / 2);
         stream.set_read_timeout(timeout).unwrap();
         // The header of a 1 MiB frame.
