@@ -31,7 +31,7 @@ pub async fn job_state(
 }
 
 /// Like [`job_state`], but for an undo Job.
-pub(crate) async fn undo_state(
+pub(crate) async fn undo_job_state(
     client: &Client,
     namespace: &str,
     name: &str,

@@ -96,10 +96,10 @@ pub fn resident_bytes(pid: u32) -> (u64, u64) {
 
 /// The disk space allocated below `path`. Hard links count once, and files that disappear count as zero.
 pub fn disk_bytes(path: &Path) -> u64 {
-    uncounted_disk_bytes(path, &mut HashSet::new())
+    disk_bytes_of_new_inodes(path, &mut HashSet::new())
 }
 
-fn uncounted_disk_bytes(path: &Path, counted: &mut HashSet<u64>) -> u64 {
+fn disk_bytes_of_new_inodes(path: &Path, counted: &mut HashSet<u64>) -> u64 {
     let Ok(metadata) = fs::symlink_metadata(path) else {
         return 0;
     };
@@ -111,7 +111,7 @@ fn uncounted_disk_bytes(path: &Path, counted: &mut HashSet<u64>) -> u64 {
         return allocated;
     }
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
-    allocated + entries.map(|entry| uncounted_disk_bytes(&entry.path(), counted)).sum::<u64>()
+    allocated + entries.map(|entry| disk_bytes_of_new_inodes(&entry.path(), counted)).sum::<u64>()
 }
 
 fn own_cpu() -> Duration {

@@ -30,7 +30,7 @@ const RECHECK_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Free space needed to run a repair, and to keep the quarantined files after it, in multiples of the old store's size.
 const REPAIR_SPACE_FACTOR: u64 = 2;
-const RETENTION_SPACE_FACTOR: u64 = 4;
+const KEEP_QUARANTINE_SPACE_FACTOR: u64 = 4;
 /// Bytes charged to the rate limit for each row on top of its size, to also bound the CPU time spent on small rows.
 const ROW_COST_BYTES: usize = 64;
 /// Bytes read between sleeps. A request on the same CPU core may be delayed by a whole burst.
@@ -199,7 +199,7 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
         }
     }
     let is_low_on_space =
-        kind != CorruptionKind::Hash && member.is_short_of_space(RETENTION_SPACE_FACTOR);
+        kind != CorruptionKind::Hash && member.is_short_of_space(KEEP_QUARANTINE_SPACE_FACTOR);
     member.remove_quarantined_files(is_low_on_space).await;
 }
 

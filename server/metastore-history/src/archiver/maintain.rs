@@ -11,7 +11,7 @@ use metastore_object_stores::artifact;
 use prost::Message;
 use tokio::time::sleep;
 
-use super::state::{Archiver, EXPIRY_INTERVALS, HEARTBEAT_INTERVALS};
+use super::state::{Archiver, HEARTBEAT_INTERVALS, HEARTBEAT_TTL_INTERVALS};
 use crate::bucket::{Bucket, UnreadableFile};
 use crate::cluster::MAX_CONCURRENT_CALLS;
 use crate::format::History;
@@ -210,7 +210,9 @@ async fn clean_up(archiver: &Archiver, retention_ms: i64) -> anyhow::Result<()> 
     let timelines = Timeline::open_all(&archiver.bucket).await?;
     // The newest small files are not merged yet, because a standby archiver fetches them by name.
     let before_ms = now_ms()
-        - milliseconds((archiver.interval * 2 * EXPIRY_INTERVALS).min(archiver.merge_interval));
+        - milliseconds(
+            (archiver.interval * 2 * HEARTBEAT_TTL_INTERVALS).min(archiver.merge_interval),
+        );
     let mut merge_result = Ok(());
     for timeline in &timelines {
         merge_result = merge_result.and(merge(timeline, before_ms).await);

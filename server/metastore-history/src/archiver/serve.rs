@@ -24,7 +24,7 @@ use crate::{text, undo};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval for refreshing the member list, and for retrying etcd endpoints in case they now run MetaStore.
-const MEMBERS_INTERVAL: Duration = Duration::from_secs(60);
+const MEMBER_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout of a lookup in the bucket. It is short, because a user of the web UI is waiting.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limits of a response. The first version is returned even if it exceeds the size limit.
@@ -59,9 +59,9 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
             continue;
         };
         let members_changed = async {
-            sleep(MEMBERS_INTERVAL).await;
+            sleep(MEMBER_REFRESH_INTERVAL).await;
             while members().await.is_none_or(|current| current == known_urls) {
-                sleep(MEMBERS_INTERVAL).await;
+                sleep(MEMBER_REFRESH_INTERVAL).await;
             }
         };
         let serve_all = join_all(known_urls.iter().map(async |endpoint| {
@@ -78,7 +78,7 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
                     .downcast_ref()
                     .is_some_and(|RpcError(status)| status.code() == tonic::Code::Unimplemented);
                 sleep(if is_etcd {
-                    MEMBERS_INTERVAL
+                    MEMBER_REFRESH_INTERVAL
                 } else {
                     REPORT_INTERVAL.min(archiver.interval)
                 })

@@ -14,7 +14,7 @@ use crate::timeline::TimelineEnd;
 
 /// How often `heartbeat.json` is written, and how long it stays valid, in upload intervals.
 pub const HEARTBEAT_INTERVALS: u32 = 12;
-pub const EXPIRY_INTERVALS: u32 = 2 * HEARTBEAT_INTERVALS;
+pub const HEARTBEAT_TTL_INTERVALS: u32 = 2 * HEARTBEAT_INTERVALS;
 
 pub struct Archiver {
     pub cluster: Cluster,

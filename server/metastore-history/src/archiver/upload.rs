@@ -11,7 +11,7 @@ use bytes::Bytes;
 use metastore_revision_model::KeyRange;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::state::{Archiver, EXPIRY_INTERVALS, HEARTBEAT_INTERVALS, Progress};
+use super::state::{Archiver, HEARTBEAT_INTERVALS, HEARTBEAT_TTL_INTERVALS, Progress};
 use crate::bucket::{Heartbeat, TimelineStart, UnreadableFile};
 use crate::format::{History, Position};
 use crate::text::{max_plausible_time, milliseconds, now_ms};
@@ -149,7 +149,7 @@ impl<'a> Uploader<'a> {
         written: Instant,
     ) -> anyhow::Result<Option<TimelineEnd>> {
         let Archiver { bucket, cluster, .. } = self.archiver;
-        if now_ms() - self.last_processed_ms > self.intervals_ms(EXPIRY_INTERVALS) {
+        if now_ms() - self.last_processed_ms > self.intervals_ms(HEARTBEAT_TTL_INTERVALS) {
             self.newest = None;
         }
         let mut has_fresh_listing = self.newest.is_none();
@@ -336,7 +336,7 @@ impl<'a> Uploader<'a> {
                 .map_or((end.position.revision, end.complete_ms), |newer| {
                     (newer.revision, newer.time_ms)
                 });
-            let expires_ms = now_ms() + self.intervals_ms(EXPIRY_INTERVALS);
+            let expires_ms = now_ms() + self.intervals_ms(HEARTBEAT_TTL_INTERVALS);
             bucket
                 .write_heartbeat(
                     timeline,

@@ -90,7 +90,7 @@ fn the_history_of_a_hibernating_cluster_is_not_behind() {
 }
 
 #[test]
-fn gap_is_reported_for_a_day() {
+fn gap_in_the_archive_is_reported_for_a_day() {
     let (spec, mut observed) = with_history();
     observed.history.reports = vec![HistoryReport { gaps: 1, last_gap: Some(now()), ..report(3) }];
     assert_contains(&backup_health(&spec, &mut observed, DAY - 1), &["False HistoryGap"]);
@@ -125,7 +125,7 @@ fn test_restore_runs_daily_and_failure_is_reported_until_the_next_success() {
 }
 
 #[test]
-fn client_pods_use_tls_once_all_members_serve_it() {
+fn client_pods_use_tls_once_all_members_serve_tls() {
     let (mut spec, mut observed) = healthy(3);
     assert!(!observed.service_uses_tls(&spec));
     spec.tls.client.mode = ClientTlsMode::Permissive;
