@@ -222,7 +222,7 @@ impl Applier<'_> {
         for (name, user, password) in
             missing_passwords(self.cluster, observed, &self.observed.passwords)
         {
-            // Set the password in the cluster too, in case an administrator has changed it there directly.
+            // Set the password in the cluster too, in case an administrator has changed it by hand.
             if let Some(password) = &password
                 && observed.login == LoginState::Operator
             {
@@ -304,7 +304,7 @@ impl Applier<'_> {
         Ok(true)
     }
 
-    /// Compacts up to a revision. Returns `None` while in flight, and [`JobPhase::Failed`] if the leader rejects it.
+    /// Compacts up to a revision. Returns `None` while in flight, and [`JobPhase::Failed`] if the request is rejected.
     async fn compact(&self, name: &str, revision: i64) -> anyhow::Result<Option<Outcome>> {
         let leader = self.leader()?.clone();
         let call = async move {

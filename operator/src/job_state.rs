@@ -94,7 +94,8 @@ fn agent_termination(pod: &Pod) -> Option<&ContainerStateTerminated> {
     agent.state.as_ref()?.terminated.as_ref()
 }
 
-/// Whether the agent has exited with the given outcome while a sidecar keeps the Pod running. The sidecars of older
+/// Whether the agent (the Job's main container) has exited with the given outcome while a sidecar keeps the Pod
+/// running. The sidecars of older
 /// service meshes never exit, so the Job would never finish.
 fn is_kept_running_by_sidecar(pod: &Pod, has_succeeded: bool) -> bool {
     // Don't rely on the Pod's phase: every Pod stays Running briefly after its last container exits.

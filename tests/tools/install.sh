@@ -108,7 +108,7 @@ for binary in etcd etcdctl etcdutl benchmark; do
   ln -sfn "../bin/$binary" "$install_dir/$binary"
 done
 touch "$install_dir/.installed"
-# Remove the directories of outdated sources.
+# Remove installations that were built from other Go sources and are older than two weeks.
 find "$cache" -maxdepth 1 -name 'tests-*' ! -path "$install_dir" -mtime +14 -exec rm -rf {} +
 say "installed etcd, etcdctl, etcdutl $ETCD_VERSION, benchmark $BENCHMARK_VERSION and clientv3-check into $install_dir"
 echo "$install_dir"

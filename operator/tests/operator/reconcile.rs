@@ -66,7 +66,7 @@ struct World {
     failing_rpc: Option<&'static str>,
     /// A user whose logins time out on all members.
     failing_login: Option<&'static str>,
-    /// A member that is repairing its storage, so only other members can return its status.
+    /// A member that is repairing its storage, so its status is available only through its peers.
     repairing: Option<u64>,
     /// The reasons of the recorded Events.
     events: Vec<String>,

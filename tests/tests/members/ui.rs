@@ -555,7 +555,7 @@ async fn the_overview_reports_storage_corruption_and_repair() {
             member.builder().member_name()
         ))
         .await;
-        page.wait_for_text("no other member can repair it").await;
+        page.wait_for_text("no other member can repair the storage").await;
         page.wait_for_text("Too few members are intact").await;
         assert!(page.client.title().await.unwrap().starts_with("storage corrupt"));
         page.assert_accessible().await;

@@ -22,9 +22,9 @@ pub type KeyRange = (Vec<u8>, Vec<u8>);
 /// The observed state of a user in the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct UserObservation {
-    /// Its roles, or `None` if the user does not exist.
+    /// The user's roles, or `None` if the user does not exist.
     pub roles: Option<Vec<String>>,
-    /// The permissions of its operator-managed role, in the cluster's order, or `None` if that role does not exist.
+    /// The permissions of the user's operator-managed role, as the cluster lists them, or `None` if that role does not exist.
     pub permissions: Option<Vec<(KeyRange, Access)>>,
 }
 

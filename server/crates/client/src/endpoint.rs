@@ -75,7 +75,7 @@ pub struct Endpoint {
     pub name: String,
     pub target: Target,
     pub connection: Connection,
-    /// Whether it is currently considered unresponsive.
+    /// Whether the endpoint is currently considered unresponsive.
     pub has_failed: AtomicBool,
     /// Whether to prefer other endpoints.
     pub is_deprioritized: AtomicBool,

@@ -26,7 +26,7 @@ const REPAIR_WINDOW_SECONDS: u64 = 60 * 60;
 
 pub(crate) const FAILING_DISK_ADVICE: &str = "this member was repaired 3 times within an hour, so its disk keeps failing: \
     replace the disk, remove the member from the cluster and add it again";
-pub(crate) const UNREPAIRABLE_ADVICE: &str = "no other member can repair it, and nothing was deleted: restore a snapshot, or \
+pub(crate) const UNREPAIRABLE_ADVICE: &str = "no other member can repair the storage, and nothing was deleted: restore a snapshot, or \
     salvage the data as docs/self-healing.md describes";
 
 /// What is corrupt, least severe first. The repair for each kind also fixes the kinds listed before it.
@@ -174,7 +174,7 @@ impl Health {
         let path = member_directory.join(FILE_NAME);
         let stored = metadata_file::read::<HealthRecord>(&path, |_| None).map_err(|error| {
             let advice =
-                "the member cannot know whether it may vote; replace it, or restore a snapshot";
+                "the member cannot know whether it may vote; replace the member, or restore a snapshot";
             io::Error::new(error.kind(), format!("{error}: {advice}"))
         })?;
         let record = stored.clone().unwrap_or_else(|| HealthRecord {
@@ -346,7 +346,7 @@ impl Health {
         let record = self.record.lock();
         if let Some(Corruption { reason, .. }) = &record.corruption {
             let advice = if record.peer_urls.is_empty() {
-                "no other member can repair it, and it might not start again: stop all writers and save a snapshot now; \
+                "no other member can repair the storage, and this member might not start again: stop all writers and save a snapshot now; \
                  then restore a snapshot, or salvage the data as docs/self-healing.md describes"
             } else if record.is_rate_limited() {
                 FAILING_DISK_ADVICE

@@ -91,7 +91,7 @@ impl Member {
         Ok(ScrubResponse { corruption: result?.unwrap_or_default() })
     }
 
-    /// Returns the first corruption found. It is also recorded, and a corrupt snapshot is rebuilt immediately.
+    /// Records and returns the first corruption found. A corrupt snapshot is rebuilt immediately.
     fn verify_storage(
         &self,
         throttle: &mut dyn FnMut(usize),
@@ -118,7 +118,9 @@ impl Member {
         };
         let reason = match engines.verify(&snapshot.directory, throttle) {
             Ok(actual) if actual == snapshot.applied => return Ok(None),
-            Ok(actual) => format!("it is at {actual:?} instead of {:?}", snapshot.applied),
+            Ok(actual) => {
+                format!("its applied state is {actual:?} instead of {:?}", snapshot.applied)
+            }
             Err(EngineError::Corrupt(reason)) => reason,
             Err(error) => return Err(error.into()),
         };

@@ -1,4 +1,4 @@
-//! Transactions: compare everything first, check the chosen path, then execute it.
+//! Transactions: evaluate the compares, validate the *path* (the branches that the compares select), then execute it.
 //!
 //! All compares, including nested ones, see the state before the transaction. The operations on the chosen path are
 //! then checked against that state, so that execution cannot fail halfway. Only then is anything written, at a single

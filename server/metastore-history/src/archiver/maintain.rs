@@ -107,7 +107,7 @@ pub async fn run(archiver: &Archiver) {
                 if logged_retention_ms.replace(retention_ms) != Some(retention_ms) {
                     tracing::info!(
                         retention = format_duration(retention_ms),
-                        "older files will be deleted"
+                        "files older than the retention will be deleted"
                     );
                 }
                 if !is_standby {
@@ -167,7 +167,10 @@ async fn take_snapshot(
     // The cluster's revision can advance before the snapshot begins, so the revision is read from the file.
     let read = || Snapshot::from_file(file.try_clone()?, Path::new("the snapshot"));
     let revision = tokio::task::block_in_place(read)?.revision;
-    ensure!(revision >= oldest_revision, "the member is behind the start of the timeline");
+    ensure!(
+        revision >= oldest_revision,
+        "the member's snapshot is older than the start of the timeline"
+    );
     // If the cluster was restored meanwhile, the snapshot does not belong to this timeline. This check also fails if
     // the bucket was unreachable for so long that the cluster has compacted the last archived revision.
     let archived = archiver.progress.lock().archived.filter(|(number, _)| *number == timeline);
@@ -193,7 +196,7 @@ async fn retention_ms(archiver: &Archiver) -> anyhow::Result<i64> {
         stored.filter(|stored| *stored > requested_ms && !archiver.may_shorten_retention);
     let rejection = longer_stored_ms.map(|stored| {
         anyhow::anyhow!(
-            "--retention={} is shorter than the archive's retention, {}, which stays in force; --shorten-retention deletes the older files",
+            "--retention={} is shorter than the archive's retention, {}, which stays in force; pass --shorten-retention to delete the older files",
             format_duration(requested_ms),
             format_duration(stored)
         )

@@ -107,7 +107,7 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
         })
         .await
     };
-    // The clients of another cluster must not read this history.
+    // Check that the member belongs to the archived cluster, or another cluster's clients could read the archive.
     let (_, end) = archiver.progress.lock().archived.context("nothing has been archived yet")?;
     anyhow::ensure!(
         member.has_position(end.position).await?,
@@ -178,7 +178,8 @@ async fn lookup_key(archiver: &Archiver, lookup: &Lookup) -> anyhow::Result<Repo
     Ok(report)
 }
 
-/// Appends a key's versions before `lookup.before_revision`. Each event contains the previous version, whose revision is read next.
+/// Appends a key's versions before `lookup.before_revision`. It walks backwards: each event contains the
+/// previous version, whose mod revision locates the event before it.
 async fn collect_versions(
     timeline: &Timeline,
     lookup: &Lookup,

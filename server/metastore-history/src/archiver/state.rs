@@ -41,7 +41,7 @@ pub struct Progress {
     pub archived: Option<(u32, TimelineEnd)>,
     /// The uploaded files are complete up to this time. Unlike `archived`, it is not advanced by polls of an idle cluster.
     pub uploaded_ms: i64,
-    /// Where the latest watch started. Cleared once the archive up to there has been checked against the cluster.
+    /// Where the latest watch started. Cleared once the archive, up to this position, is known to match the cluster.
     pub unchecked_start: Option<Position>,
     /// Whether this archiver is on standby, because another archiver wrote the newest change file.
     pub is_standby: bool,
@@ -49,7 +49,7 @@ pub struct Progress {
     pub uploaded_bytes: u64,
     /// Lets maintenance detect a new timeline even if its number is reused, which happens after the bucket is emptied.
     pub timelines_started: u32,
-    /// Whether the cache of previous values exceeded its limit. If so, later watches do not try to fill it.
+    /// Whether the cache of previous values exceeded its limit. If so, later watches do not use the cache.
     pub has_cache_overflowed: bool,
     /// The status from the last listing of the bucket.
     pub listed_status: Status,

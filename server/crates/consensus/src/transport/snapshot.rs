@@ -147,7 +147,9 @@ async fn transfer(
             Some(Outcome::Corrupt(reason)) => {
                 link.rejected_snapshots.fetch_add(1, Ordering::Relaxed);
                 link.dialer.health.request_scrub();
-                return Err(io::Error::other(format!("the receiver rejected it: {reason}")));
+                return Err(io::Error::other(format!(
+                    "the receiver rejected the snapshot: {reason}"
+                )));
             }
             None => return Err(io::Error::other("the response has no result")),
         }
@@ -388,7 +390,7 @@ async fn respond(
 /// Checks that a name received from the network is a single path component, to prevent path traversal.
 ///
 /// # Errors
-/// `InvalidData` if it is not. Reject the snapshot.
+/// `InvalidData` for any other name. Reject the snapshot.
 pub fn validate_file_name(name: &str) -> io::Result<&Path> {
     let path = Path::new(name);
     let mut components = path.components();
