@@ -1145,7 +1145,7 @@ async fn the_tree_indicates_a_truncated_prefix_list() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
-async fn escape_closes_a_dialog_unless_it_has_a_typed_value() {
+async fn escape_closes_a_dialog_unless_the_user_has_entered_a_value() {
     run_browser_test(TEST_TIMEOUT, async {
         let member = start_member(&[]).await;
         member.client().put("key", "a").await.unwrap();

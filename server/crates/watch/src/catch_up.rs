@@ -289,7 +289,7 @@ impl CatchUpPlan {
         for event in &revision.events {
             let mut encoder = EventEncoder::new(event, Some(compact_revision));
             let mut failure = None;
-            index.matching(&event.key, |group| {
+            index.for_each_match(&event.key, |group| {
                 let group = &mut groups[group];
                 if group.next.is_some()
                     || revision.revision < group.from

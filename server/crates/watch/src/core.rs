@@ -501,7 +501,7 @@ impl Core {
         for event in &revision.events {
             let mut encoder = EventEncoder::new(event, None);
             let mut failure = None;
-            self.index.matching(&event.key, |key| {
+            self.index.for_each_match(&event.key, |key| {
                 let group = &mut self.groups[key];
                 if !group.selector.passes_filters(event) {
                     return;

@@ -87,7 +87,7 @@ impl<T: Copy + PartialEq> RangeIndex<T> {
     }
 
     /// Calls `visit` with every value whose range contains `key`.
-    pub(crate) fn matching(&self, key: &Bytes, mut visit: impl FnMut(T)) {
+    pub(crate) fn for_each_match(&self, key: &Bytes, mut visit: impl FnMut(T)) {
         if let Some(values) = self.keys.get(key) {
             values.iter().copied().for_each(&mut visit);
         }
@@ -195,7 +195,7 @@ mod tests {
             }
             for key in keys {
                 let mut actual = Vec::new();
-                index.matching(&key.clone().into(), |id| actual.push(id));
+                index.for_each_match(&key.clone().into(), |id| actual.push(id));
                 actual.sort_unstable();
                 let expected: Vec<usize> = ranges
                     .iter()

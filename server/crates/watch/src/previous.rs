@@ -21,7 +21,7 @@ pub(crate) fn must_load_previous<'a, T: Copy + PartialEq>(
         return false;
     }
     let mut is_wanted = false;
-    index.matching(&event.key, |group| {
+    index.for_each_match(&event.key, |group| {
         let selector = selector_of(group);
         is_wanted |= selector.prev_kv && selector.passes_filters(event);
     });

@@ -53,7 +53,7 @@ fn separate_changes_get_separate_responses() {
 
 /// etcd sends a synced watcher one response per revision, and clients rely on that.
 #[test]
-fn changes_published_together_are_batched_only_if_many() {
+fn changes_published_together_share_a_response_only_above_16_revisions() {
     for (changes, separate) in [(1, true), (16, true), (17, false), (100, false)] {
         let mut store = Fixture::new();
         let mut client = store.client_watching(&watch("k"));
@@ -240,7 +240,7 @@ fn a_watch_may_start_at_the_compact_revision_even_if_it_is_a_delete() {
 }
 
 #[test]
-fn a_past_start_replays_the_history_and_continues_live() {
+fn a_past_start_revision_replays_the_history_and_continues_live() {
     let mut store = Fixture::new();
     store.put("k", "2");
     store.put("x", "3");
@@ -736,7 +736,7 @@ fn the_background_threads_deliver_events() {
 }
 
 #[test]
-fn changes_are_batched_only_if_all_watchers_accept_it() {
+fn changes_are_batched_only_if_all_watchers_opt_in() {
     let timeout = Duration::from_secs(30);
     let mut store =
         Fixture::with(HubOptions { batch_delay: 100 * timeout, ..HubOptions::default() });
@@ -788,7 +788,7 @@ fn catch_up_reads_the_history_once_for_a_slow_client() {
 }
 
 #[test]
-fn watchers_from_scattered_revisions_share_their_scans() {
+fn watchers_with_different_start_revisions_share_their_scans() {
     let mut store = Fixture::new();
     store.commit((0..6000).map(|number| put(&format!("key-{}", number % 60), "")));
     store.publish();
@@ -872,7 +872,7 @@ fn a_watcher_without_events_syncs_on_a_full_stream() {
 }
 
 #[test]
-fn small_responses_of_large_catch_up_scans_count_against_the_memory_budget() {
+fn a_catch_up_scan_split_among_many_watchers_counts_against_the_memory_budget() {
     let mut store = Fixture::with(HubOptions { inbox_bytes_max: 50_000, ..small_queues() });
     store.commit((0..400).map(|number| put(&format!("k{}", number % 20), &"v".repeat(1000))));
     store.publish();

@@ -279,7 +279,7 @@ async fn the_reported_archive_end_time_is_a_valid_restore_point() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_archivers_do_not_flap() {
+async fn the_active_role_does_not_flap_between_two_archivers() {
     const FILES: usize = 30;
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
@@ -414,12 +414,12 @@ async fn a_restore_point_during_archiver_downtime_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_cluster_starts_a_timeline_even_with_the_same_id_and_revision() {
+async fn a_restored_cluster_starts_a_new_timeline_even_with_the_same_id_and_revision() {
     restore_while_archiver_is_paused(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_cluster_starts_a_timeline_even_with_the_same_last_change() {
+async fn a_restored_cluster_starts_a_new_timeline_even_with_the_same_last_change() {
     restore_while_archiver_is_paused(true).await;
 }
 
@@ -695,7 +695,7 @@ async fn a_corrupt_last_file_is_reported_and_a_deleted_archive_is_recreated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_key_loses_no_spooled_file_and_a_new_key_triggers_a_snapshot() {
+async fn spooled_files_survive_a_wrong_age_key_and_a_new_key_triggers_a_snapshot() {
     with_test_timeout(async {
         let mut setup = ArchiveFixture::new().await;
         setup.use_age_key(0);

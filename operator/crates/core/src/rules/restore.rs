@@ -41,7 +41,7 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
         }
         // The seed must restart with the regular template before the restore is complete.
         Some(_) if observed.members.iter().any(has_restored_but_not_restarted) => return None,
-        Some(record) if context.identity.cluster_id.is_some() && has_restarted(observed) => {
+        Some(record) if context.identity.cluster_id.is_some() && has_seed_restarted(observed) => {
             finish(observed, record)
         }
         _ => run_preflight_checks(context)?,
@@ -50,7 +50,7 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
 }
 
 /// Whether a member is serving from a Pod without the restore init container.
-fn has_restarted(observed: &Observation) -> bool {
+fn has_seed_restarted(observed: &Observation) -> bool {
     let is_healthy =
         |member| list_entry_of(observed, member).is_some_and(|listed| is_healthy(observed, listed));
     observed.members.iter().any(|member| is_pod_current(member) && is_healthy(member))
