@@ -133,7 +133,7 @@ impl Page {
         self.click_on(Locator::XPath(&path)).await;
     }
 
-    /// Clicks on a prefix or key in its list.
+    /// Clicks on a prefix or key in the prefix tree or the key list.
     async fn click_list_item(&self, key: &str) {
         let path = format!("//a[@id='{key}']");
         self.click_on(Locator::XPath(&path)).await;
@@ -1559,7 +1559,7 @@ async fn the_ui_is_small_and_loads_views_on_demand() {
         let files = "return performance.getEntriesByType('resource').filter(({name}) => /\\/ui\\/./.test(name))
             .reduce((sum, {transferSize}) => sum + transferSize, 0)";
         let bytes = page.run(files).await.as_u64().unwrap();
-        assert!(bytes > UI_BYTES_MAX / 2, "all files are counted: {bytes}");
+        assert!(bytes > UI_BYTES_MAX / 2, "some files were not counted: only {bytes} bytes");
         assert!(bytes < UI_BYTES_MAX, "{bytes}");
         page.close().await;
     })

@@ -77,7 +77,7 @@ impl Invariants {
 
     /// Checks leader completeness: `entries`, from the leader of `term`, must agree with what is committed locally.
     ///
-    /// openraft skips entries up to its commit index without comparing them, and acknowledges them.
+    /// openraft itself acknowledges entries up to its commit index without comparing them with the local log.
     pub fn check_leader(&self, term: u64, entries: impl IntoIterator<Item = LogPosition>) {
         let state = *self.hard_state.lock();
         // Skip a deposed leader: its entries may legitimately conflict, and openraft rejects its request.
@@ -89,7 +89,7 @@ impl Invariants {
             invariant!(
                 self,
                 are_consistent(entry, committed),
-                "the leader of term {term} has {entry}, which contradicts the committed {committed}: {DIVERGED}"
+                "the leader of term {term} has {entry}, which contradicts the committed entry {committed}: {DIVERGED}"
             );
         }
     }
@@ -180,7 +180,7 @@ impl EntryLog for Invariants {
             invariant!(
                 self,
                 are_consistent(committed, before),
-                "committing {committed} contradicts the committed {before}: {DIVERGED}"
+                "committing {committed} contradicts the committed entry {before}: {DIVERGED}"
             );
         }
         let last = self.log.state().last;
@@ -198,7 +198,7 @@ impl EntryLog for Invariants {
         invariant!(
             self,
             next_index(last_kept) >= next_index(committed),
-            "truncating after {last_kept:?} removes the committed {committed:?}: {DIVERGED}"
+            "truncating after {last_kept:?} removes the committed entry {committed:?}: {DIVERGED}"
         );
         self.log.truncate_after(last_kept, done);
     }
@@ -210,7 +210,7 @@ impl EntryLog for Invariants {
         invariant!(
             self,
             up_to.index < next_index(applied),
-            "purging up to {up_to} goes beyond the applied {applied:?}: {BUG}"
+            "purging up to {up_to} goes beyond the applied entry {applied:?}: {BUG}"
         );
         self.log.purge(up_to, done);
     }
@@ -264,12 +264,12 @@ impl StateMachine for Invariants {
             invariant!(
                 self,
                 last.index < next_index(committed),
-                "applying {last} goes beyond the committed {committed:?}: {BUG}"
+                "applying {last} goes beyond the committed entry {committed:?}: {BUG}"
             );
             invariant!(
                 self,
                 committed.is_none_or(|committed| are_consistent(last, committed)),
-                "applying {last} contradicts the committed {committed:?}: {BUG}"
+                "applying {last} contradicts the committed entry {committed:?}: {BUG}"
             );
         }
         self.state_machine.apply(entries, memberships)
@@ -284,7 +284,7 @@ impl StateMachine for Invariants {
         invariant!(
             self,
             next_index(last) >= next_index(applied),
-            "the snapshot at {last:?} is behind the applied {applied:?}: {BUG}"
+            "the snapshot at {last:?} is behind the applied entry {applied:?}: {BUG}"
         );
         // Keep the higher commit index: at startup, the log may hold committed entries that follow the local snapshot.
         let mut state = self.hard_state.lock();
@@ -294,7 +294,7 @@ impl StateMachine for Invariants {
         invariant!(
             self,
             last.zip(committed).is_none_or(|(last, committed)| are_consistent(last, committed)),
-            "the snapshot at {last:?} contradicts the committed {committed:?}: {DIVERGED}"
+            "the snapshot at {last:?} contradicts the committed entry {committed:?}: {DIVERGED}"
         );
         self.state_machine.install_snapshot(directory, snapshot)
     }

@@ -17,8 +17,8 @@ pub enum ImportError {
     /// The engine failed, or the contents are inconsistent. The message says which.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// The log could not be created. Fix the cause and retry.
-    #[error("cannot create the log: {0}")]
+    /// The Raft log could not be created. Fix the cause and retry.
+    #[error("cannot create the Raft log: {0}")]
     Log(#[from] LogError),
     /// A file operation failed. Fix the cause and retry.
     #[error("cannot {verb} {}: {source}", path.display())]

@@ -162,7 +162,7 @@ mod tests {
             for part in content.split("\"./").skip(1) {
                 let import = part.split('"').next().unwrap_or_default();
                 let is_served = ASSETS.iter().any(|file| file.name == import);
-                assert!(is_served, "{name} loads {import}");
+                assert!(is_served, "{name} imports {import}, which is not served");
             }
         }
     }

@@ -11,8 +11,8 @@ pub struct QuotaUsage {
     quota_bytes: Option<u64>,
     used_bytes: AtomicU64,
     over_quota: Notify,
-    /// Whether this member's disk is nearly full, and it has no reserve file (a placeholder that it can delete to free
-    /// space).
+    /// Whether this member's disk is nearly full and no reserve file is left. The reserve file is a placeholder that
+    /// the member deletes to free space.
     pub disk_is_low: AtomicBool,
     /// Set if `disk_is_low` is set and the reachable voters with enough disk space do not form a quorum. This member
     /// then rejects puts.

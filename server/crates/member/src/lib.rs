@@ -74,7 +74,8 @@ pub struct MemberOptions {
     pub corrupt_check_interval: Option<Duration>,
     /// `--compact-hash-check-time`. `None` if `CompactHashCheck` is disabled.
     pub compact_hash_check_interval: Option<Duration>,
-    /// Whether to run the self-check, which rebuilds a diverged member. Off if any of etcd's checks is enabled.
+    /// Whether to run the self-check, which detects a member whose data has diverged and rebuilds that member. Off if
+    /// any of etcd's corruption checks is enabled.
     pub self_check_enabled: bool,
     /// `--scrub-interval`. `None` disables scheduled scrubs (scans of the storage for corruption).
     pub scrub_interval: Option<Duration>,
@@ -139,8 +140,8 @@ enum CommandError {
     )]
     Damaged(prost::DecodeError),
     #[error(
-        "a newer version wrote it, with fields that version {} does not support: start this member with the version of \
-         its leader",
+        "a newer version wrote this command, with fields that version {} does not support: start this member with the \
+         version of its leader",
         metastore_proto::version::METASTORE_VERSION
     )]
     UnknownFields,

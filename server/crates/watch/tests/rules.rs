@@ -744,7 +744,7 @@ fn changes_are_batched_only_if_all_watchers_opt_in() {
     batched.create(&watch("k"));
     let hub = store.hub.clone();
     let thread = std::thread::spawn(move || hub.run());
-    // The hub may take the changes that it finds at startup before it starts batching.
+    // Retry, because the hub may deliver the first changes after its startup without batching them.
     let is_batching = (0..100).any(|_| {
         store.put("k", "batched");
         std::thread::sleep(Duration::from_millis(20));

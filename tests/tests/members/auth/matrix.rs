@@ -1,4 +1,4 @@
-//! Every RPC as every user, with each kind of identity: none, simple tokens, JWTs and client certificates.
+//! Calls every RPC as every user, with each kind of identity: none, simple tokens, JWTs and client certificates.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -320,7 +320,10 @@ fn the_matrix_covers_every_rpc() {
     let commands: BTreeSet<&str> =
         script.lines().filter_map(|line| line.split(' ').nth(1)).collect();
     for (call, rpc_commands) in RPCS {
-        assert!(rpc_commands.iter().any(|command| commands.contains(command)), "{call}");
+        assert!(
+            rpc_commands.iter().any(|command| commands.contains(command)),
+            "no script calls {call}"
+        );
     }
 }
 

@@ -140,7 +140,7 @@ fn describe(label: &str, result: Result<(), tonic::Status>) -> String {
     }
 }
 
-/// A put attaches a key that alice may not read to a lease. Her LeaseTimeToLive reaches a lagging member before that
+/// A put attaches a key to a lease, and alice may not read that key. Her LeaseTimeToLive reaches a lagging member before that
 /// member has applied the put.
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_ttl_does_not_leak_a_recently_attached_key() {

@@ -718,7 +718,10 @@ async fn spooled_files_survive_a_wrong_age_key_and_a_new_key_triggers_a_snapshot
         setup.assert_all_archived().await;
         setup.use_age_key(1);
         let newest = setup.put("a", "").await.to_string();
-        eventually("the new key decrypts", TIMEOUT, || async { setup.export_at(&newest) }).await;
+        eventually("the new key decrypts the archive", TIMEOUT, || async {
+            setup.export_at(&newest)
+        })
+        .await;
     })
     .await;
 }

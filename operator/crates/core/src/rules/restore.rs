@@ -21,7 +21,7 @@ const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(60);
 /// adds the other members.
 ///
 /// Progress is recorded in the `<cluster>-identity` ConfigMap, so the operator can resume after a crash at any point.
-/// Until the seed is serving, another task may name a different backup.
+/// Until the seed is serving, another task may restart the restore with a different backup.
 pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     // If the identity ConfigMap is lost mid-restore, `create_identity` waits for manual intervention.

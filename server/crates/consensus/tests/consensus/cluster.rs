@@ -337,7 +337,8 @@ impl Cluster {
         loop {
             match with_timeout("a read index", consensus.read_index()).await {
                 Ok(read) => {
-                    with_timeout("a read is applied", consensus.wait_applied(read.index)).await;
+                    with_timeout("the read index is applied", consensus.wait_applied(read.index))
+                        .await;
                     return self.member(member).state_machine.commands();
                 }
                 Err(ReadIndexError::Stopped) => panic!("the member has stopped"),
