@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs etcd client libraries from their public registries into the cache directory: three for Python plus Patroni,
-# and one each for Node, Java and Rust. Prints the directory on the last line. It contains `rust-example`
+# Installs etcd client libraries from their public registries into the cache directory: Patroni, three for Python,
+# and one each for Node, Java and Rust. Prints the directory on the last line. That directory contains `rust-example`
 # (examples/rust), and wrappers that run a program from tests/clients with its libraries: `run-python smoke_aetcd.py
 # host:port`, `run-node smoke.js host:port` and `run-java Smoke host:port`.
 #

@@ -62,7 +62,7 @@ impl ProposalLimiter {
                 tracing::warn!(
                     queued_bytes = self.log.queued_bytes(),
                     "the log disk cannot keep up, so writes are throttled: check for other processes using the disk, or \
-                     use a faster one"
+                     use a faster disk"
                 );
             }
             tokio::time::sleep(LOG_POLL_INTERVAL).await;

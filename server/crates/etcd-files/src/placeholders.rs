@@ -30,7 +30,7 @@ pub fn create(member_directory: &Path, wal_directory: Option<&Path>) -> Result<(
     for directory in [&*member_directory.join(LOG_DIR)].into_iter().chain(wal_directory) {
         create_if_missing(directory, LOG_PLACEHOLDER, |path| File::create(path).map(drop))?;
     }
-    // A socket satisfies checks that the file exists and is not a directory, but not even root can open it.
+    // Use a socket file: tools see an existing non-directory, but etcd cannot open it, even as root.
     create_if_missing(&member_directory.join(SNAPSHOT_DIR), DATABASE, |path| {
         mknodat(CWD, path, FileType::Socket, Mode::RUSR | Mode::WUSR, 0)
             // Some file systems do not support socket files.

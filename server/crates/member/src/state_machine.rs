@@ -232,9 +232,9 @@ impl StateMachine {
                     observe_apply(kind, rejection, &mut started);
                 }
                 Payload::Membership(command) => {
-                    state.membership = memberships
-                        .next()
-                        .expect("consensus passes one encoding for each membership entry");
+                    state.membership = memberships.next().expect(
+                        "consensus passes one encoded membership for each membership entry",
+                    );
                     let (origin, request_id) = (command.origin_member, command.request_id);
                     let members = self.member_list.apply_membership(batch.applier(), command);
                     if origin == self.member_id.0 {
@@ -308,7 +308,7 @@ impl StateMachine {
     }
 }
 
-/// Records a command's apply duration. One clock read serves as both its end and the next command's start.
+/// Records a command's apply duration. To save a clock read, the end time is reused as the next command's start time.
 fn observe_apply(
     kind: Option<metrics::RequestKind>,
     rejection: Option<EtcdError>,
@@ -360,7 +360,9 @@ impl state_machine::StateMachine for StateMachine {
     ) -> Result<(), StateMachineError> {
         let reason = match self.engines.verify(directory, &mut |_| {}) {
             Ok(actual) if actual == *announced => return Ok(()),
-            Ok(actual) => format!("it holds {actual:?}, but its sender announced {announced:?}"),
+            Ok(actual) => format!(
+                "the snapshot's applied state is {actual:?}, but its sender announced {announced:?}"
+            ),
             Err(EngineError::Corrupt(reason)) => reason,
             Err(error) => error.to_string(),
         };

@@ -270,7 +270,7 @@ impl Mirror {
                     Status::unavailable("no events received although the source has changes");
                 return Err(IngestError::Watch(status));
             }
-            let problem = if is_caught_up { "" } else { "it is behind" };
+            let problem = if is_caught_up { "" } else { "the mirror is behind the source" };
             self.report_health(problem.to_owned(), false).await?;
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -1,10 +1,10 @@
-//! The history index: an undo log for `latest`, ordered by key.
+//! The history index: an undo log for the `latest` table, ordered by key.
 //!
 //! `latest` holds only live keys. A change that replaces a version stores that version's metadata under the key and
 //! the change's revision: in [`Table::Versions`] for an overwrite, in [`Table::DeletedKeys`] for a deletion. A key's
 //! first row after a revision therefore holds its state at that revision.
 //!
-//! A row serves only reads at earlier revisions, so it is deleted once the compact revision reaches its revision.
+//! A row is needed only for reads from before its change, so it is deleted once that change's revision is compacted.
 
 use bytes::Bytes;
 use metastore_revision_model::{
@@ -43,7 +43,7 @@ pub(crate) fn row_value(replaced: Metadata) -> Bytes {
         .into()
 }
 
-/// The smallest row key of the changes of `key` after a main revision.
+/// The seek position for the first change to `key` after the revision `main`.
 pub(crate) fn first_after(key: &[u8], main: i64) -> Bytes {
     row_key(key, Revision::new(main.saturating_add(1), 0))
 }

@@ -1,5 +1,5 @@
-//! Moves the spooled files into the bucket in order, and decides whether they continue its newest timeline (a run of
-//! archived revisions without a gap).
+//! Moves the spooled files into the bucket in order, and decides whether they continue the archive's newest timeline (a
+//! run of archived revisions without a gap).
 //!
 //! A file is named after its first revision, and is written with a conditional create. So two archivers need no leader
 //! election: the one whose create fails becomes the standby, and waits before it writes.
@@ -60,7 +60,7 @@ impl<'a> Uploader<'a> {
         milliseconds(self.archiver.interval * count)
     }
 
-    /// Returns the end of the archive, or `None` if there is nothing to continue.
+    /// Returns the end of the archive, or `None` if there is no timeline to append to.
     pub async fn end(&mut self) -> anyhow::Result<Option<TimelineEnd>> {
         Ok(self.list().await?.end.ok())
     }
@@ -111,7 +111,7 @@ impl<'a> Uploader<'a> {
                         .downcast_ref()
                         .is_some_and(|file: &UnreadableFile| !file.is_wrong_key) =>
                 {
-                    tracing::warn!(%error, "skipping a spooled file");
+                    tracing::warn!(%error, "skipping a damaged spooled file");
                     Ok(None)
                 }
                 Err(error) => Err(error),
@@ -186,7 +186,8 @@ impl<'a> Uploader<'a> {
                     let encoded = encoded.take().map_or_else(|| bucket.encode(&file), Ok)?;
                     let end = self.write(number, &file, encoded).await?;
                     self.newest = Some(NewestTimeline { number, end: Ok(end) });
-                    // If the other archiver wrote this name first, its next file will have the remaining changes.
+                    // If the other archiver created this file first, that archiver's next file will have the remaining
+                    // changes.
                     self.wait_if_standby(written).await;
                     continue;
                 }
@@ -377,7 +378,7 @@ impl<'a> Uploader<'a> {
         Ok(())
     }
 
-    /// Explains a gap: why neither the file nor the cluster continues the archive from `end`.
+    /// Explains a gap: why neither `file` nor the cluster has the revisions that follow `end`.
     async fn gap_reason(&self, end: TimelineEnd, file: &History) -> anyhow::Result<String> {
         let (archived, next) = (end.position, file.base);
         let is_compacted = self
@@ -388,7 +389,7 @@ impl<'a> Uploader<'a> {
             .is_none();
         Ok(if archived.cluster_id != next.cluster_id {
             format!(
-                "the cluster was restored or replaced: its id was {:x}, and is {:x}",
+                "the cluster was restored or replaced: its id changed from {:x} to {:x}",
                 archived.cluster_id, next.cluster_id
             )
         } else if next.revision > archived.revision && is_compacted {

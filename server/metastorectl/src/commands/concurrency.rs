@@ -292,8 +292,8 @@ async fn lock(context: Context) -> Result<(), Failure> {
     outcome.and(unlocked)
 }
 
-/// Runs a command with the key of the lock in its environment; its exit code becomes ours. When the lock is lost, the
-/// command gets SIGTERM.
+/// Runs a command with the key of the lock in its environment; metastorectl exits with the command's exit code. When
+/// the lock is lost, the command gets SIGTERM.
 async fn run_locked(
     program: &OsStr,
     arguments: &[OsString],

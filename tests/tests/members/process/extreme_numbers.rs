@@ -16,7 +16,7 @@ const UNUSABLE_IN_ETCD: &[(&str, &[&str])] = &[
     ("max-learners", &["-1"]),
     ("corrupt-check-time", &["-1s"]),
     ("compact-hash-check-time", &["0", "-1s"]),
-    // This flag exists only in MetaStore. Every request is larger than one byte.
+    // This flag exists only in MetaStore. A limit of one byte rejects every request.
     ("client-max-inflight-bytes", &["1"]),
 ];
 

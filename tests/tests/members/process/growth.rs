@@ -15,7 +15,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 const FLAGS: [&str; 2] = ["--snapshot-count=30", "--snapshot-catchup-entries=5"];
 
 /// At least every half second, a leader retries replication to a member that is down. During each attempt, the leader
-/// retains the entries that the member needs, so a test writes for at least this long to get them purged.
+/// retains the entries that the member needs, so a test must write for at least this long before those entries are
+/// purged.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes until the leader has purged every entry currently in its Raft log.

@@ -42,7 +42,8 @@ type Result<T> = std::result::Result<T, RPCError<TypeConfig>>;
 type Request = AppendEntriesRequest<TypeConfig>;
 type Response = StreamAppendResult<TypeConfig>;
 
-/// Maps connection errors to `Unreachable`, which makes openraft back off. It would retry `Network` immediately.
+/// Maps connection errors to `Unreachable`, which makes openraft back off. After a `Network` error, openraft would
+/// retry immediately.
 pub(crate) fn unreachable(reason: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(reason))
 }
@@ -405,7 +406,7 @@ pub(crate) async fn serve_appends(
             Ok(Some(message)) => message,
             Ok(None) => return,
             Err(error) => {
-                tracing::debug!(%error, "a leader's connection broke");
+                tracing::debug!(%error, "the connection from the leader failed");
                 return;
             }
         };

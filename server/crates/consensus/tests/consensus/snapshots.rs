@@ -153,7 +153,7 @@ async fn a_gap_between_store_and_log_is_rejected() {
     assert!(error.contains("store files are missing"), "{error}");
 }
 
-/// The kernel must not time out the connection before the sender does.
+/// The kernel's TCP timeouts must not close the connection before the snapshot sender's own timeout expires.
 #[tokio::test]
 async fn a_connection_survives_a_stalled_receiver() {
     const STALL: Duration = Duration::from_secs(15);

@@ -36,7 +36,7 @@ impl TlsVersion {
 pub struct TlsSettings {
     /// `--cert-file`: the server certificate.
     pub cert_file: Option<PathBuf>,
-    /// `--key-file`: its key.
+    /// `--key-file`: the private key of the server certificate.
     pub key_file: Option<PathBuf>,
     /// `--client-cert-file`: the certificate for outgoing connections. Defaults to [`Self::cert_file`].
     pub client_cert_file: Option<PathBuf>,
