@@ -268,7 +268,7 @@ async fn backups_in_azure() {
 /// The equivalent test for S3 is part of `make e2e-undo`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs object stores: run `make e2e-object-stores`"]
-async fn two_archivers_write_one_history_to_azure() {
+async fn two_archivers_share_one_archive_in_azure() {
     let dir = tempfile::tempdir().unwrap();
     let (_server, port) = start_azurite(dir.path()).await;
     let (member, expected) = populated_member().await;

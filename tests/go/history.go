@@ -34,8 +34,8 @@ const (
 	keepAliveTime    = 5 * time.Second
 	keepAliveTimeout = 3 * time.Second
 	flushInterval    = 200 * time.Millisecond
-	// lastWriter is the ID of the client that performs only the final write.
-	lastWriter = 1_000_000
+	// finalWriteClientID is the ID of the client that performs only the final write.
+	finalWriteClientID = 1_000_000
 )
 
 // operation is a request and its response. A missing revision means that the response was lost.
@@ -206,7 +206,7 @@ func recordEvents(ctx context.Context, c *check, output *recorder, next *atomic.
 func lastWrite(ctx context.Context, c *check, output *recorder, clk clock, valueCounter *atomic.Uint64) int64 {
 	for {
 		// Use a new key for each attempt, so that a lost response does not look like a duplicate write.
-		o := operation{Type: "operation", Client: lastWriter, Action: "put", Value: valueCounter.Add(1)}
+		o := operation{Type: "operation", Client: finalWriteClientID, Action: "put", Value: valueCounter.Add(1)}
 		o.Key = fmt.Sprintf("%s~%d", c.prefix, o.Value)
 		o.Call = clk.now()
 		callCtx, cancel := context.WithTimeout(ctx, historyCallTimeout)

@@ -88,7 +88,7 @@ impl Stores {
 
     /// Detects an etcd bug: compacting at the exact revision of a transaction that deleted all keys and rewrote one
     /// loses that key. etcd then omits it from HashKV, and exits when the key is read.
-    async fn probe_oracle(&mut self) {
+    async fn check_for_etcd_crash(&mut self) {
         let oracle = &mut self.members[0];
         let all = pb::RangeRequest {
             key: b"\0".to_vec().into(),
@@ -110,7 +110,7 @@ impl Stores {
     async fn compare(&mut self, script: &str) -> Result<(), Box<Difference>> {
         let result = compare(&mut self.stores, script).await;
         if result.is_err() {
-            self.probe_oracle().await;
+            self.check_for_etcd_crash().await;
         }
         for member in &mut self.members {
             if let Some(status) = member.try_wait() {

@@ -519,7 +519,7 @@ impl Consensus {
     /// nothing if `to` is already the leader.
     ///
     /// # Errors
-    /// [`TransferError::NotLeader`]: retry on the leader. `BadTarget` or `Unreachable`: choose another voter. After
+    /// [`TransferError::NotLeader`]: retry on the leader. `TargetNotVoter` or `Unreachable`: choose another voter. After
     /// `TimedOut` or `Stopped`, check which member is the leader.
     pub async fn transfer_leader(
         &self,
@@ -536,7 +536,7 @@ impl Consensus {
         }
         let voters = self.voters();
         if !voters.contains(&to) {
-            return Err(TransferError::BadTarget(to));
+            return Err(TransferError::TargetNotVoter(to));
         }
         match tokio::time::timeout(timeout, self.wait_caught_up(to)).await {
             Ok(result) => result?,
@@ -586,7 +586,7 @@ impl Consensus {
             }
             let progress = self.progress().into_iter().find(|peer| peer.id == member);
             let Some(progress) = progress else {
-                return Err(TransferError::BadTarget(member));
+                return Err(TransferError::TargetNotVoter(member));
             };
             if progress.last_contact.is_none_or(|age| age > inner.options.election_timeout) {
                 return Err(TransferError::Unreachable(member));

@@ -132,7 +132,7 @@ pub enum TransferError {
     },
     /// The target is not a voter.
     #[error("member {0:x} is not a voter")]
-    BadTarget(MemberId),
+    TargetNotVoter(MemberId),
     /// The target has not responded within an election timeout.
     #[error("member {0:x} is not responding")]
     Unreachable(MemberId),

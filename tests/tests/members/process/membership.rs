@@ -217,7 +217,7 @@ async fn fake_peer(joining_url: String, version: &'static str, downgrade: &'stat
 /// As in etcd, a member does not join a cluster whose version it does not support.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-async fn a_cluster_of_another_version_is_not_joined() {
+async fn a_member_does_not_join_a_cluster_with_an_incompatible_version() {
     with_test_timeout(async {
         for (version, downgrade) in [
             ("3.8.0", "false"),

@@ -119,7 +119,7 @@ async fn leadership_is_transferred() {
     let old = cluster.consensus(leader);
     assert_eq!(
         old.transfer_leader(MemberId(9), TIMEOUT).await,
-        Err(TransferError::BadTarget(MemberId(9)))
+        Err(TransferError::TargetNotVoter(MemberId(9)))
     );
     old.transfer_leader(MemberId(leader), TIMEOUT).await.unwrap();
     assert_eq!(cluster.leader().await, leader);

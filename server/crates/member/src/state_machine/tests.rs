@@ -342,7 +342,7 @@ fn a_mutated_command_is_rejected_or_applied() {
 /// In a live migration, a lease grant may be mirrored only after the cutover. The lease must still be created, because
 /// the source cluster has already acknowledged the grant to its client.
 #[test]
-fn a_lease_granted_just_before_a_cutover_survives_it() {
+fn a_lease_grant_mirrored_after_the_cutover_is_applied() {
     let member = Member::new(EngineKind::Memory);
     for step in [Step::Begin, Step::Abort] {
         member.apply(Request::CutoverStep(CutoverStep {
@@ -526,7 +526,7 @@ async fn a_pending_compaction_in_a_snapshot_is_resumed() {
 /// The snapshot lacks the compacted revisions, so hashing the compaction would give a different result than on the
 /// other members, and raise an alarm.
 #[tokio::test]
-async fn a_compaction_finished_in_a_snapshot_is_not_hashed() {
+async fn a_compaction_that_the_snapshot_sender_already_finished_is_not_hashed() {
     for kind in ENGINES {
         let leader = Member::new(kind);
         leader.put(10);
