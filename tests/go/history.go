@@ -95,8 +95,8 @@ type clock struct{ start time.Time }
 
 func (c clock) now() int64 { return c.start.UnixNano() + int64(time.Since(c.start)) }
 
-// history puts, gets, swaps and deletes until SIGTERM or until -duration has passed. It records every operation and
-// every watch event in the -output file, which `check-history` then checks for linearizability.
+// history runs puts, gets, compare-and-swaps and deletes until SIGTERM or until -duration has passed. It records every
+// operation and every watch event in the -output file, which `check-history` then checks for linearizability.
 func history(ctx context.Context, c *check) {
 	file, err := os.Create(c.output)
 	c.ok("-output", err)

@@ -32,7 +32,7 @@ const FIELD_MANAGER: &str = "kubectl-metastore";
 const OPERATOR_LABEL: &str = "app.kubernetes.io/name=metastore-operator";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
-/// Exit status of an undo that skips keys. Matches `metastore-history`.
+/// Exit status of an undo that omits selected keys. Matches `metastore-history`.
 const EXIT_INCOMPLETE: u8 = 3;
 
 /// Show, back up, restore and maintain MetaStore clusters.
@@ -155,7 +155,7 @@ enum Verb {
         #[arg(long)]
         since: Option<String>,
     },
-    /// Restore deleted keys to the running cluster after you confirm the plan. Exits with 3 if the plan skips keys.
+    /// Restore deleted keys to the running cluster after you confirm the plan. Exits with 3 if the plan omits keys.
     Undo(Box<Undo>),
     /// Print past values of keys. Without spec.history, metastore-history must be in your PATH.
     Show {
@@ -256,7 +256,8 @@ struct Keys {
     cluster: String,
     /// The keys: incident/ID, key=KEY, prefix=PREFIX, namespace/NAME, crd/NAME, or objects such as deployment/front.
     target: String,
-    /// The namespace of the stored Kubernetes objects. --namespace selects the MetaStore cluster's namespace.
+    /// The namespace of the stored Kubernetes objects, as opposed to --namespace, which is the MetaStore cluster's
+    /// namespace.
     #[arg(long)]
     object_namespace: Option<String>,
 }
@@ -276,7 +277,7 @@ struct Undo {
     /// incident.
     #[arg(long)]
     at: Option<String>,
-    /// Also revert existing keys to that point in time. Nothing is deleted.
+    /// Also revert existing keys to the restore point. Nothing is deleted.
     #[arg(long)]
     overwrite: bool,
     /// Protected objects that may be deleted: claims, volumes, namespaces, crds, nodes, finalizers.
@@ -297,7 +298,7 @@ struct Undo {
     /// Also write Kubernetes objects that cannot be checked, usually because they are encrypted.
     #[arg(long)]
     with_unchecked: bool,
-    /// Also change and delete keys, so that all of them match that point in time.
+    /// Also change and delete keys, so that all selected keys match the restore point.
     #[arg(long)]
     exact: bool,
     /// Only show the plan.
@@ -534,10 +535,9 @@ impl Plugin {
             .list(&ListParams::default().labels(OPERATOR_LABEL))
             .await
             .context("cannot find the operator; set --operator-namespace")?;
-        let pod = pods
-            .iter()
-            .find(|pod| is_running(pod))
-            .ok_or_else(|| anyhow!("no operator Pod is running; use --local to plan without it"))?;
+        let pod = pods.iter().find(|pod| is_running(pod)).ok_or_else(|| {
+            anyhow!("no operator Pod is running; use --local to plan on this machine")
+        })?;
         self.exec_in_container(pod, "operator", ["metastore-operator"].into_iter().chain(args))
     }
 
@@ -700,8 +700,8 @@ impl Plugin {
         {
             eprintln!(
                 "Warning: {to} inherits spec.tls.issuer.secrets from {original}. TLS connections will fail unless \
-                 those certificates also cover the Service {to} and *.{to}-peer.{}.svc. If they do not, set \
-                 that field of {to} to Secrets that do.",
+                 those certificates also cover the Service {to} and *.{to}-peer.{}.svc. If they do not, \
+                 point spec.tls.issuer.secrets of {to} at certificates for these names.",
                 self.namespace
             );
         }
@@ -771,7 +771,7 @@ impl Plugin {
             None => {
                 let backup_status = backup_object.status.unwrap_or_default();
                 eprintln!(
-                    "{name} will be restored to revision {} from {}. Later writes will be lost.\nType the cluster ID, {id}, \
+                    "{name} will be restored to revision {}, backed up at {}. Later writes will be lost.\nType the cluster ID, {id}, \
                      to continue:",
                     backup_status.revision.unwrap_or(0),
                     backup_status.finished_at.map_or_else(String::new, |time| time.0.to_string()),

@@ -87,7 +87,7 @@ impl Stores {
     }
 
     /// Detects an etcd bug: compacting at the exact revision of a transaction that deleted all keys and rewrote one
-    /// loses that key. etcd then omits it from HashKV, and exits when the key is read.
+    /// loses that key. etcd then omits the key from HashKV, and exits when the key is read.
     async fn check_for_etcd_crash(&mut self) {
         let oracle = &mut self.members[0];
         let all = pb::RangeRequest {
@@ -103,7 +103,7 @@ impl Stores {
                 }
             });
             self.oracle_exited = exited.await.is_ok();
-            eprintln!("etcd itself lost a key: {}", self.oracle_exited);
+            eprintln!("a range over all keys failed on etcd; etcd exited: {}", self.oracle_exited);
         }
     }
 

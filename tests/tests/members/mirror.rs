@@ -536,7 +536,8 @@ async fn direct_writers_block_a_cutover() {
         source.client().put("early", "value").await.unwrap();
         let mut cluster = start_mirror(&source).await;
         cluster.add_member(false).await;
-        // Restart the source while it is idle: the mirror must notice its return without receiving a watch event.
+        // Restart the source while it is idle: the mirror must notice that the source is back without receiving a watch
+        // event.
         source.terminate().await;
         source.restart().await;
         let etcd = source.client();

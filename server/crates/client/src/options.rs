@@ -25,7 +25,8 @@ pub struct DialOptions {
     pub send_bytes_max: usize,
     /// Maximum size of a response returned by [`crate::Cluster::unary`].
     pub receive_bytes_max: usize,
-    /// Fail over to another endpoint after this long, if that is safe. `None` disables the timeout.
+    /// Fail over to another endpoint after this long without a response, if the request is safe to resend. `None`
+    /// disables the timeout.
     pub failover_timeout: Option<Duration>,
     /// Whether to balance requests round robin. Otherwise the first responsive endpoint gets all of them.
     pub round_robin: bool,

@@ -405,8 +405,9 @@ impl Consensus {
     /// The read index fast path for a single-member cluster. Not used if there are learners, because a learner may
     /// apply an entry before the leader does.
     ///
-    /// Writes are applied here before they are acknowledged, so the applied position is enough, provided it is in the
-    /// current term. Until then, this member may still have to reapply entries that it acknowledged before a restart.
+    /// Writes are applied here before they are acknowledged, so the applied position is enough, provided that position
+    /// is in the current term. Otherwise this member may still have to reapply entries that it acknowledged before a
+    /// restart.
     ///
     /// Any membership change disables the fast path, for two reasons. The role is cached, and a new voter could become
     /// leader and commit before the cache is refreshed. Also, a voter that was just removed may have acknowledged
@@ -477,9 +478,9 @@ impl Consensus {
         self.inner.leadership.progress()
     }
 
-    /// Whether a member can be promoted without stalling writes: it has everything the leader's log had one to two
-    /// election timeouts ago. (etcd requires 90% of the leader's index.) Returns `None` if the local member is not
-    /// the leader or is not replicating to `member`.
+    /// Whether a member can be promoted without stalling writes: it lags the leader's log by no more than one or two
+    /// election timeouts. (etcd requires 90% of the leader's index.) Returns `None` if the local member is not the
+    /// leader or is not replicating to `member`.
     pub fn has_caught_up(&self, member: MemberId) -> Option<bool> {
         if member == self.inner.options.member_id {
             return self.is_leader().then_some(true);
@@ -515,7 +516,7 @@ impl Consensus {
         self.inner.counters.read()
     }
 
-    /// Transfers leadership to the voter `to`, once it has nearly caught up, and waits until it is the leader. Does
+    /// Waits until the voter `to` has nearly caught up, transfers leadership to it, and waits until it is elected. Does
     /// nothing if `to` is already the leader.
     ///
     /// # Errors

@@ -110,7 +110,7 @@ pub enum ReadIndexError {
     /// No leader is known, or the leader has lost its quorum.
     #[error("no leader")]
     NoLeader,
-    /// The term or the leader changed during the round (etcd #20418).
+    /// The term or the leader changed during the read index request (etcd #20418).
     #[error("leader changed")]
     LeaderChanged,
     /// The leader or a quorum did not respond in time.

@@ -42,7 +42,7 @@ pub(crate) fn record_bytes(payload_bytes: usize) -> u64 {
 pub enum RecordKind {
     /// `index u64 ‖ term u64 ‖ payload`.
     Entry = 1,
-    /// The vote, opaque.
+    /// The Raft vote, as opaque bytes.
     Vote = 2,
     /// Removes everything after a position: `index u64 ‖ term u64`, or empty for the whole log.
     Truncate = 3,

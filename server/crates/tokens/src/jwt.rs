@@ -159,7 +159,7 @@ impl Keys {
             }
             (Some(key), _) | (None, Some(key)) => key,
             (None, None) => {
-                return Err(missing_key("set priv-key, or pub-key to only verify tokens"));
+                return Err(missing_key("set priv-key, or set pub-key to only verify tokens"));
             }
         };
         if private.as_ref().is_some_and(|key| key.choose_scheme(&[scheme]).is_none()) {

@@ -317,7 +317,7 @@ async fn a_second_voter_can_be_added_before_it_starts() {
     .await;
 }
 
-/// As in etcd, a voter that is added while another member is down can be started.
+/// As in etcd, a new voter can join while another member is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn a_voter_is_added_while_another_is_down() {

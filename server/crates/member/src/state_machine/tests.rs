@@ -88,7 +88,8 @@ impl Member {
     fn restart(self) -> Self {
         let Self { dir, kind, machine } = self;
         drop(Arc::into_inner(machine).expect("no other reference to the state machine"));
-        // Wait for the thread that deletes a replaced store. Only a real process restart would kill it.
+        // Wait for the thread that deletes a replaced store. Unlike a real restart, reopening leaves that thread
+        // running.
         eventually("the replaced store is removed", || {
             let store = fs::read_dir(dir.path().join("store")).unwrap();
             let is_directory = |entry: &fs::DirEntry| entry.path().is_dir();
@@ -329,7 +330,8 @@ fn a_mutated_command_is_rejected_or_applied() {
     let corpus = commands();
     let corpus: Vec<&[u8]> = corpus.iter().map(Vec::as_slice).collect();
     let mut members = std::iter::repeat_with(|| Member::new(EngineKind::Memory))
-        // Switch to a new member every 200 commands, because most commands are rejected once one has enabled auth.
+        // Switch to a new member every 200 commands, because most commands are rejected once a command has enabled
+        // auth.
         .flat_map(|member| std::iter::repeat_n(Rc::new(member), 200));
     metastore_mutations::for_each_mutation(&corpus, &[], |bytes| {
         if let Ok(command) = decode_command(Bytes::copy_from_slice(bytes)) {
