@@ -295,7 +295,7 @@ impl Member {
             let failures = process.environment.failures.clone();
             let version = process.version.clone();
             match process.run(receiver).await {
-                Err(error) if error.contains("a newer version wrote it") => {
+                Err(error) if error.contains("a newer version wrote this command") => {
                     version.needs_upgrade.store(true, Ordering::Relaxed);
                 }
                 Err(error) if !error.starts_with(OPEN_FAILED) && health.schedule_repair() => {

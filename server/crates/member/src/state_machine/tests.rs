@@ -555,7 +555,7 @@ fn an_unknown_cutover_step_is_rejected() {
     let step = metastore_proto::internal::CutoverStep { step: 100, ..Default::default() };
     let command = Command { request: Some(Request::CutoverStep(step)), ..Command::default() };
     let error = decode_command(command.encode_to_vec().into()).unwrap_err().to_string();
-    assert!(error.contains("a newer version wrote it"), "{error}");
+    assert!(error.contains("a newer version wrote this command"), "{error}");
 }
 
 #[test]
