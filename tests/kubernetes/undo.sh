@@ -84,11 +84,11 @@ undo_deletions() {
 
     kubectl delete namespace shop --wait=false
     deleted_at=$SECONDS
-    is_gone() {
+    finish_shop_deletion() {
         shop delete pods --all --grace-period=0 --force
         [[ $(kubectl get namespace shop 2>&1) == *NotFound* ]]
     }
-    eventually "the namespace is gone" is_gone
+    eventually "the namespace is gone" finish_shop_deletion
     is_compacted() { [[ $("$history" undo namespace/shop --dry-run 2>&1) == *"use --from"* ]]; }
     eventually "the deletion is compacted" is_compacted
     until [ $((SECONDS - deleted_at)) -ge "${LATE_SECONDS:-0}" ]; do sleep 1; done
@@ -114,13 +114,13 @@ undo_deletions() {
     check_restored "while the Pods terminate"
 
     kubectl delete crd parcels.shop.example
-    has_no_token() { [[ $(shop get secret token 2>&1) == *NotFound* ]]; }
-    eventually "the garbage collector has deleted the owned Secret" has_no_token
+    is_owned_secret_gone() { [[ $(shop get secret token 2>&1) == *NotFound* ]]; }
+    eventually "the garbage collector has deleted the owned Secret" is_owned_secret_gone
     "$history" undo crd/parcels.shop.example "$from" --yes --recheck-after=10s
     check_restored "after deleting the CRD"
 
     [ "$(server_errors)" = "$errors" ] || { say "the API server has had errors: $(error_counts)"; return 1; }
     kubectl delete namespace shop --wait=false
-    eventually "the namespace can be deleted like any other" is_gone
+    eventually "the namespace can be deleted like any other" finish_shop_deletion
     output_is "" "$etcd_bin/etcdctl" get --prefix --keys-only /registry/configmaps/shop/
 }

@@ -134,7 +134,7 @@ async fn the_stream_limit_does_not_affect_unary_calls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dropped_oversized_response_reports_the_write_as_executed() {
+async fn a_write_whose_response_exceeds_the_limit_is_reported_as_executed() {
     with_test_timeout(async {
         let member = MemberBuilder::new(Binary::MetaStore).flag("--client-max-inflight-bytes=1000");
         let member = member.start().await;
@@ -212,7 +212,7 @@ async fn limits_apply_per_user_when_auth_is_enabled() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_lists_are_queued_and_complete() {
+async fn lists_over_the_memory_budget_wait_and_return_all_keys() {
     with_test_timeout(async {
         let member =
             MemberBuilder::new(Binary::MetaStore).flag("--max-list-bytes=1048576").start().await;

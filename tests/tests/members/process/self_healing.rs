@@ -83,7 +83,7 @@ fn flip_bit(path: &Path, offset: usize) {
     file.write_all_at(&[byte[0] ^ 2], offset as u64).unwrap();
 }
 
-fn flip_middle(path: &Path) {
+fn flip_middle_bit(path: &Path) {
     flip_bit(path, fs::metadata(path).unwrap().len() as usize / 2);
 }
 
@@ -110,7 +110,7 @@ fn find_cold_value(directory: &Path) -> Vec<(PathBuf, usize)> {
     found.into_values().collect()
 }
 
-fn damage_tables(member: &Path, damage: fn(&Path)) {
+fn damage_sst_files(member: &Path, damage: fn(&Path)) {
     find_cold_value(&member.join("store")).iter().for_each(|(table, _)| damage(table));
 }
 
@@ -280,14 +280,14 @@ async fn a_damaged_store_heals() {
         let cases: &[Case] = &[
             ("flipped bit in a value", true, |member| corrupt_cold_value(&member.join("store"))),
             ("zeroed block", true, |member| zero_cold_value(&member.join("store"))),
-            ("table file truncated", true, |member| damage_tables(member, truncate)),
-            ("table file deleted", true, |member| damage_tables(member, remove)),
+            ("table file truncated", true, |member| damage_sst_files(member, truncate)),
+            ("table file deleted", true, |member| damage_sst_files(member, remove)),
             ("flipped bit in MANIFEST", true, |member| {
                 flip_bit(&database_file(member, "MANIFEST"), 20)
             }),
             ("MANIFEST deleted", true, |member| remove(&database_file(member, "MANIFEST"))),
             ("flipped bit in RocksDB's CURRENT", true, |member| {
-                flip_middle(&database_file(member, "CURRENT"))
+                flip_middle_bit(&database_file(member, "CURRENT"))
             }),
             ("RocksDB's CURRENT deleted", true, |member| remove(&database_file(member, "CURRENT"))),
             ("store and snapshot deleted", true, |member| {
@@ -301,7 +301,7 @@ async fn a_damaged_store_heals() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_replaces_undetected_corruption_on_a_lagging_member() {
+async fn a_snapshot_install_heals_undetected_corruption_on_a_lagging_member() {
     with_test_timeout(async {
         let mut cluster = filled_cluster(&[EARLY_PURGE_FLAGS, &[NO_HASH_CHECK]].concat()).await;
         cluster.members[0].terminate().await;
@@ -333,7 +333,7 @@ async fn damaged_metadata_heals_without_a_repair() {
             }),
             ("identity truncated", false, |member| truncate(&member.join("identity.json"))),
             ("flipped bit in store/CURRENT", false, |member| {
-                flip_middle(&member.join("store/CURRENT"))
+                flip_middle_bit(&member.join("store/CURRENT"))
             }),
             ("identity deleted", false, |member| remove(&member.join("identity.json"))),
             ("flipped bit in COMPLETE", false, |member| {
@@ -358,7 +358,9 @@ async fn a_member_with_the_memory_engine_heals() {
         let flags = [EARLY_PURGE_FLAGS, &["--engine=memory"]].concat();
         let cases: &[Case] = &[
             ("flipped bit in the snapshot", true, |member| {
-                files(&member.join("snapshot"), "memory").iter().for_each(|file| flip_middle(file));
+                files(&member.join("snapshot"), "memory")
+                    .iter()
+                    .for_each(|file| flip_middle_bit(file));
             }),
             // The vote is the first record after the segment header.
             ("flipped bit in the vote", true, |member| flip_bit(&newest_segment(member), 128 + 24)),
@@ -443,7 +445,7 @@ async fn a_member_with_a_truncated_log_does_not_vote() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stale_data_directory_catches_up() {
+async fn a_member_with_a_stale_data_directory_catches_up() {
     with_test_timeout(async {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
