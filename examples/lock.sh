@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Two processes and one lock, with metastorectl, against a member on port 2379 (`make run`). A process that dies loses the
+# Two metastorectl processes compete for one lock. Needs a member on port 2379 (`make run`). A process that dies loses the
 # lock when its session's lease expires.
 set -euo pipefail
 

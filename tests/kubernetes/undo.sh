@@ -1,5 +1,5 @@
-# Sourced by control-plane.sh: a namespace with encrypted Secrets, a retained PV and custom resources with
-# owners is deleted and restored, both long after the deletion and while it is in progress. A deleted CRD is restored, too.
+# Sourced by control-plane.sh. Deletes a namespace and restores it, both long after the deletion and during it. The
+# namespace has encrypted Secrets, a retained PV, and custom resources with owners. Also restores a deleted CRD.
 #
 #   LATE_SECONDS   minimum time between the deletion and the first undo; the store is compacted meanwhile [default: 0]
 #   HOLD_SECONDS   how long the restored objects must survive after each undo [default: 20]

@@ -11,9 +11,11 @@ use crate::kubernetes::{CRDS, NAMESPACES, Object, ObjectKey, RANGE_ALLOCATIONS, 
 use crate::selection::deep_copy;
 use crate::text::{HOUR_MS, MINUTE_MS, SECOND_MS, count, printable};
 
-/// The maximum gap between two changes in one incident, depending on how they are related.
+/// The maximum time between a deletion and the deletions that cascade from it.
 const CASCADE_GAP_MS: i64 = 24 * HOUR_MS;
+/// The maximum time between related deletions in one incident.
 const SERIES_GAP_MS: i64 = 30 * SECOND_MS;
+/// The maximum time between related edits, or between changes to cluster-scoped objects, in one incident.
 const BURST_GAP_MS: i64 = 5 * SECOND_MS;
 /// The assumed write rate when revisions have no timestamps.
 const REVISIONS_PER_SECOND: i64 = 4;
@@ -220,6 +222,7 @@ struct Candidate {
     by: Option<String>,
     /// The links through which this change can join an earlier incident, each with its maximum gap in milliseconds.
     lookup_links: Vec<(Link, i64)>,
+    /// The links through which later changes can join this change's incident.
     anchor_links: Vec<Link>,
 }
 
@@ -369,7 +372,7 @@ impl Detector {
         self.assign(candidate, is_edit);
     }
 
-    /// Records an update and returns true if it is a user's edit, as opposed to a controller's bookkeeping.
+    /// Records an update. Returns true if the update is a user's edit, as opposed to a controller's bookkeeping.
     fn try_mark_edit(
         &mut self,
         candidate: &mut Candidate,

@@ -49,11 +49,11 @@ pub struct Options {
     /// Also write and delete keys with leases. A restored lock blocks other clients until its lease expires
     #[arg(long)]
     pub with_leases: bool,
-    /// Also write objects that cannot be checked, mostly because they are encrypted. Encrypted volumes are never written
+    /// Also write objects that cannot be checked, usually because they are encrypted. Encrypted PVs are never written
     #[arg(long)]
     pub with_unchecked: bool,
-    /// Write values even without evidence that the API server still accepts their encryption key (or plaintext). If it
-    /// does not, it can no longer list the resource
+    /// Write values even without evidence that the API server still accepts their encryption key (or plaintext). One
+    /// value that the API server cannot read makes every list of that resource fail
     #[arg(long)]
     pub trust_encryption_keys: bool,
 }
@@ -154,7 +154,8 @@ pub struct Write {
     pub guards: Vec<(Bytes, i64)>,
     /// The owners, Namespace and CRD, if the plan writes them. This write fails if writing a prerequisite fails.
     pub prerequisites: Vec<Bytes>,
-    /// The key and UID of a PVC's owner, if the plan creates it. Without the owner, garbage collection could destroy the data.
+    /// The key and UID of a PVC's owner, if the plan creates that owner. Without the owner, the garbage collector would
+    /// delete the PVC, which can destroy its data.
     pub owner: Option<(Bytes, Option<String>)>,
     /// Whether the object has an owner or is unreadable, so that the garbage collector may delete it.
     pub may_have_owner: bool,
@@ -342,7 +343,7 @@ impl Planner<'_> {
         let Some(past) = self.past.state.get(root).and_then(|pair| self.registry.object(pair))
         else {
             bail!(
-                "{what} did not exist at the restore point; choose another one with `incidents`, or check --kubernetes-prefix"
+                "{what} did not exist at the restore point; choose another restore point with `incidents`, or check --kubernetes-prefix"
             );
         };
         if past.deletion_ms().is_some() {

@@ -123,7 +123,7 @@ impl Status {
             ));
         }
         lines.push(format!(
-            "the newest restore point is {:.0} s old; in an idle cluster it advances once a minute",
+            "the newest restore point is {:.0} s old; in an idle cluster, the restore point advances once a minute",
             self.lag_seconds
         ));
         lines

@@ -1,4 +1,5 @@
-//! Batched read index: readers that arrive during a round (a quorum check of the leader) share the next round.
+//! Batched read index: readers that arrive during a round share the next round. In a round, a quorum confirms that the
+//! leader is still the leader.
 //!
 //! ```text
 //! waiters -> [round open] -> start: take all waiters, ask a quorum or the leader -> respond to all

@@ -142,8 +142,8 @@ impl Keyspace {
         }
     }
 
-    /// Waits until a forwarded write is visible here (read-your-writes). On timeout it responds anyway, because the
-    /// write succeeded. Returns `None` if the request must be retried here.
+    /// Waits until a forwarded write is visible here (read-your-writes). On timeout, responds anyway, because the
+    /// write succeeded. Returns `None` if the request must be retried on this cluster.
     async fn respond_when_mirrored(
         &self,
         request: &Request,

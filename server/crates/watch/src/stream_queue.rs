@@ -15,7 +15,7 @@ const OUTPUT_OVERHEAD_BYTES: usize = 128;
 /// requests. etcd buffers 16, but a client may well create a thousand watchers at once.
 const CONTROL_OUTPUTS_MAX: usize = 1024;
 
-/// The consumer swaps its empty buffer with the queue's, after shrinking the empty one to this capacity.
+/// A drained buffer is shrunk to this capacity before it is reused.
 const RETAINED_CAPACITY: usize = 64;
 
 /// A response and the bytes charged for it.
@@ -59,7 +59,7 @@ impl StreamQueue {
         }
     }
 
-    /// Queues a control response regardless of the limit. Backpressure on requests bounds their number.
+    /// Queues a control response regardless of the limit. Backpressure on requests bounds how many are queued.
     pub(crate) fn push_control(&self, output: WatchOutput, wakers: &mut Vec<Waker>) {
         let mut state = self.state.lock();
         // Coalesce unread progress notifications, so that a client that never reads cannot exhaust memory.

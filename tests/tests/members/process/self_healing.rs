@@ -185,7 +185,10 @@ async fn assert_heals(member: &Member, what: &str) {
     eventually(&format!("the member heals: {what}"), TIMEOUT, || async {
         let client = member.client();
         let (pair, _) = client.get(COLD_KEY).await.map_err(|error| error.to_string())?;
-        assert!(pair.is_some_and(|pair| pair.value == cold_value()), "{what}: a wrong value");
+        assert!(
+            pair.is_some_and(|pair| pair.value == cold_value()),
+            "{what}: the member served a wrong value"
+        );
         let errors = client.status().await.map_err(|error| error.to_string())?.errors;
         errors.is_empty().then_some(()).ok_or_else(|| format!("{errors:?}"))
     })
@@ -504,7 +507,7 @@ async fn a_member_exits_if_the_leader_lacks_a_committed_entry() {
     .await;
 }
 
-/// A member with an empty data directory cannot know that it has run before, but the leader does.
+/// A member with an empty data directory cannot tell that it has run before, but the leader can.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_an_empty_data_directory_exits_or_catches_up() {
     with_test_timeout(async {

@@ -78,7 +78,7 @@ pub fn check_read_before_publication(engine: SharedEngine) {
     assert_eq!(reader.range(&with_k).expect("the engine works").kvs.len(), 1);
     let without_k = RangeRequest { key: "l".into(), ..with_k };
     let response = reader.try_range(&without_k).expect("the engine works");
-    assert!(response.is_some(), "a deletion outside the range costs nothing");
+    assert!(response.is_some(), "a deletion outside the range must not use up the budget");
     applier.publish(changes).expect("the engine works");
 }
 
