@@ -601,7 +601,7 @@ impl Detector {
     }
 }
 
-/// Links a client's change to an object with other changes in the same namespace or application.
+/// Links a client-initiated object change to other changes in the same namespace or application.
 fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Object>, gap_ms: i64) {
     if let Some(namespace) = scope(name) {
         candidate.link(Link::Namespace(namespace.to_owned()), gap_ms);

@@ -31,7 +31,7 @@ pub struct Options {
     /// Like --overwrite, and also delete newer keys, so that the selection matches the restore point exactly
     #[arg(long)]
     pub exact: bool,
-    /// Let --exact or a revert delete these Kubernetes objects. No finalizer runs
+    /// Allow deleting these Kubernetes objects, with --exact or when reverting an earlier undo. No finalizer runs
     #[arg(long, value_delimiter = ',', value_name = "CLASSES")]
     pub allow_delete: Vec<Protection>,
     /// Only these Kubernetes resources, for example configmaps,secrets
