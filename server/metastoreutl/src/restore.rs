@@ -172,6 +172,9 @@ impl RestoredCluster {
                 arguments.initial_advertise_peer_urls
             )));
         }
+        if cluster.has_duplicate_url() {
+            return Err(Failure::error(format!("initial cluster {cluster} has duplicate url")));
+        }
         let mut members: Vec<MemberRecord> = cluster
             .members
             .iter()
@@ -221,5 +224,26 @@ impl RestoredCluster {
             auth: RestoredAuth::Unchanged,
             mirror_state: None,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn duplicate_peer_url_is_rejected() {
+        let cluster = "a=http://localhost:2380,b=http://localhost:2380";
+        let arguments = MemberArguments {
+            name: "a".into(),
+            initial_cluster: cluster.into(),
+            initial_cluster_token: "token".into(),
+            initial_advertise_peer_urls: "http://localhost:2380".into(),
+            bump_revision: 0,
+            mark_compacted: false,
+            skip_hash_check: false,
+        };
+        let error = RestoredCluster::new(&arguments).err().map(|failure| failure.text);
+        assert_eq!(error, Some(format!("initial cluster {cluster} has duplicate url")));
     }
 }
