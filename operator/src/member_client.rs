@@ -231,12 +231,7 @@ impl MemberClient {
     pub(crate) async fn mirror_status(&self) -> Result<Option<MirrorStatus>, CallError> {
         let request = self.request(MirrorStatusRequest::default(), PROBE_TIMEOUT);
         let response = with_timeout(PROBE_TIMEOUT, self.mirror().mirror_status(request)).await?;
-        let phase = match response.stage.as_str() {
-            mirror_stage::MIRRORING => MirrorPhase::Mirroring,
-            mirror_stage::CUTTING_OVER => MirrorPhase::CuttingOver,
-            mirror_stage::AUTHORITATIVE => MirrorPhase::Authoritative,
-            _ => return Ok(None),
-        };
+        let Some(phase) = mirror_phase(&response.stage) else { return Ok(None) };
         let revision = response.header.unwrap_or_default().revision;
         let lag = response.source_revision - revision;
         Ok(Some(MirrorStatus {
@@ -480,6 +475,16 @@ fn ignore_already_exists<T>(result: Result<T, CallError>) -> Result<bool, CallEr
     }
 }
 
+fn mirror_phase(stage: &str) -> Option<MirrorPhase> {
+    match stage {
+        mirror_stage::MIRRORING => Some(MirrorPhase::Mirroring),
+        mirror_stage::CUTTING_OVER => Some(MirrorPhase::CuttingOver),
+        mirror_stage::AUTHORITATIVE => Some(MirrorPhase::Authoritative),
+        mirror_stage::ROLLING_BACK => Some(MirrorPhase::RollingBack),
+        _ => None,
+    }
+}
+
 fn to_listed_member(member: pb::Member) -> ListedMember {
     ListedMember {
         id: member.id,
@@ -497,5 +502,16 @@ async fn with_timeout<T>(
     match tokio::time::timeout(timeout, call).await {
         Ok(response) => Ok(response?.into_inner()),
         Err(_) => Err(CallError::UnknownOutcome(format!("no response within {timeout:?}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rollback_has_a_mirror_phase() {
+        assert_eq!(mirror_phase(mirror_stage::ROLLING_BACK), Some(MirrorPhase::RollingBack));
+        assert_eq!(mirror_phase(""), None);
     }
 }

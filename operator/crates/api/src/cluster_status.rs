@@ -238,6 +238,8 @@ pub enum MirrorPhase {
     CuttingOver,
     /// This cluster is authoritative.
     Authoritative,
+    /// A rollback to etcd is in progress, and writes are paused.
+    RollingBack,
 }
 
 /// Database size and quota.

@@ -141,7 +141,9 @@ fn run_migration_task(context: &Context<'_>, task: &TaskObservation) -> Option<S
     if context.spec.bootstrap.mirror.is_none() && !observed.is_mirroring() {
         return Some(finish(task, JobPhase::Failed, "this cluster is not mirroring another one"));
     }
-    let mirror = observed.mirror.as_ref()?;
+    // A rollback may still be aborted, so wait until it is known which cluster is authoritative.
+    let mirror =
+        observed.mirror.as_ref().filter(|mirror| mirror.phase != MirrorPhase::RollingBack)?;
     let is_authoritative = mirror.phase == MirrorPhase::Authoritative;
     if let Some(request) = &spec.redirect_service {
         if let Some(problem) = mirror.message.as_ref().filter(|_| !is_authoritative) {

@@ -1366,6 +1366,9 @@ fn cutover_is_idempotent_and_prevents_reverting_the_service() {
     assert_eq!(final_phase(&spec, &observed), None);
     observed.tasks = revert.clone();
     assert_eq!(final_phase(&spec, &observed), None);
+    observed.mirror =
+        Some(MirrorStatus { phase: MirrorPhase::RollingBack, ..MirrorStatus::default() });
+    assert!(is_wait(&decide(&spec, &observed, now())), "the rollback may still be aborted");
     // An operator may have completed the cutover just before it crashed.
     observed.mirror =
         Some(MirrorStatus { phase: MirrorPhase::Authoritative, ..MirrorStatus::default() });
