@@ -33,8 +33,9 @@ pub const REWRITTEN: Reason =
     omit("already recreated with other values; use --overwrite to revert");
 pub const CHANGED_AGAIN: Reason =
     omit("changed again later; --overwrite discards those changes, too");
-pub const WOULD_TERMINATE: Reason =
-    omit("already terminating, and an undo never marks objects for deletion; use kubectl delete");
+pub const WOULD_TERMINATE: Reason = omit(
+    "was terminating before the undo, and a revert never marks objects for deletion; use kubectl delete",
+);
 
 pub const NO_OWNER: Reason =
     omit("the owner is gone, so the garbage collector would delete the object");
