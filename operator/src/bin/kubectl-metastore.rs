@@ -771,8 +771,8 @@ impl Plugin {
             None => {
                 let backup_status = backup_object.status.unwrap_or_default();
                 eprintln!(
-                    "{name} will be restored to revision {}, backed up at {}. Later writes will be lost.\nType the cluster ID, {id}, \
-                     to continue:",
+                    "{name} will be restored to revision {}, from a backup that finished at {}. All writes after that \
+                     revision will be lost.\nType the cluster ID, {id}, to continue:",
                     backup_status.revision.unwrap_or(0),
                     backup_status.finished_at.map_or_else(String::new, |time| time.0.to_string()),
                 );
