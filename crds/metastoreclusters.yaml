@@ -1193,8 +1193,8 @@ spec:
                   enabled:
                     default: true
                     description: |-
-                      Whether to create a PodDisruptionBudget, which protects the quorum during drains. A single member gets one
-                      only if its volume is local to a node.
+                      Whether to create a PodDisruptionBudget, which protects the quorum during drains. A single-member cluster gets a
+                      PDB only if its volume is local to a node.
                     type: boolean
                 type: object
               podOverlay:
@@ -1571,8 +1571,8 @@ spec:
                 properties:
                   autoGrow:
                     description: >-
-                      Expands the volumes automatically when the store is full. Off by default.
-                      Mutable.
+                      Expands the volumes automatically when the database reaches its quota. Off by
+                      default. Mutable.
                     nullable: true
                     properties:
                       maxSize:
@@ -1810,7 +1810,7 @@ spec:
               version:
                 description: |-
                   Server version, used as the image tag. Defaults to the version of the operator that created the cluster, even
-                  after an operator upgrade. Mutable, within a minor version or to the next one.
+                  after an operator upgrade. Mutable: it can change to another patch release or to the next minor version.
                 maxLength: 64
                 nullable: true
                 pattern: ^v?[0-9]+\.[0-9]+\.[0-9]+([-+][0-9A-Za-z.+-]+)?$
@@ -1985,7 +1985,9 @@ spec:
                     type: string
                   gaps:
                     default: 0
-                    description: Number of gaps, caused by compaction of unarchived changes or by a restore.
+                    description: >-
+                      Number of gaps in the archive. A gap arises when unarchived changes are
+                      compacted, or the cluster is restored.
                     format: int64
                     type: integer
                   lastGap:
@@ -2146,6 +2148,7 @@ spec:
                     - Mirroring
                     - CuttingOver
                     - Authoritative
+                    - RollingBack
                     type: string
                 type: object
               observedGeneration:

@@ -400,7 +400,7 @@ spec:
                 type: integer
               undo:
                 description: |-
-                  Restores deleted keys into the running cluster. Without `spec.history`, only uncompacted changes can be undone.
+                  Restores deleted or changed keys in the running cluster. Without `spec.history`, only uncompacted changes can be undone.
                   Requires a quorum, but does not wait for other tasks.
                 nullable: true
                 properties:

@@ -54,7 +54,7 @@ pub mod command {
         Bootstrap(super::Bootstrap),
         #[prost(message, tag = "24")]
         DowngradeInfoSet(super::DowngradeInfoSet),
-        /// Users, roles and tokens: 30 to 49.
+        /// Field numbers 30 to 49 are for users, roles and tokens.
         #[prost(message, tag = "30")]
         AuthEnable(super::super::super::etcdserverpb::AuthEnableRequest),
         #[prost(message, tag = "31")]
@@ -83,7 +83,7 @@ pub mod command {
         AuthRoleRevokePermission(
             super::super::super::etcdserverpb::AuthRoleRevokePermissionRequest,
         ),
-        /// Mirroring: 60 to 69.
+        /// Field numbers 60 to 69 are for mirroring.
         #[prost(message, tag = "60")]
         MirrorBatch(::prost::alloc::boxed::Box<super::MirrorBatch>),
         #[prost(message, tag = "61")]
@@ -167,7 +167,7 @@ pub struct CutoverStep {
     /// For END: the source's last revision. The step only takes effect if this is also the last local revision.
     #[prost(int64, tag = "3")]
     pub last_revision: i64,
-    /// For BEGIN: this cluster is authoritative and is handing authority to the source.
+    /// For BEGIN: this is a rollback, which makes the source authoritative instead of this cluster.
     #[prost(bool, tag = "4")]
     pub is_rollback: bool,
     /// With `is_rollback`: the source's cluster id.
@@ -227,7 +227,7 @@ pub struct MirrorState {
     /// The most recent cutover, or 0 for none.
     #[prost(uint64, tag = "2")]
     pub cutover_id: u64,
-    /// The source's last known Raft term. The terms that clients see continue from it.
+    /// The source's last known Raft term. Terms reported to clients count up from this value.
     #[prost(uint64, tag = "3")]
     pub term: u64,
     /// The local term when `term` was last set, or when this cluster became authoritative.
@@ -373,7 +373,7 @@ pub struct DowngradeInfoSet {
 pub struct MemberRecord {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Empty until the member has started and published itself.
+    /// Empty until the member has started and published its name.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]

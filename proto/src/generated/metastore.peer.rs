@@ -202,7 +202,7 @@ pub struct LeaseTtlRequest {
 pub struct PeerHashKvRequest {
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// The receiver first waits until it has applied this log index, unless it is 0.
+    /// The receiver first waits until it has applied this log index. 0: do not wait.
     #[prost(uint64, tag = "2")]
     pub applied_index: u64,
     #[prost(uint32, tag = "5")]
@@ -264,13 +264,14 @@ pub struct LogNotFlushed {
     #[prost(message, optional, tag = "2")]
     pub actual: ::core::option::Option<LogPosition>,
 }
-/// The response to a leader's Vote: confirms that the receiver has not voted for a later leader.
+/// A leader confirms its leadership by sending its Vote. This response says whether the receiver has not voted for a
+/// later leader.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmLeaderResponse {
     #[prost(bool, tag = "1")]
     pub is_confirmed: bool,
 }
-/// Asks whether the receiver has lost all connections to this leader and finds nothing listening on its addresses.
+/// Asks whether the receiver has lost all connections to this leader, and nothing listens on the leader's addresses.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaderLossRequest {
     #[prost(uint64, tag = "1")]

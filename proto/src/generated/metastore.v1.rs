@@ -74,7 +74,7 @@ pub struct RollbackRequest {
 pub struct RollbackResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<super::super::etcdserverpb::ResponseHeader>,
-    /// This cluster's last revision. The source creates the next one.
+    /// This cluster's last revision. The new etcd creates the next one.
     #[prost(int64, tag = "2")]
     pub last_revision: i64,
     /// How long writes were paused.
@@ -275,7 +275,7 @@ pub struct ReportRequest {
     /// In a status report: the age of the oldest change that may be missing from the bucket.
     #[prost(double, tag = "3")]
     pub lag_seconds: f64,
-    /// The key's versions, newest first. An undo plan has only the version before the deletion.
+    /// The key's versions, newest first. For an undo plan, only the last version before the deletion.
     #[prost(message, repeated, tag = "4")]
     pub versions: ::prost::alloc::vec::Vec<ArchivedVersion>,
     /// The text of an undo plan, and whether the plan restores the deleted version.

@@ -62,10 +62,7 @@ export async function show({ main, signal, reportError, isReadOnly }) {
     if (!result) {
       patch(main, [
         h("h1", "You cannot see the leases."),
-        h(
-          "p",
-          "Some leases have keys that your roles do not let you read. A user with the root role sees all leases.",
-        ),
+        h("p", "Some leases have keys that your roles do not let you read. A user with the root role sees all leases."),
       ]);
       return;
     }
