@@ -866,7 +866,7 @@ impl Applier {
 
     fn record_at(&self, revision: Revision) -> Result<(bool, RevisionRecord), EngineError> {
         self.overlay
-            .revision(revision)?
+            .get_revision(revision)?
             .ok_or_else(|| ScanError::MissingRecord(revision).into_engine_error())
     }
 

@@ -188,7 +188,7 @@ impl Engine for MemoryEngine {
         &self,
         revision: Revision,
     ) -> Result<Option<(bool, RevisionRecord)>, EngineError> {
-        Ok(self.rows.read().revision(revision))
+        Ok(self.rows.read().get_revision(revision))
     }
 
     fn multi_get_revisions(
@@ -198,7 +198,7 @@ impl Engine for MemoryEngine {
         let mut records = Vec::with_capacity(revisions.len());
         for chunk in revisions.chunks(CHUNK_ROWS_MAX) {
             let rows = self.rows.read();
-            records.extend(chunk.iter().map(|revision| rows.revision(*revision)));
+            records.extend(chunk.iter().map(|revision| rows.get_revision(*revision)));
         }
         Ok(records)
     }

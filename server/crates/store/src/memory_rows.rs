@@ -30,7 +30,7 @@ impl Rows {
         !self.deferred_deletes.is_empty() && self.deferred_deletes.contains_key(&revision)
     }
 
-    pub fn revision(&self, revision: Revision) -> Option<(bool, RevisionRecord)> {
+    pub fn get_revision(&self, revision: Revision) -> Option<(bool, RevisionRecord)> {
         let (tombstone, record) = self.revisions.get(&revision)?;
         if self.is_deleted(revision) { None } else { Some((*tombstone, record.clone())) }
     }

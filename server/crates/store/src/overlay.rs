@@ -51,7 +51,7 @@ impl Overlay {
     }
 
     /// One record of the history, committed or not.
-    pub fn revision(
+    pub fn get_revision(
         &self,
         revision: Revision,
     ) -> Result<Option<(bool, RevisionRecord)>, EngineError> {
@@ -260,6 +260,6 @@ impl View for Overlay {
         &self,
         revisions: &[Revision],
     ) -> Result<Vec<Option<(bool, RevisionRecord)>>, EngineError> {
-        revisions.iter().map(|revision| self.revision(*revision)).collect()
+        revisions.iter().map(|revision| self.get_revision(*revision)).collect()
     }
 }
