@@ -16,7 +16,7 @@ use crate::index::RangeIndex;
 use crate::previous::must_load_previous;
 use crate::selector::Selector;
 
-/// Up to this many revisions from the ring buffer are processed without releasing the hub's lock. Otherwise, new
+/// Up to this many revisions from the ring buffer are processed without releasing the `Core` lock. Otherwise, new
 /// changes could arrive during every batch, and the watcher would never become synced.
 const LOCKED_REVISIONS_MAX: usize = 64;
 
@@ -200,7 +200,7 @@ impl CatchUpPlan {
         self.next <= self.to && !self.full && self.groups.iter().any(needs_more)
     }
 
-    /// Whether the next batch is cheap enough to read under the hub's lock.
+    /// Whether the next batch is cheap enough to read under the `Core` lock.
     fn can_read_under_lock(&self) -> bool {
         let ChangeSource::Ring { revisions, .. } = &self.source else {
             return false;

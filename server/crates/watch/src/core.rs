@@ -1,4 +1,4 @@
-//! The state of all watchers, groups and streams. Everything here runs under the hub's lock. A group is a set of
+//! The state of all watchers, groups and streams. Everything here runs under the `Core` lock. A group is a set of
 //! watchers with the same key range and options. The apply thread publishes committed changes to the inbox, and the hub
 //! dispatches them from there to the synced watchers.
 

@@ -28,7 +28,7 @@ pub(crate) fn must_load_previous<'a, T: Copy + PartialEq>(
     is_wanted
 }
 
-/// Loads the events' previous values, in storage order. Do not call this under the hub's lock.
+/// Loads the events' previous values, in storage order. Do not call this under the `Core` lock.
 pub(crate) fn load_previous(
     history: &dyn History,
     mut events: Vec<&mut StoredEvent>,

@@ -22,7 +22,7 @@ pub(crate) struct CatchUpSignal {
 }
 
 impl Shared {
-    /// Runs `action` under the hub's lock, and then wakes the threads that have new work.
+    /// Runs `action` under the `Core` lock, and then wakes the threads that have new work.
     pub(crate) fn with_core<R>(&self, action: impl FnOnce(&mut MutexGuard<'_, Core>) -> R) -> R {
         let mut core = self.core.lock();
         let result = action(&mut core);
