@@ -82,6 +82,8 @@ const REGRESSION_SEEDS: &[u64] = &[
     842_000_553,
     // False positive: a write that was sent to a joining member counted toward the latency of the steady state.
     953_000_742,
+    // False positive: the linearizability search timed out.
+    959_000_307,
 ];
 /// How long `make simulate` runs by default.
 const DEFAULT_DURATION: Duration = Duration::from_secs(10 * 60);
