@@ -86,7 +86,7 @@ mod tests {
             ("IO error: While fsync: /d/7.sst: Input/output error", "replace the disk"),
             (
                 "IO error: While pread offset 0 len 53: /d/7.sst: Input/output error",
-                "repairs itself",
+                "repaired automatically",
             ),
             (
                 "IO error: No such file or directory: While open a file: /d/7.sst: No such file or directory",
