@@ -262,7 +262,7 @@ impl<'a> ObjectKey<'a> {
     }
 
     /// Whether a controller puts this object into every namespace.
-    pub fn is_namespace_default(&self) -> bool {
+    pub fn exists_in_every_namespace(&self) -> bool {
         [("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")]
             .contains(&(self.resource, self.name))
     }

@@ -481,7 +481,7 @@ impl Planner<'_> {
         let is_same_content = matches!((&restored, &existing), (Some(restored), Some(existing)) if uids.is_some() && restored.user_fields() == existing.user_fields());
         let is_storage =
             object.is_some_and(|object| object.name.is_claim() || object.name.is_volume());
-        let is_default = object.is_some_and(|object| object.name.is_namespace_default());
+        let is_builtin = object.is_some_and(|object| object.name.exists_in_every_namespace());
         let edited = past.edited.get(&subject.key);
         match action {
             Action::Change
@@ -494,7 +494,7 @@ impl Planner<'_> {
                     // A recreated PVC is not equivalent, because the PV stays bound to the old PVC's UID.
                     && !is_storage
                     && !is_terminating(&existing)
-                    && (is_default || !options.exact && !past.is_revert()) =>
+                    && (is_builtin || !options.exact && !past.is_revert()) =>
             {
                 return reject(RECREATED);
             }

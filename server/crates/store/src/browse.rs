@@ -18,8 +18,8 @@ const DELIMITER: u8 = b'/';
 const SAMPLES_MAX: usize = 1024;
 /// The sample budget for all prefixes in a response.
 const TOTAL_SAMPLES_MAX: usize = 32 * SAMPLES_MAX;
-/// The minimum number of consecutive values sampled from each start key (position).
-const SAMPLES_PER_POSITION: usize = 16;
+/// The minimum number of consecutive values sampled from each start key.
+const SAMPLES_PER_START_KEY: usize = 16;
 /// Bounds the memory of one read, since a value can be 1.5 MiB.
 const VALUES_PER_READ: usize = 32;
 /// Once this many bytes of a prefix have been sampled, only one read is made at each remaining start key.
@@ -98,7 +98,7 @@ impl Reader {
             prefixes.push(child);
         }
         let samples = TOTAL_SAMPLES_MAX / prefixes.len().max(1);
-        let samples = samples.clamp(SAMPLES_PER_POSITION, SAMPLES_MAX);
+        let samples = samples.clamp(SAMPLES_PER_START_KEY, SAMPLES_MAX);
         prefixes.into_iter().map(|prefix| self.prefix_stats(prefix, samples)).collect()
     }
 
@@ -193,18 +193,18 @@ impl Reader {
 
     fn prefix_stats(&self, prefix: Bytes, samples: usize) -> Result<PrefixStats, ReadError> {
         let keys = self.count_with_prefix(&prefix)?;
-        let positions = self.sample_positions(&prefix_range(&prefix), keys, samples);
+        let start_keys = self.sample_start_keys(&prefix_range(&prefix), keys, samples);
         let mut stats =
             PrefixStats { prefix, keys, bytes: 0, is_estimate: false, has_children: false };
         let (mut sampled_keys, mut sampled_bytes) = (0_u32, 0);
-        for position in &positions {
+        for start_key in &start_keys {
             let mut request = RangeRequest {
-                key: position.clone(),
+                key: start_key.clone(),
                 range_end: prefix_end(&stats.prefix),
-                limit: VALUES_PER_READ.min(samples / positions.len()) as i64,
+                limit: VALUES_PER_READ.min(samples / start_keys.len()) as i64,
                 ..RangeRequest::default()
             };
-            for _ in 0..(samples / positions.len()).div_ceil(VALUES_PER_READ) {
+            for _ in 0..(samples / start_keys.len()).div_ceil(VALUES_PER_READ) {
                 let sample = self.range(&request)?;
                 for pair in &sample.kvs {
                     let fields = encoding::fields(pair).map_err(EngineError::from)?;
@@ -221,8 +221,8 @@ impl Reader {
         }
         let average = sampled_bytes as f64 / f64::from(sampled_keys.max(1));
         stats.bytes = (average * keys as f64).round() as u64;
-        // Samples from several positions may overlap.
-        stats.is_estimate = positions.len() > 1 || i64::from(sampled_keys) < keys;
+        // Samples from several start keys may overlap.
+        stats.is_estimate = start_keys.len() > 1 || i64::from(sampled_keys) < keys;
         if stats.is_estimate && !stats.has_children && keys <= FULL_SCAN_KEYS_MAX {
             let first = self.next_child_prefix(&prefix_range(&stats.prefix), stats.prefix.len())?;
             stats.has_children = first.is_some();
@@ -241,13 +241,13 @@ impl Reader {
     }
 
     /// Where to sample: the start of the range if the sample covers all keys, otherwise evenly spaced keys.
-    fn sample_positions(&self, range: &KeyRange, keys: i64, samples: usize) -> Vec<Bytes> {
-        let mut positions = vec![range.start.clone()];
+    fn sample_start_keys(&self, range: &KeyRange, keys: i64, samples: usize) -> Vec<Bytes> {
+        let mut start_keys = vec![range.start.clone()];
         if keys > samples as i64 {
-            positions.extend(self.block_starts(range));
+            start_keys.extend(self.block_starts(range));
         }
-        let step = positions.len().div_ceil(samples / SAMPLES_PER_POSITION);
-        positions.into_iter().step_by(step).collect()
+        let step = start_keys.len().div_ceil(samples / SAMPLES_PER_START_KEY);
+        start_keys.into_iter().step_by(step).collect()
     }
 }
 

@@ -439,7 +439,7 @@ impl Planner<'_> {
                 if !object.is_readable() && !name.is_generated() {
                     ownership_index.unreadable.push((key.clone(), pair.mod_revision));
                 }
-                let is_regenerated = name.is_namespace_default()
+                let is_regenerated = name.exists_in_every_namespace()
                     || name.is_transient() && name.resource != "pods"
                     || name.is_generated() && !object.owners().is_empty();
                 for enclosing in registry.namespace_and_crd(&key) {

@@ -183,7 +183,7 @@ impl Planner<'_> {
                     )
                 }
                 Some(object) if object.name.is_namespace_or_crd() => 0,
-                Some(object) if object.name.is_namespace_default() => 1,
+                Some(object) if object.name.exists_in_every_namespace() => 1,
                 Some(object) if !object.is_readable() => 4,
                 Some(object) if DEPENDENCIES.contains(&object.name.resource) => 2,
                 _ => 3,
