@@ -828,7 +828,7 @@ impl Simulation {
         })?;
         replay::record(&hashes);
         if hashes.iter().any(|hash| *hash != hashes[0]) {
-            return Err(format!("members differ: {hashes:?}"));
+            return Err(format!("hashes differ: {hashes:?}"));
         }
         Ok(())
     }

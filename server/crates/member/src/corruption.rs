@@ -282,7 +282,7 @@ enum HashComparison {
     Equal,
     /// No mismatch, but some members could not be checked.
     Inconclusive { checked_peers: usize },
-    /// These members differ from a quorum. Member 0 means that no quorum agrees.
+    /// These members' hashes differ from the quorum's. Member 0 means that no quorum agrees.
     Corrupt(Vec<MemberId>),
 }
 
@@ -333,7 +333,7 @@ enum SelfCheck {
     Equal,
     /// Too few hashes were comparable.
     Inconclusive,
-    /// The members differ, and no quorum agrees.
+    /// The members' hashes differ, and no quorum agrees.
     NoQuorumAgrees,
     /// A quorum agrees on different data. The string describes the difference.
     Differs(String),

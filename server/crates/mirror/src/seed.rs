@@ -32,7 +32,7 @@ pub enum SeedError {
     CredentialsMissing,
     /// The source has the CORRUPT alarm, which stays raised forever after a cutover.
     #[error(
-        "the cluster at --mirror-endpoints has a CORRUPT alarm: its members differ, or another cluster has cut \
+        "the cluster at --mirror-endpoints has a CORRUPT alarm: its data is inconsistent, or another cluster has cut \
          over from it; to join that other cluster, set --initial-cluster-state=existing"
     )]
     Corrupt,

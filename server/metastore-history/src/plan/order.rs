@@ -10,7 +10,7 @@ use super::{Action, Planner, Write, Writes};
 use crate::kubernetes::{CLAIMS, Object, OwnerReference, SERVICES};
 use crate::selection::prefix_range;
 
-/// Resources that workloads depend on, and for which no controller creates further objects.
+/// Resources that workloads depend on. Unlike workloads, they do not make controllers create Pods.
 const DEPENDENCIES: [&str; 5] = ["configmaps", "secrets", "serviceaccounts", CLAIMS, SERVICES];
 
 impl Planner<'_> {
