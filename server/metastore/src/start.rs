@@ -90,7 +90,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         .transpose()
         .map_err(|error| RunError::Fatal(format!("--root-password-file {error}")))?;
     let directory = prepare_data_directory(&config)?;
-    marker::check_no_mixed_copies(&directory, config.wal_dir.as_deref())?;
+    marker::check_single_store(&directory, config.wal_dir.as_deref())?;
     let sockets = BoundSockets::open(&mut config)?;
     // The member reserves disk space in a file. Release that space only after binding the ports, so that a duplicate
     // process cannot release the space of a running member.

@@ -68,7 +68,7 @@ impl OpenDirectory {
                 path.display()
             )));
         };
-        marker::check_no_mixed_copies(&member_directory, wal_directory)?;
+        marker::check_single_store(&member_directory, wal_directory)?;
         let engine = detect_engine(&member_directory);
         let log_directory = match wal_directory {
             Some(directory) => directory.to_owned(),

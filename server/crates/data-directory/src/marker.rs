@@ -53,10 +53,7 @@ pub fn contains_log(directory: &Path) -> bool {
 ///
 /// # Errors
 /// An I/O error if the files conflict or cannot be listed. Show it to the administrator, and do not start.
-pub fn check_no_mixed_copies(
-    member_directory: &Path,
-    wal_directory: Option<&Path>,
-) -> io::Result<()> {
+pub fn check_single_store(member_directory: &Path, wal_directory: Option<&Path>) -> io::Result<()> {
     if let [first, .., last] = &markers(member_directory)?[..] {
         return Err(io::Error::other(format!(
             "there are two stores, marked by {} and {}: one data directory was copied over another. Move {} away and put one \
