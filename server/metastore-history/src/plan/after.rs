@@ -17,7 +17,7 @@ use crate::selection::{State, deep_copy, prefix_range};
 pub struct OwnershipIndex {
     /// The keys and the UIDs of dependents, by the UID of their owner.
     dependents: HashMap<String, Vec<(Bytes, String)>>,
-    /// The objects of each Namespace or CRD, each as its key and whether a controller would recreate it.
+    /// Maps a Namespace or CRD to the keys of its objects. The flag is true if a controller would recreate the object.
     contents: HashMap<Bytes, Vec<(Bytes, bool)>>,
     /// The keys and the mod revisions of the objects that cannot be decoded, so that their owners are unknown.
     unreadable: Vec<(Bytes, i64)>,

@@ -105,7 +105,7 @@ impl PeerServer {
                 sender = format_args!("{:x}", hello.sender),
                 their_cluster = format_args!("{:x}", hello.cluster_id),
                 our_cluster = format_args!("{:x}", self.dialer.identity.cluster_id),
-                // etcd's wording, which the entrypoint script of Bitnami's image searches the log for.
+                // Keep etcd's wording: Bitnami's entrypoint script searches the log for it.
                 error = (rejection == peer::Rejection::Target)
                     .then_some("ignored streaming request; ID mismatch"),
                 reason,
