@@ -142,7 +142,7 @@ impl History {
         if !revisions.is_empty() {
             return Err((
                 Anomaly::Garbage,
-                format!("elements that nobody appended: {revisions:?}"),
+                format!("elements that no client appended: {revisions:?}"),
             ));
         }
         Ok(committed)
