@@ -493,7 +493,9 @@ impl Detector {
                 candidate.link(namespace_link, SERIES_GAP_MS);
                 return false;
             }
-            candidate.anchor_links.extend((!name.is_generated()).then_some(namespace_link));
+            candidate
+                .anchor_links
+                .extend((!name.is_controller_managed()).then_some(namespace_link));
         }
         if candidate.change.cause.is_some() {
             return true;
@@ -504,7 +506,7 @@ impl Detector {
             || ["certificatesigningrequests", "volumeattachments"].contains(&name.resource)
             || object.is_some_and(Object::is_automanaged)
             || name.resource == "jobs" && object.is_some_and(expires);
-        !owners.is_empty() && name.is_generated() || name.resource == "leases"
+        !owners.is_empty() && name.is_controller_managed() || name.resource == "leases"
     }
 
     /// Records that a deleted key exists again. If it has its old value, the deletion was undone.

@@ -268,7 +268,7 @@ impl<'a> ObjectKey<'a> {
     }
 
     /// Whether workload controllers create and delete objects of this resource in their normal work.
-    pub fn is_generated(&self) -> bool {
+    pub fn is_controller_managed(&self) -> bool {
         self.is_transient()
             || ["replicasets", "controllerrevisions", "jobs"].contains(&self.resource)
     }

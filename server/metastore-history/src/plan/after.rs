@@ -395,7 +395,7 @@ impl Planner<'_> {
                 .filter(|(key, _)| writes.get(key).is_none_or(|write| write.target.is_none()))
             {
                 if !writes.contains_key(key)
-                    && !registry.parse_key(key).is_some_and(|name| name.is_generated())
+                    && !registry.parse_key(key).is_some_and(|name| name.is_controller_managed())
                 {
                     return Ok(Some(HAS_DEPENDENTS));
                 }
@@ -436,12 +436,12 @@ impl Planner<'_> {
                         .or_default()
                         .push(dependent);
                 }
-                if !object.is_readable() && !name.is_generated() {
+                if !object.is_readable() && !name.is_controller_managed() {
                     ownership_index.unreadable.push((key.clone(), pair.mod_revision));
                 }
                 let is_regenerated = name.exists_in_every_namespace()
                     || name.is_transient() && name.resource != "pods"
-                    || name.is_generated() && !object.owners().is_empty();
+                    || name.is_controller_managed() && !object.owners().is_empty();
                 for enclosing in registry.namespace_and_crd(&key) {
                     ownership_index
                         .contents
