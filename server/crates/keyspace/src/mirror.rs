@@ -285,7 +285,7 @@ impl MirrorTracker {
             (Stage::Mirroring, Step::Begin) => !step.is_rollback,
             (Stage::Authoritative, Step::Begin) => step.is_rollback,
             (Stage::CuttingOver, Step::Abort) => record.cutover_id == step.cutover_id,
-            (Stage::CuttingOver, Step::End) => {
+            (Stage::CuttingOver, Step::Commit) => {
                 record.cutover_id == step.cutover_id && applier.revision() == step.last_revision
             }
             _ => false,
@@ -306,10 +306,10 @@ impl MirrorTracker {
         }
         record.set_stage(match (step.step(), record.is_rollback) {
             (Step::Begin, _) => Stage::CuttingOver,
-            (Step::Abort, false) | (Step::End, true) => Stage::Mirroring,
-            (Step::Abort, true) | (Step::End, false) => Stage::Authoritative,
+            (Step::Abort, false) | (Step::Commit, true) => Stage::Mirroring,
+            (Step::Abort, true) | (Step::Commit, false) => Stage::Authoritative,
         });
-        if step.step() == Step::End {
+        if step.step() == Step::Commit {
             record.own_term = own_term.0;
             record.last_revision = match record.stage() {
                 Stage::Authoritative => step.last_revision,

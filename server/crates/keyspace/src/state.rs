@@ -266,9 +266,9 @@ impl<'a> Batch<'a> {
             Request::CutoverStep(step) => {
                 let mirror = &self.state.mirror;
                 let took_effect = mirror.apply(&mut self.applier, step, term);
-                if took_effect && step.step() == Step::End && mirror.is_mirroring() {
-                    // From now on, the source cluster expires the leases. Reloading the leases from the store stops
-                    // this member from expiring them.
+                if took_effect && step.step() == Step::Commit && mirror.is_mirroring() {
+                    // A rollback has completed, so the source cluster now expires the leases. Reloading them from the
+                    // store stops this member from expiring them.
                     self.state.leases.load(&self.state.reader())?;
                 }
                 return Ok(Ok(CommandOutput::Cutover(took_effect)));

@@ -4,11 +4,11 @@
 //! BEGIN            client writes are paused
 //! alarm CORRUPT    fences the source, which rejects writes and returns its last revision
 //! …                that revision is applied here; leases, auth data and compactions are synced once more
-//! END              writes resume, and this cluster is authoritative
+//! COMMIT           writes resume, and this cluster is authoritative
 //! ```
 //!
-//! Until END is applied, the cutover can be undone by proposing ABORT and disarming the alarm. Every acknowledged write
-//! precedes the alarm in the source's log, so it is mirrored before END. Writes that the source rejected because of the
+//! Until COMMIT is applied, the cutover can be undone by proposing ABORT and disarming the alarm. Every acknowledged write
+//! precedes the alarm in the source's log, so it is mirrored before COMMIT. Writes that the source rejected because of the
 //! alarm are executed on this cluster.
 
 use std::time::{Duration, Instant};
@@ -375,7 +375,7 @@ impl Mirror {
             let reason = "users or roles have just changed, try again".to_owned();
             return Err(IngestError::Rejected(reason));
         }
-        if !self.step(Step::End, cutover_id, last_revision).await? {
+        if !self.step(Step::Commit, cutover_id, last_revision).await? {
             return Err(IngestError::Rejected(
                 "the mirror is not at the source's last revision".to_owned(),
             ));
@@ -387,8 +387,8 @@ impl Mirror {
     async fn finish_without_source(&self, cutover_id: u64) -> Result<i64, IngestError> {
         loop {
             let last_revision = self.keyspace.reader().revision();
-            // END is ignored if another mirrored revision was applied in the meantime, so retry.
-            if self.step(Step::End, cutover_id, last_revision).await? {
+            // COMMIT is ignored if another mirrored revision was applied in the meantime, so retry.
+            if self.step(Step::Commit, cutover_id, last_revision).await? {
                 return Ok(last_revision);
             }
         }

@@ -355,7 +355,7 @@ impl<'a> Replay<'a> {
         self.check_auth().await?;
         let target_revision = self.mirror.source.header().await?.revision;
         let is_complete = target_revision == self.revision
-            && self.mirror.step(Step::End, cutover_id, target_revision).await?;
+            && self.mirror.step(Step::Commit, cutover_id, target_revision).await?;
         if is_complete {
             Ok(target_revision)
         } else {

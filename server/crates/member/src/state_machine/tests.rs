@@ -363,7 +363,7 @@ fn a_lease_grant_mirrored_after_the_cutover_is_applied() {
     assert_eq!(lease.map(|lease| lease.granted_ttl), Some(60));
 }
 
-/// A lagging member applies the last revision and the cutover's `End` step in one batch.
+/// A lagging member applies the last revision and the cutover's `Commit` step in one batch.
 #[test]
 fn waiters_for_the_last_mirrored_revision_wake_only_once_it_is_readable() {
     let member = Member::new(EngineKind::Memory);
@@ -377,13 +377,13 @@ fn waiters_for_the_last_mirrored_revision_wake_only_once_it_is_readable() {
         })
     };
     member.apply(step(Step::Begin, 1, 0));
-    member.apply(step(Step::End, 1, 1));
+    member.apply(step(Step::Commit, 1, 1));
     member.apply(step(Step::Begin, 2, 0));
     let state = member.machine.keyspace();
     assert!(state.mirror.is_mirroring());
 
     let last_change = MirrorBatch { events: vec![first_event()], ..MirrorBatch::default() };
-    let requests = [Request::MirrorBatch(Box::new(last_change)), step(Step::End, 2, 2)];
+    let requests = [Request::MirrorBatch(Box::new(last_change)), step(Step::Commit, 2, 2)];
     let commands = requests.map(|request| Command { request: Some(request), ..Command::default() });
     let mut batch = state.begin(commands.iter()).unwrap();
     for (index, command) in (3..).zip(&commands) {
