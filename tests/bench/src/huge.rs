@@ -83,7 +83,7 @@ pub async fn measure(
 /// Writes each key twice, for a total of `bytes` of values.
 async fn load_pods(options: &mut LoadOptions, bytes: u64) -> Result<(), ServerError> {
     let pod_bytes = pod(ObjectEncoding::Json, &mut StdRng::seed_from_u64(1)).len() as u64;
-    options.keys = KeySpace { prefix: "pods/".to_owned(), keys: bytes / 2 / pod_bytes };
+    options.keys = KeySpace { prefix: "pods/".to_owned(), count: bytes / 2 / pod_bytes };
     for _ in 0..2 {
         fill(LoadOptions { operation: Operation::Fill, ..options.clone() }).await?;
     }

@@ -93,7 +93,7 @@ pub async fn measure_consistent_list(endpoint: &str) -> Result<Duration, CallErr
 /// [`CallError`] if a connection or a watch cannot be opened. Abort the measurement.
 pub async fn measure_quiet(options: &LoadOptions) -> Result<LoadReport, CallError> {
     let keys = &options.keys;
-    let keys_per_watch = keys.keys / QUIET_WATCHES;
+    let keys_per_watch = keys.count / QUIET_WATCHES;
     let mut watches = JoinSet::new();
     for first in (0..QUIET_WATCHES).step_by((QUIET_FAN_OUT * QUIET_FAN_OUT) as usize) {
         let endpoint = &options.endpoints[0];

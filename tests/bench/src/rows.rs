@@ -398,7 +398,7 @@ async fn measure_loads(
 ) -> Result<(), ServerError> {
     let endpoints = cluster.endpoints().await?;
     let options = LoadOptions::new(Operation::Fill, endpoints[..1].to_vec());
-    let list = KeySpace { prefix: "list/".to_owned(), keys: 10_000 };
+    let list = KeySpace { prefix: "list/".to_owned(), count: 10_000 };
     fill(options.clone()).await?;
     fill(LoadOptions { keys: list.clone(), ..options }).await?;
     let selected = LOAD_ROWS.iter().filter(|(name, ..)| plan.includes_load(group, name));
@@ -453,7 +453,7 @@ async fn measure_large(
     emit: &mut impl FnMut(&'static str, Measurement),
 ) -> Result<(), ServerError> {
     let endpoints = cluster.endpoints().await?;
-    let keys = KeySpace { prefix: "large/".to_owned(), keys: plan.large_keys };
+    let keys = KeySpace { prefix: "large/".to_owned(), count: plan.large_keys };
     let mut options = LoadOptions::new(Operation::Fill, endpoints.clone());
     options.keys = keys.clone();
     options.clients = FILL_CLIENTS;
@@ -491,7 +491,7 @@ async fn measure_large(
     if plan.includes("compaction-growth") || plan.includes("defragment-growth") {
         // Rewrite a fifth of the keys, so that there is something to compact and defragment.
         let mut rewrite = LoadOptions::new(Operation::Fill, endpoints);
-        rewrite.keys = KeySpace { keys: (keys.keys / 5).max(1), ..keys };
+        rewrite.keys = KeySpace { count: (keys.count / 5).max(1), ..keys };
         fill(rewrite).await?;
         options.server_pids = cluster.pids();
         let endpoint = Endpoint::new(&options.endpoints[0]);
@@ -520,7 +520,7 @@ async fn measure_objects(
         [("pods-json", ObjectEncoding::Json), ("pods-protobuf", ObjectEncoding::Protobuf)]
     {
         let mut options = LoadOptions::new(Operation::Fill, vec![endpoint.clone()]);
-        options.keys = KeySpace { prefix: format!("{row}/"), keys: plan.large_keys / 2 };
+        options.keys = KeySpace { prefix: format!("{row}/"), count: plan.large_keys / 2 };
         options.objects = Some(encoding);
         fill(options).await?;
         sleep(SETTLE_TIME).await;

@@ -25,8 +25,8 @@ pub struct KeySpace {
     #[arg(long, default_value = "bench/")]
     pub prefix: String,
     /// Number of keys.
-    #[arg(long, default_value_t = 100_000)]
-    pub keys: u64,
+    #[arg(long = "keys", default_value_t = 100_000)]
+    pub count: u64,
 }
 
 impl KeySpace {
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn fill_patches_the_key_and_value() {
-        let keys = KeySpace { prefix: "bench/".to_owned(), keys: 10 };
+        let keys = KeySpace { prefix: "bench/".to_owned(), count: 10 };
         let mut random = StdRng::from_os_rng();
         let body = Template::put(&keys, 256).fill_with_timestamp(1234, 7, &mut random);
         let put = PutRequest::decode(&body[5..]).unwrap();

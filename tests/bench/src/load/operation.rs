@@ -94,7 +94,7 @@ impl Worker {
             Operation::List => self.list().await,
             Operation::Page => self.read_page(0).await,
             Operation::PageRandom => {
-                let keys = self.options.keys.keys;
+                let keys = self.options.keys.count;
                 let first = self.random.random_range(0..keys - self.options.page.min(keys - 1));
                 self.read_page(first).await
             }
@@ -127,7 +127,7 @@ impl Worker {
 
     async fn fill(&mut self) -> Result<u64, CallError> {
         let first = self.shared.next_key.fetch_add(self.options.batch, Relaxed);
-        let end = (first + self.options.batch).min(self.options.keys.keys);
+        let end = (first + self.options.batch).min(self.options.keys.count);
         if first >= end {
             return Ok(0);
         }
@@ -144,7 +144,7 @@ impl Worker {
     /// Puts the next `batch` keys, wrapping around.
     async fn put_batch(&mut self) -> Result<u64, CallError> {
         let first = self.shared.next_key.fetch_add(self.options.batch, Relaxed);
-        let (count, keys) = (self.options.batch, self.options.keys.keys);
+        let (count, keys) = (self.options.batch, self.options.keys.count);
         let success = (first..first + count).map(|number| self.put_operation(number % keys));
         let success = success.collect();
         self.execute(success).await?;
@@ -186,8 +186,8 @@ impl Worker {
         };
         let method = &self.range_stream;
         let bytes = self.connection.call_streaming(method, frame(&request)).await?;
-        self.expect_bytes(self.options.keys.keys, bytes)?;
-        Ok(self.options.keys.keys)
+        self.expect_bytes(self.options.keys.count, bytes)?;
+        Ok(self.options.keys.count)
     }
 
     async fn get(&mut self) -> Result<u64, CallError> {
@@ -230,10 +230,10 @@ impl Worker {
         let (first, revision) = self.list_cursor;
         let request = self.page_request(first, revision);
         let response = self.connection.call(&self.range, frame(&request)).await?;
-        self.expect_bytes(self.options.page.min(self.options.keys.keys - first), response.len())?;
+        self.expect_bytes(self.options.page.min(self.options.keys.count - first), response.len())?;
         let next = first + self.options.page;
         self.list_cursor = match revision {
-            _ if next >= self.options.keys.keys => (0, 0),
+            _ if next >= self.options.keys.count => (0, 0),
             0 => (next, header_revision(&response)),
             pinned => (next, pinned),
         };
@@ -243,7 +243,7 @@ impl Worker {
     async fn read_page(&mut self, first: u64) -> Result<u64, CallError> {
         let request = self.page_request(first, 0);
         let response = self.connection.call(&self.range, frame(&request)).await?;
-        self.expect_bytes(self.options.page.min(self.options.keys.keys - first), response.len())?;
+        self.expect_bytes(self.options.page.min(self.options.keys.count - first), response.len())?;
         Ok(1)
     }
 
@@ -256,10 +256,10 @@ impl Worker {
         };
         let response = self.connection.call(&self.range, frame(&request)).await?;
         let count = wire::varint_field(&response, 4);
-        if count != self.options.keys.keys {
+        if count != self.options.keys.count {
             return Err(CallError::Unexpected(format!(
                 "got {count} keys, want {}",
-                self.options.keys.keys
+                self.options.keys.count
             )));
         }
         Ok(1)
@@ -277,9 +277,9 @@ impl Worker {
 
     fn choose_key(&mut self) -> u64 {
         match self.options.key_order {
-            KeyOrder::Random => self.random.random_range(0..self.options.keys.keys),
+            KeyOrder::Random => self.random.random_range(0..self.options.keys.count),
             KeyOrder::Sequential => {
-                self.shared.next_key.fetch_add(1, Relaxed) % self.options.keys.keys
+                self.shared.next_key.fetch_add(1, Relaxed) % self.options.keys.count
             }
         }
     }

@@ -53,7 +53,7 @@ pub async fn spawn(
         delivered: AtomicU64::new(0),
         window: Semaphore::new(options.clients),
     });
-    let keys = KeySpace { prefix: PREFIX.to_owned(), keys: options.keys.keys };
+    let keys = KeySpace { prefix: PREFIX.to_owned(), count: options.keys.count };
     let create = frame(&WatchRequest {
         request_union: Some(watch_request::RequestUnion::CreateRequest(WatchCreateRequest {
             key: PREFIX.into(),
@@ -105,7 +105,7 @@ async fn write(
             }
             () = fan_out.shared.wait_for_stop() => return recorder,
         }
-        let number = fan_out.shared.next_key.fetch_add(1, Relaxed) % keys.keys;
+        let number = fan_out.shared.next_key.fetch_add(1, Relaxed) % keys.count;
         let body = template.fill_with_timestamp(number, fan_out.now(), &mut random);
         if let Err(error) = connection.call(&method, body).await {
             recorder.record_failure(&error);
