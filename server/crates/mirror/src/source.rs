@@ -459,7 +459,7 @@ fn to_request_error(status: &Status) -> RequestError {
         )),
         Some(error) => error.into(),
         None if is_unsent(status) => RequestError::Unavailable(format!(
-            "the other cluster is not responding: {}",
+            "the source cluster is not responding: {}",
             status.message()
         )),
         // Return the error that an etcd member returns when it loses the connection to its leader.

@@ -429,7 +429,7 @@ fn check_mirror(options: &Options) -> Result<(), ConfigError> {
     match endpoints.iter().find(|url| listen_addresses.contains(&address(url))) {
         Some(url) => Err(ConfigError::invalid(format!(
             "--mirror-endpoints and --listen-client-urls both contain {url}: this member would end up mirroring itself; use \
-             another URL of the other cluster"
+             another URL of the source cluster"
         ))),
         None => Ok(()),
     }

@@ -84,7 +84,7 @@ async fn status(context: Context) -> Result<(), Failure> {
             format!("this cluster has cut over, after source revision {}", response.last_revision)
         }
         stage => format!(
-            "{stage}: at revision {revision}, the other cluster is at {}",
+            "{stage}: at revision {revision}, the source cluster is at {}",
             response.source_revision
         ),
     };
@@ -172,7 +172,7 @@ async fn rollback(context: Context) -> Result<(), Failure> {
         .text("pause", &pause)
         .end();
     let text = format!(
-        "the other cluster is authoritative from revision {} on, and this one mirrors it; writes were paused for {pause}",
+        "the source cluster is authoritative from revision {} on, and this one mirrors it; writes were paused for {pause}",
         response.last_revision + 1
     );
     context.printer.summary_or_json(&text, &response, json)
