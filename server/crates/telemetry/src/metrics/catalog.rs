@@ -335,7 +335,7 @@ metrics! {
             "Time to live of granted leases, in seconds.");
         _ = gauge("etcd_debugging_auth_revision", "Revision of the latest change to users, roles and permissions.");
         _ = gauge("etcd_debugging_server_alarms",
-            "1 for each alarm that is active. `NOSPACE`: the store is full and rejects writes. `CORRUPT`: the data of members differs.")
+            "1 for each alarm that is active. `NOSPACE`: the store is full and rejects writes. `CORRUPT`: data is inconsistent between members.")
             .labels(&["server_id", "alarm_type"]);
         leases_expired: IntCounter = counter("etcd_debugging_server_lease_expired_total",
             "Leases that this leader expired because no client renewed them.");
