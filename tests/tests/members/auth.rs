@@ -93,13 +93,14 @@ impl Stores {
         Self { sessions: sessions.collect(), _members: members, _dir: Some(dir) }
     }
 
-    /// Runs each `caller: command` line on all stores, and asserts that the responses match.
+    /// Runs each `caller: command` line on all stores. The responses must match, and end with any `=> suffix`.
     async fn run(&mut self, script: &str) {
         let mut problems = String::new();
         for line in script.lines().map(str::trim) {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
+            let (line, suffix) = line.split_once(" => ").unwrap_or((line, ""));
             let started = std::time::Instant::now();
             let calls = self.sessions.iter_mut().map(|session| async move {
                 let response =
@@ -110,12 +111,12 @@ impl Stores {
             if started.elapsed() > SLOW_STEP_THRESHOLD {
                 eprintln!("slow: {line}: {responses:?}");
             }
-            if responses.windows(2).any(|pair| pair[0] != pair[1]) {
+            if responses[0] != responses[1] || !responses[0].ends_with(suffix) {
                 problems +=
                     &format!("{line}\n   etcd: {}\n   ours: {}\n", responses[0], responses[1]);
             }
         }
-        assert!(problems.is_empty(), "responses differ:\n{problems}");
+        assert!(problems.is_empty(), "unexpected responses:\n{problems}");
     }
 }
 
@@ -520,19 +521,20 @@ async fn jwts_are_interchangeable_with_etcd() {
                 authorization-alice: watch r1 ''
                 bad: get r1
                 old: get r1
-                # Any auth change makes all tokens stale.
-                root: role-add other
+                # An auth change makes all tokens stale for key access, but not for administration.
+                root: role-add other => ok
                 root: user-list
-                root: role-add another
-                alice: get r1
-                root: get r1
+                root: role-add another => ok
+                alice: get r1 => auth store is old
+                root: get r1 => auth store is old
                 alice: watch r1 ''
-                none: login alice alicepw
+                none: login alice alicepw => ok token
                 alice: get r1
-                # A new password does not invalidate a JWT immediately.
-                root: user-passwd alice new
-                none: login alice alicepw
-                none: login alice new
+                # So does a password change: the JWT becomes stale, not invalid.
+                root: user-passwd alice new => ok
+                alice: get r1 => auth store is old
+                none: login alice alicepw => invalid user ID or password
+                none: login alice new => ok token
                 alice: get r1
                 root: disable
                 alice: get secret
