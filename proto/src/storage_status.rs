@@ -3,6 +3,10 @@
 /// Error prefix for corrupt storage. The member still votes, and serves what it can read.
 pub const CORRUPT: &str = "metastore: storage is corrupt";
 
+/// Follows [`CORRUPT`] once a member has stopped repairing itself. The operator matches it, so do not reword it.
+pub const FAILING_DISK_ADVICE: &str = "this member was repaired 3 times within an hour, so its disk keeps failing: \
+    replace the disk, remove the member from the cluster and add it again";
+
 /// Error prefix for a member that is rebuilding its storage from the other members.
 pub const REPAIRING: &str = "metastore: storage is being repaired";
 

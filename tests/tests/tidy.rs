@@ -127,7 +127,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("history", "proto revision-model network etcd-format object-stores client"),
     // The operator uses the server only through its API.
     ("operator-api", ""),
-    ("operator-core", "operator-api"),
+    ("operator-core", "proto operator-api"),
     ("operator-resources", "operator-api"),
     (
         "operator",

@@ -5,6 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{MemberState, RetainPolicy, names};
+use metastore_proto::storage_status::FAILING_DISK_ADVICE;
 
 use crate::action::Action;
 use crate::classify::{is_healthy, list_entry_of, listed_name, observed_member};
@@ -36,8 +37,6 @@ const START_FAILURE_REASONS: [&str; 8] = [
     "SignatureValidationFailed",
     "CreateContainerConfigError",
 ];
-/// Text in the report of a corrupt member that has stopped trying to repair itself. See docs/self-healing.md.
-const FAILING_DISK_MESSAGE: &str = "its disk keeps failing";
 /// How long a kubelet may take to acknowledge a new or terminated Pod before its node is reported as unresponsive.
 const KUBELET_TIMEOUT: Duration = Duration::from_secs(30);
 /// The sliding window of the replacement rate limit.
@@ -307,7 +306,7 @@ pub(crate) fn slow_reason(
 /// new member, so it gets the same timeout.
 pub(crate) fn is_repairing(context: &Context<'_>, member: &MemberObservation) -> bool {
     let observed = context.observed;
-    if damage(observed, member).is_none_or(|damage| damage.message.contains(FAILING_DISK_MESSAGE)) {
+    if damage(observed, member).is_none_or(|damage| damage.message.contains(FAILING_DISK_ADVICE)) {
         return false;
     }
     let Some(since) = entered_state_at(observed, &member.name, &FAILING_STATES) else {

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use metastore_consensus::state_machine::LogPosition;
 use metastore_consensus::{Recovery, StorageHealth};
-use metastore_proto::storage_status::{CORRUPT, REPAIRING};
+use metastore_proto::storage_status::{CORRUPT, FAILING_DISK_ADVICE, REPAIRING};
 use metastore_proto::{LogIndex, Term};
 use metastore_raft_log::LogState;
 use metastore_store::engine::{self, EngineError};
@@ -24,8 +24,6 @@ const FILE_NAME: &str = "health.json";
 const REPAIRS_MAX: usize = 3;
 const REPAIR_WINDOW_SECONDS: u64 = 60 * 60;
 
-pub(crate) const FAILING_DISK_ADVICE: &str = "this member was repaired 3 times within an hour, so its disk keeps failing: \
-    replace the disk, remove the member from the cluster and add it again";
 pub(crate) const UNREPAIRABLE_ADVICE: &str = "no other member can repair the storage, and nothing was deleted: restore a snapshot, or \
     salvage the data as docs/self-healing.md describes";
 

@@ -14,6 +14,7 @@ use std::sync::mpsc;
 use std::{fs, io};
 
 use metastore_consensus::{Recovery, StorageHealth};
+use metastore_proto::storage_status::FAILING_DISK_ADVICE;
 use metastore_raft_log::repair::{QUARANTINE_PREFIX, has_segments, quarantine};
 use metastore_raft_log::{Disk, LogError, LogPosition, RaftLog, RealDisk};
 use metastore_store::EngineError;
@@ -22,8 +23,8 @@ use metastore_telemetry::recent::event;
 
 use crate::engines::EngineDirectory;
 use crate::health::{
-    Corruption, CorruptionKind, FAILING_DISK_ADVICE, Health, HealthRecord, LogSummary, Repair,
-    RepairStep, UNREPAIRABLE_ADVICE,
+    Corruption, CorruptionKind, Health, HealthRecord, LogSummary, Repair, RepairStep,
+    UNREPAIRABLE_ADVICE,
 };
 
 /// Why a member's storage cannot be opened. A restart alone will not help.

@@ -6,7 +6,7 @@ use super::*;
 
 const AWAITING_REPAIR: &str =
     "metastore: storage is corrupt: the repair begins when an intact member leads";
-const DISK_FAILING: &str = "metastore: storage is corrupt: its disk keeps failing";
+const DISK_FAILING: &str = metastore_proto::storage_status::FAILING_DISK_ADVICE;
 const CATCHING_UP: &str = "metastore: storage is being repaired: catching up with a leader";
 
 /// Drives a cluster through a sequence of reconcile passes.
