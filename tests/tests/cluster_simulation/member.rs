@@ -14,7 +14,7 @@ use metastore_data_directory::identity::{Identity, SeedMember};
 use metastore_data_directory::repair::Storage;
 use metastore_member::peers::Peers;
 use metastore_member::peers::service::{PeerEvent, PeerService};
-use metastore_member::{Member as Server, repair, tasks};
+use metastore_member::{Member as Server, NEWER_COMMAND, repair, tasks};
 use metastore_options::{Config, Parsed};
 use metastore_proto::MemberId;
 use metastore_proto::peer::Vote;
@@ -295,7 +295,7 @@ impl Member {
             let failures = process.environment.failures.clone();
             let version = process.version.clone();
             match process.run(receiver).await {
-                Err(error) if error.contains("a newer version wrote this command") => {
+                Err(error) if error.contains(NEWER_COMMAND) => {
                     version.needs_upgrade.store(true, Ordering::Relaxed);
                 }
                 Err(error) if !error.starts_with(OPEN_FAILED) && health.schedule_repair() => {

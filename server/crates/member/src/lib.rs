@@ -132,6 +132,9 @@ pub struct Member {
     pub archivers: archivers::Archivers,
 }
 
+/// Part of the fatal error of a member that must be upgraded. The error passes through Raft as text.
+pub const NEWER_COMMAND: &str = "a newer version wrote this command";
+
 /// Why this member cannot accept a command.
 #[derive(Debug, thiserror::Error)]
 enum CommandError {
@@ -140,7 +143,7 @@ enum CommandError {
     )]
     Damaged(prost::DecodeError),
     #[error(
-        "a newer version wrote this command, with fields that version {} does not support: start this member with the \
+        "{NEWER_COMMAND}, with fields that version {} does not support: start this member with the \
          version of its leader",
         metastore_proto::version::METASTORE_VERSION
     )]
