@@ -36,7 +36,7 @@ pub struct TimelineEnd {
 }
 
 /// Damage after the last readable revision of a timeline.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum Damage {
     #[error("the archive is readable only up to revision {revision}: {cause}")]
     Unreadable { revision: i64, cause: String },

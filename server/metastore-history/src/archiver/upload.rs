@@ -24,12 +24,32 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 const UPLOAD_TASK: &str = "write to the bucket";
 
+/// Why a new timeline is needed. The text is stored in its `timeline.json`.
+#[derive(Clone, Debug, thiserror::Error)]
+enum StartReason {
+    #[error("")]
+    EmptyArchive,
+    #[error(transparent)]
+    Damaged(Damage),
+    #[error("timeline {0} has no readable timeline.json")]
+    NoStartFile(u32),
+    #[error("the cluster was restored: its revisions before {0} differ from the archived ones")]
+    Diverged(i64),
+    #[error("the cluster was restored or replaced: its id changed from {0:x} to {1:x}")]
+    Replaced(u64, u64),
+    #[error("the revisions {0} to {1} were compacted before they were archived")]
+    Compacted(i64, i64),
+    #[error(
+        "the cluster was restored: its revision {0} is missing or differs from the archived one"
+    )]
+    Restored(i64),
+}
+
 #[derive(Clone, Debug)]
 struct NewestTimeline {
     /// 0 if the bucket has no timeline.
     number: u32,
-    /// `Err` explains why the timeline cannot be appended to.
-    end: Result<TimelineEnd, String>,
+    end: Result<TimelineEnd, StartReason>,
 }
 
 pub struct Uploader<'a> {
@@ -81,11 +101,11 @@ impl<'a> Uploader<'a> {
         let end = match (bucket.timeline_start(number).await?, timeline) {
             (Some(_), Some(timeline)) => match timeline.end().await? {
                 // A damaged file cannot be replaced, because its name is taken. A missing file can be written again.
-                (_, Some(damage @ Damage::Unreadable { .. })) => Err(damage.to_string()),
+                (_, Some(damage @ Damage::Unreadable { .. })) => Err(StartReason::Damaged(damage)),
                 (end, _) => Ok(end),
             },
-            _ if number == 0 => Err(String::new()),
-            _ => Err(format!("timeline {number} has no readable timeline.json")),
+            _ if number == 0 => Err(StartReason::EmptyArchive),
+            _ => Err(StartReason::NoStartFile(number)),
         };
         self.cached_file = None;
         Ok(self.newest.insert(NewestTimeline { number, end }).clone())
@@ -166,10 +186,9 @@ impl<'a> Uploader<'a> {
                 .await?;
             }
             let end = match end {
-                Ok(end) if self.was_restored(number, end, &file).await? => Err(format!(
-                    "the cluster was restored: its revisions before {} differ from the archived ones",
-                    end.position.revision
-                )),
+                Ok(end) if self.was_restored(number, end, &file).await? => {
+                    Err(StartReason::Diverged(end.position.revision))
+                }
                 end => end,
             };
             if let Ok(end) = end {
@@ -215,18 +234,12 @@ impl<'a> Uploader<'a> {
             );
             self.ensure_single_writer(number, &problem).await?;
             let time_ms = file.changes.first().map_or(file.complete_ms, |first| first.after_ms);
-            let start = TimelineStart { position: file.base, time_ms, reason };
+            let start = TimelineStart { position: file.base, time_ms, reason: reason.to_string() };
             let is_created = bucket.create_timeline(number + 1, &start).await?;
-            match (is_created, start.reason.as_str()) {
-                (false, _) => {}
-                (true, "") => {
-                    tracing::info!(revision = file.base.revision, "starting the archive")
-                }
-                (true, reason) => tracing::warn!(
-                    timeline = number + 1,
-                    reason,
-                    "starting a new timeline after a gap"
-                ),
+            if is_created && matches!(reason, StartReason::EmptyArchive) {
+                tracing::info!(revision = file.base.revision, "starting the archive");
+            } else if is_created {
+                tracing::warn!(timeline = number + 1, %reason, "starting a new timeline after a gap");
             }
             let mut progress = self.archiver.progress.lock();
             (progress.is_standby, progress.archived) = (!is_created, None);
@@ -379,7 +392,7 @@ impl<'a> Uploader<'a> {
     }
 
     /// Explains a gap: why neither `file` nor the cluster has the revisions that follow `end`.
-    async fn gap_reason(&self, end: TimelineEnd, file: &History) -> anyhow::Result<String> {
+    async fn gap_reason(&self, end: TimelineEnd, file: &History) -> anyhow::Result<StartReason> {
         let (archived, next) = (end.position, file.base);
         let is_compacted = self
             .archiver
@@ -388,21 +401,11 @@ impl<'a> Uploader<'a> {
             .await?
             .is_none();
         Ok(if archived.cluster_id != next.cluster_id {
-            format!(
-                "the cluster was restored or replaced: its id changed from {:x} to {:x}",
-                archived.cluster_id, next.cluster_id
-            )
+            StartReason::Replaced(archived.cluster_id, next.cluster_id)
         } else if next.revision > archived.revision && is_compacted {
-            format!(
-                "the revisions {} to {} were compacted before they were archived",
-                archived.revision + 1,
-                next.revision
-            )
+            StartReason::Compacted(archived.revision + 1, next.revision)
         } else {
-            format!(
-                "the cluster was restored: its revision {} is missing or differs from the archived one",
-                archived.revision
-            )
+            StartReason::Restored(archived.revision)
         })
     }
 }
