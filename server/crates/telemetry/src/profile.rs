@@ -46,7 +46,8 @@ pub async fn cpu_profile(duration: Duration) -> Result<Vec<u8>, ProfileError> {
     }
 }
 
-/// The subset of `perftools.profiles` that is needed here.
+/// The subset of `perftools.profiles` that is needed here. The codecs of the `pprof` crate would add a second protobuf
+/// library and code generator to the build, and its encoder keeps only one line number per function.
 pub(super) mod messages {
     #[derive(Clone, PartialEq, prost::Message)]
     pub struct Profile {
