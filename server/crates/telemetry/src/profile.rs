@@ -16,10 +16,10 @@ const UNWIND_BLOCKLIST: [&str; 4] = ["libc", "libgcc", "pthread", "vdso"];
 pub enum ProfileError {
     /// Another profile is in progress, or no timer is available.
     #[error("Could not enable CPU profiling: {0}")]
-    Start(String),
+    Start(pprof::Error),
     /// The samples could not be read.
     #[error("Could not read the samples: {0}")]
-    Report(String),
+    Report(Box<dyn std::error::Error + Send + Sync>),
 }
 
 /// Samples for `duration` and returns an encoded `perftools.profiles.Profile`.
@@ -31,19 +31,13 @@ pub async fn cpu_profile(duration: Duration) -> Result<Vec<u8>, ProfileError> {
         .frequency(FREQUENCY_HZ)
         .blocklist(&UNWIND_BLOCKLIST)
         .build()
-        .map_err(|error| ProfileError::Start(error.to_string()))?;
+        .map_err(ProfileError::Start)?;
     tokio::time::sleep(duration).await;
     // Symbolization is slow.
-    let encoded = tokio::task::spawn_blocking(move || {
-        let report = guard.report().build();
-        report.map(|report| encode(&report, duration))
-    })
-    .await;
-    match encoded {
-        Ok(Ok(profile)) => Ok(profile),
-        Ok(Err(error)) => Err(ProfileError::Report(error.to_string())),
-        Err(error) => Err(ProfileError::Report(error.to_string())),
-    }
+    let symbolize = move || guard.report().build().map(|report| encode(&report, duration));
+    let encoded = tokio::task::spawn_blocking(symbolize).await;
+    let encoded = encoded.map_err(|error| ProfileError::Report(error.into()))?;
+    encoded.map_err(|error| ProfileError::Report(error.into()))
 }
 
 /// The subset of `perftools.profiles` that is needed here. The codecs of the `pprof` crate would add a second protobuf
@@ -166,14 +160,11 @@ impl InternTables {
 
     /// Interns the location of one stack frame, including its inlined functions.
     fn frame_location(&mut self, symbols: &[pprof::Symbol]) -> u64 {
-        let lines = symbols
-            .iter()
-            .map(|symbol| {
-                let (name, system_name) = (symbol.name(), symbol.sys_name());
-                let function = self.function(&name, &system_name, &symbol.filename());
-                (function, i64::from(symbol.lineno()))
-            })
-            .collect();
+        let lines = symbols.iter().map(|symbol| {
+            let function = self.function(&symbol.name(), &symbol.sys_name(), &symbol.filename());
+            (function, i64::from(symbol.lineno()))
+        });
+        let lines = lines.collect();
         self.location(lines)
     }
 
@@ -182,11 +173,8 @@ impl InternTables {
         let next_id = self.location_list.len() as u64 + 1;
         let id = *self.locations.entry(lines.clone()).or_insert(next_id);
         if id == next_id {
-            let lines = lines
-                .into_iter()
-                .map(|(function, line)| messages::Line { function, line })
-                .collect();
-            self.location_list.push(messages::Location { id, lines });
+            let lines = lines.into_iter().map(|(function, line)| messages::Line { function, line });
+            self.location_list.push(messages::Location { id, lines: lines.collect() });
         }
         id
     }
@@ -219,17 +207,14 @@ fn encode(report: &Report, duration: Duration) -> Vec<u8> {
         .iter()
         .map(|(frames, count)| {
             let count = i64::try_from(*count).unwrap_or(i64::MAX);
+            let locations =
+                frames.frames.iter().map(|frame| tables.frame_location(frame)).collect();
+            let text = tables.intern(&frames.thread_name_or_id());
+            let labels = vec![messages::Label { key: thread, text }];
             messages::Sample {
-                locations: frames
-                    .frames
-                    .iter()
-                    .map(|symbols| tables.frame_location(symbols))
-                    .collect(),
+                locations,
                 values: vec![count, count.saturating_mul(period)],
-                labels: vec![messages::Label {
-                    key: thread,
-                    text: tables.intern(&frames.thread_name_or_id()),
-                }],
+                labels,
             }
         })
         .collect();
